@@ -58,7 +58,7 @@ pub fn java_libraries() -> PathBuf {
 }
 
 fn scripts() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/real_clients/programs")
 }
 
 fn run(command: &mut Command) {
