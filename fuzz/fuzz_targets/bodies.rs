@@ -5,12 +5,13 @@
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use quorumlog::protocol::body::{CheckClientConfig, Heartbeat, LockBatch};
-use quorumlog::protocol::filter::TagFilter;
+use quorumlog::protocol::filter::Filter;
 use quorumlog::protocol::message::{
     Properties, Record, offset_message_id, parse_offset_message_id, push_batch_item, records,
     split_batch, tags_code,
 };
 use quorumlog::protocol::names::{check_group, check_topic};
+use quorumlog::protocol::sql::Sql;
 
 fn check_record(record: &Record<'_>) {
     let _ = (
@@ -47,7 +48,10 @@ fn check_batch(body: &[u8]) {
 }
 
 fn check_text(text: &str) {
-    if let Ok(filter) = TagFilter::parse(text) {
+    if let Ok(sql) = Sql::parse(text) {
+        sql.matches(Properties(b"a\x015\x02b\x01text"));
+    }
+    if let Ok(filter) = Filter::tags(text) {
         for tag in text
             .split("||")
             .map(str::trim)

@@ -39,6 +39,7 @@ impl<C> Default for Clients<C> {
             state: RwLock::new(State {
                 consumers: BTreeMap::new(),
                 producers: BTreeMap::new(),
+                producer_groups: BTreeMap::new(),
                 registrations: BTreeMap::new(),
                 registrations_count: 0,
             }),
@@ -78,6 +79,8 @@ impl<C: Channel> Clients<C> {
             let members = state.producers.entry(group.clone()).or_default();
             let member = members.entry(client.clone()).or_default();
             member.connections.insert(channel.id(), connection());
+            let groups = state.producer_groups.entry(client.clone()).or_default();
+            groups.insert(group.clone());
         }
         let mut changed = BTreeSet::new();
         for data in &heartbeat.consumers {
@@ -196,6 +199,22 @@ impl<C: Channel> Clients<C> {
             .map(|group| group.members.values());
         let members = members.into_iter().flatten();
         members.filter_map(Member::connection).collect()
+    }
+
+    /// One connection per member of a producer group, sorted by client id.
+    pub fn producers(&self, group: &str) -> Vec<C> {
+        let state = self.read();
+        let members = state.producers.get(group).into_iter().flatten();
+        members
+            .filter_map(|(_, member)| member.connection())
+            .collect()
+    }
+
+    /// The connection of a producer, in whichever group.
+    pub fn producer(&self, client_id: &str) -> Option<C> {
+        let state = self.read();
+        let mut groups = state.producer_groups.get(client_id)?.iter();
+        groups.find_map(|group| state.producers.get(group)?.get(client_id)?.connection())
     }
 
     /// The connection of one member of a producer group or consumer group, with its language.

@@ -349,3 +349,18 @@ fn subscriptions_take_room_of_a_node_and_give_it_back() {
     clients.closed(1);
     assert_eq!(clients.read().registrations_count, 0);
 }
+
+#[test]
+fn producers_are_found_by_group_and_by_id_while_they_have_a_connection() {
+    let clients = Clients::default();
+    for (id, client) in [(1, "a"), (2, "a"), (3, "b")] {
+        beat(&clients, &line(id), client, any("t"));
+    }
+    assert_eq!(clients.producers("pg").len(), 2);
+    clients.closed(2);
+    assert_eq!(clients.producer("a").map(|line| line.id), Some(1));
+    clients.closed(1);
+    clients.unregister(3, "b", "pg", false);
+    assert!(clients.producers("pg").is_empty() && clients.producer("a").is_none());
+    assert!(clients.read().producer_groups.is_empty());
+}

@@ -18,6 +18,7 @@ use super::send_rules::PERM_READ_WRITE;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::REPLY_WITHIN;
 use crate::cluster::wait_for_change;
+use crate::protocol::filter::Filter;
 use crate::protocol::message::{NewRecord, Record, property, push_property, records};
 use crate::protocol::names::{self, SCHEDULE_TOPIC};
 use crate::store::{
@@ -131,13 +132,12 @@ async fn read(node: &Node, queue: i32, from: i64) -> Result<Option<Bytes>, Strin
             messages_max: PIPELINE,
             bytes_max: READ_BYTES_MAX,
         };
-        let everything = |_| true;
         store.read(
             SCHEDULE_TOPIC,
             queue,
             from,
             limits,
-            &everything,
+            &Filter::All,
             host,
             Wait::Yes,
         )

@@ -7,12 +7,12 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::clients::{ClientVersion, ClientsError};
 use super::node::Node;
-use super::subscription::check_expression_type;
+use super::subscription::compile;
 use crate::cluster::client::Client;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::route::{Audience, Need, Route};
-use crate::protocol::body::{CheckClientConfig, Heartbeat, MessageModel};
+use crate::protocol::body::{CheckClientConfig, EXPRESSION_TAG, Heartbeat, MessageModel};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::header::{LANGUAGE_CPP, SentExt};
@@ -40,7 +40,7 @@ pub const ROUTES: &[Route<Node>] = &[
         "CHECK_CLIENT_CONFIG",
         Need::ThisNode,
         Audience::Client,
-        |_, request| Box::pin(async { check_client_config(request) }),
+        |node, request| Box::pin(async { check_client_config(node, request) }),
     ),
 ];
 
@@ -134,7 +134,7 @@ fn wants_notifications(node: &Node, group: &str) -> bool {
 fn notify(client: &Client, group: &str) {
     let mut ext = SentExt::new();
     ext.push("consumerGroup", group);
-    client.notify(code::NOTIFY_CONSUMER_IDS_CHANGED, &ext);
+    client.notify(code::NOTIFY_CONSUMER_IDS_CHANGED, &ext, &[]);
 }
 
 fn unregister(node: &Node, request: &Request) -> Result<Reply, Refusal> {
@@ -187,16 +187,17 @@ pub fn connection_closed(node: &Node, connection_id: u64) {
     notify_members_changed(node, &changed);
 }
 
-fn check_client_config(request: &Request) -> Result<Reply, Refusal> {
+fn check_client_config(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let asked = CheckClientConfig::parse(&request.frame.body)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
-    let expression_type = asked
-        .subscription
-        .map(|subscription| subscription.expression_type);
-    match check_expression_type(&expression_type.unwrap_or_default()) {
-        Ok(()) => Ok(Reply::new(response::SUCCESS)),
-        Err(refusal) => Err((refusal.code, refusal.remark).into()),
+    if let Some(data) = asked.subscription
+        && data.expression_type != EXPRESSION_TAG
+    {
+        let sql = node.config.property_filter;
+        compile(&data.expression_type, &data.expression, sql)
+            .map_err(|refusal| (refusal.code, refusal.remark))?;
     }
+    Ok(Reply::new(response::SUCCESS))
 }
 
 /// Drops clients without heartbeats, until the process ends.

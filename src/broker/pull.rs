@@ -17,7 +17,7 @@ use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::route::{Audience, Need, Route};
 use crate::protocol::codes::{request as code, response};
-use crate::protocol::filter::TagFilter;
+use crate::protocol::filter::Filter;
 use crate::protocol::frame::Reply;
 use crate::protocol::request::{PULL_COMMIT_OFFSET, Pull};
 use crate::store::{ReadLimits, ReadOutcome, StoreError, Wait};
@@ -58,7 +58,7 @@ struct Plan {
     topic: Arc<str>,
     queue: i32,
     limits: ReadLimits,
-    filter: TagFilter,
+    filter: Filter,
     topic_sys_flag: i32,
 }
 
@@ -104,10 +104,11 @@ fn plan(node: &Node, pull: &Pull<'_>, request: &Request) -> Result<Plan, PullRef
     };
     let (group, topic) = check(pull, group, topic, peer)?;
     let registered = node.clients.registered(pull.consumer_group, pull.topic);
-    let filter = filter_of(pull, &registered, group.broadcast_enable).or_else(|refusal| {
+    let sql = node.config.property_filter;
+    let filter = filter_of(pull, &registered, group.broadcast_enable, sql).or_else(|refusal| {
         let language = request.frame.header.language;
         match is_late(&refusal, pull, language) && !node.knows_all_clients() {
-            true => Ok(TagFilter::All),
+            true => Ok(Filter::All),
             false => Err(PullRefusal {
                 code: refusal.code,
                 remark: refusal.remark,
@@ -141,10 +142,7 @@ async fn read(
 ) -> Result<PullAnswer, Refusal> {
     let (topic, queue, limits) = (plan.topic.clone(), plan.queue, plan.limits);
     let (store, filter, host) = (node.store.clone(), plan.filter.clone(), node.address());
-    let read = move |wait| {
-        let matches = |code| filter.matches(code);
-        store.read(&topic, queue, from, limits, &matches, host, wait)
-    };
+    let read = move |wait| store.read(&topic, queue, from, limits, &filter, host, wait);
     let outcome = match read(Wait::No) {
         Ok(ReadOutcome::WouldBlock) => {
             let read = move || read(Wait::Yes);

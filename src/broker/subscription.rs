@@ -5,9 +5,10 @@ use std::sync::{Arc, OnceLock};
 
 use crate::protocol::body::Subscription;
 use crate::protocol::codes::response;
-use crate::protocol::filter::TagFilter;
+use crate::protocol::filter::Filter;
 use crate::protocol::header::LANGUAGE_JAVA;
 use crate::protocol::request::{PULL_SUBSCRIPTION, Pull};
+use crate::protocol::sql::Sql;
 
 /// Longest expression, bytes: it is kept as long as a group is connected or a pull is held.
 pub const EXPRESSION_BYTES_MAX: usize = 64 * 1024;
@@ -29,7 +30,7 @@ impl FilterRefusal {
 }
 
 /// What this node knows of a group's subscription to a topic.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Registered {
     /// At least one consumer of the group is connected.
     pub group: bool,
@@ -39,11 +40,11 @@ pub struct Registered {
 }
 
 /// A subscription as a consumer announced it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct SubscriptionData {
     pub data: Subscription,
     /// Compiled at the first pull that needs it; the pulls share it, however many wait.
-    filter: OnceLock<Result<TagFilter, FilterRefusal>>,
+    filter: OnceLock<Result<Filter, FilterRefusal>>,
 }
 
 impl SubscriptionData {
@@ -54,26 +55,41 @@ impl SubscriptionData {
         }
     }
 
-    fn filter(&self) -> Result<TagFilter, FilterRefusal> {
-        let compile = || {
-            check_expression_type(&self.data.expression_type)?;
-            parse(&self.data.expression)
-        };
+    pub fn filter(&self, sql: bool) -> Result<Filter, FilterRefusal> {
+        let compile = || compile(&self.data.expression_type, &self.data.expression, sql);
         self.filter.get_or_init(compile).clone()
     }
 }
 
-/// Is this expression type one that is filtered here? Absent and empty are TAG.
-pub fn check_expression_type(expression_type: &str) -> Result<(), FilterRefusal> {
-    if expression_type.is_empty() || expression_type == "TAG" {
-        return Ok(());
-    }
-    let remark =
-        format!("The broker does not support consumer to filter message by {expression_type}");
-    Err(FilterRefusal::new(response::SYSTEM_ERROR, remark))
+/// The filter that an expression stands for. An empty type is TAG; `sql` is `enablePropertyFilter`.
+pub fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, FilterRefusal> {
+    let compiled = match expression_type {
+        _ if text.len() > EXPRESSION_BYTES_MAX => Err(format!(
+            "an expression may have {EXPRESSION_BYTES_MAX} bytes at most, but has {}",
+            text.len()
+        )),
+        "" | "TAG" => Filter::tags(text).map_err(|error| error.to_string()),
+        _ if !sql => {
+            let remark = format!(
+                "The broker does not support consumer to filter message by {expression_type}: SQL92 needs enablePropertyFilter=true"
+            );
+            return Err(FilterRefusal::new(response::SYSTEM_ERROR, remark));
+        }
+        "SQL92" => match Sql::parse(text) {
+            Ok(sql) => Ok(Filter::Sql(Arc::new(sql))),
+            Err(error) => Err(error.to_string()),
+        },
+        _ => Err(format!(
+            "expressionType is TAG or SQL92, not {expression_type}"
+        )),
+    };
+    compiled.map_err(|why| {
+        let remark = format!("parse the consumer's subscription failed: {why}");
+        FilterRefusal::new(response::SUBSCRIPTION_PARSE_FAILED, remark)
+    })
 }
 
-/// The filter of a pull. `broadcast_enable` is the group's setting.
+/// The filter of a pull. `broadcast_enable` is the group's setting, `sql` the broker's.
 ///
 /// With the subscription bit the pull's own text counts. Without it, what the consumers announced counts,
 /// and it must not be older than the pull's version, unless the pull carries the newer text: a Java client
@@ -83,14 +99,16 @@ pub fn filter_of(
     pull: &Pull<'_>,
     registered: &Registered,
     broadcast_enable: bool,
-) -> Result<TagFilter, FilterRefusal> {
+    sql: bool,
+) -> Result<Filter, FilterRefusal> {
+    let own_filter = |text| compile(pull.expression_type.unwrap_or_default(), text, sql);
     let text = pull.subscription.filter(|text| !text.trim().is_empty());
     if pull.sys_flag & PULL_SUBSCRIPTION != 0 {
         return match (text, &registered.subscription) {
-            (Some(text), _) => own_filter(pull, text),
-            (None, Some(known)) => known.filter(),
+            (Some(text), _) => own_filter(text),
+            (None, Some(known)) => known.filter(sql),
             // RocketMQ reads a missing text as everything: pull consumers are not announced.
-            (None, None) => own_filter(pull, "*"),
+            (None, None) => own_filter("*"),
         };
     }
     if !registered.group {
@@ -113,8 +131,8 @@ pub fn filter_of(
         ));
     };
     match text {
-        _ if known.data.version >= pull.sub_version => known.filter(),
-        Some(text) => own_filter(pull, text),
+        _ if known.data.version >= pull.sub_version => known.filter(sql),
+        Some(text) => own_filter(text),
         None => Err(FilterRefusal::new(
             response::SUBSCRIPTION_NOT_LATEST,
             "the consumer's subscription not latest",
@@ -133,30 +151,6 @@ pub fn is_late(refusal: &FilterRefusal, pull: &Pull<'_>, language: u8) -> bool {
         .expression_type
         .is_none_or(|kind| kind.is_empty() || kind == "TAG");
     unknown.contains(&refusal.code) && by_tag && language == LANGUAGE_JAVA
-}
-
-fn own_filter(pull: &Pull<'_>, text: &str) -> Result<TagFilter, FilterRefusal> {
-    check_expression_type(pull.expression_type.unwrap_or_default())?;
-    if text.len() > EXPRESSION_BYTES_MAX {
-        let remark = format!(
-            "the expression of a subscription may have {EXPRESSION_BYTES_MAX} bytes at most, but has {}",
-            text.len()
-        );
-        return Err(FilterRefusal::new(
-            response::SUBSCRIPTION_PARSE_FAILED,
-            remark,
-        ));
-    }
-    parse(text)
-}
-
-fn parse(text: &str) -> Result<TagFilter, FilterRefusal> {
-    TagFilter::parse(text).map_err(|_| {
-        FilterRefusal::new(
-            response::SUBSCRIPTION_PARSE_FAILED,
-            "parse the consumer's subscription failed",
-        )
-    })
 }
 
 #[cfg(test)]

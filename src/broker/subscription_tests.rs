@@ -32,8 +32,8 @@ fn known(expression: &str, version: i64) -> Registered {
     }
 }
 
-fn tags(text: &str) -> TagFilter {
-    TagFilter::parse(text).unwrap()
+fn tags(text: &str) -> Filter {
+    Filter::tags(text).unwrap()
 }
 
 #[test]
@@ -46,8 +46,8 @@ fn the_filter_comes_from_where_the_rules_say() {
     let bit = PULL_SUBSCRIPTION;
     let a = || Ok(tags("A"));
     let b = || Ok(tags("B"));
-    let all = || Ok(TagFilter::All);
-    type Case<'a> = (&'a str, Pull<'a>, Registered, Result<TagFilter, i32>);
+    let all = || Ok(Filter::All);
+    type Case<'a> = (&'a str, Pull<'a>, Registered, Result<Filter, i32>);
     let cases: Vec<Case<'_>> = vec![
         (
             "bit: own text",
@@ -131,7 +131,7 @@ fn the_filter_comes_from_where_the_rules_say() {
         ),
     ];
     for (what, pull, registered, wanted) in cases {
-        let got = filter_of(&pull, &registered, true).map_err(|refusal| refusal.code);
+        let got = filter_of(&pull, &registered, true, false).map_err(|refusal| refusal.code);
         assert_eq!(got, wanted, "{what}");
     }
 }
@@ -140,7 +140,7 @@ fn the_filter_comes_from_where_the_rules_say() {
 fn only_java_pulls_by_tag_are_served_before_their_heartbeat() {
     const GO: u8 = 9;
     let late = |pull: &Pull<'_>, known: &Registered, language| {
-        let refusal = filter_of(pull, known, true).expect_err("refused");
+        let refusal = filter_of(pull, known, true, false).expect_err("refused");
         is_late(&refusal, pull, language)
     };
     let nobody = Registered::default();
@@ -159,11 +159,11 @@ fn only_java_pulls_by_tag_are_served_before_their_heartbeat() {
 fn expression_types_other_than_tag_are_named_in_the_refusal() {
     let mut sql = pull(PULL_SUBSCRIPTION, 0, Some("a > 1"));
     sql.expression_type = Some("SQL92");
-    let refusal = filter_of(&sql, &Registered::default(), true).unwrap_err();
+    let refusal = filter_of(&sql, &Registered::default(), true, false).unwrap_err();
     assert_eq!(refusal.code, 1);
     assert_eq!(
         refusal.remark,
-        "The broker does not support consumer to filter message by SQL92"
+        "The broker does not support consumer to filter message by SQL92: SQL92 needs enablePropertyFilter=true"
     );
     let mut registered = known("a > 1", 1);
     registered.subscription = registered.subscription.map(|known| {
@@ -172,21 +172,21 @@ fn expression_types_other_than_tag_are_named_in_the_refusal() {
             ..known.data.clone()
         }))
     });
-    let refusal = filter_of(&pull(0, 0, None), &registered, true).unwrap_err();
+    let refusal = filter_of(&pull(0, 0, None), &registered, true, false).unwrap_err();
     assert_eq!(
         refusal.remark,
-        "The broker does not support consumer to filter message by XYZ"
+        "The broker does not support consumer to filter message by XYZ: SQL92 needs enablePropertyFilter=true"
     );
     sql.expression_type = Some("");
     sql.subscription = Some("A");
-    assert!(filter_of(&sql, &Registered::default(), true).is_ok());
+    assert!(filter_of(&sql, &Registered::default(), true, false).is_ok());
 }
 
 #[test]
 fn pulls_share_the_codes_of_an_announced_expression() {
     let registered = known(&"A||".repeat(20_000), 1);
-    let codes = || match filter_of(&pull(0, 1, None), &registered, true) {
-        Ok(TagFilter::Codes(codes)) => codes,
+    let codes = || match filter_of(&pull(0, 1, None), &registered, true, false) {
+        Ok(Filter::Codes(codes)) => codes,
         other => panic!("{other:?}"),
     };
     let (one, other) = (codes(), codes());
@@ -199,7 +199,7 @@ fn an_expression_that_is_too_long_is_refused_by_its_limit() {
     let of_bytes = |bytes: usize| {
         let text = "a".repeat(bytes);
         let pull = pull(PULL_SUBSCRIPTION, 0, Some(&text));
-        filter_of(&pull, &Registered::default(), true).map(|_| ())
+        filter_of(&pull, &Registered::default(), true, false).map(|_| ())
     };
     assert_eq!(of_bytes(EXPRESSION_BYTES_MAX), Ok(()));
     let refusal = of_bytes(EXPRESSION_BYTES_MAX + 1).unwrap_err();
@@ -211,7 +211,7 @@ fn an_expression_that_is_too_long_is_refused_by_its_limit() {
 fn a_group_that_must_not_broadcast_is_refused() {
     let mut registered = known("*", 1);
     registered.broadcasting = true;
-    assert!(filter_of(&pull(0, 0, None), &registered, true).is_ok());
-    let refusal = filter_of(&pull(0, 0, None), &registered, false).unwrap_err();
+    assert!(filter_of(&pull(0, 0, None), &registered, true, false).is_ok());
+    let refusal = filter_of(&pull(0, 0, None), &registered, false, false).unwrap_err();
     assert_eq!(refusal.code, 16);
 }

@@ -91,10 +91,10 @@ impl Client {
     }
 
     /// Sends the client a request that it does not answer.
-    pub fn notify(&self, code: i32, ext: &SentExt) {
+    pub fn notify(&self, code: i32, ext: &SentExt, body: &[u8]) {
         let opaque = self.calls.last_opaque.fetch_add(1, Ordering::Relaxed);
         let mut frame = BytesMut::new();
-        encode_request(code, opaque, FLAG_ONEWAY, ext, &[], &mut frame);
+        encode_request(code, opaque, FLAG_ONEWAY, ext, body, &mut frame);
         self.send_frame(frame.freeze());
     }
 

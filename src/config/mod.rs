@@ -73,6 +73,8 @@ pub struct Config {
     pub deduplicate: bool,
     /// `slaveReadEnable`, default false.
     pub slave_read: bool,
+    /// `enablePropertyFilter`, default false: consumers may subscribe with SQL92.
+    pub property_filter: bool,
     /// `accessMessageInMemoryMaxRatio`, default 40: a consumer that is more of the machine's memory behind reads from a follower
     /// that serves reads.
     pub in_memory_percent: u64,
@@ -236,6 +238,7 @@ impl Config {
             write_hold: source.millis("writeHoldTimeout", 0, 2000, 1000)?,
             deduplicate: source.flag("brokerDeduplication", false)?,
             slave_read: source.flag("slaveReadEnable", false)?,
+            property_filter: source.flag("enablePropertyFilter", false)?,
             in_memory_percent: source
                 .number("accessMessageInMemoryMaxRatio", 0, 100)?
                 .unwrap_or(40),

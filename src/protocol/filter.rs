@@ -1,23 +1,25 @@
-//! Which messages of a topic a subscription wants, by the hash of their tag.
+//! Which messages of a topic a subscription wants: by the hash of their tag, or by their properties.
 
 use std::sync::Arc;
 
 use super::message::tags_code;
+use super::sql::Sql;
 
 /// Between two tags of an expression.
 const SEPARATOR: &str = "||";
 
-/// A TAG expression, compiled: `*` or nothing for all messages, else tags separated by `||`.
+/// An expression, compiled. Cheap to clone.
 ///
-/// Matching is by hash code, as in RocketMQ: a message whose tag has the hash of another one passes, and
+/// Tags match by hash code, as in RocketMQ: a message whose tag has the hash of another one passes, and
 /// the client, which compares the tags, drops it. The codes are computed from the expression; the ones
 /// that a client sends along are wrong in one of the clients.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TagFilter {
+#[derive(Clone, Debug, PartialEq)]
+pub enum Filter {
     All,
     /// Sorted. Empty when the expression has blank tags only: it matches nothing, as in RocketMQ.
     /// Shared: many pulls may wait with one long expression.
     Codes(Arc<[i32]>),
+    Sql(Arc<Sql>),
 }
 
 /// The expression consists of separators alone. Becomes code 23.
@@ -25,11 +27,11 @@ pub enum TagFilter {
 #[error("a tag expression of separators only")]
 pub struct TagFilterError;
 
-impl TagFilter {
-    /// Splits at `||`, trims each tag, drops blank ones.
-    pub fn parse(expression: &str) -> Result<TagFilter, TagFilterError> {
+impl Filter {
+    /// `*` or nothing for all messages. Else splits at `||`, trims each tag, drops blank ones.
+    pub fn tags(expression: &str) -> Result<Filter, TagFilterError> {
         if expression.is_empty() || expression == "*" {
-            return Ok(TagFilter::All);
+            return Ok(Filter::All);
         }
         let mut parts = expression.split(SEPARATOR);
         if parts.clone().all(str::is_empty) {
@@ -41,14 +43,14 @@ impl TagFilter {
         }
         codes.sort_unstable();
         codes.dedup();
-        Ok(TagFilter::Codes(codes.into()))
+        Ok(Filter::Codes(codes.into()))
     }
 
-    /// Whether a message with that tags code (0: without a tag) is wanted.
+    /// Whether a message with that tags code (0: without a tag) may be wanted.
     pub fn matches(&self, code: i64) -> bool {
         match self {
-            TagFilter::All => true,
-            TagFilter::Codes(codes) => codes.binary_search(&(code as i32)).is_ok(),
+            Filter::All | Filter::Sql(_) => true,
+            Filter::Codes(codes) => codes.binary_search(&(code as i32)).is_ok(),
         }
     }
 }
@@ -64,14 +66,14 @@ mod tests {
     #[test]
     fn a_star_and_nothing_match_every_message() {
         for expression in ["*", ""] {
-            let filter = TagFilter::parse(expression).unwrap();
+            let filter = Filter::tags(expression).unwrap();
             assert!(filter.matches(code("A")) && filter.matches(0));
         }
     }
 
     #[test]
     fn tags_are_trimmed_and_blank_ones_dropped() {
-        let filter = TagFilter::parse("TagA ||TagB|| ||").unwrap();
+        let filter = Filter::tags("TagA ||TagB|| ||").unwrap();
         for (tag, wanted) in [("TagA", true), ("TagB", true), ("TagC", false)] {
             assert_eq!(filter.matches(code(tag)), wanted, "{tag}");
         }
@@ -80,21 +82,21 @@ mod tests {
 
     #[test]
     fn separators_alone_are_an_error_and_blank_tags_match_nothing() {
-        assert_eq!(TagFilter::parse("||"), Err(TagFilterError));
-        assert_eq!(TagFilter::parse("||||"), Err(TagFilterError));
-        let blank = TagFilter::parse(" || ").unwrap();
+        assert_eq!(Filter::tags("||"), Err(TagFilterError));
+        assert_eq!(Filter::tags("||||"), Err(TagFilterError));
+        let blank = Filter::tags(" || ").unwrap();
         assert!(!blank.matches(0) && !blank.matches(code("A")));
     }
 
     #[test]
     fn a_star_among_tags_is_a_tag() {
-        let filter = TagFilter::parse("* || A").unwrap();
+        let filter = Filter::tags("* || A").unwrap();
         assert!(filter.matches(code("*")) && !filter.matches(code("B")));
     }
 
     #[test]
     fn codes_are_compared_as_32_bits() {
-        let filter = TagFilter::parse("polygenelubricants").unwrap();
+        let filter = Filter::tags("polygenelubricants").unwrap();
         assert_eq!(code("polygenelubricants"), i64::from(i32::MIN));
         assert!(filter.matches(0x8000_0000), "not sign-extended");
     }
@@ -102,6 +104,6 @@ mod tests {
     #[test]
     fn tags_with_the_same_hash_both_pass() {
         assert_eq!(code("Aa"), code("BB"));
-        assert!(TagFilter::parse("Aa").unwrap().matches(code("BB")));
+        assert!(Filter::tags("Aa").unwrap().matches(code("BB")));
     }
 }

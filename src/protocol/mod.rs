@@ -11,3 +11,4 @@ pub mod header;
 pub mod message;
 pub mod names;
 pub mod request;
+pub mod sql;

@@ -46,6 +46,7 @@ use bytes::Bytes;
 use quorumlog_raft::env::{Env, WriterMode};
 use quorumlog_raft::{AppliedMark, LogReader, Position};
 
+use crate::protocol::filter::Filter;
 use apply::Grown;
 use keeper::{Keeper, Places};
 use log_bytes::LogBytes;
@@ -310,10 +311,10 @@ impl Store {
         self.shared.read().next_delivery(level)
     }
 
-    /// Reads messages of a queue from `from` on, skipping those whose tags code `matches` refuses.
+    /// Reads messages of a queue from `from` on, skipping those that `filter` refuses.
     /// `store_host` is written into the records.
     ///
-    /// One read looks at 4,096 messages at most: with a filter that matches few, go on from `next`.
+    /// One read looks at 4,096 messages at most, with SQL92 at 1 MiB: with a filter that matches few, go on from `next`.
     #[expect(clippy::too_many_arguments)]
     pub fn read(
         &self,
@@ -321,7 +322,7 @@ impl Store {
         queue: i32,
         from: i64,
         limits: ReadLimits,
-        matches: &dyn Fn(i64) -> bool,
+        filter: &Filter,
         store_host: SocketAddrV4,
         wait: Wait,
     ) -> Result<ReadOutcome, StoreError> {
@@ -330,7 +331,7 @@ impl Store {
             queue,
             from,
             limits,
-            matches,
+            filter,
             store_host,
             wait,
         })

@@ -17,10 +17,16 @@ use super::queue::{Chunk, Located};
 use super::queue_item::Item;
 use super::shared::Shared;
 use super::{ReadLimits, ReadOutcome, StoreError, Wait};
-use crate::protocol::message::{Record, fill_in};
+use crate::protocol::filter::Filter;
+use crate::protocol::message::{self, Record, fill_in};
+use crate::protocol::sql::Sql;
 
 /// Items looked at by one read: a filter that matches nothing must not hold a thread for long.
 const EXAMINED_MAX: usize = 4096;
+/// Bytes of records that one read looks into for an SQL92 filter; fewer for one with many comparisons.
+const EXAMINED_BYTES_MAX: usize = 1024 * 1024;
+/// So many comparisons take about as long as reading their message.
+const COMPARISONS_PER_READ: usize = 16;
 /// Items copied out of the active segment at once.
 const CHUNK_ITEMS_MAX: usize = 512;
 /// Bytes read at once from the log, when several records are.
@@ -45,7 +51,7 @@ pub(super) struct Request<'a> {
     pub queue: i32,
     pub from: i64,
     pub limits: ReadLimits,
-    pub matches: &'a dyn Fn(i64) -> bool,
+    pub filter: &'a Filter,
     pub store_host: SocketAddrV4,
     pub wait: Wait,
 }
@@ -79,6 +85,9 @@ impl Shared {
                 max,
             });
         }
+        if let Filter::Sql(sql) = request.filter {
+            return self.read_by_properties(request, sql, &bounds);
+        }
         let Some((picks, next)) = self.select(request, bounds)? else {
             return Ok(ReadOutcome::WouldBlock);
         };
@@ -97,6 +106,60 @@ impl Shared {
             Some(records) => ReadOutcome::Found {
                 records,
                 count: picks.len(),
+                next,
+                min,
+                max,
+            },
+        })
+    }
+
+    /// The index knows no properties: reads all messages, some at a time, and keeps those that match.
+    fn read_by_properties(
+        &self,
+        request: &Request<'_>,
+        sql: &Sql,
+        bounds: &Bounds,
+    ) -> Result<ReadOutcome, StoreError> {
+        let (min, max, limits) = (bounds.min, bounds.max, request.limits);
+        let mut budget = EXAMINED_BYTES_MAX / sql.comparisons().div_ceil(COMPARISONS_PER_READ);
+        let (mut kept, mut count, mut next) = (BytesMut::new(), 0, request.from);
+        'reading: while next < max && budget > 0 {
+            let some = Request {
+                from: next,
+                filter: &Filter::All,
+                limits: ReadLimits {
+                    messages_max: 32,
+                    bytes_max: budget,
+                },
+                ..*request
+            };
+            let records = match self.read_queue(&some)? {
+                ReadOutcome::Found { records, .. } => records,
+                other if next == request.from => return Ok(other),
+                _ => break,
+            };
+            budget = budget.saturating_sub(records.len());
+            for record in message::records(&records).into_iter().flatten() {
+                if sql.matches(record.properties()) {
+                    if count > 0 && kept.len() + record.len() > limits.bytes_max {
+                        break 'reading;
+                    }
+                    kept.extend_from_slice(record.bytes());
+                    count += 1;
+                }
+                next = record.queue_offset() + 1;
+                if count >= limits.messages_max.max(1) {
+                    break 'reading;
+                }
+            }
+        }
+        // The queue may have grown meanwhile.
+        let (records, max) = (kept.freeze(), max.max(next));
+        Ok(match count {
+            0 => ReadOutcome::NoneMatched { next, min, max },
+            _ => ReadOutcome::Found {
+                records,
+                count,
                 next,
                 min,
                 max,
@@ -141,7 +204,7 @@ impl Shared {
                 return Ok(None);
             };
             for item in &items[range] {
-                if (request.matches)(item.tags_code()) {
+                if request.filter.matches(item.tags_code()) {
                     let length = item.length as usize;
                     let full = picks.len() == messages_max
                         || (!picks.is_empty() && bytes + length > limits.bytes_max);

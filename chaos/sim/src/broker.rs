@@ -12,6 +12,7 @@ use quorumlog::cluster::peer_slot::PeerSlot;
 use quorumlog::cluster::request::{Listener, PeerReply, ReplyTo, Request};
 use quorumlog::cluster::router::Router;
 pub use quorumlog::config::Config;
+use quorumlog::protocol::filter::Filter;
 use quorumlog::protocol::frame::Frame;
 use quorumlog::store::{Machine, ReadLimits, ReadOutcome, Store, StoreOptions, Wait};
 use quorumlog_raft::env::Env;
@@ -89,7 +90,7 @@ impl Running {
         let host = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
         let read = self
             .store
-            .read(topic, queue, from, limits, &|_| true, host, Wait::Yes);
+            .read(topic, queue, from, limits, &Filter::All, host, Wait::Yes);
         match read.map_err(|error| error.to_string())? {
             ReadOutcome::Found { records, next, .. } => Ok((records, next)),
             other => Err(format!("{other:?}")),

@@ -1,6 +1,6 @@
 //! The groups of this node, and where each connection is registered in them. What one group knows is `group`'s.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::bounds::{BYTES_PER_REGISTRATION, ClientsError, REGISTRATIONS_MAX, SUBSCRIPTION_BYTES};
 use super::group::{Channel, Consumers, Member, MemberConnection, remove_connection};
@@ -9,6 +9,8 @@ use crate::protocol::body::{ConsumerData, Heartbeat, Subscription};
 pub(super) struct State<C> {
     pub consumers: BTreeMap<String, Consumers<C>>,
     pub producers: BTreeMap<String, BTreeMap<String, Member<C>>>,
+    /// The groups of each producer, by its client id.
+    pub producer_groups: BTreeMap<String, BTreeSet<String>>,
     /// Where each connection is registered, so that its end costs no search, and what each registration costs.
     pub registrations: BTreeMap<u64, BTreeMap<Registration, usize>>,
     pub registrations_count: usize,
@@ -132,7 +134,13 @@ impl<C: Channel> State<C> {
         match registration.kind {
             Kind::Producer => {
                 if let Some(members) = self.producers.get_mut(&registration.group) {
-                    remove_connection(members, &registration.client, connection_id);
+                    if remove_connection(members, &registration.client, connection_id).is_some()
+                        && let Some(groups) = self.producer_groups.get_mut(&registration.client)
+                        && groups.remove(&registration.group)
+                        && groups.is_empty()
+                    {
+                        self.producer_groups.remove(&registration.client);
+                    }
                     if members.is_empty() {
                         self.producers.remove(&registration.group);
                     }

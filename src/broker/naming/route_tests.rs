@@ -1,11 +1,9 @@
 //! Routes in text form: one line for each broker name.
 
-use std::time::Duration;
-
 use quorumlog_raft::Role;
 
 use super::*;
-use crate::config::{AckPolicy, GroupKeys};
+use crate::config::GroupKeys;
 
 fn config() -> Config {
     let ids = 1..=3u64;
@@ -23,29 +21,7 @@ fn config() -> Config {
             names: ids.clone().map(|id| (id, format!("n{}", id - 1))).collect(),
             peers: ids.map(|id| (id, format!("10.0.0.{id}:40911"))).collect(),
         },
-        sync_flush: true,
-        flush_interval: Duration::from_millis(500),
-        segment_bytes: 64 << 20,
-        heartbeat: Duration::from_millis(50),
-        election_min: Duration::from_millis(150),
-        election_max: Duration::from_millis(300),
-        disk_reserve: 0,
-        write_fronts: true,
-        write_hold: Duration::from_secs(1),
-        deduplicate: true,
-        part: None,
-        controllers: None,
-        acks: AckPolicy::default(),
-        name_servers: Vec::new(),
-        slave_read: false,
-        in_memory_percent: 40,
-        auto_create_topic: true,
-        auto_create_group: true,
-        default_topic_queues: 8,
-        message_bytes_max: 4 << 20,
-        delay_levels: Vec::new(),
-        promises: Vec::new(),
-        warnings: Vec::new(),
+        ..Config::parse("brokerIP1=10.0.0.1", "b.conf").unwrap()
     }
 }
 

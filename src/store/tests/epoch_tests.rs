@@ -3,6 +3,7 @@
 use quorumlog_raft::StateMachine;
 
 use super::world::{Message, Node, stored, topic};
+use crate::protocol::filter::Filter;
 use crate::protocol::message::Record;
 use crate::store::*;
 
@@ -21,7 +22,7 @@ fn read_on(node: &Node, mut from: i64) -> Vec<i64> {
     };
     let mut offsets = Vec::new();
     loop {
-        match node.read_limited("orders", 0, from, limits, &|_| true) {
+        match node.read_limited("orders", 0, from, limits, &Filter::All) {
             ReadOutcome::Found { next, records, .. } => {
                 offsets.push(Record::parse(&records).unwrap().queue_offset());
                 from = next;

@@ -3,7 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use super::world::{HOST, Message, Node, stored, topic};
+use crate::protocol::filter::Filter;
 use crate::protocol::message::{Record, tags_code};
+use crate::protocol::sql::Sql;
 use crate::store::log_bytes::LogBytes;
 use crate::store::*;
 
@@ -16,6 +18,10 @@ fn node(segment_bytes: u64) -> Node {
     let mut node = Node::new(segment_bytes);
     node.command(Command::PutTopic(topic("orders", 4)));
     node
+}
+
+fn only(tag: &str) -> Filter {
+    Filter::tags(tag).unwrap()
 }
 
 fn found(outcome: ReadOutcome) -> (usize, i64) {
@@ -38,7 +44,7 @@ fn records_are_filled_in() {
     let other = std::net::SocketAddrV4::new([1, 2, 3, 4].into(), 5);
     let outcome = node
         .store
-        .read("orders", 1, 1, ALL, &|_| true, other, Wait::No);
+        .read("orders", 1, 1, ALL, &Filter::All, other, Wait::No);
     let ReadOutcome::Found { records, .. } = outcome.unwrap() else {
         panic!("not found");
     };
@@ -75,7 +81,7 @@ fn limits_hold_but_for_the_first_message() {
             messages_max,
             bytes_max,
         };
-        found(node.read_limited("orders", 0, 0, limits, &|_| true))
+        found(node.read_limited("orders", 0, 0, limits, &Filter::All))
     };
     assert_eq!(read(3, usize::MAX), (3, 3));
     assert_eq!(read(0, usize::MAX), (1, 1));
@@ -92,7 +98,7 @@ fn messages_that_do_not_match_are_skipped() {
         let tag = ["A", "B"][number % 2];
         stored(node.send(&Message::new("orders", 0, "m").tag(tag)));
     }
-    let only_b = |code| code == tags_code(Some("B"));
+    let only_b = only("B");
     assert_eq!(
         found(node.read_limited("orders", 0, 0, ALL, &only_b)),
         (5, 10)
@@ -107,7 +113,7 @@ fn messages_that_do_not_match_are_skipped() {
         (2, 5)
     );
     assert!(matches!(
-        node.read_limited("orders", 0, 3, ALL, &|_| false),
+        node.read_limited("orders", 0, 3, ALL, &only("none")),
         ReadOutcome::NoneMatched {
             next: 10,
             min: 0,
@@ -118,7 +124,7 @@ fn messages_that_do_not_match_are_skipped() {
     stored(node.send(&Message::new("orders", 1, "m").tag("negative-hash")));
     assert!(with_sign < 0);
     assert_eq!(
-        found(node.read_limited("orders", 1, 0, ALL, &|code| code == with_sign)),
+        found(node.read_limited("orders", 1, 0, ALL, &only("negative-hash"))),
         (1, 1)
     );
 }
@@ -129,11 +135,39 @@ fn one_read_looks_at_a_bounded_number_of_messages() {
     for _ in 0..5 {
         stored(node.send(&Message::new("orders", 0, "m").batch(1_000)));
     }
-    let none = node.read_limited("orders", 0, 0, ALL, &|_| false);
+    let none = node.read_limited("orders", 0, 0, ALL, &only("none"));
     let ReadOutcome::NoneMatched { next, .. } = none else {
         panic!("{none:?}");
     };
     assert!((4_096..5_000).contains(&next), "{next}");
+}
+
+#[test]
+fn a_read_by_properties_keeps_its_limits_and_skips_no_match() {
+    let mut node = node(1 << 30);
+    for number in 0..100 {
+        let tag = ["A", "B"][number % 2];
+        stored(node.send(&Message::new("orders", 0, "m").tag(tag)));
+        stored(node.send(&Message::new("orders", 1, &"m".repeat(20_000))));
+    }
+    let size = node.read_all("orders", 0)[0].len();
+    let only_b = Filter::Sql(Sql::parse("TAGS = 'B'").unwrap().into());
+    let read = |queue, messages_max, bytes_max| {
+        let limits = ReadLimits {
+            messages_max,
+            bytes_max,
+        };
+        node.read_limited("orders", queue, 0, limits, &only_b)
+    };
+    assert_eq!(found(read(0, 1_000, usize::MAX)), (50, 100));
+    assert_eq!(found(read(0, 20, usize::MAX)), (20, 40));
+    assert_eq!(found(read(0, 20, 3 * size)), (3, 7));
+    assert_eq!(found(read(0, 20, 0)), (1, 3));
+    let none = read(1, 20, 0);
+    assert!(
+        matches!(none, ReadOutcome::NoneMatched { next: 50..60, .. }),
+        "{none:?}"
+    );
 }
 
 #[test]
@@ -145,7 +179,7 @@ fn neighbouring_records_are_read_at_once() {
     let reads = || node.log.reads.swap(0, Ordering::Relaxed);
     reads();
     assert_eq!(
-        found(node.read_limited("orders", 0, 0, ALL, &|_| true)),
+        found(node.read_limited("orders", 0, 0, ALL, &Filter::All)),
         (32, 32)
     );
     assert_eq!(reads(), 1);
@@ -170,7 +204,7 @@ fn records_far_apart_are_read_one_by_one_and_long_rows_in_pieces() {
     }
     node.log.reads.store(0, Ordering::Relaxed);
     assert_eq!(
-        found(node.read_limited("orders", 0, 0, ALL, &|_| true)),
+        found(node.read_limited("orders", 0, 0, ALL, &Filter::All)),
         (5, 5)
     );
     assert_eq!(
@@ -189,7 +223,7 @@ fn a_read_never_spans_two_segments() {
     }
     assert!(node.log.committed(50).segment > 0);
     assert_eq!(
-        found(node.read_limited("orders", 0, 0, ALL, &|_| true)),
+        found(node.read_limited("orders", 0, 0, ALL, &Filter::All)),
         (50, 50)
     );
 }
@@ -202,7 +236,7 @@ fn a_read_that_would_wait_says_so() {
     }
     let read = |wait| {
         node.store
-            .read("orders", 0, 0, ALL, &|_| true, HOST, wait)
+            .read("orders", 0, 0, ALL, &Filter::All, HOST, wait)
             .unwrap()
     };
     node.log.cold.store(true, Ordering::Relaxed);
@@ -216,7 +250,7 @@ fn a_read_that_would_wait_says_so() {
     node.files.cold.store(true, Ordering::Relaxed);
     let read = |wait| {
         node.store
-            .read("orders", 0, 0, ALL, &|_| true, HOST, wait)
+            .read("orders", 0, 0, ALL, &Filter::All, HOST, wait)
             .unwrap()
     };
     assert!(matches!(read(Wait::No), ReadOutcome::WouldBlock));
@@ -235,7 +269,7 @@ fn a_damaged_record_is_never_returned() {
         node.log.flip(at);
         let read = node
             .store
-            .read("orders", 0, 0, ALL, &|_| true, HOST, Wait::Yes);
+            .read("orders", 0, 0, ALL, &Filter::All, HOST, Wait::Yes);
         let Err(StoreError::Damaged { position: told, .. }) = read else {
             panic!("byte {at}: {read:?}");
         };

@@ -8,6 +8,7 @@ use quorumlog_raft::StateMachine;
 use quorumlog_raft::env::Files;
 
 use super::world::{HOST, Message, Node, stored, topic};
+use crate::protocol::filter::Filter;
 use crate::store::log_bytes::LogBytes;
 use crate::store::*;
 
@@ -188,7 +189,7 @@ fn damage_of_an_index_file_while_running_is_an_error_until_the_restart() {
             bytes_max: 1 << 20,
         };
         node.store
-            .read("orders", queue, 0, limits, &|_| true, HOST, Wait::Yes)
+            .read("orders", queue, 0, limits, &Filter::All, HOST, Wait::Yes)
     };
     assert!(read(0).is_ok());
     assert!(matches!(read(2), Err(StoreError::Index { .. })));

@@ -9,6 +9,7 @@ use quorumlog_raft::env::Env;
 
 use super::fake_log::FakeLog;
 use super::world::{HOST, Message, topic};
+use crate::protocol::filter::Filter;
 use crate::store::*;
 
 fn open(dir: &Path, log: &FakeLog) -> (Store, Machine) {
@@ -31,7 +32,7 @@ fn read(store: &Store, from: i64) -> (Bytes, i64) {
         messages_max: 1_000,
         bytes_max: 1 << 30,
     };
-    let outcome = store.read("orders", 0, from, limits, &|_| true, HOST, Wait::Yes);
+    let outcome = store.read("orders", 0, from, limits, &Filter::All, HOST, Wait::Yes);
     match outcome.unwrap() {
         ReadOutcome::Found { records, next, .. } => (records, next),
         other => panic!("{other:?}"),

@@ -10,6 +10,7 @@ use quorumlog_raft::env::{Env, WriterMode};
 
 use super::fake_log::FakeLog;
 use super::mem_files::MemFiles;
+use crate::protocol::filter::Filter;
 use crate::protocol::message::{NewRecord, push_property};
 use crate::store::*;
 
@@ -86,7 +87,7 @@ impl Node {
             messages_max: 32,
             bytes_max: 256 * 1024,
         };
-        self.read_limited(topic, queue, from, limits, &|_| true)
+        self.read_limited(topic, queue, from, limits, &Filter::All)
     }
 
     pub fn read_limited(
@@ -95,10 +96,10 @@ impl Node {
         queue: i32,
         from: i64,
         limits: ReadLimits,
-        matches: &dyn Fn(i64) -> bool,
+        filter: &Filter,
     ) -> ReadOutcome {
         self.store
-            .read(topic, queue, from, limits, matches, HOST, Wait::Yes)
+            .read(topic, queue, from, limits, filter, HOST, Wait::Yes)
             .unwrap()
     }
 
