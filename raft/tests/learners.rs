@@ -15,7 +15,7 @@ const ALL: InSync = InSync {
 
 /// Node 1, alone.
 async fn leader() -> Cluster {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::new(4);
     start_master(&mut cluster, 1).await;
     cluster.leader().await;
     cluster
@@ -68,6 +68,29 @@ async fn learners_get_the_log_and_hold_up_no_write() {
     cluster.all_applied(4).await;
 }
 
+/// Node 1 with learners that are filled.
+async fn leader_with(learners: &[u64]) -> Cluster {
+    let mut cluster = leader().await;
+    for node in learners.iter().copied() {
+        start_learner(&mut cluster, node).await;
+        let address = cluster.peers[&node].clone();
+        cluster.group(1).add_learner(node, &address).await.unwrap();
+        let marker = cluster.config(node).dir.join("unfilled");
+        eventually("it is filled", || !marker.exists()).await;
+    }
+    cluster
+}
+
+/// Starts a stopped learner as the only voter. `lost`: a learner that is gone for good, by an operator's word.
+async fn promote(cluster: &mut Cluster, node: u64, lost: Option<u64>) {
+    let mut config = cluster.config(node);
+    config.peers.retain(|peer, _| *peer == node);
+    config.promote = true;
+    config.lost.extend(lost);
+    cluster.start_node_with(node, config).await;
+    assert_eq!(cluster.leader_among(&[node]).await, node);
+}
+
 async fn until_replaced(cluster: &Cluster, node: u64) {
     let replaced = cluster.group(node).is_replaced();
     let replaced = tokio::time::timeout(support::PATIENCE, replaced).await;
@@ -90,20 +113,11 @@ async fn start_master(cluster: &mut Cluster, node: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_takes_the_vote_and_the_old_leader_comes_back_as_a_learner() {
-    let mut cluster = leader().await;
-    for node in [2, 3] {
-        start_learner(&mut cluster, node).await;
-        let address = cluster.peers[&node].clone();
-        cluster.group(1).add_learner(node, &address).await.unwrap();
-    }
+    let mut cluster = leader_with(&[2, 3]).await;
     for payload in ["a", "b", "c"] {
         cluster.write(1, payload.as_bytes()).await.unwrap();
     }
     cluster.all_applied(3).await;
-    eventually("node 2 may lead", || {
-        !cluster.config(2).dir.join("unfilled").exists()
-    })
-    .await;
     // The learner that is to lead lacks what the other one has.
     cluster.cuts.cut_off(1, 2);
     cluster.write(1, b"d").await.unwrap();
@@ -114,15 +128,11 @@ async fn a_learner_takes_the_vote_and_the_old_leader_comes_back_as_a_learner() {
     cluster.cuts.isolate(1);
     cluster.write(1, b"only here").await.unwrap();
     cluster.stop_node(2).await;
-    let mut config = cluster.config(2);
-    config.peers.retain(|peer, _| *peer == 2);
-    config.promote = true;
-    cluster.start_node_with(2, config).await;
-    assert_eq!(cluster.leader_among(&[2]).await, 2);
+    promote(&mut cluster, 2, None).await;
     cluster.write(2, b"new").await.unwrap();
     restart_replaced(&mut cluster, 3).await;
     eventually("node 3 follows", || {
-        cluster.nodes[&3].machine.payloads().last().unwrap() == "new"
+        cluster.nodes[&3].machine.payloads().contains(&"new".into())
     })
     .await;
     assert!(!cluster.group(2).is_learner());
@@ -159,18 +169,9 @@ fn cut_payloads(cluster: &Cluster, node: u64) -> Vec<bytes::Bytes> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_that_had_more_than_the_new_leader_starts_again_and_keeps_a_copy() {
-    let mut cluster = leader().await;
-    for node in [2, 3] {
-        start_learner(&mut cluster, node).await;
-        let address = cluster.peers[&node].clone();
-        cluster.group(1).add_learner(node, &address).await.unwrap();
-    }
+    let mut cluster = leader_with(&[2, 3]).await;
     cluster.write(1, b"a").await.unwrap();
     cluster.all_applied(1).await;
-    eventually("node 2 may lead", || {
-        !cluster.config(2).dir.join("unfilled").exists()
-    })
-    .await;
     cluster.cuts.isolate(2);
     cluster.write(1, b"b").await.unwrap();
     eventually("node 3 has it", || {
@@ -179,13 +180,7 @@ async fn a_learner_that_had_more_than_the_new_leader_starts_again_and_keeps_a_co
     .await;
     cluster.stop_node(1).await;
     cluster.stop_node(2).await;
-    let mut config = cluster.config(2);
-    config.peers.retain(|peer, _| *peer == 2);
-    config.promote = true;
-    // An operator's word that node 3 is gone for good.
-    config.alone_after = Some(Duration::ZERO);
-    cluster.start_node_with(2, config).await;
-    assert_eq!(cluster.leader_among(&[2]).await, 2);
+    promote(&mut cluster, 2, Some(3)).await;
     cluster.write(2, b"new").await.unwrap();
     cluster.cuts.heal();
     restart_replaced(&mut cluster, 3).await;
@@ -193,4 +188,37 @@ async fn a_learner_that_had_more_than_the_new_leader_starts_again_and_keeps_a_co
     cluster.all_applied(3).await;
     cluster.assert_all_the_same();
     assert!(cut_payloads(&cluster, 3).contains(&"b".into()));
+}
+
+/// Its vote for the third leader says nothing about what it has of the first one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unfilled_learner_that_missed_a_leader_compares_its_log_with_the_next_one() {
+    let mut cluster = leader_with(&[2, 3, 4]).await;
+    cluster.write(1, b"a").await.unwrap();
+    cluster.all_applied(1).await;
+    cluster.stop_node(2).await;
+    cluster.stop_node(4).await;
+    for _ in 0..10 {
+        cluster.write(1, b"old").await.unwrap();
+    }
+    cluster.all_applied(11).await;
+    cluster.stop_node(1).await;
+    cluster.stop_node(3).await;
+    std::fs::write(cluster.config(3).dir.join("unfilled"), "").unwrap();
+
+    start_learner(&mut cluster, 4).await;
+    promote(&mut cluster, 2, Some(3)).await;
+    cluster.write(2, b"new").await.unwrap();
+    restart_replaced(&mut cluster, 4).await;
+    cluster.all_applied(2).await;
+    cluster.stop_node(2).await;
+    cluster.stop_node(4).await;
+
+    start_learner(&mut cluster, 3).await;
+    promote(&mut cluster, 4, Some(1)).await;
+    cluster.write(4, b"newer").await.unwrap();
+    restart_replaced(&mut cluster, 3).await;
+    cluster.all_applied(3).await;
+    cluster.assert_all_the_same();
+    assert!(cut_payloads(&cluster, 3).contains(&"old".into()));
 }

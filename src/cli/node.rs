@@ -56,6 +56,7 @@ pub(super) async fn start(
     let service = Arc::new(slot.clone());
     let lost = slave::lost_slaves(&config);
     let group_config = GroupConfig {
+        leaders: slave::leaders(&config).await,
         lost: lost.clone(),
         accept_empty: args.accept_empty,
         promote,

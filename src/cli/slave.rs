@@ -9,7 +9,7 @@ use quorumlog_chaos::wire::{Connection, Frame, WireError, resolve};
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::identity_of;
 use quorumlog_raft::{Group, NodeId};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::CliError;
 use crate::config::{Config, Copies, GroupKeys, Part};
@@ -146,6 +146,18 @@ pub(super) async fn watch_lost_slaves(config: Config, group: Group, mut lost: BT
             let silent = group.silent(Duration::from_nanos(1));
             lost.retain(|slave| silent.contains(slave));
         }
+    }
+}
+
+/// The master of a slave, if it is found at once: the slave compares its log with it before it starts.
+pub(super) async fn leaders(config: &Config) -> BTreeMap<NodeId, String> {
+    if !matches!(config.part, Some(Part::Slave { .. })) {
+        return BTreeMap::new();
+    }
+    let own = (config.group.name.clone(), config.group.node);
+    match timeout(TRY_AGAIN, ask_master(config, Some(&own))).await {
+        Ok(Ok(master)) => BTreeMap::from([(master.node, master.ha_address)]),
+        _ => BTreeMap::new(),
     }
 }
 

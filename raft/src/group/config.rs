@@ -38,6 +38,8 @@ pub struct GroupConfig {
     pub peers: BTreeMap<NodeId, String>,
     /// This node follows without a vote: it neither founds the group nor leads.
     pub is_learner: bool,
+    /// Where a learner's leader may be, which its log need not name yet.
+    pub leaders: BTreeMap<NodeId, String>,
     /// An operator gives this node, a learner until now, the only vote.
     pub promote: bool,
     /// Learners may follow this node, and one of them may have got the only vote while it was away. How long to wait for
@@ -80,6 +82,7 @@ impl GroupConfig {
             node,
             peers: peers.clone(),
             is_learner: false,
+            leaders: BTreeMap::new(),
             promote: false,
             alone_after: None,
             lost: BTreeSet::new(),

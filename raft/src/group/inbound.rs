@@ -20,12 +20,12 @@ use super::disk_space::DiskSpace;
 use super::lost_data::LostDataGuard;
 use super::only_vote;
 use super::view::LeaderCommitIndex;
-use crate::log::Log;
+use crate::log::{Log, Vote};
 use crate::peer::{ConfigChecksum, Inbound, LaterEpoch, PeerStatus};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
 use crate::storage::entry::TypeConfig;
-use crate::types::{NodeId, PeerService, Role, View, epoch_of};
+use crate::types::{EntryId, NodeId, PeerService, Role, View, epoch_of};
 
 /// Pause between the nodes that may campaign when their leader's connection broke, so that the first one has
 /// the votes (durably) before the next one asks.
@@ -142,6 +142,13 @@ fn hear(
     });
 }
 
+/// Whether a log that ends with `last` is known to be the beginning of that of the leader of `epoch`.
+fn may_follow(epoch: u64, last: Option<EntryId>, vote: Option<Vote>, compared: u64) -> bool {
+    // Only a leader that was let in commits the vote: one that was merely granted says nothing about the log.
+    let followed = vote.is_some_and(|vote| vote.committed && epoch_of(vote.term) == epoch);
+    followed || last.is_none_or(|last| epoch <= compared.max(epoch_of(last.term)))
+}
+
 /// Turns away the leader of a later epoch than that of this log, which may have entries that the leader lacks: the node starts
 /// again, and compares the two.
 fn check_epoch(
@@ -153,13 +160,8 @@ fn check_epoch(
     let Some(later_epoch) = later_epoch else {
         return Ok(());
     };
-    let Some(last) = log.appended() else {
-        return Ok(());
-    };
     let epoch = epoch_of(request.vote.leader_id.term);
-    // A log that was empty has nothing but what the leader sent that it gave its vote to.
-    let is_filled_by = || log.vote().is_some_and(|vote| epoch_of(vote.term) == epoch);
-    if epoch <= compared.max(epoch_of(last.term)) || (log.needs_resync() && is_filled_by()) {
+    if may_follow(epoch, log.appended(), log.vote(), compared) {
         return Ok(());
     }
     later_epoch.send_replace(true);
@@ -371,6 +373,34 @@ impl Inbound for RaftInbound {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::first_term_of;
+
+    #[test]
+    fn a_later_epoch_is_followed_only_with_a_log_that_was_empty_or_compared() {
+        // Epochs of the last entry, of the vote, and of the comparison; the leader's is 4.
+        for (last, (voted, committed), compared, expected) in [
+            (None, (0, false), 0, true),
+            (Some(4), (4, false), 0, true),
+            (Some(0), (0, true), 4, true),
+            (Some(0), (4, true), 0, true),
+            (Some(0), (4, false), 0, false),
+            (Some(0), (2, true), 2, false),
+        ] {
+            let last = last
+                .map(first_term_of)
+                .map(|term| EntryId { term, index: 9 });
+            let vote = Vote {
+                term: first_term_of(voted),
+                voted_for: 1,
+                committed,
+            };
+            assert_eq!(
+                may_follow(4, last, Some(vote), compared),
+                expected,
+                "{last:?} {vote:?}"
+            );
+        }
+    }
 
     #[test]
     fn a_young_process_is_bound_by_what_the_one_before_may_have_answered() {

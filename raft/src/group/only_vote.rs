@@ -107,6 +107,7 @@ pub(super) async fn settle(
         .iter()
         .filter(|(node, peer)| **node != config.node && !peer.address.is_empty())
         .map(|(node, peer)| (*node, peer.address.clone()))
+        .chain(config.leaders.clone())
         .collect();
     if promoted && log.needs_resync() {
         return Err(StartError::State(format!(

@@ -59,6 +59,9 @@ pub(super) async fn start(
     let machine = Machine::new(log.clone(), machine).map_err(|error| core(&error))?;
     let applied = machine.applied();
     let links = Links::start(&us, &config.peers, env.net.clone());
+    for (node, address) in &config.leaders {
+        links.meet(*node, address);
+    }
     let founds = (!config.is_learner).then_some(tag);
     let lost_data = LostDataGuard::new(config.node, log.clone(), links.clone(), founds);
     let lost_data = Arc::new(lost_data);
