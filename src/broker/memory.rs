@@ -2,9 +2,12 @@
 
 use std::sync::LazyLock;
 
+use futures_util::FutureExt;
 use quorumlog_raft::Role;
 
 use super::node::Node;
+use crate::cluster::Freshness;
+use crate::store::GroupConfig;
 
 /// The machine's memory, bytes; 0 when it cannot be told.
 static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(|| {
@@ -27,29 +30,42 @@ impl Node {
         *MEMORY_BYTES / 100 * self.config.in_memory_percent
     }
 
-    /// Where a consumer is to pull next that is at `offset` of a queue: from the leader, unless it is so far back that a follower
-    /// should read the disk for it.
-    pub fn broker_for(&self, topic: &str, queue: i32, offset: i64) -> u64 {
-        let leads = self.cluster.group.view().borrow().role == Role::Leader;
-        if !self.config.slave_read || !leads {
+    /// Where a consumer is to pull next that is at `offset` of a queue: from the broker that its group names, which is another
+    /// one while it is so far back that the disk is read for it.
+    pub fn broker_for(&self, group: &GroupConfig, topic: &str, queue: i32, offset: i64) -> u64 {
+        if !self.config.slave_read {
             return self.suggested_broker();
         }
         let behind = self.store.bytes_behind(topic, queue, offset);
-        match behind.is_some_and(|behind| behind > self.recent_bytes()) {
-            true => self.follower_for_old_messages(),
-            false => None,
+        let is_slow = behind.is_some_and(|behind| behind > self.recent_bytes());
+        let wanted = match is_slow {
+            true => group.broker_id_when_slow,
+            false => group.broker_id,
+        };
+        if wanted == 0 {
+            return self.suggested_broker();
         }
-        .unwrap_or_else(|| self.suggested_broker())
+        let followers = self.serving_followers();
+        if followers.contains(&wanted) {
+            return wanted;
+        }
+        let other = followers.into_iter().min().filter(|_| is_slow);
+        other.unwrap_or_else(|| self.suggested_broker())
     }
 
-    /// RocketMQ's default for slow consumers is broker 1; another one where that is not there.
-    fn follower_for_old_messages(&self) -> Option<u64> {
+    /// The broker ids of followers that serve reads and keep up. A follower knows that only of itself.
+    fn serving_followers(&self) -> Vec<u64> {
+        if self.cluster.group.view().borrow().role != Role::Leader {
+            let stays = self.stopping().now_or_never().is_none();
+            let serves = stays && matches!(self.cluster.freshness(), Freshness::Current);
+            return Vec::from_iter(serves.then(|| self.config.broker_id()));
+        }
         let in_sync = self.cluster.acks.in_sync();
         let nodes = self.store.nodes().into_iter();
         let followers = nodes.filter(|node| {
             node.node != self.id() && node.slave_read && in_sync.contains(&node.node)
         });
-        followers.map(|node| node.broker_id).min()
+        followers.map(|node| node.broker_id).collect()
     }
 }
 

@@ -8,6 +8,7 @@ mod consumer_list;
 mod controller;
 mod delay;
 mod disk_reads;
+mod groups;
 mod heartbeat;
 pub mod held_pulls;
 mod housekeeping;
@@ -52,6 +53,7 @@ pub fn routes() -> Routes<Node> {
         locks::ROUTES,
         send_back::ROUTES,
         topics::ROUTES,
+        groups::ROUTES,
         lookups::ROUTES,
         replicas::ROUTES,
         controller::ROUTES,

@@ -20,7 +20,7 @@ use crate::protocol::codes::{request as code, response};
 use crate::protocol::filter::Filter;
 use crate::protocol::frame::Reply;
 use crate::protocol::request::{PULL_COMMIT_OFFSET, Pull};
-use crate::store::{ReadLimits, ReadOutcome, StoreError, Wait};
+use crate::store::{GroupConfig, ReadLimits, ReadOutcome, StoreError, Wait};
 
 /// What a pull may take, beside the time that it waits for a message.
 const TIME_LIMIT: Duration = Duration::from_secs(5);
@@ -55,6 +55,7 @@ fn hold_wanted(request: &Request) -> Duration {
 
 /// A pull that passed its checks.
 struct Plan {
+    group: GroupConfig,
     topic: Arc<str>,
     queue: i32,
     limits: ReadLimits,
@@ -87,11 +88,14 @@ async fn pull(node: &Node, request: &Request) -> Result<Reply, Refusal> {
             Err(Refusal::NotHere(Box::new(reply)))
         }
         response::PULL_NOT_FOUND => hold(node, request, &plan, found).await,
-        _ => {
-            let next = node.broker_for(&plan.topic, plan.queue, found.next);
-            Ok(found.reply(plan.topic_sys_flag, next))
-        }
+        _ => Ok(reply(node, &plan, found)),
     }
+}
+
+/// What was found, and where to pull next.
+fn reply(node: &Node, plan: &Plan, found: PullAnswer) -> Reply {
+    let next = node.broker_for(&plan.group, &plan.topic, plan.queue, found.next);
+    found.reply(plan.topic_sys_flag, next)
 }
 
 /// All checks in RocketMQ's order, then the filter; stores the offset that the pull commits.
@@ -125,6 +129,7 @@ fn plan(node: &Node, pull: &Pull<'_>, request: &Request) -> Result<Plan, PullRef
         node.offset_commits.commit_by_pull(&key, pull.commit_offset);
     }
     Ok(Plan {
+        group,
         topic: Arc::from(pull.topic),
         queue: pull.queue_id,
         limits: limits(pull, request.forwarded_by.is_some()),
@@ -188,7 +193,7 @@ async fn hold(
         if end.is_some_and(|(_, end)| end != from) {
             let found = read(node, request, plan, from).await?;
             if !is_nothing(&found) {
-                return Ok(found.reply(plan.topic_sys_flag, node.suggested_broker()));
+                return Ok(reply(node, plan, found));
             }
             from = found.next;
             tokio::task::yield_now().await;
@@ -220,7 +225,7 @@ async fn nothing_new(
     let certain = node.cluster.becomes_current(CERTAIN_WITHIN).await;
     let found = read(node, request, plan, from).await?;
     match found.code == response::SUCCESS || certain {
-        true => Ok(found.reply(plan.topic_sys_flag, node.suggested_broker())),
+        true => Ok(reply(node, plan, found)),
         false => Err(outdated()),
     }
 }

@@ -17,7 +17,7 @@ use crate::protocol::request::CreateTopic;
 use crate::store::{Command, TopicConfig, WriteOutcome};
 
 /// More queues than this in one topic are refused: each costs memory on every node.
-const QUEUES_MAX: i32 = 16 * 1024;
+pub(super) const QUEUES_MAX: i32 = 16 * 1024;
 /// All permission bits: read 4, write 2, inherit 1.
 const PERM_BITS: u32 = 7;
 /// Longest text of a topic's attributes, bytes: every look at the topic copies it.
@@ -76,23 +76,31 @@ fn done(_: &Node, _: &Request, _: &Write, _: WriteOutcome) -> Result<Reply, Refu
 
 /// The settings of all topics, or of as many as are asked for: `topicSeq` says how many the client has.
 fn all_topics(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let (known, most) = page_asked_for(request, "topicSeq", "maxTopicNum")?;
+    // Before the topics, which may then be newer than the version says: whoever compares it asks again.
+    let version = node.store.applied_index();
+    let topics = node.store.topics();
+    let page: Vec<_> = topics.iter().skip(known).take(most).map(settings).collect();
+    let body = topic_table(&page, version, node.wall_ms());
+    let reply = Reply::new(response::SUCCESS).with("totalTopicNum", topics.len());
+    Ok(reply.with_body(body))
+}
+
+/// How many rows of a table the client has, and how many more it takes, by the names of the two fields.
+pub(super) fn page_asked_for(
+    request: &Request,
+    known: &'static str,
+    most: &'static str,
+) -> Result<(usize, usize), Refused> {
     let count = |field| {
         let asked = request.frame.header.ext.i32(field);
         let asked = asked.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
         Ok::<_, Refused>(asked.and_then(|count| usize::try_from(count).ok()))
     };
-    let (known, most) = (count("topicSeq")?, count("maxTopicNum")?);
-    // Before the topics, which may then be newer than the version says: whoever compares it asks again.
-    let version = node.store.applied_index();
-    let topics = node.store.topics();
-    let page = topics.iter().skip(known.unwrap_or(0));
-    let page: Vec<_> = page
-        .take(most.unwrap_or(usize::MAX))
-        .map(settings)
-        .collect();
-    let body = topic_table(&page, version, node.wall_ms());
-    let reply = Reply::new(response::SUCCESS).with("totalTopicNum", topics.len());
-    Ok(reply.with_body(body))
+    Ok((
+        count(known)?.unwrap_or(0),
+        count(most)?.unwrap_or(usize::MAX),
+    ))
 }
 
 pub(super) fn settings(topic: &TopicConfig) -> TopicSettings {

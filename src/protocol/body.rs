@@ -1,6 +1,7 @@
 //! JSON bodies: heartbeats, locks, routes, lists. Lenient when reading (enums as names or numbers, numbers
 //! as texts, missing members), compact and with quoted keys when writing.
 
+pub mod groups;
 mod lenient;
 mod read;
 pub mod replicas;

@@ -76,6 +76,9 @@ fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
             let fields = [("brokerName", "b"), ("slaveHaAddress", "h:1")];
             (fields.to_vec(), body(""))
         }
+        200 => (Vec::new(), body("{\"groupName\":\"g\"}")),
+        201 => (vec![("groupSeq", "0"), ("maxGroupNum", "5")], body("")),
+        352 => (vec![("group", "g")], body("")),
         1002 => (vec![("brokerId", "1")], body("")),
         1011 => (vec![("brokerControllerIdsToClean", ";")], body("")),
         1006 => (Vec::new(), body("[\"broker-a\"]")),

@@ -27,7 +27,7 @@ const MAGIC: [u8; 8] = *b"QLCHECK\n";
 /// 2: the window knows a send by all of its messages; 4: and, for the Go client's keys, by its sender; 5: and by two
 /// CRCs of each body; 6: and where it was stored with its queue; 7: the state has one clock, and remembers where deleted
 /// topics ended, and the outcomes of numbered sends.
-const VERSION: u32 = 8;
+const VERSION: u32 = 9;
 const ENDING: &str = ".ckpt";
 /// Checkpoints kept.
 const KEPT: usize = 3;

@@ -1,5 +1,7 @@
 //! Changes of the small state, as they stand in entries.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// A topic. `perm` bits: 4 read, 2 write, 1 inherit (RocketMQ).
@@ -39,6 +41,16 @@ pub struct GroupConfig {
     pub retry_queues: u32,
     pub retry_max_times: i32,
     pub notify_changes: bool,
+    /// The broker that its consumers pull from, and the one for those that are far behind.
+    pub broker_id: u64,
+    pub broker_id_when_slow: u64,
+    pub consume_from_min: bool,
+    pub orderly: bool,
+    pub timeout_minutes: i32,
+    pub sys_flag: i32,
+    /// `groupRetryPolicy` as JSON, for the proxy; `None`: RocketMQ's default.
+    pub retry_policy: Option<String>,
+    pub attributes: BTreeMap<String, String>,
 }
 
 impl GroupConfig {
@@ -50,6 +62,14 @@ impl GroupConfig {
             retry_queues: 1,
             retry_max_times: 16,
             notify_changes: true,
+            broker_id: 0,
+            broker_id_when_slow: 1,
+            consume_from_min: true,
+            orderly: false,
+            timeout_minutes: 15,
+            sys_flag: 0,
+            retry_policy: None,
+            attributes: BTreeMap::new(),
         }
     }
 }

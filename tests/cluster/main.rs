@@ -13,6 +13,7 @@ mod drill;
 mod emptied;
 mod failover;
 mod followers;
+mod group_settings;
 mod groups;
 mod kill_all;
 mod limits;

@@ -296,3 +296,12 @@ pub async fn send_with(to: &Connection, topic: &str, key: &str, waits: bool) -> 
         other => panic!("{key}: {other:?}"),
     }
 }
+
+/// Waits until something holds.
+pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let begun = Instant::now();
+    while !holds().await {
+        assert!(begun.elapsed() < PATIENCE, "never: {what}");
+        sleep(Duration::from_millis(50)).await;
+    }
+}

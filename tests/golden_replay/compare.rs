@@ -24,7 +24,12 @@ const SAME: [&str; 10] = [
     "topicSysFlag",
 ];
 /// JSON objects that are maps: their keys are addresses and names, not part of the shape.
-const MAPS: [&str; 3] = ["brokerAddrs", "brokerAddrTable", "clusterAddrTable"];
+const MAPS: [&str; 4] = [
+    "brokerAddrs",
+    "brokerAddrTable",
+    "clusterAddrTable",
+    "subscriptionGroupTable",
+];
 
 /// What the recording's values are here, as far as replies have told.
 #[derive(Default)]

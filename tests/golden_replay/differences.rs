@@ -30,7 +30,7 @@ const fn expected(
     }
 }
 
-const EXPECTED: [Expected; 25] = [
+const EXPECTED: [Expected; 24] = [
     expected(
         &["*"],
         34,
@@ -88,12 +88,6 @@ const EXPECTED: [Expected; 25] = [
         11,
         &["field nextBeginOffset is 2, here 3"],
         "messages behind the last one found that do not match are passed over at once",
-    ),
-    expected(
-        &["raw_pull_errors"],
-        11,
-        &["code 16, here 0"],
-        "the group could not be disabled: 200 is not supported",
     ),
     expected(
         &["go_retry", "j55_retry"],

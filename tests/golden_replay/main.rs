@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use common::{Cluster, Setup};
 use player::{Servers, play};
+use quorumlog_chaos::wire::Frame;
 use tokio::task::JoinSet;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -26,6 +27,10 @@ async fn recorded_clients_get_the_replies_that_rocketmq_gave_them() {
     let cluster = Cluster::start_with(setup).await;
     let leader = cluster.leader().await;
     let followers = cluster.followers().await;
+    // A list of groups must have one whose members can be compared.
+    let group = Frame::request(200).with_body(r#"{"groupName":"listed"}"#);
+    let broker = cluster.connect(leader).await;
+    broker.call(group).await.expect("a group");
     let servers = Arc::new(Servers {
         leader: cluster.address(leader),
         name_server: cluster.name_server(leader),

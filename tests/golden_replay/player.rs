@@ -23,9 +23,9 @@ use crate::compare::{self, Learnt};
 use crate::transcript::{Call, Line, Recorded, Request, Step, Transcript};
 
 /// What the group answers to; whatever else is asked must get 3.
-const BROKER_CODES: [i64; 32] = [
-    10, 11, 12, 14, 15, 17, 28, 29, 30, 31, 32, 33, 34, 35, 36, 38, 41, 42, 46, 105, 106, 206, 215,
-    216, 310, 320, 361, 906, 907, 1002, 1007, 1011,
+const BROKER_CODES: &[i64] = &[
+    10, 11, 12, 14, 15, 17, 28, 29, 30, 31, 32, 33, 34, 35, 36, 38, 41, 42, 46, 105, 106, 200, 201,
+    206, 215, 216, 310, 320, 352, 361, 906, 907, 1002, 1007, 1011,
 ];
 const NAME_SERVER_CODES: [i64; 4] = [105, 106, 206, 216];
 const NOT_SUPPORTED: i32 = 3;

@@ -1,0 +1,100 @@
+//! The settings of a subscription group: set by request, kept in the log, and followed by pulls.
+
+use quorumlog_chaos::wire::{Connection, Frame, Pull, Topic};
+use serde_json::{Value, json};
+
+use crate::common::Cluster;
+use crate::common::pair::{Pair, send, until};
+
+async fn update(broker: &Connection, settings: &Value) -> Frame {
+    let request = Frame::request(200).with_body(settings.to_string());
+    broker.request(request).await.expect("a reply")
+}
+
+async fn read(broker: &Connection, request: Frame) -> Value {
+    let reply = broker.call(request).await.expect("a reply");
+    serde_json::from_slice(&reply.body).expect("JSON")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_settings_of_a_group_are_checked_and_outlive_the_leader() {
+    let mut cluster = Cluster::start().await;
+    cluster.create_topic("t", 1).await;
+    let broker = cluster.connect(cluster.followers().await[0]).await;
+    let mut settings = json!({
+        "attributes": {"+a": "1"}, "brokerId": 2, "consumeBroadcastEnable": false, "consumeEnable": false,
+        "consumeFromMinEnable": false, "consumeMessageOrderly": true, "consumeTimeoutMinute": 4, "groupName": "g",
+        "groupRetryPolicy": {"type": "EXPONENTIAL"}, "groupSysFlag": 5, "notifyConsumerIdsChangedEnable": false,
+        "retryMaxTimes": 6, "retryQueueNums": 7, "whichBrokerWhenConsumeSlowly": 3,
+    });
+    assert_eq!(update(&broker, &settings).await.code, 0);
+    assert_eq!(update(&broker, &json!({"groupName": "h"})).await.code, 0);
+    for (member, value) in [
+        ("brokerId", json!(-1)),
+        ("retryQueueNums", json!(20_000)),
+        ("attributes", json!({"+a": "x".repeat(5000)})),
+    ] {
+        let refused = update(&broker, &json!({"groupName": "g", member: value})).await;
+        assert!(
+            refused.code == 29 && refused.remark_text().contains(member),
+            "{refused:?}"
+        );
+    }
+    cluster.kill(&[cluster.leader().await]);
+    let broker = cluster.connect_leader().await;
+    settings["attributes"] = json!({"a": "1"});
+    assert_eq!(
+        read(&broker, Frame::request(352).with("group", "g")).await,
+        settings
+    );
+    let pulled = broker.request(Pull::new("g", "t", 0, 0).request()).await;
+    assert_eq!(pulled.expect("a reply").code, 16);
+
+    let page = |at| {
+        Frame::request(201)
+            .with("groupSeq", at)
+            .with("maxGroupNum", 1)
+    };
+    let first = read(&broker, page(0)).await;
+    cluster.create_topic("between", 1).await;
+    let second = read(&broker, page(1)).await;
+    assert_eq!(first["subscriptionGroupTable"], json!({"g": settings}));
+    assert_eq!(second["subscriptionGroupTable"]["h"]["retryMaxTimes"], 16);
+    assert_eq!(first["dataVersion"], second["dataVersion"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn consumers_are_sent_to_the_brokers_that_their_group_names() {
+    let lines = "slaveReadEnable=true\naccessMessageInMemoryMaxRatio=0";
+    let mut pair = Pair::start(2, lines).await;
+    let (master, slave) = (pair.connect(0).await, pair.connect(2).await);
+    master
+        .create_topic(&Topic::new("t", 1))
+        .await
+        .expect("a topic");
+    for key in ["a", "b"] {
+        assert!(send(&master, "t", key).await.is_some());
+    }
+    // After the first message, which is far behind, and after the last one.
+    let suggests = async |broker: &Connection, expected: [i64; 2]| {
+        for (offset, expected) in (0..).zip(expected) {
+            let mut pull = Pull::new("g", "t", 0, offset);
+            pull.max_messages = 1;
+            until(&format!("broker {expected} after {offset}"), async || {
+                let reply = broker.request(pull.request()).await.expect("a reply");
+                reply.code == 0 && reply.number("suggestWhichBrokerId") == Some(expected)
+            })
+            .await;
+        }
+    };
+    suggests(&master, [1, 0]).await;
+    for [slow, usual] in [[2, 0], [0, 2], [2, 2]] {
+        let settings =
+            json!({"groupName": "g", "brokerId": usual, "whichBrokerWhenConsumeSlowly": slow});
+        assert_eq!(update(&master, &settings).await.code, 0);
+        suggests(&master, [slow, usual]).await;
+        suggests(&slave, [slow, usual]).await;
+    }
+    pair.kill(2);
+    suggests(&master, [1, 0]).await;
+}
