@@ -9,7 +9,7 @@ use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Need, Prepared, Route};
 use crate::cluster::write::Write;
 use crate::config::Config;
-use crate::protocol::body::{TopicSettings, topic_table};
+use crate::protocol::body::{TopicSettings, json, topic_table};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::names;
@@ -54,6 +54,13 @@ pub const ROUTES: &[Route<Node>] = &[
         Audience::Admin,
         |node, request| Box::pin(async { all_topics(node, request) }),
     ),
+    Route::read(
+        code::GET_TOPIC_CONFIG,
+        "GET_TOPIC_CONFIG",
+        Need::FreshRead,
+        Audience::Client,
+        |node, request| Box::pin(async { one_topic(node, request) }),
+    ),
 ];
 
 fn create(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
@@ -72,6 +79,17 @@ fn delete(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
 
 fn done(_: &Node, _: &Request, _: &Write, _: WriteOutcome) -> Result<Reply, Refusal> {
     Ok(Reply::new(response::SUCCESS))
+}
+
+/// RocketMQ's proxy learns from this which type of message a topic is for.
+fn one_topic(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let name = request.frame.header.ext.required("topic");
+    let name = name.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
+    let topic = node.store.topic(name).ok_or_else(|| {
+        let remark = format!("No topic in this broker. topic: {name}");
+        (response::TOPIC_NOT_EXIST, remark)
+    })?;
+    Ok(Reply::new(response::SUCCESS).with_body(json(&settings(&topic))))
 }
 
 /// The settings of all topics, or of as many as are asked for: `topicSeq` says how many the client has.

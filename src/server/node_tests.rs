@@ -435,6 +435,11 @@ async fn the_settings_of_all_topics_are_told_page_by_page() {
         (&made["perm"], &made["readQueueNums"]),
         (&6.into(), &2.into())
     );
+    let one = client.call(code::GET_TOPIC_CONFIG, &[("topic", "t")], "");
+    let one: serde_json::Value = serde_json::from_slice(&one.await.body).unwrap();
+    assert_eq!(&one, made);
+    let none = client.call(code::GET_TOPIC_CONFIG, &[("topic", "absent")], "");
+    assert_eq!(none.await.header.code, 17);
     server.node.cluster.group.shutdown().await;
 }
 

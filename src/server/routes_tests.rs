@@ -49,6 +49,7 @@ fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
             ];
             ([&[("topic", "t")], &counts[..]].concat(), body(""))
         }
+        351 => (vec![("topic", "t")], body("")),
         29 => ([&queue[..], &[("timestamp", "0")]].concat(), body("")),
         30..=32 => (queue.to_vec(), body("")),
         33 => (vec![("offset", "0")], body("")),
