@@ -9,7 +9,7 @@ pub mod drill;
 pub mod history;
 pub mod measure;
 pub mod offline;
-mod retry;
+pub mod retry;
 pub mod rng;
 #[cfg(feature = "harness")]
 pub mod scenario;

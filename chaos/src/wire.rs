@@ -6,6 +6,7 @@
 mod calls;
 mod connection;
 mod frame;
+mod kinds;
 mod outcome;
 mod raw;
 mod record;
@@ -19,6 +20,7 @@ pub use connection::{Connection, WireError};
 pub use frame::{
     FLAG_ONE_WAY, FLAG_RESPONSE, FRAME_BYTES_MAX, Frame, FrameError, HeaderKind, split,
 };
+pub use kinds::Popped;
 pub use outcome::{SendOutcome, Stored, classify};
 pub use raw::{Reaction, frame_bytes, poke};
 pub use record::{Record, RecordError, decode_records, properties_text};
@@ -41,6 +43,7 @@ pub mod code {
     pub const HEARTBEAT: i32 = 34;
     pub const UNREGISTER: i32 = 35;
     pub const SEND_BACK: i32 = 36;
+    pub const END_TRANSACTION: i32 = 37;
     pub const CONSUMER_LIST: i32 = 38;
     pub const NOTIFY_CONSUMERS_CHANGED: i32 = 40;
     pub const LOCK: i32 = 41;
@@ -50,6 +53,10 @@ pub mod code {
     pub const DELETE_TOPIC: i32 = 215;
     pub const SEND_V2: i32 = 310;
     pub const SEND_BATCH: i32 = 320;
+    pub const RECALL: i32 = 370;
+    pub const POP: i32 = 200_050;
+    pub const ACK: i32 = 200_051;
+    pub const CHANGE_INVISIBLE_TIME: i32 = 200_053;
 
     pub const SUCCESS: i32 = 0;
     pub const SYSTEM_ERROR: i32 = 1;

@@ -12,6 +12,8 @@ use crate::store::MessageArrivingListener;
 
 /// Pulls held by one node at most; beyond, a pull that finds nothing is answered at once.
 pub const HELD_MAX: usize = 100_000;
+/// Stands for all queues of a topic.
+pub const ANY_QUEUE: i32 = -1;
 
 /// The queues that pulls of this node wait for.
 #[derive(Default)]
@@ -54,9 +56,7 @@ impl Equivalent<QueueKey> for QueueRef<'_> {
 
 impl MessageArrivingListener for HeldPulls {
     fn arrived(&self, topic: &str, queue: i32, _end: i64) {
-        if let Some(waiters) = self.lock().queues.get(&QueueRef(topic, queue)) {
-            waiters.grown.notify_waiters();
-        }
+        self.wake(topic, queue);
     }
 }
 
@@ -71,6 +71,16 @@ impl HeldPulls {
     fn lock(&self) -> MutexGuard<'_, State> {
         // No code panics while it holds this lock: a poisoned one is whole.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Has those who wait for a queue look at it again.
+    pub fn wake(&self, topic: &str, queue: i32) {
+        let state = self.lock();
+        for queue in [queue, ANY_QUEUE] {
+            if let Some(waiters) = state.queues.get(&QueueRef(topic, queue)) {
+                waiters.grown.notify_waiters();
+            }
+        }
     }
 
     /// Number of pulls held.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::node::Node;
@@ -15,8 +15,8 @@ use crate::cluster::request::{Listener, Request};
 use crate::cluster::route::{Audience, Need, Route};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
-use crate::protocol::message::{NewRecord, Record, fill_in, property};
-use crate::protocol::names::SCHEDULE_TOPIC;
+use crate::protocol::message::Record;
+use crate::protocol::names::is_waiting_topic;
 use crate::protocol::request::QueryMessage;
 use crate::store::{KeyKind, KeyQuery, ReadLimits, Store, StoreError};
 
@@ -150,34 +150,14 @@ async fn look_up(
     }
 }
 
-/// A message that waits in a delay level as one of the topic that it is for: Java drops those of other topics. Its
+/// A message that waits, as one of the topic that it is for: Java drops those of other topics. Its
 /// properties say that it waits, and no consumer has come as far as its queue offset.
 fn in_its_topic(message: Bytes) -> Bytes {
-    let record = Record::parse(&message).expect("a message that was read is a record");
-    if record.topic() != SCHEDULE_TOPIC {
-        return message;
+    let record = Record::stored(&message);
+    match is_waiting_topic(record.topic()) {
+        true => record.in_real_topic(i64::MAX, record.properties().0),
+        false => message,
     }
-    let properties = record.properties();
-    let queue = properties.value(property::REAL_QID);
-    let mut shown = BytesMut::new();
-    let waiting = NewRecord {
-        topic: properties.value(property::REAL_TOPIC).unwrap_or_default(),
-        queue_id: queue.and_then(|queue| queue.parse().ok()).unwrap_or(0),
-        flag: record.flag(),
-        sys_flag: record.sys_flag(),
-        born_ms: record.born_ms(),
-        born_host: record.born_host(),
-        store_ms: record.store_ms(),
-        store_host: record.store_host(),
-        reconsume_times: record.reconsume_times(),
-        prepared_transaction_offset: record.prepared_transaction_offset(),
-        body: record.body(),
-        properties: properties.0,
-    };
-    waiting.encode(&mut shown);
-    let position = record.physical_offset();
-    fill_in(&mut shown, i64::MAX, position, record.store_host());
-    shown.freeze()
 }
 
 /// Nothing can be said now. Only a request that cannot be read is answered as such.

@@ -3,10 +3,12 @@
 //! A handler decides and answers. Which node it runs on, and how a write gets its outcome, is `cluster`'s; sockets are the
 //! server's.
 
+mod assignment;
 pub mod clients;
 mod consumer_list;
 mod controller;
 mod delay;
+mod delivery;
 mod disk_reads;
 mod groups;
 mod heartbeat;
@@ -19,6 +21,10 @@ pub mod naming;
 pub mod node;
 mod offset_commits;
 mod offsets;
+mod pop;
+mod pop_acks;
+mod pop_rules;
+mod pop_turns;
 mod pull;
 mod pull_rules;
 mod replicas;
@@ -27,7 +33,9 @@ mod send;
 mod send_back;
 mod send_rules;
 mod subscription;
+mod timers;
 mod topics;
+mod transactions;
 
 use std::sync::Arc;
 
@@ -52,6 +60,11 @@ pub fn routes() -> Routes<Node> {
         consumer_list::ROUTES,
         locks::ROUTES,
         send_back::ROUTES,
+        transactions::ROUTES,
+        timers::ROUTES,
+        assignment::ROUTES,
+        pop::ROUTES,
+        pop_acks::ROUTES,
         topics::ROUTES,
         groups::ROUTES,
         lookups::ROUTES,
@@ -76,6 +89,8 @@ pub fn start(
     let node = Arc::new(Node::new(config, cluster.clone(), held_pulls));
     tokio::spawn(housekeeping::run(node.clone()));
     tokio::spawn(delay::run(node.clone()));
+    tokio::spawn(timers::run(node.clone()));
+    tokio::spawn(transactions::run(node.clone()));
     tokio::spawn(heartbeat::expire_clients(node.clone()));
     Router::new(node, cluster, routes(), write_hold)
 }

@@ -14,9 +14,11 @@ use super::clients::Clients;
 use super::disk_reads::DiskReads;
 use super::held_pulls::HeldPulls;
 use super::offset_commits::OffsetCommits;
+use super::pop_turns::PopTurns;
 use super::send_rules::{PERM_READ_WRITE, Refused};
 use crate::cluster::Cluster;
 use crate::cluster::refusal::Refusal;
+use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::config::Config;
 use crate::protocol::codes::response;
 use crate::protocol::names;
@@ -36,6 +38,7 @@ pub struct Node {
     pub store: Store,
     pub clients: Clients,
     pub held_pulls: Arc<HeldPulls>,
+    pub pop_turns: PopTurns,
     pub disk_reads: DiskReads,
     pub offset_commits: Arc<OffsetCommits>,
     /// When this node started, ms since the epoch.
@@ -53,6 +56,7 @@ impl Node {
             clients: Clients::default(),
             disk_reads: DiskReads::new(cluster.group.env().writer),
             offset_commits: OffsetCommits::new(cluster.clone()),
+            pop_turns: PopTurns::default(),
             boot_ms,
             stops: watch::Sender::new(false),
             turns: AtomicU32::new(0),
@@ -151,6 +155,17 @@ impl Node {
     pub fn may_create_group(&self, group: &str) -> bool {
         let allowed = self.config.auto_create_group || names::is_system_group(group);
         allowed && names::check_group(group).is_ok()
+    }
+
+    /// Makes the group that a consumer names, if it is new and may be made.
+    pub async fn ensure_group(&self, group: &str, request: &Request) -> Result<(), Refusal> {
+        if self.store.group(group).is_some() || !self.may_create_group(group) {
+            return Ok(());
+        }
+        let created = self
+            .create_groups(&[group.to_string()], request.arrived + REPLY_WITHIN)
+            .await;
+        created.map_err(|refusal| Refusal::Busy(refusal.to_string()))
     }
 
     /// Makes groups and their retry topics, where they are missing.

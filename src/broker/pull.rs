@@ -14,7 +14,7 @@ use super::pull_rules::{PullAnswer, PullRefusal, answer, check, hold_time, limit
 use super::subscription::{filter_of, is_late};
 use crate::cluster::Freshness;
 use crate::cluster::refusal::Refusal;
-use crate::cluster::request::{REPLY_WITHIN, Request};
+use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Need, Route};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::filter::Filter;
@@ -23,9 +23,9 @@ use crate::protocol::request::{PULL_COMMIT_OFFSET, Pull};
 use crate::store::{GroupConfig, ReadLimits, ReadOutcome, StoreError, Wait};
 
 /// What a pull may take, beside the time that it waits for a message.
-const TIME_LIMIT: Duration = Duration::from_secs(5);
+pub const TIME_LIMIT: Duration = Duration::from_secs(5);
 /// Longest frame of a pull that is held: it is kept meanwhile.
-const HELD_FRAME_BYTES_MAX: usize = 128 * 1024;
+pub const HELD_FRAME_BYTES_MAX: usize = 128 * 1024;
 /// How much longer a pull waits for a node that cannot tell whether there is nothing new: most often the next answer of a
 /// majority is on its way.
 const CERTAIN_WITHIN: Duration = Duration::from_millis(300);
@@ -67,12 +67,7 @@ async fn pull(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let pull = Pull::read(&request.frame.header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let group = pull.consumer_group;
-    if node.store.group(group).is_none() && node.may_create_group(group) {
-        let created = node
-            .create_groups(&[group.to_string()], request.arrived + REPLY_WITHIN)
-            .await;
-        created.map_err(|refusal| Refusal::Busy(refusal.to_string()))?;
-    }
+    node.ensure_group(group, request).await?;
     let plan = plan(node, &pull, request)
         .map_err(|refusal| Refusal::NotHere(Box::new(refusal.reply())))?;
     // How far the group is, for a client that asks for an offset below 0.
@@ -138,7 +133,6 @@ fn plan(node: &Node, pull: &Pull<'_>, request: &Request) -> Result<Plan, PullRef
     })
 }
 
-/// Reads what is in memory on this task, and what is not on a thread that may wait for the disk.
 async fn read(
     node: &Node,
     request: &Request,
@@ -148,6 +142,15 @@ async fn read(
     let (topic, queue, limits) = (plan.topic.clone(), plan.queue, plan.limits);
     let (store, filter, host) = (node.store.clone(), plan.filter.clone(), node.address());
     let read = move |wait| store.read(&topic, queue, from, limits, &filter, host, wait);
+    Ok(answer(read_queue(node, request, read).await?, from))
+}
+
+/// Reads what is in memory on this task, and what is not on a thread that may wait for the disk.
+pub async fn read_queue(
+    node: &Node,
+    request: &Request,
+    read: impl Fn(Wait) -> Result<ReadOutcome, StoreError> + Send + 'static,
+) -> Result<ReadOutcome, Refusal> {
     let outcome = match read(Wait::No) {
         Ok(ReadOutcome::WouldBlock) => {
             let read = move || read(Wait::Yes);
@@ -155,8 +158,7 @@ async fn read(
         }
         outcome => outcome,
     };
-    let outcome = outcome.map_err(unreadable)?;
-    Ok(answer(outcome, from))
+    outcome.map_err(unreadable)
 }
 
 /// Waits for a message, as long as the client lets it: for its queue to grow, for its time to be up, or for this node to

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::cluster::refusal::Refusal;
 use crate::cluster::request::HOLD_MAX;
 use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
@@ -18,7 +19,7 @@ const MESSAGES_MAX: i32 = 1024;
 /// nothing. A single message may be larger.
 const REPLY_BYTES_MIN: i64 = 256 * 1024;
 const REPLY_BYTES_MAX: i64 = 4 * 1024 * 1024;
-const PERM_READ: u32 = 4;
+pub const PERM_READ: u32 = 4;
 /// Longest part of a name that a remark quotes, bytes.
 const QUOTED_BYTES_MAX: usize = 512;
 
@@ -46,6 +47,12 @@ impl PullRefusal {
             Some(what) => reply.with("forbiddenType", what),
             None => reply,
         }
+    }
+}
+
+impl From<PullRefusal> for Refusal {
+    fn from(refusal: PullRefusal) -> Refusal {
+        (refusal.code, refusal.remark).into()
     }
 }
 
@@ -147,8 +154,19 @@ pub fn check(
     topic: Option<TopicConfig>,
     peer: &dyn Display,
 ) -> Result<(GroupConfig, TopicConfig), PullRefusal> {
-    let group_name = quoted(pull.consumer_group);
-    let topic_name = quoted(pull.topic);
+    let (group, topic) = check_access(pull.consumer_group, pull.topic, group, topic)?;
+    check_queue(pull.queue_id, &topic, peer)?;
+    Ok((group, topic))
+}
+
+/// Whether a group may consume a topic.
+pub fn check_access(
+    group_name: &str,
+    topic_name: &str,
+    group: Option<GroupConfig>,
+    topic: Option<TopicConfig>,
+) -> Result<(GroupConfig, TopicConfig), PullRefusal> {
+    let (group_name, topic_name) = (quoted(group_name), quoted(topic_name));
     let Some(group) = group else {
         let remark = format!("subscription group [{group_name}] does not exist");
         return Err(PullRefusal::new(
@@ -174,12 +192,16 @@ pub fn check(
             forbidden: Some(3),
         });
     }
-    if u32::try_from(pull.queue_id).is_ok_and(|queue| queue < topic.read_queues) {
-        return Ok((group, topic));
+    Ok((group, topic))
+}
+
+pub fn check_queue(queue: i32, topic: &TopicConfig, peer: &dyn Display) -> Result<(), PullRefusal> {
+    if u32::try_from(queue).is_ok_and(|queue| queue < topic.read_queues) {
+        return Ok(());
     }
     let remark = format!(
-        "queueId[{}] is illegal, topic:[{topic_name}] topicConfig.readQueueNums:[{}] consumer:[/{peer}]",
-        pull.queue_id, topic.read_queues
+        "queueId[{queue}] is illegal, topic:[{}] topicConfig.readQueueNums:[{}] consumer:[/{peer}]",
+        topic.name, topic.read_queues
     );
     Err(PullRefusal::new(response::INVALID_PARAMETER, remark))
 }

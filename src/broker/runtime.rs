@@ -66,6 +66,11 @@ fn add_own(node: &Node, table: &mut BTreeMap<String, String>) {
     let nodes = node.store.nodes().into_iter();
     let nodes = nodes.map(|node| format!("{}={}", node.node, node.address));
     put("raftAddresses", nodes.collect::<Vec<_>>().join(";"));
+    put("timerCongestNum", node.store.waiting_timers().to_string());
+    put(
+        "openTransactions",
+        node.store.open_transactions("").1.to_string(),
+    );
     for level in 1..=node.delay_queues() {
         let bounds = node.store.queue_bounds(SCHEDULE_TOPIC, level as i32 - 1);
         if let Some((_, end)) = bounds {

@@ -11,17 +11,19 @@ use smallvec::SmallVec;
 use super::housekeeping::delay_topic;
 use super::naming::front_node;
 use super::node::Node;
-use super::send_rules::{self as rules, Destination, QueueChoice, Refused};
+use super::send_rules::{self as rules, Destination, Hold, QueueChoice, Refused};
 use crate::cluster::refusal::Refusal;
-use crate::cluster::request::{Listener, Request};
+use crate::cluster::request::{Listener, REPLY_WITHIN, Request};
 use crate::cluster::route::{Audience, Prepared, Route};
 use crate::cluster::write::{Change, Message, Messages, Write};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::message::{
-    NewRecord, new_unique_key, offset_message_id, property, split_batch, unique_key_of,
+    NewRecord, Properties, SYS_FLAG_TRANSACTION_MASK, new_unique_key, offset_message_id, property,
+    split_batch, unique_key_of,
 };
 use crate::protocol::names;
+use crate::protocol::recall::RecallHandle;
 use crate::protocol::request::Send;
 use crate::store::entry::RECORD_PREFIX_BYTES;
 use crate::store::{Command, GroupConfig, TopicConfig, WriteOutcome};
@@ -55,10 +57,13 @@ struct Target<'a> {
     ensure: Vec<Command>,
 }
 
-/// The first delayed message may come before the new leader's housekeeping has made the topic where it waits.
-pub fn ensure_delay_topic(node: &Node, messages: &Messages, ensure: &mut Vec<Command>) {
-    if messages.topic == names::SCHEDULE_TOPIC && node.delay_queues() == 0 {
-        ensure.push(Command::EnsureTopic(delay_topic(&node.config)));
+/// The topics where messages wait are made for the first one.
+pub fn ensure_waiting_topic(node: &Node, messages: &Messages, ensure: &mut Vec<Command>) {
+    if names::is_waiting_topic(&messages.topic) && node.store.topic(&messages.topic).is_none() {
+        ensure.push(Command::EnsureTopic(match messages.topic.as_str() {
+            names::SCHEDULE_TOPIC => delay_topic(&node.config),
+            topic => TopicConfig::plain(topic, 1, rules::PERM_READ_WRITE),
+        }));
     }
 }
 
@@ -70,7 +75,7 @@ fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         true => batch(node, &send, request, &target)?,
         false => one(node, &send, request, &target)?,
     };
-    ensure_delay_topic(node, &messages, &mut target.ensure);
+    ensure_waiting_topic(node, &messages, &mut target.ensure);
     Ok(Prepared::Write(Write {
         first: target.ensure,
         ..Change::Messages(messages).into()
@@ -177,10 +182,10 @@ fn one(
     send: &Send<'_>,
     request: &Request,
     target: &Target<'_>,
-) -> Result<Messages, Refused> {
+) -> Result<Messages, Refusal> {
     let body = &request.frame.body;
     let found = rules::scan(send.properties.as_bytes());
-    let common = common(node, send, request);
+    let mut common = common(node, send, request);
     let unique_key = match (found.unique_key, request.id) {
         (Some(key), _) => key.to_string(),
         // The same for each copy.
@@ -189,17 +194,20 @@ fn one(
         }
         (None, None) => new_unique_key(node.address(), common.store_ms),
     };
-    let level = match target.given_up {
+    let now_ms = common.store_ms;
+    let came_ms = request.id.map_or(now_ms, |id| {
+        now_ms.min(id.latest_ms - REPLY_WITHIN.as_millis() as i64)
+    });
+    let hold = match target.given_up {
         true => None,
-        false => rules::delay_level(found.delay, &node.config.delay_levels)?,
+        false => rules::hold(send, &found, &node.config, came_ms, now_ms)?,
     };
-    rules::check_kind(&found, send.sys_flag, send.reconsume_times, level)?;
     rules::check_body(body, node.config.message_bytes_max)?;
     rules::check_properties(send.properties.as_bytes())?;
     let destination = Destination {
         topic: &target.topic,
         queue: target.queue,
-        level,
+        hold,
     };
     let properties = rules::stored_properties(
         send.properties,
@@ -209,6 +217,10 @@ fn one(
         target.given_up,
     );
     rules::check_properties(&properties)?;
+    if let Some(Hold::Half { group }) = hold {
+        rules::check_half(&properties, node.store.open_transactions(group))?;
+        common.sys_flag &= !SYS_FLAG_TRANSACTION_MASK;
+    }
     let (topic, queue_id) = destination.stored_at();
     Ok(Messages {
         topic: topic.to_string(),
@@ -234,7 +246,7 @@ fn batch(
     let body = &request.frame.body;
     let max = node.config.message_bytes_max;
     let found = rules::scan(send.properties.as_bytes());
-    rules::check_kind(&found, send.sys_flag, send.reconsume_times, None)?;
+    rules::check_not_held(&found, send.sys_flag)?;
     rules::check_body(body, max)?;
     let items = split_batch(body).map_err(|error| {
         let remark = format!("the batch is illegal: {error}");
@@ -244,7 +256,7 @@ fn batch(
     let destination = Destination {
         topic: &target.topic,
         queue: target.queue,
-        level: None,
+        hold: None,
     };
     let each = items.iter().map(|item| Message {
         flag: item.flag,
@@ -304,7 +316,7 @@ fn answer(
         } => {
             // A retry that is recognised may have asked for another queue than the send that landed; a delayed message's
             // place in its level is none of the client's business.
-            let queue = match messages.topic == names::SCHEDULE_TOPIC {
+            let queue = match names::is_waiting_topic(&messages.topic) {
                 true => messages.queue,
                 false => queue,
             };
@@ -312,6 +324,10 @@ fn answer(
                 .with("msgId", message_ids(node, messages, position))
                 .with("queueId", queue)
                 .with("queueOffset", queue_offset);
+            let reply = match recall_handle(node, messages, queue_offset) {
+                Some(handle) => reply.with("recallHandle", handle.encode()),
+                None => reply,
+            };
             Ok(with_region(match &messages.transaction_id {
                 Some(id) => reply.with("transactionId", id),
                 None => reply,
@@ -330,6 +346,22 @@ fn answer(
         }
         other => unreachable!("a send had the outcome of something else: {other:?}"),
     }
+}
+
+/// Of a timer message that was stored at `offset`.
+fn recall_handle(node: &Node, messages: &Messages, offset: i64) -> Option<RecallHandle> {
+    let timer = messages
+        .each
+        .first()
+        .filter(|_| messages.topic == names::TIMER_TOPIC)?;
+    let properties = Properties(&timer.properties);
+    Some(RecallHandle {
+        topic: properties.value(property::REAL_TOPIC)?.to_string(),
+        broker_name: node.config.broker_name.clone(),
+        due_ms: properties.number(property::TIMER_OUT_MS)?,
+        unique_key: properties.value(property::UNIQ_KEY)?.to_string(),
+        offset,
+    })
 }
 
 /// The ids of stored messages, by the places of their records.

@@ -2,20 +2,17 @@
 
 use bytes::Bytes;
 use quorumlog_raft::Weight;
-use smallvec::SmallVec;
 
 use super::node::Node;
-use super::send::{ensure_delay_topic, ensure_dlq};
-use super::send_rules::{self as rules, Destination};
+use super::send::{ensure_dlq, ensure_waiting_topic};
+use super::send_rules::{self as rules, Destination, Hold};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Prepared, Route};
-use crate::cluster::write::{Change, Message, Messages, Write};
+use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
-use crate::protocol::message::{
-    NewRecord, Properties, Record, offset_message_id, property, push_property,
-};
+use crate::protocol::message::{Properties, Record, offset_message_id, property, push_property};
 use crate::protocol::names;
 use crate::protocol::request::SendBack;
 use crate::store::{Command, GroupConfig, TopicConfig, WriteOutcome};
@@ -73,39 +70,17 @@ async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let destination = Destination {
         topic: &topic,
         queue,
-        level,
+        hold: level.map(Hold::Level),
     };
     let origin_id = offset_message_id(node.address(), back.offset as u64);
     let properties = given_back_properties(&record, &origin_id, &destination);
     rules::check_properties(&properties)?;
     let (stored_topic, queue_id) = destination.stored_at();
-    let messages = Messages {
-        topic: stored_topic.to_string(),
-        common: NewRecord {
-            topic: "",
-            queue_id,
-            flag: record.flag(),
-            sys_flag: record.sys_flag(),
-            born_ms: record.born_ms(),
-            born_host: record.born_host(),
-            store_ms: node.now_ms(),
-            store_host: node.address(),
-            reconsume_times: record.reconsume_times().saturating_add(1),
-            prepared_transaction_offset: 0,
-            body: &[],
-            properties: &[],
-        },
-        each: SmallVec::from_iter([Message {
-            flag: record.flag(),
-            properties: properties.into(),
-            body: message.slice_ref(record.body()),
-        }]),
-        deduplicate: false,
-        waits: false,
-        queue,
-        transaction_id: None,
-    };
-    ensure_delay_topic(node, &messages, &mut ensure);
+    let mut messages =
+        Messages::copy_of(&message, stored_topic, queue_id, properties, node.now_ms());
+    messages.common.reconsume_times = record.reconsume_times().saturating_add(1);
+    messages.common.prepared_transaction_offset = 0;
+    ensure_waiting_topic(node, &messages, &mut ensure);
     Ok(Prepared::Write(Write {
         first: ensure,
         ..Change::Messages(messages).into()
@@ -192,7 +167,7 @@ fn given_back_properties(
         push_property(&mut out, property::DLQ_ORIGIN_TOPIC, origin_topic);
         push_property(&mut out, property::DLQ_ORIGIN_MESSAGE_ID, origin_id);
     }
-    rules::push_delay(&mut out, destination);
+    rules::push_hold(&mut out, destination);
     out
 }
 

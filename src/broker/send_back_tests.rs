@@ -66,7 +66,7 @@ fn a_first_retry_remembers_topic_and_message() {
     let to = Destination {
         topic: "%RETRY%g",
         queue: 0,
-        level: Some(3),
+        hold: Some(Hold::Level(3)),
     };
     assert_eq!(
         given_back("t", "TAGS\u{1}a\u{2}WAIT\u{1}true\u{2}", &to),
@@ -79,7 +79,7 @@ fn a_later_retry_keeps_the_first_topic_and_message() {
     let to = Destination {
         topic: "%RETRY%g",
         queue: 1,
-        level: Some(4),
+        hold: Some(Hold::Level(4)),
     };
     let earlier = "RETRY_TOPIC\u{1}t\u{2}ORIGIN_MESSAGE_ID\u{1}FIRST\u{2}REAL_TOPIC\u{1}%RETRY%g\u{2}REAL_QID\u{1}0\u{2}";
     assert_eq!(
@@ -93,7 +93,7 @@ fn a_dead_letter_says_where_it_came_from_and_is_not_delayed() {
     let to = Destination {
         topic: "%DLQ%g",
         queue: 0,
-        level: None,
+        hold: None,
     };
     let earlier = "RETRY_TOPIC\u{1}t\u{2}ORIGIN_MESSAGE_ID\u{1}FIRST\u{2}DELAY\u{1}3\u{2}";
     assert_eq!(

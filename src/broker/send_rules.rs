@@ -5,19 +5,23 @@ use std::time::Duration;
 use quorumlog_raft::NodeId;
 
 use crate::cluster::proposer::WRITE_BYTES_MAX;
-use crate::config::Config;
+use crate::cluster::refusal::Refusal;
+use crate::config::{Config, TimerKeys};
 use crate::protocol::codes::response;
 use crate::protocol::message::{
-    BatchItem, NewRecord, PROPERTIES_BYTES_MAX, Properties, SYS_FLAG_TRANSACTION_MASK, property,
-    push_property,
+    BatchItem, NewRecord, PROPERTIES_BYTES_MAX, Properties, SYS_FLAG_PREPARED,
+    SYS_FLAG_TRANSACTION_MASK, property, push_property,
 };
 use crate::protocol::names;
 use crate::protocol::request::Send;
 use crate::store::entry::RECORD_PREFIX_BYTES;
 use crate::store::{GroupConfig, TopicConfig};
 
-/// `sysFlag` bits of a half message.
-const TRANSACTION_PREPARED: i32 = 1 << 2;
+/// Bytes of properties that a half message leaves free for the number of its checks.
+const CHECKS_BYTES: usize = 64;
+/// Transactions without an outcome: of one producer group, and of all.
+const OPEN_OF_GROUP_MAX: usize = 50_000;
+const OPEN_MAX: usize = 200_000;
 /// The first client version whose `maxReconsumeTimes` counts (RocketMQ 3.4.9).
 const VERSION_WITH_MAX_RECONSUME: i32 = 121;
 /// Topics made by a send have no more queues than this, whatever the request says.
@@ -126,7 +130,8 @@ pub fn tries_max(asked: Option<i32>, client_version: i32, group: &GroupConfig) -
 pub struct Scanned<'a> {
     pub unique_key: Option<&'a str>,
     pub delay: Option<&'a str>,
-    pub timer: Option<&'a str>,
+    /// It has a property that asks for a time.
+    pub timer: bool,
     pub transaction: bool,
     /// A consumer got it from a broker.
     pub pulled: bool,
@@ -138,7 +143,7 @@ pub fn scan(properties: &[u8]) -> Scanned<'_> {
     let mut found = Scanned {
         unique_key: None,
         delay: None,
-        timer: None,
+        timer: false,
         transaction: false,
         pulled: false,
         waits: true,
@@ -151,7 +156,7 @@ pub fn scan(properties: &[u8]) -> Scanned<'_> {
             property::WAIT => found.waits = value.eq_ignore_ascii_case("true"),
             property::TRAN_MSG => found.transaction = value.eq_ignore_ascii_case("true"),
             property::TIMER_DELIVER_MS | property::TIMER_DELAY_SEC | property::TIMER_DELAY_MS => {
-                found.timer = Some(name)
+                found.timer = true
             }
             _ => {}
         }
@@ -170,27 +175,137 @@ pub fn delay_level(delay: Option<&str>, levels: &[Duration]) -> Result<Option<u3
     Ok((level > 0 && highest > 0).then(|| level.min(highest) as u32))
 }
 
-/// Refuses kinds of messages that are not supported: to store them as ordinary ones would show them too early.
-pub fn check_kind(
+/// What a message waits for before consumers get it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hold<'a> {
+    Level(u32),
+    Timer {
+        due_ms: i64,
+    },
+    /// The outcome of its transaction, which this producer group knows.
+    Half {
+        group: &'a str,
+    },
+}
+
+/// What a single message is to wait for. `came_ms`: a time before which it cannot have come, the same for each copy of the send.
+pub fn hold<'a>(
+    send: &Send<'a>,
     found: &Scanned<'_>,
-    sys_flag: i32,
-    reconsume_times: i32,
-    level: Option<u32>,
-) -> Result<(), Refused> {
-    let half = found.transaction && !(reconsume_times > 0 && level.is_some());
-    if half || sys_flag & SYS_FLAG_TRANSACTION_MASK == TRANSACTION_PREPARED {
-        return Err((
-            response::NO_PERMISSION,
-            "transactional messages are not supported yet".to_string(),
-        ));
+    config: &Config,
+    came_ms: i64,
+    now_ms: i64,
+) -> Result<Option<Hold<'a>>, Refused> {
+    let illegal = |remark: &str| Err((response::MESSAGE_ILLEGAL, remark.to_string()));
+    let properties = Properties(send.properties.as_bytes());
+    let delay = match delay_level(found.delay, &config.delay_levels)? {
+        Some(level) => Some(Hold::Level(level)),
+        None if found.timer => timer(properties, &config.timers, came_ms, now_ms)?,
+        None => None,
+    };
+    // A committed message keeps its property when a consumer sends it again.
+    let is_given_back =
+        names::is_retry_topic(send.topic) || (send.reconsume_times > 0 && delay.is_some());
+    if is_given_back || !is_half(found, send.sys_flag) {
+        return Ok(delay);
     }
-    match found.timer {
-        Some(name) if level.is_none() => Err((
+    if config.transactions.reject {
+        let remark = "sending transaction message is forbidden (rejectTransactionMessage)";
+        return Err((response::NO_PERMISSION, remark.to_string()));
+    }
+    if delay.is_some() {
+        return illegal(
+            "a transactional message (TRAN_MSG) cannot be delayed: leave DELAY and TIMER_* out",
+        );
+    }
+    let group = properties
+        .value(property::PGROUP)
+        .unwrap_or(send.producer_group);
+    if group.is_empty() || group.len() > names::RETRY_TOPIC_CHARS_MAX {
+        return illegal(
+            "a transactional message needs its producer group (PGROUP), of 255 bytes at most",
+        );
+    }
+    Ok(Some(Hold::Half { group }))
+}
+
+fn is_half(found: &Scanned<'_>, sys_flag: i32) -> bool {
+    found.transaction || sys_flag & SYS_FLAG_TRANSACTION_MASK == SYS_FLAG_PREPARED
+}
+
+/// `None`: its time is past, or it has waited for it before (RocketMQ).
+fn timer(
+    properties: Properties<'_>,
+    keys: &TimerKeys,
+    came_ms: i64,
+    now_ms: i64,
+) -> Result<Option<Hold<'static>>, Refused> {
+    let names = [
+        property::TIMER_DELAY_SEC,
+        property::TIMER_DELAY_MS,
+        property::TIMER_DELIVER_MS,
+    ];
+    let asked = names
+        .into_iter()
+        .find(|name| properties.value(name).is_some());
+    let Some(name) = asked.filter(|_| properties.value(property::TIMER_OUT_MS).is_none()) else {
+        return Ok(None);
+    };
+    if !keys.enabled {
+        let remark = "timer messages are turned off (timerWheelEnable=false)";
+        return Err((response::SYSTEM_ERROR, remark.to_string()));
+    }
+    let illegal = |why: &str| {
+        (
             response::MESSAGE_ILLEGAL,
-            format!("timer messages ({name}) are not supported yet; delay levels (DELAY) are"),
-        )),
-        _ => Ok(()),
+            format!("timer message illegal, {name} {why}"),
+        )
+    };
+    let number: i64 = properties
+        .number(name)
+        .ok_or_else(|| illegal("must be a whole number"))?;
+    let (is_past, due_ms) = match name {
+        property::TIMER_DELAY_SEC => (
+            number <= 0,
+            now_ms.saturating_add(number.saturating_mul(1000)),
+        ),
+        property::TIMER_DELAY_MS => (number <= 0, now_ms.saturating_add(number)),
+        _ => (number <= came_ms, number),
+    };
+    if due_ms > now_ms + keys.delay_max_ms {
+        return Err(illegal(&format!(
+            "asks for more than the max delay {}ms (timerMaxDelaySec)",
+            keys.delay_max_ms
+        )));
     }
+    Ok((!is_past).then_some(Hold::Timer { due_ms }))
+}
+
+/// Checks that there is room for one more half message with these stored properties. Open transactions are kept in memory.
+pub fn check_half(properties: &[u8], (of_group, of_all): (usize, usize)) -> Result<(), Refusal> {
+    let limit = PROPERTIES_BYTES_MAX - CHECKS_BYTES;
+    if properties.len() > limit {
+        let remark = format!(
+            "the message is illegal: the properties of a half message have {}B, limit {limit}B",
+            properties.len()
+        );
+        return Err((response::MESSAGE_ILLEGAL, remark).into());
+    }
+    if of_group >= OPEN_OF_GROUP_MAX || of_all >= OPEN_MAX {
+        return Err(Refusal::Busy(format!(
+            "{of_group} transactions of this group (limit {OPEN_OF_GROUP_MAX}) and {of_all} of all (limit {OPEN_MAX}) are open: commit them or roll them back"
+        )));
+    }
+    Ok(())
+}
+
+/// A batch is stored at once: to take what is meant to wait would show it too early.
+pub fn check_not_held(found: &Scanned<'_>, sys_flag: i32) -> Result<(), Refused> {
+    if !is_half(found, sys_flag) && !found.timer {
+        return Ok(());
+    }
+    let remark = "a batch cannot have transactional messages (TRAN_MSG) or timer messages (TIMER_*): send them one by one";
+    Err((response::MESSAGE_ILLEGAL, remark.to_string()))
 }
 
 /// Checks a body against `max` bytes (`maxMessageSize`).
@@ -242,7 +357,7 @@ pub fn check_batch(
         check_properties(item.properties)?;
         let found = scan(item.properties);
         pulled |= found.pulled;
-        check_kind(&found, 0, 0, None)?;
+        check_not_held(&found, 0)?;
         if delay_level(found.delay, levels)?.is_some() {
             let remark = "the messages of a batch cannot be delayed (DELAY): send them one by one";
             return Err((response::MESSAGE_ILLEGAL, remark.to_string()));
@@ -271,8 +386,7 @@ pub fn check_stored_bytes<'a>(
 pub struct Destination<'a> {
     pub topic: &'a str,
     pub queue: i32,
-    /// The delay level that it waits in first.
-    pub level: Option<u32>,
+    pub hold: Option<Hold<'a>>,
 }
 
 /// The properties that are stored: the client's, what the broker adds, and the real destination of a delayed
@@ -285,7 +399,8 @@ pub fn stored_properties(
     clear_delay: bool,
 ) -> Vec<u8> {
     let mut out = Vec::with_capacity(properties.len() + 160);
-    let delayed = destination.level.is_some();
+    let delayed = destination.hold.is_some();
+    let is_half = matches!(destination.hold, Some(Hold::Half { .. }));
     for (name, value) in Properties(properties.as_bytes()).iter() {
         let replaced = match name {
             property::POP_CK
@@ -295,6 +410,12 @@ pub fn stored_properties(
             | property::UNIQ_KEY => true,
             property::DELAY => delayed || clear_delay,
             property::REAL_TOPIC | property::REAL_QID => delayed,
+            property::PGROUP | property::TRANSACTION_ID | property::TRANSACTION_CHECK_TIMES => {
+                is_half
+            }
+            property::TIMER_DELIVER_MS | property::TIMER_DELAY_SEC | property::TIMER_DELAY_MS => {
+                matches!(destination.hold, Some(Hold::Level(_)))
+            }
             _ => false,
         };
         if !replaced {
@@ -305,24 +426,34 @@ pub fn stored_properties(
     push_property(&mut out, property::MSG_REGION, REGION);
     push_property(&mut out, property::CLUSTER, cluster);
     push_property(&mut out, property::TRACE_ON, "true");
-    push_delay(&mut out, destination);
+    if is_half {
+        push_property(&mut out, property::TRANSACTION_ID, unique_key);
+    }
+    push_hold(&mut out, destination);
     out
 }
 
-/// Appends what a delayed message needs to find its way.
-pub fn push_delay(out: &mut Vec<u8>, destination: &Destination<'_>) {
-    if let Some(level) = destination.level {
-        push_property(out, property::DELAY, &level.to_string());
-        push_property(out, property::REAL_TOPIC, destination.topic);
-        push_property(out, property::REAL_QID, &destination.queue.to_string());
+/// Appends what a message that waits needs to find its way.
+pub fn push_hold(out: &mut Vec<u8>, destination: &Destination<'_>) {
+    match destination.hold {
+        None => return,
+        Some(Hold::Level(level)) => push_property(out, property::DELAY, &level.to_string()),
+        Some(Hold::Timer { due_ms }) => {
+            push_property(out, property::TIMER_OUT_MS, &due_ms.to_string())
+        }
+        Some(Hold::Half { group }) => push_property(out, property::PGROUP, group),
     }
+    push_property(out, property::REAL_TOPIC, destination.topic);
+    push_property(out, property::REAL_QID, &destination.queue.to_string());
 }
 
 impl<'a> Destination<'a> {
-    /// Topic and queue of the record: the real ones, or those of the delay level.
+    /// Topic and queue of the record: the real ones, or those where it waits.
     pub fn stored_at(&self) -> (&'a str, i32) {
-        match self.level {
-            Some(level) => (names::SCHEDULE_TOPIC, level as i32 - 1),
+        match self.hold {
+            Some(Hold::Level(level)) => (names::SCHEDULE_TOPIC, level as i32 - 1),
+            Some(Hold::Timer { .. }) => (names::TIMER_TOPIC, 0),
+            Some(Hold::Half { .. }) => (names::TRANSACTION_HALF_TOPIC, 0),
             None => (self.topic, self.queue),
         }
     }
@@ -334,7 +465,7 @@ impl<'a> Destination<'a> {
 pub fn deduplicates(destination: &Destination<'_>, pulled: bool, config: &Config) -> bool {
     config.deduplicate
         && !pulled
-        && destination.level.is_none()
+        && destination.hold.is_none()
         && !names::is_retry_topic(destination.topic)
         && !names::is_dlq_topic(destination.topic)
 }

@@ -161,27 +161,78 @@ fn a_delay_level_is_clamped_and_nonsense_is_refused() {
 }
 
 #[test]
-fn kinds_that_are_not_supported_are_refused_instead_of_shown_early() {
-    let kind = |properties: &str, sys_flag, tries, level| {
-        code(check_kind(
-            &scan(properties.as_bytes()),
+fn a_message_waits_for_what_the_table_says() {
+    let timer = |due_ms| Ok(Some(Hold::Timer { due_ms }));
+    let half = Ok(Some(Hold::Half { group: "pg" }));
+    let table = [
+        // configuration, properties, sysFlag, tries; it is 1,000 ms
+        ("", "TAGS=a", 0, 0, Ok(None)),
+        ("", "TRAN_MSG=true PGROUP=pg", 0, 0, half),
+        ("", "PGROUP=pg", 4, 0, half),
+        ("", "TRAN_MSG=false", 8, 0, Ok(None)),
+        ("", "TRAN_MSG=true DELAY=3", 0, 1, Ok(Some(Hold::Level(3)))),
+        ("", "TRAN_MSG=true DELAY=3", 4, 0, Err(13)),
+        ("", "TRAN_MSG=true TIMER_DELAY_MS=3", 4, 0, Err(13)),
+        (
+            "rejectTransactionMessage=true",
+            "TRAN_MSG=true",
+            4,
+            0,
+            Err(16),
+        ),
+        ("", "TIMER_DELAY_MS=7 TIMER_DELAY_SEC=5", 0, 0, timer(6_000)),
+        (
+            "",
+            "TIMER_DELAY_MS=7 TIMER_DELIVER_MS=5000",
+            0,
+            0,
+            timer(1_007),
+        ),
+        ("", "TIMER_DELIVER_MS=1001", 0, 0, timer(1_001)),
+        ("", "TIMER_DELIVER_MS=1000", 0, 0, Ok(None)),
+        ("", "TIMER_DELAY_SEC=-9223372036854775808", 0, 0, Ok(None)),
+        ("", "TIMER_DELAY_SEC=9223372036854775807", 0, 0, Err(13)),
+        ("", "TIMER_DELAY_SEC=soon", 0, 0, Err(13)),
+        ("", "TIMER_DELAY_SEC=5 TIMER_OUT_MS=3", 0, 0, Ok(None)),
+        (
+            "",
+            "TIMER_DELAY_SEC=5 DELAY=1",
+            0,
+            0,
+            Ok(Some(Hold::Level(1))),
+        ),
+        (
+            "timerMaxDelaySec=2",
+            "TIMER_DELAY_MS=2000",
+            0,
+            0,
+            timer(3_000),
+        ),
+        ("timerMaxDelaySec=2", "TIMER_DELAY_MS=2001", 0, 0, Err(13)),
+        ("timerWheelEnable=false", "TIMER_DELAY_MS=1", 0, 0, Err(1)),
+    ];
+    for (keys, text, sys_flag, reconsume_times, wanted) in table {
+        let config = Config::parse(keys, "test").unwrap();
+        let properties = &text.replace('=', "\u{1}").replace(' ', "\u{2}");
+        let send = Send {
+            properties,
             sys_flag,
-            tries,
-            level,
-        ))
+            reconsume_times,
+            ..send("t")
+        };
+        let held = hold(&send, &scan(properties.as_bytes()), &config, 1_000, 1_000);
+        assert_eq!(held.map_err(|(code, _)| code), wanted, "{keys} {text}");
+    }
+}
+
+#[test]
+fn open_transactions_are_bounded() {
+    let code = |bytes, open| {
+        check_half(&vec![0; bytes], open).map_or_else(|refusal| refusal.of_write().code, |()| 0)
     };
-    assert_eq!(kind("TAGS\u{1}a\u{2}", 0, 0, None), 0);
-    assert_eq!(kind("TRAN_MSG\u{1}true\u{2}", 4, 0, None), 16);
-    assert_eq!(kind("TRAN_MSG\u{1}false\u{2}", 0, 0, None), 0);
-    assert_eq!(kind("", 4, 0, None), 16);
-    assert_eq!(
-        kind("", 8, 0, None),
-        0,
-        "a committed one is an ordinary message"
-    );
-    assert_eq!(kind("TRAN_MSG\u{1}true\u{2}", 0, 1, Some(3)), 0);
-    assert_eq!(kind("TIMER_DELAY_SEC\u{1}5\u{2}", 0, 0, None), 13);
-    assert_eq!(kind("TIMER_DELIVER_MS\u{1}5\u{2}", 0, 0, Some(1)), 0);
+    assert_eq!(code(32_703, (49_999, 199_999)), 0);
+    assert_eq!(code(32_704, (0, 0)), 13);
+    assert_eq!([code(1, (50_000, 50_000)), code(1, (0, 200_000))], [2, 2]);
 }
 
 #[test]
@@ -264,7 +315,7 @@ fn stored_properties_are_the_clients_and_the_brokers() {
     let at = Destination {
         topic: "t",
         queue: 3,
-        level: None,
+        hold: None,
     };
     // No last separator, a mark of POP and a region from elsewhere: as some clients send.
     let client =
@@ -281,7 +332,7 @@ fn a_delayed_message_remembers_where_it_goes() {
     let at = Destination {
         topic: "t",
         queue: 3,
-        level: Some(2),
+        hold: Some(Hold::Level(2)),
     };
     let client = "DELAY\u{1}99\u{2}REAL_TOPIC\u{1}old\u{2}";
     assert_eq!(
@@ -296,7 +347,7 @@ fn a_message_that_is_given_up_is_not_delayed_again() {
     let at = Destination {
         topic: "%DLQ%g",
         queue: 0,
-        level: None,
+        hold: None,
     };
     let stored = stored_properties("DELAY\u{1}5\u{2}", "K", "C", &at, true);
     assert!(!readable(&stored).contains("DELAY"));
@@ -305,10 +356,10 @@ fn a_message_that_is_given_up_is_not_delayed_again() {
 #[test]
 fn only_ordinary_sends_are_recognised_as_retries() {
     let mut config = crate::config::Config::parse("brokerDeduplication=true", "test").unwrap();
-    let at = |topic, level| Destination {
+    let at = |topic, level: Option<u32>| Destination {
         topic,
         queue: 0,
-        level,
+        hold: level.map(Hold::Level),
     };
     assert!(deduplicates(&at("t", None), false, &config));
     assert!(!deduplicates(&at("t", Some(1)), false, &config));

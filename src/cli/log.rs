@@ -175,6 +175,16 @@ fn command_text(command: &Command) -> String {
         } => format!("commit {group} {topic}/{queue} at {offset}"),
         Command::OpenSession { node, .. } => format!("session of node {}", NodeName(*node)),
         Command::BeginEpoch { epoch } => format!("epoch {epoch}"),
+        Command::Recall(offset) => format!("recall timer {offset}"),
+        Command::RollBack(offset) => format!("roll back half message {offset}"),
+        Command::CheckHalves { halves, .. } => format!("check {} transactions", halves.len()),
+        Command::EnsureOffsets { group, topic, .. } => format!("first offsets {group} {topic}"),
+        Command::Pop(pop, _) => format!("pop {} {}", pop.group, pop.topic),
+        Command::Acknowledge(receipts) => format!("acknowledge {} receipts", receipts.len()),
+        Command::ChangeInvisibleTime { receipt, .. } => {
+            format!("change invisible time {} {}", receipt.group, receipt.topic)
+        }
+        Command::SetRequestMode { group, topic, .. } => format!("request mode {group} {topic}"),
         Command::RenewLocks => "renew all locks".to_string(),
         Command::Lock { group, queues, .. } => format!("lock {} queues for {group}", queues.len()),
         Command::Unlock { group, queues, .. } => {

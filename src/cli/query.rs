@@ -9,7 +9,7 @@ use quorumlog_chaos::wire::{Connection, Record, WireError};
 
 use super::client::{self, Place};
 use crate::protocol::message::{parse_offset_message_id, property};
-use crate::protocol::names::SCHEDULE_TOPIC;
+use crate::protocol::names::is_waiting_topic;
 
 #[derive(clap::Args, Debug)]
 #[command(
@@ -109,9 +109,9 @@ async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, WireErro
     })
 }
 
-/// The id of a delayed message stays that of its place in the delay level.
+/// The id of a message that had to wait stays that of its place in a system topic.
 async fn where_now(node: &Connection, message: Record) -> Result<Vec<Record>, WireError> {
-    if message.topic != SCHEDULE_TOPIC {
+    if !is_waiting_topic(&message.topic) {
         return Ok(vec![message]);
     }
     let topic = message.property(property::REAL_TOPIC).unwrap_or_default();
@@ -138,10 +138,21 @@ fn describe(message: &Record) -> String {
         |time| time.to_rfc3339_opts(SecondsFormat::Millis, true),
     );
     let id = message.key().unwrap_or("none");
+    if is_waiting_topic(topic) {
+        return format!(
+            "stored at {time}, and then recalled, rolled back or given up: position {position}, unique id {id}"
+        );
+    }
+    let what = match message.property(property::TRAN_MSG).is_some()
+        && message.property(property::DELAY).is_none()
+    {
+        true => "the outcome of its transaction",
+        false => "its time",
+    };
     // The node gives no queue offset to what waits to be delivered.
     match *offset == i64::MAX {
         true => format!(
-            "stored, and waits for its time: topic {topic}, queue {queue}, position {position}, stored at {time}, unique id {id}"
+            "stored, and waits for {what}: topic {topic}, queue {queue}, position {position}, stored at {time}, unique id {id}"
         ),
         false => format!(
             "stored: topic {topic}, queue {queue}, offset {offset}, position {position}, stored at {time}, unique id {id}"

@@ -36,8 +36,10 @@ use self::figures::Figures;
 use self::forwarding::Forwarding;
 use self::proposer::Proposer;
 use self::refusal::Refusal;
+use self::request::Request;
 use self::session::{OpenNumber, Session};
 use crate::config::Config;
+use crate::protocol::frame::Frame;
 use crate::store::{Command, Store};
 
 /// How often a node asks whether it may still answer reads, and while it may not be sure.
@@ -45,6 +47,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const CHECK_AGAIN: Duration = Duration::from_millis(20);
 /// A majority that is out of reach for this long is not waited for.
 const LOST_AFTER: Duration = Duration::from_secs(1);
+/// How long the other nodes are waited for when each has a part of the answer, or may know more.
+const OTHERS_WITHIN: Duration = Duration::from_millis(500);
 /// How soon a command that no leader took is tried again.
 const WRITE_AGAIN: Duration = Duration::from_millis(50);
 /// How long a stale read waits for this node to catch up with what it has shown, and for how long none waits after one has
@@ -196,6 +200,13 @@ impl Cluster {
         };
         let settled = timeout_at(deadline, self.barrier.pass(write)).await;
         settled.unwrap_or_else(late)
+    }
+
+    /// What the other nodes reply to a request, as far as they do so soon.
+    pub async fn ask_others(&self, request: &Request) -> Vec<Frame> {
+        self.forwarding
+            .ask_others(request, Instant::now() + OTHERS_WITHIN)
+            .await
     }
 
     /// Numbers a send that has just arrived and must be answered within `time_limit`.

@@ -2,8 +2,10 @@
 
 use quorumlog_raft::{NodeId, ProposeError, Refusal as LogRefusal};
 
+use crate::protocol::body::BodyError;
 use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
+use crate::protocol::header::FieldError;
 
 /// Why a request has no result.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -95,6 +97,18 @@ impl Refusal {
 impl From<(i32, String)> for Refusal {
     fn from((code, remark): (i32, String)) -> Refusal {
         Refusal::Invalid { code, remark }
+    }
+}
+
+impl From<FieldError> for Refusal {
+    fn from(error: FieldError) -> Refusal {
+        (response::SYSTEM_ERROR, error.to_string()).into()
+    }
+}
+
+impl From<BodyError> for Refusal {
+    fn from(error: BodyError) -> Refusal {
+        (response::SYSTEM_ERROR, error.to_string()).into()
     }
 }
 

@@ -33,6 +33,8 @@ pub enum Need {
     SlaveRead,
     /// The leader with a fresh lease.
     FreshRead,
+    /// The leader, for a request that waits and then writes by itself. Its reply holds without a lease.
+    Leader,
     /// The leader.
     Write(Weight),
 }

@@ -20,7 +20,7 @@ use super::route::{Handler, Merge, Need, Prepared, Route, Routes};
 use super::session::OpenNumber;
 use super::wire::{PeerAnswer, PeerRequest};
 use super::write::Write;
-use super::{Cluster, wait_for_change};
+use super::{Cluster, OTHERS_WITHIN, wait_for_change};
 use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply};
 use crate::store::{Command, WriteOutcome};
@@ -29,8 +29,6 @@ use crate::store::{Command, WriteOutcome};
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// The same for writes, for all of which one task looks.
 const WRITES_LOOK_AGAIN: Duration = Duration::from_millis(10);
-/// How long the other nodes are waited for when each has a part of the answer, or may know more.
-const OTHERS_WITHIN: Duration = Duration::from_millis(500);
 /// How long a client waits to hear that nothing is there, when its request could not be held.
 const POLL_PAUSE: Duration = Duration::from_secs(1);
 
@@ -152,6 +150,7 @@ impl<N: Send + Sync> Router<N> {
         let group = &self.cluster.group;
         let (access, gate) = match need {
             Need::Write(weight) => (Access::Write, self.cluster.gate(weight)),
+            Need::Leader => (Access::Read, self.cluster.gate(Weight::State)),
             // I-8: a follower does not know what is newest.
             _ if sabotage::on(Sabotage::FollowerReads) => (Access::Read, Ok(())),
             _ => (Access::Read, group.lease_read()),
@@ -370,9 +369,7 @@ impl<N: Send + Sync> Pending<N> {
     }
 
     async fn merge(&self, merge: Merge, own: Result<Reply, Refusal>) -> Served {
-        let give_up = Instant::now() + OTHERS_WITHIN;
-        let forwarding = &self.router.cluster.forwarding;
-        let others = forwarding.ask_others(&self.request, give_up).await;
+        let others = self.router.cluster.ask_others(&self.request).await;
         let mut replies = vec![own.unwrap_or_else(Refusal::of_read)];
         replies.extend(others.into_iter().map(Reply::from));
         Served::Here(Ok(merge(&self.request, replies)))
@@ -658,7 +655,13 @@ fn no_leader() -> Refusal {
 /// without a pause.
 async fn pause_if_nothing(reply: &Bytes, wanted: Duration) {
     let reply = Frame::decode_whole(reply.clone());
-    if reply.is_ok_and(|reply| reply.header.code == response::PULL_NOT_FOUND) {
+    let is_nothing = |reply: Frame| {
+        matches!(
+            reply.header.code,
+            response::PULL_NOT_FOUND | response::POLLING_TIMEOUT
+        ) || reply.header.ext.text("hasMsg") == Some("false")
+    };
+    if reply.is_ok_and(is_nothing) {
         sleep(POLL_PAUSE.min(wanted)).await;
     }
 }

@@ -7,8 +7,8 @@ use smallvec::SmallVec;
 
 use quorumlog_raft::Weight;
 
-use crate::protocol::message::NewRecord;
-use crate::store::{Command, EntryBuilder, SendId};
+use crate::protocol::message::{NewRecord, Record};
+use crate::store::{Command, EntryBuilder, SendId, Waiting};
 
 /// A write as a handler makes it. Kept until its outcome is known: the reply is made from both.
 pub struct Write {
@@ -21,6 +21,8 @@ pub struct Write {
 
 pub enum Change {
     Messages(Messages),
+    /// The copy of one message that has waited.
+    Delivery(Waiting, Messages),
     Command(Command),
 }
 
@@ -65,7 +67,7 @@ impl From<Command> for Write {
 impl Change {
     pub fn weight(&self) -> Weight {
         match self {
-            Change::Messages(_) => Weight::Messages,
+            Change::Messages(_) | Change::Delivery(..) => Weight::Messages,
             Change::Command(_) => Weight::State,
         }
     }
@@ -82,12 +84,46 @@ impl Change {
                 let records: SmallVec<[NewRecord<'_>; 1]> = messages.records().collect();
                 entry.push_send(&records, messages.deduplicate, id);
             }
+            Change::Delivery(waiting, copy) => {
+                entry.push_delivery(
+                    *waiting,
+                    &copy.records().next().expect("a copy is one message"),
+                );
+            }
             Change::Command(command) => entry.push_command(command),
         }
     }
 }
 
 impl Messages {
+    /// A stored message once more, elsewhere and with other properties.
+    pub fn copy_of(
+        message: &Bytes,
+        topic: &str,
+        queue: i32,
+        properties: Vec<u8>,
+        store_ms: i64,
+    ) -> Messages {
+        let record = Record::stored(message);
+        Messages {
+            topic: topic.to_string(),
+            common: NewRecord {
+                queue_id: queue,
+                store_ms,
+                ..record.fixed_fields()
+            },
+            each: SmallVec::from_iter([Message {
+                flag: record.flag(),
+                properties: properties.into(),
+                body: message.slice_ref(record.body()),
+            }]),
+            deduplicate: false,
+            waits: false,
+            queue,
+            transaction_id: None,
+        }
+    }
+
     pub fn records(&self) -> impl ExactSizeIterator<Item = NewRecord<'_>> {
         self.each.iter().map(|message| NewRecord {
             topic: &self.topic,

@@ -35,6 +35,15 @@ pub(super) const READ: &[&str] = &[
     "accessMessageInMemoryMaxRatio",
     "autoCreateTopicEnable",
     "autoCreateSubscriptionGroup",
+    "rejectTransactionMessage",
+    "transactionTimeOut",
+    "transactionCheckInterval",
+    "transactionCheckMax",
+    "timerWheelEnable",
+    "timerMaxDelaySec",
+    "recallMessageEnable",
+    "defaultMessageRequestMode",
+    "defaultPopShareQueueNum",
     "defaultTopicQueueNums",
     "maxMessageSize",
     "messageDelayLevel",
@@ -75,9 +84,8 @@ const ONE_DIR: &str = "everything lies below storePathRootDir";
 const FAST_FAILURE: &str =
     "writes are refused before they are proposed when there is no lease; queues are bounded";
 const NAMING: &str = "the node registers every 30 s, and at once when something changes";
-const TRANSACTIONS: &str = "transactional messages are not built yet";
-const POP: &str = "POP consumption is not built yet";
-const TIMER: &str = "timer messages are not built yet; delay levels are (messageDelayLevel)";
+const POP: &str = "what is popped is part of the replicated state: there are no revive queues";
+const TIMER: &str = "there is no timer wheel: each timer message is delivered at its own time";
 
 /// RocketMQ's keys that have no effect here, with the reason an operator gets to read.
 pub(super) const NO_EFFECT: &[(&str, &str)] = &[
@@ -250,18 +258,12 @@ pub(super) const NO_EFFECT: &[(&str, &str)] = &[
         "enableCalcFilterBitMap",
         "SQL92 filters are evaluated when messages are read",
     ),
-    ("rejectTransactionMessage", TRANSACTIONS),
-    ("transactionTimeOut", TRANSACTIONS),
-    ("transactionCheckMax", TRANSACTIONS),
-    ("transactionCheckInterval", TRANSACTIONS),
     ("enablePopLog", POP),
     ("popReviveInterval", POP),
     ("reviveQueueNum", POP),
     ("popCkStayBufferTime", POP),
     ("enablePopBufferMerge", POP),
-    ("timerWheelEnable", TIMER),
     ("timerPrecisionMs", TIMER),
-    ("timerMaxDelaySec", TIMER),
     ("timerStopDequeue", TIMER),
     ("timerStopEnqueue", TIMER),
     (

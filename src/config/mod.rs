@@ -7,6 +7,7 @@ mod acks;
 mod controller;
 mod group;
 mod keys;
+mod kinds;
 mod pair;
 mod promises;
 mod properties;
@@ -22,9 +23,12 @@ use std::time::Duration;
 pub use acks::{AckPolicy, Copies, ReplicaKeys};
 pub use controller::{KEPT as CONTROLLERS_FILE, OwnerOf};
 pub use group::check_address;
+pub use kinds::{TimerKeys, TransactionKeys};
 pub use pair::Part;
 use promises::Shape;
 use read::Source;
+
+use crate::protocol::pop::RequestMode;
 
 /// One node's configuration, checked.
 #[derive(Clone, Debug, PartialEq)]
@@ -88,6 +92,10 @@ pub struct Config {
     pub message_bytes_max: usize,
     /// `messageDelayLevel`, default RocketMQ's 18 levels.
     pub delay_levels: Vec<Duration>,
+    pub transactions: TransactionKeys,
+    pub timers: TimerKeys,
+    /// `defaultMessageRequestMode`, `defaultPopShareQueueNum`.
+    pub request_mode: RequestMode,
     /// Keys that decide what may be lost, with their values: `-` where the file does not say.
     pub promises: Vec<(String, String)>,
     /// Lines for the operator about keys that were not understood or have no effect.
@@ -251,6 +259,9 @@ impl Config {
                 .number("maxMessageSize", 1, MESSAGE_BYTES_MAX)?
                 .unwrap_or(MESSAGE_BYTES_MAX) as usize,
             delay_levels: delay_levels(&source)?,
+            transactions: kinds::transactions(&source)?,
+            timers: kinds::timers(&source)?,
+            request_mode: kinds::request_mode(&source)?,
             promises: promises::values(&source),
             warnings,
         };

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use read::read_consumer_ids;
+pub use read::{json as from_json, read_consumer_ids};
 pub use write::{
     TopicSettings, cluster_info, consumer_ids, json, locked_queues, registration, runtime_info,
     topic_list, topic_route, topic_table, with_bare_ids,

@@ -21,7 +21,9 @@ pub mod request {
     pub const HEART_BEAT: i32 = 34;
     pub const UNREGISTER_CLIENT: i32 = 35;
     pub const CONSUMER_SEND_MSG_BACK: i32 = 36;
+    pub const END_TRANSACTION: i32 = 37;
     pub const GET_CONSUMER_LIST_BY_GROUP: i32 = 38;
+    pub const CHECK_TRANSACTION_STATE: i32 = 39;
     pub const NOTIFY_CONSUMER_IDS_CHANGED: i32 = 40;
     pub const LOCK_BATCH_MQ: i32 = 41;
     pub const UNLOCK_BATCH_MQ: i32 = 42;
@@ -39,6 +41,9 @@ pub mod request {
     pub const SEND_BATCH_MESSAGE: i32 = 320;
     pub const QUERY_DATA_VERSION: i32 = 322;
     pub const GET_SUBSCRIPTIONGROUP_CONFIG: i32 = 352;
+    pub const RECALL_MESSAGE: i32 = 370;
+    pub const QUERY_ASSIGNMENT: i32 = 400;
+    pub const SET_MESSAGE_REQUEST_MODE: i32 = 401;
     pub const EXCHANGE_BROKER_HA_INFO: i32 = 906;
     pub const GET_BROKER_HA_STATUS: i32 = 907;
     pub const CONTROLLER_ELECT_MASTER: i32 = 1002;
@@ -46,6 +51,12 @@ pub mod request {
     pub const CONTROLLER_GET_SYNC_STATE_DATA: i32 = 1006;
     pub const CONTROLLER_GET_BROKER_EPOCH_CACHE: i32 = 1007;
     pub const CONTROLLER_CLEAN_BROKER_DATA: i32 = 1011;
+    pub const POP_MESSAGE: i32 = 200050;
+    pub const ACK_MESSAGE: i32 = 200051;
+    pub const PEEK_MESSAGE: i32 = 200052;
+    pub const CHANGE_MESSAGE_INVISIBLETIME: i32 = 200053;
+    pub const NOTIFICATION: i32 = 200054;
+    pub const BATCH_ACK_MESSAGE: i32 = 200151;
 }
 
 /// Response codes.
@@ -72,6 +83,10 @@ pub mod response {
     pub const SUBSCRIPTION_NOT_LATEST: i32 = 25;
     pub const SUBSCRIPTION_GROUP_NOT_EXIST: i32 = 26;
     pub const INVALID_PARAMETER: i32 = 29;
+    pub const NO_MESSAGE: i32 = 208;
+    pub const POLLING_FULL: i32 = 209;
+    pub const POLLING_TIMEOUT: i32 = 210;
+    pub const ILLEGAL_OPERATION: i32 = 604;
     pub const CONTROLLER_INVALID_CLEAN_BROKER_METADATA: i32 = 2009;
     pub const CONTROLLER_ELECT_MASTER_FAILED: i32 = 2012;
 }

@@ -12,7 +12,9 @@ mod record;
 pub use batch::{BatchItem, push_batch_item, split_batch};
 pub use ids::{new_unique_key, offset_message_id, parse_offset_message_id, unique_key_of};
 pub use properties::{HotProperties, Properties, push_property, tags_code};
-pub use record::{NewRecord, Record, RecordError, fill_in, records};
+pub use record::{
+    NewRecord, Record, RecordError, fill_in, records, set_reconsume_times, split_records,
+};
 
 /// Largest body (`maxMessageSize`): exactly this many bytes are accepted.
 pub const BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -25,6 +27,9 @@ pub const TOPIC_BYTES_MAX: usize = 255;
 pub const SYS_FLAG_COMPRESSED: i32 = 1;
 pub const SYS_FLAG_MULTI_TAGS: i32 = 1 << 1;
 pub const SYS_FLAG_TRANSACTION_MASK: i32 = 3 << 2;
+pub const SYS_FLAG_PREPARED: i32 = 1 << 2;
+pub const SYS_FLAG_COMMIT: i32 = 2 << 2;
+pub const SYS_FLAG_ROLLBACK: i32 = 3 << 2;
 pub const SYS_FLAG_BORN_HOST_V6: i32 = 1 << 4;
 pub const SYS_FLAG_STORE_HOST_V6: i32 = 1 << 5;
 
@@ -51,6 +56,13 @@ pub mod property {
     pub const TIMER_DELIVER_MS: &str = "TIMER_DELIVER_MS";
     pub const TIMER_DELAY_SEC: &str = "TIMER_DELAY_SEC";
     pub const TIMER_DELAY_MS: &str = "TIMER_DELAY_MS";
+    /// The broker adds it to a timer message: when it is due.
+    pub const TIMER_OUT_MS: &str = "TIMER_OUT_MS";
+    /// The producer group of a half message.
+    pub const PGROUP: &str = "PGROUP";
+    pub const TRANSACTION_ID: &str = "__transactionId__";
+    pub const TRANSACTION_CHECK_TIMES: &str = "TRANSACTION_CHECK_TIMES";
+    pub const CHECK_IMMUNITY_TIME_IN_SECONDS: &str = "CHECK_IMMUNITY_TIME_IN_SECONDS";
 }
 
 #[cfg(test)]

@@ -18,6 +18,8 @@ pub const SELF_TEST_TOPIC: &str = "SELF_TEST_TOPIC";
 pub const OFFSET_MOVED_TOPIC: &str = "OFFSET_MOVED_EVENT";
 /// Where delayed messages wait, one queue for each level: queue n is level n + 1.
 pub const SCHEDULE_TOPIC: &str = "SCHEDULE_TOPIC_XXXX";
+/// Where timer messages wait, in one queue.
+pub const TIMER_TOPIC: &str = "rmq_sys_wheel_timer";
 /// Where delayed messages stay whose topic was deleted before they were due.
 pub const DELETED_BEFORE_DELIVERY: &str = "rmq_sys_TOPIC_DELETED_BEFORE_DELIVERY";
 pub const TRACE_TOPIC: &str = "RMQ_SYS_TRACE_TOPIC";
@@ -26,7 +28,8 @@ pub const TRANSACTION_OP_TOPIC: &str = "RMQ_SYS_TRANS_OP_HALF_TOPIC";
 pub const TRANSACTION_GIVEN_UP_TOPIC: &str = "TRANS_CHECK_MAX_TIME_TOPIC";
 
 /// Topics that no client may send to. Code 16.
-const NOT_SENDABLE: [&str; 7] = [
+const NOT_SENDABLE: [&str; 8] = [
+    TIMER_TOPIC,
     SCHEDULE_TOPIC,
     DELETED_BEFORE_DELIVERY,
     TRANSACTION_HALF_TOPIC,
@@ -136,6 +139,11 @@ pub fn is_retry_topic(topic: &str) -> bool {
 
 pub fn is_dlq_topic(topic: &str) -> bool {
     topic.starts_with(DLQ_PREFIX)
+}
+
+/// Whether messages lie in this topic until they are delivered to the one that they are for.
+pub fn is_waiting_topic(topic: &str) -> bool {
+    matches!(topic, SCHEDULE_TOPIC | TIMER_TOPIC | TRANSACTION_HALF_TOPIC)
 }
 
 /// The group that a retry or dead-letter topic belongs to.

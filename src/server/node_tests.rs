@@ -37,6 +37,7 @@ fn config(dir: &std::path::Path) -> Config {
     let text = format!("brokerIP1=127.0.0.1\nstorePathRootDir={}\n", dir.display());
     let mut config = Config::parse(&text, "test.conf").unwrap();
     config.broker_name = "b".into();
+    config.timers.recall = true;
     config.disk_reserve = 0;
     config.part = Some(Part::Master);
     config.group = GroupKeys {

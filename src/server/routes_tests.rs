@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cluster::route::{Handler, Need, Route};
+use crate::protocol::message::parse_offset_message_id;
 
 /// A request that is carried out, for each code: its fields and body. A route without one fails the walk.
 fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
@@ -64,6 +65,47 @@ fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
             let fields = [("group", "g"), ("offset", "0"), ("delayLevel", "0")];
             (fields.to_vec(), body(""))
         }
+        37 => {
+            let offsets = [("tranStateTableOffset", "0"), ("commitLogOffset", "0")];
+            (
+                [
+                    &[("producerGroup", "pg"), ("commitOrRollback", "8")],
+                    &offsets[..],
+                ]
+                .concat(),
+                body(""),
+            )
+        }
+        370 => (vec![("topic", "t"), ("recallHandle", "")], body("")),
+        400 | 401 => {
+            let text = r#"{"topic":"t","consumerGroup":"g","clientId":"c1","messageModel":"CLUSTERING","strategyName":"AVG"}"#;
+            (Vec::new(), body(text))
+        }
+        200_050 | 200_052 | 200_054 => {
+            let fields = [
+                ("consumerGroup", "pops"),
+                ("maxMsgNums", "2"),
+                ("invisibleTime", "60000"),
+                ("initMode", "0"),
+                ("exp", "*"),
+                ("attemptId", "a"),
+            ];
+            ([&queue[..], &fields].concat(), body(""))
+        }
+        200_051 | 200_053 => {
+            let offset = if code == 200_051 { "0" } else { "1" };
+            let fields = [
+                ("consumerGroup", "pops"),
+                ("offset", offset),
+                ("extraInfo", "0 9000000000000 0 0 0 b 0 0"),
+                ("invisibleTime", "1"),
+            ];
+            ([&queue[..], &fields].concat(), body(""))
+        }
+        200_151 => (
+            Vec::new(),
+            body(r#"{"acks":[{"c":"pops","t":"t","q":0,"pt":0,"so":0,"b":"Aw=="}]}"#),
+        ),
         38 => (vec![group], body("")),
         41 | 42 => {
             let text = "{\"clientId\":\"c1\",\"consumerGroup\":\"g\",\"mqSet\":[\
@@ -99,6 +141,32 @@ async fn prepared() -> (Server, Client) {
     (server, client)
 }
 
+/// The field by which a request names a message that is there.
+async fn message_named_by(code: i32, client: &mut Client) -> Option<(&'static str, String)> {
+    let mut send = async |properties, field| {
+        let (mut fields, body) = valid(code::SEND_MESSAGE).unwrap();
+        fields.retain(|(field, _)| *field != "properties");
+        fields.push(("properties", properties));
+        let reply = client.call(code::SEND_MESSAGE, &fields, &body).await;
+        reply.header.ext.text(field).unwrap().to_string()
+    };
+    Some(match code {
+        code::END_TRANSACTION => {
+            let (_, position) =
+                parse_offset_message_id(&send("TRAN_MSG\u{1}true", "msgId").await).unwrap();
+            ("commitLogOffset", position.to_string())
+        }
+        code::RECALL_MESSAGE => (
+            "recallHandle",
+            send("TIMER_DELAY_SEC\u{1}600", "recallHandle").await,
+        ),
+        code::CONSUMER_SEND_MSG_BACK | code::VIEW_MESSAGE_BY_ID => {
+            ("offset", client.pull_one().await.to_string())
+        }
+        _ => return None,
+    })
+}
+
 fn all(server: &Server) -> Vec<&'static Route<Node>> {
     server.router.routes().all()
 }
@@ -111,12 +179,10 @@ async fn every_write_finds_the_next_leader_when_leadership_moves_between_gate_an
         let Route { code, name, .. } = *route;
         let (mut fields, body) =
             valid(code).unwrap_or_else(|| panic!("no valid request for {code} {name}"));
-        let position;
-        if let code::CONSUMER_SEND_MSG_BACK | code::VIEW_MESSAGE_BY_ID = code {
-            let sent = client.pull_one().await;
-            position = sent.to_string();
-            fields.retain(|(field, _)| *field != "offset");
-            fields.push(("offset", &position));
+        let told = message_named_by(code, &mut client).await;
+        if let Some((name, value)) = &told {
+            fields.retain(|(field, _)| field != name);
+            fields.push((name, value));
         }
         let proposer = &server.node.cluster.proposer;
         let is_write = !matches!(route.handler, Handler::Read(_));

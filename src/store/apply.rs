@@ -14,11 +14,13 @@ use super::dedup::{Key, KeyOf, StoredAt};
 use super::entry::{OutcomeWriter, WriteOutcome};
 use super::keys::Keys;
 use super::queue::Queue;
-use super::queue_item::Item;
+use super::queue_item::{Item, TimerItem};
 use super::send_id::SendId;
 use super::state::{State, Topic};
 use super::unit::{Placed, Unit, UnitError, UnitErrorKind, Units};
-use crate::protocol::message::tags_code;
+use super::waiting::Waiting;
+use crate::protocol::message::{Record, property, tags_code};
+use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 
 /// A queue that an entry made grow.
 pub(super) struct Grown {
@@ -59,11 +61,7 @@ impl State {
                     deduplicate,
                     records,
                 } => self.send_once(id, deduplicate, records, context)?,
-                Unit::Delivery {
-                    level,
-                    offset,
-                    record,
-                } => self.deliver(level, offset, record, context)?,
+                Unit::Delivery { waiting, record } => self.deliver(waiting, record, context)?,
                 Unit::Command { at, bytes } => {
                     let command: Command = codec::decode(bytes).map_err(|error| UnitError {
                         at,
@@ -79,21 +77,40 @@ impl State {
 
     fn deliver<'a>(
         &mut self,
-        level: u32,
-        offset: i64,
+        waiting: Waiting,
         record: Placed<'a>,
         context: &mut EntryContext<'_>,
     ) -> Result<WriteOutcome, UnitError> {
-        if self.next_delivery(level) != offset {
+        let is_next = match waiting {
+            Waiting::Delayed { level, offset } => self.next_delivery(level) == offset,
+            Waiting::Timer(_) | Waiting::Half(_) => self.is_waiting(waiting),
+        };
+        if !is_next {
             return Ok(WriteOutcome::NotNext);
         }
         let outcome = self.send(false, std::iter::once(Ok(record)), context)?;
-        // Where topic or queue is gone the message stays the next one: the leader finds another place for it.
+        // Where topic or queue is gone the message goes on waiting: the leader finds another place for it.
         let is_stored = matches!(outcome, WriteOutcome::Stored { .. });
         if is_stored || sabotage::on(Sabotage::DueDropped) {
-            self.small.delay_progress.insert(level, offset + 1);
+            self.end_waiting(waiting);
         }
         Ok(outcome)
+    }
+
+    /// Takes note of a timer message or a half message that was just stored. Neither comes in a batch.
+    fn begin_waiting(&mut self, record: &Record<'_>, offset: i64) {
+        match record.topic() {
+            TIMER_TOPIC => {
+                let due_ms = record
+                    .properties()
+                    .number(property::TIMER_OUT_MS)
+                    .unwrap_or(0);
+                self.small.timers.insert(offset);
+                self.timer_index.active.insert(TimerItem { due_ms, offset });
+            }
+            TRANSACTION_HALF_TOPIC => self.small.halves.insert(offset, record),
+            _ => {}
+        }
     }
 
     /// Stores a numbered send if no other copy of it was, or is to be.
@@ -154,12 +171,13 @@ impl State {
                 duplicate: true,
             });
         }
-        let first = self.small.first_offset;
+        let begin = self.small.first_offset;
         let queue = topic.queues.entry(queue_id);
-        let queue = queue.or_insert_with(|| Queue::beginning_at(first));
+        let queue = queue.or_insert_with(|| Queue::beginning_at(begin));
         let queue_offset = queue.next();
         queue.active.extend(items);
         context.grew(&topic.name, queue_id, queue);
+        self.begin_waiting(&first.record, queue_offset);
         if let Some(key) = key {
             let place = StoredAt {
                 queue: queue_id,

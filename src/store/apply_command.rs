@@ -9,10 +9,12 @@ use quorumlog_raft::NodeName;
 use super::command::{
     Command, CommandOutcome, GroupConfig, LOCK_EXPIRY_MS, NodeInfo, QueueId, TopicConfig,
 };
+use super::popped::Popped;
 use super::queue::Queue;
 use super::state::{
     ENDED_TOPICS_MAX, EPOCH_OFFSETS, EndedTopic, Lock, SETTING_CHANGES_MAX, State, Topic,
 };
+use super::waiting::Waiting;
 
 /// How often the expired locks of all groups go, at most: all replicas do it at the same command.
 const LOCK_SWEEP_MS: i64 = 10_000;
@@ -62,6 +64,31 @@ impl State {
                 CommandOutcome::Done
             }
             Command::BeginEpoch { epoch } => self.begin_epoch(epoch),
+            Command::Recall(offset) => self.discard(Waiting::Timer(offset)),
+            Command::RollBack(offset) => self.discard(Waiting::Half(offset)),
+            Command::CheckHalves { node, halves } => self.check_halves(node, &halves),
+            Command::EnsureOffsets {
+                group,
+                topic,
+                offsets,
+            } => self.ensure_offsets(group, topic, offsets),
+            Command::Pop(pop, takes) => self.pop(&pop, &takes),
+            Command::Acknowledge(receipts) => self.change_each(&receipts, Popped::acknowledge),
+            Command::ChangeInvisibleTime {
+                receipt,
+                until_ms,
+                suspend,
+            } => self.change_each(&[receipt], |popped, offset, pop_ms| {
+                popped.hide_until(offset, pop_ms, until_ms, suspend)
+            }),
+            Command::SetRequestMode { group, topic, mode } => {
+                self.small
+                    .request_modes
+                    .entry(topic)
+                    .or_default()
+                    .insert(group, mode);
+                CommandOutcome::Done
+            }
             Command::RenewLocks => {
                 let locks = self.small.locks.values_mut();
                 for lock in locks.flat_map(BTreeMap::values_mut) {
@@ -70,6 +97,23 @@ impl State {
                 CommandOutcome::Done
             }
         }
+    }
+
+    fn discard(&mut self, waiting: Waiting) -> CommandOutcome {
+        if !self.is_waiting(waiting) {
+            return CommandOutcome::Gone;
+        }
+        self.end_waiting(waiting);
+        CommandOutcome::Done
+    }
+
+    fn check_halves(&mut self, node: u64, halves: &[(i64, u32)]) -> CommandOutcome {
+        for &(offset, checks) in halves {
+            self.small
+                .halves
+                .check(offset, checks, node, self.small.now_ms);
+        }
+        CommandOutcome::Done
     }
 
     /// Who runs a group must see later what a node was changed from, and when.
@@ -144,6 +188,8 @@ impl State {
             return CommandOutcome::Done;
         };
         self.remember_ends(&topic);
+        self.small.popped.remove(name);
+        self.small.request_modes.remove(name);
         self.changes.topics.add(name.to_string());
         for group in self.small.offsets.values_mut() {
             group.remove(name);
@@ -191,6 +237,7 @@ impl State {
         if !known.has_queue(queue) && !known.queues.contains_key(&queue) {
             return CommandOutcome::NoSuchTopic;
         }
+        self.remove_popped(&group, &topic, queue);
         let topics = self.small.offsets.entry(group).or_default();
         topics.entry(topic).or_default().insert(queue, offset);
         CommandOutcome::Done

@@ -13,21 +13,16 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{AppliedMark, Position};
 use serde::{Deserialize, Serialize};
 
-use super::changes::Changes;
 use super::codec;
 use super::command::TopicConfig;
 use super::dedup::Window;
 use super::files::{Fields, list_finished, read_file, replace_file};
-use super::keys::Keys;
 use super::queue::Queue;
 use super::state::{Small, State, Topic, Topics};
 
 const MAGIC: [u8; 8] = *b"QLCHECK\n";
 /// Others are not read: what the state means may have changed with it, and the log tells all of it again.
-/// 2: the window knows a send by all of its messages; 4: and, for the Go client's keys, by its sender; 5: and by two
-/// CRCs of each body; 6: and where it was stored with its queue; 7: the state has one clock, and remembers where deleted
-/// topics ended, and the outcomes of numbered sends.
-const VERSION: u32 = 9;
+const VERSION: u32 = 10;
 const ENDING: &str = ".ckpt";
 /// Checkpoints kept.
 const KEPT: usize = 3;
@@ -187,8 +182,7 @@ pub(super) fn load(files: &dyn Files, dir: &Path, end: Position) -> Result<State
         window,
         segment: end,
         mark: Some(body.mark),
-        changes: Changes::default(),
-        keys: Keys::default(),
+        ..State::default()
     })
 }
 

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::popped::{Pop, Receipt, Take};
+pub use crate::protocol::pop::RequestMode;
+
 /// A topic. `perm` bits: 4 read, 2 write, 1 inherit (RocketMQ).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicConfig {
@@ -142,6 +145,34 @@ pub enum Command {
     BeginEpoch {
         epoch: u64,
     },
+    /// Discards the timer message at this queue offset, if it still waits.
+    Recall(i64),
+    /// Discards the half message at this queue offset, if it still waits.
+    RollBack(i64),
+    /// `node` is to ask producers about these half messages: queue offset, and the checks that each has had.
+    CheckHalves {
+        node: u64,
+        halves: Vec<(i64, u32)>,
+    },
+    /// Gives a group these offsets in the queues where it has none.
+    EnsureOffsets {
+        group: String,
+        topic: String,
+        offsets: Vec<(i32, i64)>,
+    },
+    Pop(Pop, Vec<Take>),
+    Acknowledge(Vec<Receipt>),
+    /// `suspend`: the next delivery is no retry.
+    ChangeInvisibleTime {
+        receipt: Receipt,
+        until_ms: i64,
+        suspend: bool,
+    },
+    SetRequestMode {
+        group: String,
+        topic: String,
+        mode: RequestMode,
+    },
 }
 
 /// What a command did.
@@ -153,6 +184,10 @@ pub enum CommandOutcome {
     /// A consumer offset for a topic or group that does not exist.
     NoSuchTopic,
     NoSuchGroup,
+    /// The message waits no more, or its receipt counts no more.
+    Gone,
+    /// For each message that a pop has read: how often it was tried before, or `None` if the pop does not get it.
+    Popped(Vec<Option<i32>>),
 }
 
 /// A lock without renewal is free after this long. Clients renew it every 20 s, and trust it for 30 s.

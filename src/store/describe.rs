@@ -3,6 +3,7 @@
 use super::command::Command;
 use super::entry::RECORD_PREFIX_BYTES;
 use super::unit::{Placed, Unit, UnitError, Units};
+use super::waiting::Waiting;
 use crate::protocol::message::Record;
 
 /// One unit of a payload.
@@ -10,10 +11,9 @@ use crate::protocol::message::Record;
 pub enum Described<'a> {
     /// The messages of one send request.
     Send(Vec<Record<'a>>),
-    /// The delivery of the delayed message at `offset` of `level`.
+    /// The delivery of a message that has waited.
     Delivery {
-        level: u32,
-        offset: i64,
+        waiting: Waiting,
         record: Record<'a>,
     },
     Command(Command),
@@ -29,13 +29,8 @@ pub fn describe(payload: &[u8]) -> Result<Vec<Described<'_>>, String> {
                 .map(|placed| checked(payload, placed.map_err(text)?))
                 .collect::<Result<Vec<_>, _>>()
                 .map(Described::Send),
-            Unit::Delivery {
-                level,
-                offset,
-                record,
-            } => Ok(Described::Delivery {
-                level,
-                offset,
+            Unit::Delivery { waiting, record } => Ok(Described::Delivery {
+                waiting,
                 record: checked(payload, record)?,
             }),
             Unit::Command { at, bytes } => super::codec::decode(bytes)
@@ -86,7 +81,13 @@ mod tests {
         };
         let mut builder = EntryBuilder::new();
         builder.push_send(&[record.clone(), record.clone()], false, None);
-        builder.push_delivery(3, 7, &record);
+        builder.push_delivery(
+            Waiting::Delayed {
+                level: 3,
+                offset: 7,
+            },
+            &record,
+        );
         builder.push_command(&Command::DeleteTopic { name: "X".into() });
         builder.take().to_vec()
     }
@@ -98,7 +99,7 @@ mod tests {
         assert!(matches!(&units[0], Described::Send(records) if records.len() == 2));
         assert!(matches!(
             &units[1],
-            Described::Delivery { level: 3, offset: 7, record } if record.topic() == "T"
+            Described::Delivery { waiting: Waiting::Delayed { level: 3, offset: 7 }, record } if record.topic() == "T"
         ));
         assert!(
             matches!(&units[2], Described::Command(Command::DeleteTopic { name }) if name == "X")

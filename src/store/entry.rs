@@ -9,6 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::codec;
 use super::command::{Command, CommandOutcome};
 use super::send_id::SendId;
+use super::waiting::Waiting;
 use crate::protocol::message::NewRecord;
 
 /// Version of the payload's layout.
@@ -22,6 +23,8 @@ pub(super) const UNIT_HEADER_BYTES: usize = 5;
 pub(super) const KIND_SEND: u8 = 1;
 pub(super) const KIND_DELIVERY: u8 = 2;
 pub(super) const KIND_COMMAND: u8 = 3;
+pub(super) const KIND_TIMER_DELIVERY: u8 = 4;
+pub(super) const KIND_HALF_DELIVERY: u8 = 5;
 pub(super) const SEND_DEDUPLICATE: u8 = 1;
 /// A [`SendId`] follows the flags.
 pub(super) const SEND_NUMBERED: u8 = 2;
@@ -58,8 +61,7 @@ pub enum WriteOutcome {
     NoSuchTopic,
     /// The queue was gone when the entry was applied: not stored, never visible.
     NoSuchQueue,
-    /// A delivery of a message that is not the next one of its level: nothing was added. Another leader delivered it, or the
-    /// one before it was not.
+    /// A delivery of a message that waits no more, or is not the next one of its level: nothing was added.
     NotNext,
     /// A numbered send that came later than it might be stored: no copy of it is or will be.
     TooLate,
@@ -127,13 +129,17 @@ impl EntryBuilder {
         self.end(start);
     }
 
-    /// Adds the delivery of the delayed message at `offset` of `level`: applied only if it is the next one.
-    pub fn push_delivery(&mut self, level: u32, offset: i64, record: &NewRecord<'_>) {
-        let start = self.begin(
-            KIND_DELIVERY,
-            12 + RECORD_PREFIX_BYTES + record.encoded_len(),
-        );
-        self.buffer.put_u32_le(level);
+    /// Adds the delivery of a message: applied only if it still waits, and in a delay level only if it is the next one.
+    pub fn push_delivery(&mut self, waiting: Waiting, record: &NewRecord<'_>) {
+        let (kind, offset) = match waiting {
+            Waiting::Delayed { offset, .. } => (KIND_DELIVERY, offset),
+            Waiting::Timer(offset) => (KIND_TIMER_DELIVERY, offset),
+            Waiting::Half(offset) => (KIND_HALF_DELIVERY, offset),
+        };
+        let start = self.begin(kind, 12 + RECORD_PREFIX_BYTES + record.encoded_len());
+        if let Waiting::Delayed { level, .. } = waiting {
+            self.buffer.put_u32_le(level);
+        }
         self.buffer.put_i64_le(offset);
         self.push_record(record);
         self.end(start);

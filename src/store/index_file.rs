@@ -1,7 +1,8 @@
 //! The immutable index file beside each sealed segment: the places of its messages, by queue and by key.
 //!
-//! Layout (numbers little endian): header of 48 bytes; the directory, a row per queue; the items of each
-//! row in blocks of up to 1,024, each with a CRC32C behind it; the keys, sorted by hash, in blocks alike; a CRC32C of
+//! Layout (numbers little endian): header of 52 bytes; the directory, a row per queue; the items of each
+//! row in blocks of up to 1,024, each with a CRC32C behind it; the keys, sorted by hash, and the timers, sorted
+//! by due time, in blocks alike; a CRC32C of
 //! everything before as the last four bytes. The directory stays in memory, blocks are read when needed. A file can
 //! always be made again from the log.
 
@@ -16,15 +17,15 @@ use quorumlog_raft::env::{Files, LogFile};
 
 use super::files::{Fields, read_file, replace_file};
 use super::key_item::{KeyItem, WantedKeys};
-use super::queue_item::Item;
+use super::queue_item::{Item, TimerItem};
 
 const MAGIC: [u8; 8] = *b"QLINDEX\n";
-/// 2: with the keys.
-const VERSION: u32 = 2;
-/// Magic, version, rows, directory bytes (u64), first and end position of the segment, keys, CRC.
-const HEADER_BYTES: usize = 48;
-const HEADER_CHECKED_BYTES: usize = 44;
-/// Of a message's place, and of a key.
+/// 2: with the keys; 3: and the timers.
+const VERSION: u32 = 3;
+/// Magic, version, rows, directory bytes (u64), first and end position of the segment, keys, timers, CRC.
+const HEADER_BYTES: usize = 52;
+const HEADER_CHECKED_BYTES: usize = 48;
+/// Of a message's place, of a key, and of a timer.
 const ITEM_BYTES: usize = 16;
 const CRC_BYTES: usize = 4;
 /// Items of a block: 16 KiB are read at once.
@@ -49,6 +50,8 @@ pub(super) struct SealedContent {
     pub runs: Vec<SealedRun>,
     /// In the order of the log.
     pub keys: Vec<Arc<Vec<KeyItem>>>,
+    /// Sorted.
+    pub timers: Arc<Vec<TimerItem>>,
 }
 
 /// Where the items of one queue are in the file.
@@ -83,6 +86,8 @@ pub(super) struct IndexFile {
     /// Sorted by topic and queue.
     pub rows: Vec<Row>,
     keys: KeyRows,
+    /// How many follow the keys.
+    pub timers: usize,
 }
 
 /// Where the keys are in the file.
@@ -118,6 +123,7 @@ pub(super) fn write(
         segment,
         rows,
         keys,
+        timers: content.timers.len(),
     })
 }
 
@@ -127,7 +133,7 @@ fn encode(
     end: Position,
     content: &SealedContent,
 ) -> (Vec<u8>, Vec<Row>, KeyRows) {
-    let SealedContent { runs, keys } = content;
+    let SealedContent { runs, keys, timers } = content;
     let mut keys: Vec<KeyItem> = keys
         .iter()
         .flat_map(|chunk| chunk.iter().copied())
@@ -147,6 +153,7 @@ fn encode(
     bytes.put_u64_le(segment);
     bytes.put_u64_le(end);
     bytes.put_u32_le(u32::try_from(keys.len()).expect("a segment holds fewer keys"));
+    bytes.put_u32_le(u32::try_from(timers.len()).expect("a segment holds fewer timers"));
     bytes.put_u32_le(crc32c::crc32c(&bytes));
     let mut rows = Vec::with_capacity(runs.len());
     for run in runs {
@@ -181,6 +188,10 @@ fn encode(
         bytes.put_u64_le(key.hash);
         bytes.put_u32_le(key.position);
         bytes.put_u32_le(key.stored_s);
+    });
+    put_blocks(&mut bytes, timers, |bytes, timer| {
+        bytes.put_i64_le(timer.due_ms);
+        bytes.put_i64_le(timer.offset);
     });
     bytes.put_u32_le(crc32c::crc32c(&bytes));
     let keys = KeyRows::of(&keys, offset);
@@ -244,11 +255,12 @@ pub(super) fn load(
         source,
     })?;
     match parse(&bytes, segment, end) {
-        Ok((rows, keys)) => Ok(IndexFile {
+        Ok((rows, keys, timers)) => Ok(IndexFile {
             path,
             segment,
             rows,
             keys,
+            timers,
         }),
         Err(what) => Err(IndexError::Damaged { path, what }),
     }
@@ -258,7 +270,7 @@ fn parse(
     bytes: &[u8],
     segment: Position,
     end: Position,
-) -> Result<(Vec<Row>, KeyRows), &'static str> {
+) -> Result<(Vec<Row>, KeyRows, usize), &'static str> {
     const SHORT: &str = "cut short";
     let (checked, crc) = bytes.split_last_chunk::<CRC_BYTES>().ok_or(SHORT)?;
     let mut header = Fields(checked);
@@ -277,6 +289,7 @@ fn parse(
         return Err("made for another segment");
     }
     let key_count = header.u32().ok_or(SHORT)? as usize;
+    let timers = header.u32().ok_or(SHORT)? as usize;
     let header_crc = header.u32().ok_or(SHORT)?;
     if header_crc != crc32c::crc32c(&checked[..HEADER_CHECKED_BYTES]) {
         return Err("the CRC of the header is wrong");
@@ -291,15 +304,16 @@ fn parse(
         offset += row_bytes(row.count);
         rows.push(row);
     }
-    if offset + row_bytes(key_count) != checked.len() as u64 {
+    let keys_end = offset + row_bytes(key_count);
+    if keys_end + row_bytes(timers) != checked.len() as u64 {
         return Err("the directory does not fit the file");
     }
     let mut keys = Vec::with_capacity(key_count);
-    for block in checked[offset as usize..].chunks(BLOCK_BYTES) {
+    for block in checked[offset as usize..keys_end as usize].chunks(BLOCK_BYTES) {
         let count = (key_count - keys.len()).min(BLOCK_ITEMS);
         keys.extend(parse_block(block, count, parse_key).ok_or("a block of keys is damaged")?);
     }
-    Ok((rows, KeyRows::of(&keys, offset)))
+    Ok((rows, KeyRows::of(&keys, offset), timers))
 }
 
 fn parse_row(fields: &mut Fields<'_>) -> Option<Row> {
@@ -326,6 +340,24 @@ impl IndexFile {
         let row = &self.rows[row];
         let file = self.open(files)?;
         self.read(&*file, (row.offset, row.count), block, parse_item)
+    }
+
+    /// Reads a block of the timers; nothing behind the last one. May wait for the disk.
+    pub(super) fn read_timers(
+        &self,
+        files: &dyn Files,
+        block: usize,
+    ) -> Result<Vec<TimerItem>, IndexError> {
+        if block * BLOCK_ITEMS >= self.timers {
+            return Ok(Vec::new());
+        }
+        let place = (self.keys.offset + row_bytes(self.keys.count), self.timers);
+        self.read(&*self.open(files)?, place, block, |fields| {
+            Some(TimerItem {
+                due_ms: fields.i64()?,
+                offset: fields.i64()?,
+            })
+        })
     }
 
     /// The wanted keys, `limit` at most: the newest ones of a hash. May wait for the disk.

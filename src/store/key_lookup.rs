@@ -1,6 +1,5 @@
 //! Finding messages by a key.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 use std::ops::RangeInclusive;
 
@@ -8,12 +7,14 @@ use bytes::Bytes;
 
 use super::key_item::{KeyKind, WantedKeys};
 use super::shared::Shared;
+use super::waiting::Waiting;
 use super::{ReadLimits, StoreError};
-use crate::protocol::message::{Record, property};
-use crate::protocol::names::SCHEDULE_TOPIC;
+use crate::protocol::message::Record;
 
 /// Places that one look-up follows: others may have the same hash.
 const EXAMINED_MAX: usize = 1024;
+/// Searches of one look-up while messages with its key are being delivered.
+const SEARCHES_MAX: usize = 3;
 
 /// What to look for.
 #[derive(Clone, Debug)]
@@ -29,12 +30,8 @@ pub struct KeyQuery {
 
 impl KeyQuery {
     fn fits(&self, record: &Record<'_>) -> bool {
-        let properties = record.properties();
-        let topic = match record.topic() {
-            SCHEDULE_TOPIC => properties.value(property::REAL_TOPIC).unwrap_or_default(),
-            topic => topic,
-        };
-        let hot = properties.hot();
+        let topic = record.real_topic();
+        let hot = record.properties().hot();
         let has_key = match self.kind {
             KeyKind::Key => hot.all_keys().any(|key| key == self.key),
             KeyKind::Tag => hot.tags == Some(&self.key),
@@ -52,13 +49,30 @@ impl Shared {
         query: &KeyQuery,
         store_host: SocketAddrV4,
     ) -> Result<Vec<Bytes>, StoreError> {
+        // A message that is delivered during a search waits no more, and its copy is too new to be found.
+        let (mut found, mut ended) = (Vec::new(), Vec::new());
+        for _ in 0..SEARCHES_MAX {
+            let ended_before = std::mem::take(&mut ended);
+            found = self.search(query, store_host, &mut ended)?;
+            if ended == ended_before {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Messages that wait no more are left out, and named in `ended`.
+    fn search(
+        &self,
+        query: &KeyQuery,
+        store_host: SocketAddrV4,
+        ended: &mut Vec<Waiting>,
+    ) -> Result<Vec<Bytes>, StoreError> {
         let topic = query.topic.as_deref();
         let wanted = WantedKeys::new(topic, query.kind, &query.key, &query.stored_ms);
-        // Of one moment: a message that is delivered meanwhile would else be missed here and there.
-        let ((active, sealed), delivered) = {
+        let (active, sealed) = {
             let state = self.read();
-            let places = state.keys.places(&wanted, state.segment);
-            (places, state.small.delay_progress.clone())
+            state.keys.places(&wanted, state.segment)
         };
         let ReadLimits {
             messages_max,
@@ -76,8 +90,14 @@ impl Shared {
                 let Some(message) = self.message_at(position, store_host)? else {
                     continue; // Its topic was deleted.
                 };
-                let record = Record::parse(&message).expect("a message that was read is a record");
-                if !query.fits(&record) || was_delivered(&record, &delivered) {
+                let record = Record::stored(&message);
+                if !query.fits(&record) {
+                    continue;
+                }
+                if let Some(waiting) = Waiting::of(&record)
+                    && !self.read().is_waiting(waiting)
+                {
+                    ended.push(waiting);
                     continue;
                 }
                 bytes += message.len();
@@ -95,13 +115,4 @@ impl Shared {
         found.reverse();
         Ok(found)
     }
-}
-
-/// Of a message in a delay level that was delivered there is another one in its topic.
-fn was_delivered(record: &Record<'_>, delivered: &BTreeMap<u32, i64>) -> bool {
-    record.topic() == SCHEDULE_TOPIC
-        && u32::try_from(record.queue_id() + 1)
-            .ok()
-            .and_then(|level| delivered.get(&level))
-            .is_some_and(|next| record.queue_offset() < *next)
 }

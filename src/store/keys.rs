@@ -7,8 +7,7 @@ use quorumlog_raft::env::Files;
 
 use super::index_file::{IndexError, IndexFile};
 use super::key_item::{FURTHER_KEYS, KeyItem, KeyKind, TopicBits, WantedKeys, hash};
-use crate::protocol::message::{HotProperties, Record, property};
-use crate::protocol::names::SCHEDULE_TOPIC;
+use crate::protocol::message::{HotProperties, Record};
 
 /// Keys of one message that are kept each by itself: else a few bytes of it would take many times as much memory.
 const KEYS_MAX: usize = 16;
@@ -89,11 +88,7 @@ impl Keys {
     /// Adds the keys of a message with these properties. One that waits for its time is found under the topic that it
     /// is for.
     pub(super) fn add(&mut self, record: &Record<'_>, hot: &HotProperties<'_>, position: Position) {
-        let topic = match record.topic() {
-            SCHEDULE_TOPIC => record.properties().value(property::REAL_TOPIC),
-            topic => Some(topic),
-        };
-        let topic = TopicBits::of(topic.unwrap_or_default());
+        let topic = TopicBits::of(record.real_topic());
         let mut push = |kind, key| {
             self.last.push(KeyItem {
                 hash: hash(topic, kind, key),

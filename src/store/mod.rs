@@ -25,16 +25,21 @@ mod keys;
 mod log_bytes;
 mod lookup;
 mod machine;
+pub mod popped;
+mod pops;
 mod queue;
 mod queue_item;
 mod read;
+mod read_waiting;
 mod restore;
 mod send_id;
 mod sessions;
 mod shared;
 mod state;
 mod tables;
+mod timer_index;
 mod unit;
+mod waiting;
 
 use std::fmt;
 use std::net::SocketAddrV4;
@@ -53,6 +58,8 @@ use log_bytes::LogBytes;
 use shared::Shared;
 use tables::{Tables, Warm};
 
+use crate::protocol::message::Record;
+
 pub use arriving::MessageArrivingListener;
 pub use command::{Command, CommandOutcome, GroupConfig, NodeInfo, TopicConfig};
 pub use entry::{EntryBuilder, WriteOutcome};
@@ -61,6 +68,7 @@ pub use key_item::KeyKind;
 pub use key_lookup::KeyQuery;
 pub use send_id::SendId;
 pub use sessions::OPEN_NUMBERS_MAX;
+pub use waiting::{Half, Waiting};
 
 /// Where and how the state is kept.
 #[derive(Clone)]
@@ -346,8 +354,38 @@ impl Store {
         self.shared.message_at(position, store_host)
     }
 
+    /// The messages at these queue offsets, filled in, up to the first that is not there or would exceed `bytes_max`. The first
+    /// one may. May block.
+    pub fn messages_at_offsets(
+        &self,
+        topic: &str,
+        queue: i32,
+        offsets: &[i64],
+        bytes_max: usize,
+        store_host: SocketAddrV4,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        let (mut messages, mut bytes) = (Vec::new(), 0);
+        for &offset in offsets {
+            let found = self
+                .shared
+                .message_at_offset(topic, queue, offset, store_host)?;
+            // In a gap the next one is found.
+            let Some(message) =
+                found.filter(|found| Record::stored(found).queue_offset() == offset)
+            else {
+                break;
+            };
+            bytes += message.len();
+            if bytes > bytes_max && !messages.is_empty() {
+                break;
+            }
+            messages.push(message);
+        }
+        Ok(messages)
+    }
+
     /// The newest messages with a key, in the order of the log, each whole and filled in. One that still waits for its
-    /// time is as it lies in its delay level. May block.
+    /// time is as it lies in its system topic. May block.
     pub fn messages_by_key(
         &self,
         query: &KeyQuery,

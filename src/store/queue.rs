@@ -101,6 +101,13 @@ impl Queue {
         from.max(next)
     }
 
+    /// Messages from an offset on; gaps do not count.
+    pub(super) fn count_from(&self, from: i64) -> i64 {
+        let sealed = self.runs.iter().rev().take_while(|run| run.end() > from);
+        let sealed: i64 = sealed.map(|run| run.end() - run.first.max(from)).sum();
+        sealed + (self.next() - self.active_first.max(from)).max(0)
+    }
+
     /// The last offset before this one that a message has.
     pub(super) fn last_before(&self, offset: i64) -> Option<i64> {
         if offset > self.active_first {

@@ -17,3 +17,10 @@ impl Item {
         i64::from(self.tags)
     }
 }
+
+/// When a timer message is due, and its offset in the queue of timers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct TimerItem {
+    pub due_ms: i64,
+    pub offset: i64,
+}

@@ -197,6 +197,7 @@ fn replay_segment(
 fn attach(state: &mut State, indexes: &[Arc<IndexFile>]) -> Result<(), String> {
     for file in indexes {
         state.keys.install(file);
+        state.timer_index.install(file);
         for (number, row) in file.rows.iter().enumerate() {
             // Rows of topics that were deleted since stay in the files.
             let Some(topic) = state.topics.by_name_mut(&row.topic) else {

@@ -55,6 +55,7 @@ impl Shared {
     pub(super) fn install_index(&self, file: Arc<IndexFile>) {
         let mut state = self.write();
         state.keys.install(&file);
+        state.timer_index.install(&file);
         for (number, row) in file.rows.iter().enumerate() {
             let Some(topic) = state.topics.by_name_mut(&row.topic) else {
                 continue;

@@ -11,12 +11,15 @@ use quorumlog_raft::{AppliedMark, Position};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::changes::Changes;
-use super::command::{GroupConfig, NodeInfo, QueueId, TopicConfig};
+use super::command::{GroupConfig, NodeInfo, QueueId, RequestMode, TopicConfig};
 use super::dedup::Window;
 use super::index_file::{SealedContent, SealedRun};
 use super::keys::Keys;
+use super::popped::Popped;
 use super::queue::Queue;
 use super::sessions::Sessions;
+use super::timer_index::TimerIndex;
+use super::waiting::{Halves, Waiting, WaitingTimers};
 use crate::protocol::names::{self, SCHEDULE_TOPIC};
 
 pub(super) struct Topic {
@@ -38,7 +41,7 @@ impl Topic {
             name: Arc::from(name),
             deduplicates: !(names::is_retry_topic(name)
                 || names::is_dlq_topic(name)
-                || name == SCHEDULE_TOPIC),
+                || names::is_waiting_topic(name)),
             config,
             incarnation,
             queues: BTreeMap::new(),
@@ -129,7 +132,7 @@ fn read_name<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<str>, D::Error> {
 }
 
 /// The part of the state that is a plain value: goes into checkpoints as it is.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Small {
     pub groups: BTreeMap<String, GroupConfig>,
     pub nodes: BTreeMap<u64, NodeInfo>,
@@ -139,6 +142,12 @@ pub(super) struct Small {
     pub locks: BTreeMap<String, BTreeMap<QueueId, Lock>>,
     /// Delay level: next queue offset to deliver.
     pub delay_progress: BTreeMap<u32, i64>,
+    pub timers: WaitingTimers,
+    pub halves: Halves,
+    /// Topic, group, queue: only while something is not acknowledged.
+    pub popped: BTreeMap<String, BTreeMap<String, BTreeMap<i32, Popped>>>,
+    /// Topic, then group.
+    pub request_modes: BTreeMap<String, BTreeMap<String, RequestMode>>,
     /// The state's clock, ms since the epoch: the latest time that an entry told. Never runs backwards.
     pub now_ms: i64,
     /// When the expired locks of all groups went last.
@@ -185,6 +194,7 @@ pub(super) struct State {
     pub small: Small,
     pub window: Window,
     pub keys: Keys,
+    pub timer_index: TimerIndex,
     /// How far the state has come.
     pub mark: Option<AppliedMark>,
     /// First position of the active segment: where the active items of all queues are.
@@ -208,6 +218,28 @@ impl State {
         queue.map_or(next, |queue| queue.skip_gap(next))
     }
 
+    /// Whether the message was neither delivered nor discarded.
+    pub(super) fn is_waiting(&self, waiting: Waiting) -> bool {
+        match waiting {
+            Waiting::Delayed { level, offset } => offset >= self.next_delivery(level),
+            Waiting::Timer(offset) => self.small.timers.contains(offset),
+            Waiting::Half(offset) => self.small.halves.all().contains_key(&offset),
+        }
+    }
+
+    pub(super) fn end_waiting(&mut self, waiting: Waiting) {
+        match waiting {
+            Waiting::Delayed { level, offset } => {
+                self.small.delay_progress.insert(level, offset + 1);
+            }
+            Waiting::Timer(offset) => {
+                self.small.timers.remove(offset);
+                self.timer_index.trim(&self.small.timers);
+            }
+            Waiting::Half(offset) => self.small.halves.remove(offset),
+        }
+    }
+
     pub(super) fn queue(&self, topic: &str, queue: i32) -> Option<&Queue> {
         self.topics.by_name(topic)?.queues.get(&queue)
     }
@@ -221,6 +253,7 @@ impl State {
             }
         }
         self.keys.forget_sealed();
+        self.timer_index.sealed.clear();
     }
 
     /// Closes the active segment, of which everything has been applied: what its index is made of.
@@ -244,6 +277,7 @@ impl State {
         SealedContent {
             runs,
             keys: self.keys.seal(segment),
+            timers: self.timer_index.seal(segment, &self.small.timers),
         }
     }
 }

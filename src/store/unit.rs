@@ -6,10 +6,12 @@
 use crate::protocol::message::{Record, RecordError};
 
 use super::entry::{
-    KIND_COMMAND, KIND_DELIVERY, KIND_SEND, PAYLOAD_HEADER_BYTES, PAYLOAD_VERSION,
-    RECORD_PREFIX_BYTES, SEND_DEDUPLICATE, SEND_NUMBERED, UNIT_HEADER_BYTES,
+    KIND_COMMAND, KIND_DELIVERY, KIND_HALF_DELIVERY, KIND_SEND, KIND_TIMER_DELIVERY,
+    PAYLOAD_HEADER_BYTES, PAYLOAD_VERSION, RECORD_PREFIX_BYTES, SEND_DEDUPLICATE, SEND_NUMBERED,
+    UNIT_HEADER_BYTES,
 };
 use super::send_id::SendId;
+use super::waiting::Waiting;
 
 /// Why a payload cannot be read, and where (byte in the payload).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,8 +52,7 @@ pub(super) enum Unit<'a> {
         records: Records<'a>,
     },
     Delivery {
-        level: u32,
-        offset: i64,
+        waiting: Waiting,
         record: Placed<'a>,
     },
     /// Encoded by `codec`; starts at this byte of the payload.
@@ -136,15 +137,10 @@ impl<'a> Units<'a> {
             }
             KIND_DELIVERY => {
                 let level = inner.u32()?;
-                let offset = inner.u64()? as i64;
-                let record = inner.record()?;
-                inner.expect_end()?;
-                Ok(Unit::Delivery {
-                    level,
-                    offset,
-                    record,
-                })
+                inner.delivery(|offset| Waiting::Delayed { level, offset })
             }
+            KIND_TIMER_DELIVERY => inner.delivery(Waiting::Timer),
+            KIND_HALF_DELIVERY => inner.delivery(Waiting::Half),
             KIND_COMMAND => Ok(Unit::Command { at, bytes: content }),
             other => Err(inner.error_at(start, UnitErrorKind::Kind(other))),
         }
@@ -259,6 +255,13 @@ impl<'a> Cursor<'a> {
             .map_err(|error| self.error_at(at, UnitErrorKind::Record(error)))?;
         self.take(record.len())?;
         Ok(Placed { at, record })
+    }
+
+    fn delivery(&mut self, at_offset: impl FnOnce(i64) -> Waiting) -> Result<Unit<'a>, UnitError> {
+        let waiting = at_offset(self.u64()? as i64);
+        let record = self.record()?;
+        self.expect_end()?;
+        Ok(Unit::Delivery { waiting, record })
     }
 
     fn expect_end(&self) -> Result<(), UnitError> {

@@ -16,6 +16,7 @@ mod followers;
 mod group_settings;
 mod groups;
 mod kill_all;
+mod kinds;
 mod limits;
 mod lookups;
 mod majority_loss;

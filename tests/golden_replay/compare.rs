@@ -38,11 +38,35 @@ pub struct Learnt {
     pub positions: BTreeMap<i64, i64>,
     /// Message ids, by position.
     pub ids: BTreeMap<String, String>,
+    /// The replies to sends, by the message's unique id.
+    sent: BTreeMap<String, Frame>,
+    pop_times: BTreeMap<String, String>,
     /// A send went otherwise than recorded: queue offsets cannot be compared from then on.
     shifted: bool,
 }
 
 impl Learnt {
+    /// The fields by which a request names a half message or a popped one, as they are here.
+    pub fn receipts(&self, request: &Request) -> BTreeMap<String, String> {
+        let mut fields = BTreeMap::new();
+        if let Some(sent) = request
+            .field("msgId")
+            .and_then(|id| self.sent.get(&id))
+            .filter(|_| request.code == 37)
+        {
+            fields = sent.end_transaction("", true).ext;
+            fields.retain(|name, _| name.ends_with("Offset"));
+        }
+        if let Some(receipt) = request.field("extraInfo") {
+            let receipt = self
+                .pop_times
+                .iter()
+                .fold(receipt, |receipt, (was, is)| receipt.replace(was, is));
+            fields.insert("extraInfo".to_owned(), receipt);
+        }
+        fields
+    }
+
     fn message_ids(&mut self, recorded: &str, ours: &str) {
         for (recorded, ours) in recorded.split(',').zip(ours.split(',')) {
             self.ids.insert(recorded.to_owned(), ours.to_owned());
@@ -67,6 +91,15 @@ pub fn reply(
         learnt.shifted |= is_send;
         return vec![format!("code {}, here {}", recorded.code, ours.code)];
     }
+    if let Some(id) = ours.ext.get("transactionId") {
+        learnt.sent.insert(id.clone(), ours.clone());
+    }
+    // All transcripts share the queue of half messages, and that of timers.
+    let properties = request
+        .field("i")
+        .or_else(|| request.field("properties"))
+        .unwrap_or_default();
+    let waits = properties.contains("TRAN_MSG") || ours.ext.contains_key("recallHandle");
     let mut differences = Vec::new();
     for name in recorded.ext.keys() {
         if !ours.ext.contains_key(name) {
@@ -81,7 +114,10 @@ pub fn reply(
             Some(_) if is_send && request.leaves_queue() && name.starts_with("queue") => {
                 learnt.shifted = true;
             }
-            Some(_) if name == "queueOffset" && learnt.shifted => {}
+            Some(_) if name == "queueOffset" && (learnt.shifted || waits) => {}
+            Some(was) if name == "popTime" => {
+                drop(learnt.pop_times.insert(was.clone(), value.clone()))
+            }
             Some(was) if SAME.contains(&name.as_str()) => {
                 differences.push(format!("field {name} is {was}, here {value}"));
             }
@@ -95,7 +131,7 @@ pub fn reply(
             Some(_) => {}
         }
     }
-    if [11, 12, 33, 361].contains(&request.code) && recorded.code == 0 {
+    if [11, 12, 33, 361, 200_050].contains(&request.code) && recorded.code == 0 {
         records(&recorded.body, &ours.body, learnt, &mut differences);
     } else {
         body(request.code, &recorded.body, &ours.body, &mut differences);
@@ -104,11 +140,14 @@ pub fn reply(
 }
 
 fn records(recorded: &Bytes, ours: &Bytes, learnt: &mut Learnt, differences: &mut Vec<String>) {
-    let recorded = decode_records(recorded.clone()).expect("recorded messages");
-    let ours = match decode_records(ours.clone()) {
+    let mut recorded = decode_records(recorded.clone()).expect("recorded messages");
+    let mut ours = match decode_records(ours.clone()) {
         Ok(ours) => ours,
         Err(error) => return differences.push(format!("body: {error}")),
     };
+    // Which queue a pop begins with is the broker's choice.
+    recorded.sort_by_key(|record| record.queue);
+    ours.sort_by_key(|record| record.queue);
     if recorded.len() != ours.len() {
         let (was, is) = (recorded.len(), ours.len());
         differences.push(format!("body: {was} messages, here {is}"));
@@ -145,6 +184,7 @@ fn record(recorded: &Record, ours: &Record, learnt: &Learnt, differences: &mut V
         match (recorded.properties.get(name), ours.properties.get(name)) {
             (Some(_), None) => differences.push(format!("message property {name} is missing")),
             (None, _) => differences.push(format!("message property {name} is new")),
+            _ if matches!(name.as_str(), "TIMER_OUT_MS" | "TIMER_DELIVER_MS") => {}
             (Some(was), Some(is)) => {
                 let was = learnt.ids.get(was).unwrap_or(was);
                 if was != is {
@@ -243,6 +283,7 @@ fn told(code: i64, body: &Value) -> BTreeSet<String> {
         38 => &body["consumerIdList"],
         41 => &body["lockOKMQSet"],
         105 => &body["queueDatas"],
+        400 => &body["messageQueueAssignments"],
         _ => return BTreeSet::new(),
     };
     let mut elements = elements.as_array().cloned().unwrap_or_default();

@@ -30,7 +30,7 @@ const fn expected(
     }
 }
 
-const EXPECTED: [Expected; 24] = [
+const EXPECTED: [Expected; 25] = [
     expected(
         &["*"],
         34,
@@ -45,6 +45,10 @@ const EXPECTED: [Expected; 24] = [
             "cpp_push",
             "go_push",
             "j49_rebalance",
+            "j55_pop",
+            "j55_poporder",
+            "j55_timer",
+            "j55_tx",
             "j55_push",
             "j55_retry",
             "j55_sql",
@@ -187,10 +191,21 @@ const EXPECTED: [Expected; 24] = [
         "letters are read under 10 too",
     ),
     expected(
-        &["raw_send_errors"],
-        310,
-        &["code 0, here 16"],
-        "transactions are not supported: stored as an ordinary message, a half message would be seen too early",
+        &["dl_follower"],
+        37,
+        &["code 11, here 1"],
+        "a follower passes the end of a transaction to the leader, which has no such half message",
+    ),
+    expected(
+        &["j55_timer"],
+        11,
+        &[
+            "message property REAL_TOPIC is missing",
+            "message property REAL_QID is missing",
+            "message property TIMER_ENQUEUE_MS is missing",
+            "message property TIMER_DEQUEUE_MS is missing",
+        ],
+        "a delivered message does not say where it has waited",
     ),
 ];
 

@@ -37,14 +37,19 @@ async fn recorded_clients_get_the_replies_that_rocketmq_gave_them() {
         followers: followers.iter().map(|at| cluster.address(*at)).collect(),
     });
     let mut playing = JoinSet::new();
-    for transcript in transcript::load() {
+    // What a pull finds of timers depends on the moment: they are played when the group has nothing else to do.
+    let (timed, others): (Vec<_>, _) = transcript::load()
+        .into_iter()
+        .partition(|transcript| transcript.scenario == "j55_timer");
+    for transcript in others {
         let servers = servers.clone();
         playing.spawn(async move { play(&transcript, &servers).await });
     }
     let mut compared = 0;
     let mut found = Vec::new();
-    while let Some(played) = playing.join_next().await {
-        let (replies, differences) = played.expect("a transcript played to its end");
+    let mut played = playing.join_all().await;
+    played.push(play(&timed[0], &servers).await);
+    for (replies, differences) in played {
         compared += replies;
         found.extend(differences);
     }

@@ -24,8 +24,9 @@ use crate::transcript::{Call, Line, Recorded, Request, Step, Transcript};
 
 /// What the group answers to; whatever else is asked must get 3.
 const BROKER_CODES: &[i64] = &[
-    10, 11, 12, 14, 15, 17, 28, 29, 30, 31, 32, 33, 34, 35, 36, 38, 41, 42, 46, 105, 106, 200, 201,
-    206, 215, 216, 310, 320, 352, 361, 906, 907, 1002, 1007, 1011,
+    10, 11, 12, 14, 15, 17, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 41, 42, 46, 105, 106, 200,
+    201, 206, 215, 216, 310, 320, 352, 361, 370, 400, 401, 906, 907, 1002, 1007, 1011, 200_050,
+    200_051, 200_052, 200_053, 200_054, 200_151,
 ];
 const NAME_SERVER_CODES: [i64; 4] = [105, 106, 206, 216];
 const NOT_SUPPORTED: i32 = 3;
@@ -145,9 +146,12 @@ impl<'a> Player<'a> {
     }
 
     async fn request(&mut self, line: &'a Line, request: &'a Request) {
-        let mut changed = BTreeMap::new();
-        if request.ran_out && request.field("suspendTimeoutMillis").is_some() {
-            changed.insert("suspendTimeoutMillis".to_owned(), SHORT_HOLD_MS.to_string());
+        let mut changed = self.learnt.receipts(request);
+        changed.extend(with_timer_moved(request).map(|properties| ("i".to_owned(), properties)));
+        for name in ["suspendTimeoutMillis", "pollTime"] {
+            if request.ran_out && request.field(name).is_some() {
+                changed.insert(name.to_owned(), SHORT_HOLD_MS.to_string());
+            }
         }
         for name in ["timestamp", "beginTimestamp", "endTimestamp"] {
             let time = request.field(name).and_then(|time| time.parse().ok());
@@ -205,12 +209,12 @@ impl<'a> Player<'a> {
         }
         let mut found = compare::reply(request, recorded, &ours, &mut self.learnt);
         let begun = tokio::time::Instant::now();
-        while request.code == QUERY_OFFSET
-            && found
-                .iter()
-                .any(|what| what.starts_with("field offset is") || what.starts_with("code"))
-            && begun.elapsed() < COMMITTED_WITHIN
-        {
+        let may_come = |what: &String| match request.code {
+            QUERY_OFFSET => what.starts_with("field offset is") || what.starts_with("code"),
+            // RocketMQ delivers the timers of one second together.
+            _ => what == "body: 2 messages, here 1",
+        };
+        while found.iter().any(may_come) && begun.elapsed() < COMMITTED_WITHIN {
             tokio::time::sleep(LOOK_AGAIN).await;
             self.wire(&line.conn)
                 .write(&request.encode(&BTreeMap::new()))
@@ -235,7 +239,7 @@ impl<'a> Player<'a> {
                 && !frame.is_response()
                 && frame.ext.get("consumerGroup") == group.as_ref()
         };
-        let Some((order, ours)) = inbox.take(PUSH_WITHIN, mine).await else {
+        let Some((order, ours)) = inbox.take(REPLY_WITHIN, mine).await else {
             return self.differ(line.number, recorded.code, "push is missing".to_owned());
         };
         self.compared += 1;
@@ -280,6 +284,18 @@ impl<'a> Player<'a> {
             }
         }
     }
+}
+
+/// The properties of a send that names its time of delivery.
+fn with_timer_moved(request: &Request) -> Option<String> {
+    let properties = request.field("i")?;
+    let time = properties
+        .split("TIMER_DELIVER_MS\u{1}")
+        .nth(1)?
+        .split('\u{2}')
+        .next()?;
+    let moved = time.parse::<i64>().ok()? - request.wall_ms + wall_ms();
+    Some(properties.replace(time, &moved.to_string()))
 }
 
 fn wall_ms() -> i64 {

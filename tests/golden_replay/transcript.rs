@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use crate::recorded::{base64, dir};
 
 const PULL: i64 = 11;
+const POP: i64 = 200_050;
 
 /// Connection and opaque: what a reply is matched by.
 pub type Call = (String, i64);
@@ -139,7 +140,7 @@ fn event(value: &Value) -> Option<Step> {
 fn without_message(values: &[Value]) -> BTreeSet<Call> {
     let replies = values.iter().filter(|value| value["dir"] == "resp");
     replies
-        .filter(|value| value["to"] == PULL && value["code"] != 0)
+        .filter(|value| (value["to"] == PULL || value["to"] == POP) && value["code"] != 0)
         .map(|value| (text(value, "conn"), number(&value["opaque"])))
         .collect()
 }

@@ -2,7 +2,7 @@
 
 use super::bytes::{Fields, u32_at};
 
-const HEADER_BYTES: usize = 48;
+const HEADER_BYTES: usize = 52;
 const BLOCK_ITEMS: usize = 1024;
 
 /// Where one message is: position, length of its record, hash of its tag.
@@ -39,7 +39,7 @@ pub fn parse(bytes: &[u8]) -> Result<IndexFile, &'static str> {
         return Err("the checksum does not match");
     }
     let header = checked.get(..HEADER_BYTES).ok_or("cut short")?;
-    if &header[..8] != b"QLINDEX\n" || crc32c::crc32c(&header[..44]) != u32_at(header, 44) {
+    if &header[..8] != b"QLINDEX\n" || crc32c::crc32c(&header[..48]) != u32_at(header, 48) {
         return Err("the header is damaged");
     }
     let mut fields = Fields(&checked[8..]);
@@ -47,13 +47,13 @@ pub fn parse(bytes: &[u8]) -> Result<IndexFile, &'static str> {
 }
 
 fn rows(fields: &mut Fields<'_>, file: &[u8]) -> Option<IndexFile> {
-    if fields.u32()? != 2 {
+    if fields.u32()? != 3 {
         return None;
     }
     let count = fields.u32()?;
     let directory = usize::try_from(fields.u64()?).ok()?;
     let (segment, end) = (fields.u64()?, fields.u64()?);
-    let keys = fields.u32()? as usize;
+    let (keys, timers) = (fields.u32()? as usize, fields.u32()? as usize);
     fields.take(4)?;
     let mut directory = Fields(fields.take(directory)?);
     let mut rows = Vec::new();
@@ -87,7 +87,8 @@ fn rows(fields: &mut Fields<'_>, file: &[u8]) -> Option<IndexFile> {
     let keys = items(fields, keys, |key| {
         Some((key.u64()?, key.u32()?, key.u32()?))
     })?;
-    (directory.is_empty() && fields.is_empty()).then_some(IndexFile {
+    let timers = items(fields, timers, |timer| Some((timer.i64()?, timer.i64()?)))?;
+    (directory.is_empty() && fields.is_empty() && timers.is_sorted()).then_some(IndexFile {
         segment,
         end,
         rows,

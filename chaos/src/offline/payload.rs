@@ -8,6 +8,10 @@ use serde::de::DeserializeOwned;
 use super::bytes::Fields;
 use crate::wire::{Record, decode_records};
 
+pub const DELAY_TOPIC: &str = "SCHEDULE_TOPIC_XXXX";
+pub const TIMER_TOPIC: &str = "rmq_sys_wheel_timer";
+pub const HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
+
 /// One unit.
 #[derive(Clone, Debug)]
 pub enum Unit {
@@ -17,7 +21,8 @@ pub enum Unit {
         records: Vec<Placed>,
     },
     Delivery {
-        level: u32,
+        /// Where the message has waited.
+        from: (&'static str, i32),
         offset: i64,
         record: Placed,
     },
@@ -40,7 +45,7 @@ pub struct Placed {
     pub record: Record,
 }
 
-/// A command. Only those of topics and sessions matter to queues; of the others the fields are read to their end.
+/// A command. Only those of topics, sessions and waiting messages matter to queues; of the others the fields are read to their end.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub enum Command {
     PutTopic(Topic),
@@ -56,6 +61,14 @@ pub enum Command {
     /// Node, session, and the session that it replaces.
     OpenSession(u64, u64, Option<u64>),
     BeginEpoch(u64),
+    Recall(i64),
+    RollBack(i64),
+    CheckHalves(u64, Vec<(i64, u64)>),
+    EnsureOffsets(String, String, Vec<(i64, i64)>),
+    Pop([String; 2], [i64; 2], bool, Option<String>, Vec<Take>),
+    Acknowledge(Vec<Receipt>),
+    ChangeInvisibleTime(Receipt, i64, bool),
+    SetRequestMode(String, String, u64, i64),
 }
 
 type Group = (String, bool, bool, u64, i64, bool);
@@ -77,6 +90,9 @@ impl Topic {
         self.read_queues.max(self.write_queues)
     }
 }
+
+type Take = (i64, Vec<i64>, Option<(i64, i64)>);
+type Receipt = (String, String, i64, Vec<i64>, i64);
 
 /// What an entry does.
 #[derive(Clone, Debug, Default)]
@@ -107,7 +123,7 @@ pub fn units(payload: &Bytes) -> Result<Units, String> {
         let content = payload.slice(start..start + len);
         let unit = match kind {
             Some(1) => send(&content, start),
-            Some(2) => delivery(&content, start),
+            Some(kind @ (2 | 4 | 5)) => delivery(kind, &content, start),
             Some(3) => command(&content)
                 .map(Unit::Command)
                 .ok_or_else(|| "a command".to_owned()),
@@ -155,16 +171,20 @@ fn send_id(fields: &mut Fields<'_>) -> Option<SendId> {
     })
 }
 
-fn delivery(content: &Bytes, start: usize) -> Result<Unit, String> {
+fn delivery(kind: u8, content: &Bytes, start: usize) -> Result<Unit, String> {
     let mut fields = Fields(content);
-    let level = fields.u32().ok_or("no level")?;
+    let from = match kind {
+        2 => (DELAY_TOPIC, fields.i32().ok_or("no level")? - 1),
+        4 => (TIMER_TOPIC, 0),
+        _ => (HALF_TOPIC, 0),
+    };
     let offset = fields.i64().ok_or("no offset")?;
     let record = record(content, start, &mut fields)?;
     if !fields.is_empty() {
         return Err("bytes behind the record".to_owned());
     }
     Ok(Unit::Delivery {
-        level,
+        from,
         offset,
         record,
     })

@@ -6,7 +6,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::index_file::Key;
-use super::payload::{Command, Placed, SendId, Topic, Unit, Units};
+use super::payload::{
+    Command, DELAY_TOPIC, HALF_TOPIC, Placed, SendId, TIMER_TOPIC, Topic, Unit, Units,
+};
 use super::segment::Entry;
 use crate::history::Got;
 use crate::wire::Record;
@@ -20,7 +22,7 @@ const ENDED_TOPICS: usize = 10_000;
 const STEP_MS: i64 = 15_000;
 /// Of one message, in an index file.
 const KEYS_MAX: usize = 16;
-const DELAY_TOPIC: &str = "SCHEDULE_TOPIC_XXXX";
+const WAITING: [&str; 3] = [DELAY_TOPIC, TIMER_TOPIC, HALF_TOPIC];
 
 /// A message with its place.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,7 +113,8 @@ struct Session {
 pub struct Replay {
     topics: BTreeMap<String, Live>,
     next_incarnation: u64,
-    delivered: BTreeMap<u32, i64>,
+    /// By topic and queue: offsets that were neither delivered nor discarded.
+    waiting: BTreeMap<(&'static str, i32), BTreeSet<i64>>,
     window: Window,
     /// Deleted topics and the ends of their queues.
     ended: VecDeque<(Arc<str>, BTreeMap<i32, i64>)>,
@@ -141,17 +144,23 @@ impl Replay {
                     }
                 }
                 Unit::Delivery {
-                    level,
+                    from,
                     offset,
                     record,
                 } => {
-                    let next = self.delivered.get(&level).copied().unwrap_or(0);
-                    if next == offset && self.send(entry, false, vec![record]) {
-                        self.delivered.insert(level, next + 1);
+                    let waiting = self.waiting(from);
+                    let is_next = from.0 != DELAY_TOPIC || waiting.first() == Some(&offset);
+                    if is_next && waiting.contains(&offset) && self.send(entry, false, vec![record])
+                    {
+                        self.waiting(from).remove(&offset);
                     }
                 }
             }
         }
+    }
+
+    fn waiting(&mut self, queue: (&'static str, i32)) -> &mut BTreeSet<i64> {
+        self.waiting.entry(queue).or_default()
     }
 
     /// Whether a numbered send is to be carried out: no copy of it was, and it is not too late.
@@ -173,6 +182,8 @@ impl Replay {
             Command::EnsureTopic(topic) if !self.topics.contains_key(&topic.name) => {
                 self.put_topic(topic);
             }
+            Command::Recall(offset) => _ = self.waiting((TIMER_TOPIC, 0)).remove(&offset),
+            Command::RollBack(offset) => _ = self.waiting((HALF_TOPIC, 0)).remove(&offset),
             Command::DeleteTopic(name) => {
                 if let Some(gone) = self.topics.remove(&name) {
                     if gone.next.values().any(|next| *next > 0) {
@@ -233,10 +244,11 @@ impl Replay {
         if u64::try_from(queue).is_ok_and(|queue| queue >= topic.queues) || queue < 0 {
             return false;
         }
+        let waits_in = WAITING.into_iter().find(|name| **name == *topic.name);
         let recognised = !["%RETRY%", "%DLQ%"]
             .iter()
             .any(|prefix| topic.name.starts_with(prefix))
-            && &*topic.name != DELAY_TOPIC;
+            && waits_in.is_none();
         let mut key = None;
         if recognised {
             let known_by = |placed: &Placed| {
@@ -261,6 +273,9 @@ impl Replay {
         let next = topic.next.entry(queue).or_insert(0);
         for Placed { at, mut record } in records {
             record.offset = *next;
+            if let Some(name) = waits_in {
+                self.waiting.entry((name, queue)).or_default().insert(*next);
+            }
             record.position = i64::try_from(entry.payload() + at as u64).unwrap_or(i64::MAX);
             *next += 1;
             self.done.stored.push(Stored {
@@ -283,7 +298,7 @@ impl Replay {
 
 fn keys(record: &Record) -> Vec<Key> {
     let topic = match &*record.topic {
-        DELAY_TOPIC => record.property("REAL_TOPIC").unwrap_or_default(),
+        DELAY_TOPIC | TIMER_TOPIC | HALF_TOPIC => record.property("REAL_TOPIC").unwrap_or_default(),
         topic => topic,
     };
     let hash = |text: &str| u64::from(crc32c::crc32c(text.as_bytes()));

@@ -5,8 +5,8 @@ use clap::ValueEnum;
 
 use super::storage::directory::Lack;
 use super::{
-    Fault, Result, Run, clients, clock, graceful, invalid, kill, links, partition, pause, peers,
-    starve, storage, syscall,
+    Fault, Result, Run, clients, clock, graceful, invalid, kill, kinds, links, partition, pause,
+    peers, starve, storage, syscall,
 };
 use crate::checker::Floor;
 use crate::cluster::doctor::Facility;
@@ -172,6 +172,13 @@ pub async fn perform(name: &str, run: &mut Run) -> Result {
         "malicious-commands" => clients::admin::malicious_commands(run).await,
         "retry-after-unknown" => clients::retries::retry_after_unknown(run).await,
         "first-commits" => clients::offsets::first_commits(run).await,
+        "kill-in-transactions" => kinds::waiting::transactions(run).await,
+        "kill-in-delays" => kinds::waiting::delays(run).await,
+        "kill-in-timers" => kinds::waiting::timers(run).await,
+        "kill-in-retries" => kinds::waiting::retries(run).await,
+        "kill-in-pop" => kinds::consumers::pop(run, false).await,
+        "kill-in-pop-orderly" => kinds::consumers::pop(run, true).await,
+        "kill-in-orderly" => kinds::consumers::orderly(run).await,
         _ => Err(invalid(format!("{name} has no code"))),
     }
 }
@@ -213,7 +220,14 @@ mod tests {
             .map(|row| (*row).to_owned())
             .collect();
         // Row C3 is the simulation's, rows O are open; chaos/README.md has them all.
-        let families = [("P", 13), ("N", 14), ("D", 25), ("C", 4), ("R", 10)];
+        let families = [
+            ("P", 13),
+            ("N", 14),
+            ("D", 25),
+            ("C", 4),
+            ("R", 10),
+            ("K", 7),
+        ];
         let numbered = |(family, last): (&str, u32)| {
             let rows = (1..=last).map(|row| format!("{family}{row}"));
             rows.collect::<Vec<_>>()

@@ -12,6 +12,7 @@ mod fault;
 mod finish;
 mod graceful;
 mod kill;
+mod kinds;
 mod links;
 mod partition;
 mod pause;

@@ -1,6 +1,7 @@
 //! The built-in name server: routes from what Raft knows, with write fronts, so that they are right the
 //! moment a leader is elected. Leaves what a route is to `route`, and the bytes to `protocol::body`.
 
+mod queues;
 mod registration;
 mod registry;
 mod route;
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use quorumlog_raft::{NodeId, View};
 
+pub use self::queues::read_queues;
 pub use self::registration::{BrokerName, Registration, registration};
 pub use self::registry::{Registrant, Registry};
 pub use self::route::front_node;

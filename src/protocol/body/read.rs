@@ -116,7 +116,8 @@ struct WireTopic {
     topic_sys_flag: Scalar,
 }
 
-pub(super) fn json<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, BodyError> {
+/// `what`: what errors call it.
+pub fn json<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, BodyError> {
     let error = |why: String| BodyError { what, why };
     if body.len() > JSON_BYTES_MAX {
         let len = body.len();

@@ -38,6 +38,11 @@ impl<'a> Properties<'a> {
             .last()
     }
 
+    /// As [`Properties::value`]; `None` also where it is no such number.
+    pub fn number<T: std::str::FromStr>(&self, name: &str) -> Option<T> {
+        self.value(name)?.parse().ok()
+    }
+
     /// Names and values in the order of the text, repeated names included.
     pub fn iter(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         Fragments(self.0).filter_map(|(name, value)| {

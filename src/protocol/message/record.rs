@@ -5,7 +5,10 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::properties::Properties;
-use super::{PROPERTIES_BYTES_MAX, SYS_FLAG_BORN_HOST_V6, SYS_FLAG_STORE_HOST_V6, TOPIC_BYTES_MAX};
+use super::{
+    PROPERTIES_BYTES_MAX, SYS_FLAG_BORN_HOST_V6, SYS_FLAG_STORE_HOST_V6, TOPIC_BYTES_MAX, property,
+};
+use crate::protocol::names::is_waiting_topic;
 
 /// Magic of a record with a one-byte topic length.
 const MAGIC_V1: u32 = 0xDAA3_20A7;
@@ -192,6 +195,11 @@ impl<'a> Record<'a> {
         })
     }
 
+    /// A message that was read from the store, which has checked it.
+    pub fn stored(message: &'a [u8]) -> Record<'a> {
+        Record::parse(message).expect("a message that was read is a record")
+    }
+
     /// Total size in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()
@@ -277,6 +285,55 @@ impl<'a> Record<'a> {
         Properties(self.properties)
     }
 
+    /// The topic that it is for: another one than its own while it waits.
+    pub fn real_topic(&self) -> &'a str {
+        match is_waiting_topic(self.topic) {
+            true => self
+                .properties()
+                .value(property::REAL_TOPIC)
+                .unwrap_or_default(),
+            false => self.topic,
+        }
+    }
+
+    /// Its numbers and hosts for a copy; without topic, body and properties.
+    pub fn fixed_fields(&self) -> NewRecord<'static> {
+        NewRecord {
+            topic: "",
+            queue_id: self.queue_id(),
+            flag: self.flag(),
+            sys_flag: self.sys_flag(),
+            born_ms: self.born_ms(),
+            born_host: self.born_host(),
+            store_ms: self.store_ms(),
+            store_host: self.store_host(),
+            reconsume_times: self.reconsume_times(),
+            prepared_transaction_offset: self.prepared_transaction_offset(),
+            body: &[],
+            properties: &[],
+        }
+    }
+
+    /// A waiting message as one of the topic and queue that it is for, to be shown to a client.
+    pub fn in_real_topic(&self, queue_offset: i64, properties: &[u8]) -> Bytes {
+        let mut shown = BytesMut::new();
+        let record = NewRecord {
+            topic: self.real_topic(),
+            queue_id: self.properties().number(property::REAL_QID).unwrap_or(0),
+            body: self.body,
+            properties,
+            ..self.fixed_fields()
+        };
+        record.encode(&mut shown);
+        fill_in(
+            &mut shown,
+            queue_offset,
+            self.physical_offset(),
+            self.store_host(),
+        );
+        shown.freeze()
+    }
+
     fn i32_at(&self, at: usize) -> i32 {
         i32::from_be_bytes(array(self.bytes, at))
     }
@@ -320,6 +377,18 @@ pub fn fill_in(record: &mut [u8], queue_offset: i64, position: i64, store_host: 
     head[AT_QUEUE_OFFSET..AT_PHYSICAL_OFFSET].copy_from_slice(&queue_offset.to_be_bytes());
     head[AT_PHYSICAL_OFFSET..AT_SYS_FLAG].copy_from_slice(&position.to_be_bytes());
     head[AT_STORE_HOST..AT_RECONSUME_TIMES].copy_from_slice(&host_bytes(store_host));
+}
+
+/// Writes into a copy of a record how often it was tried.
+pub fn set_reconsume_times(record: &mut [u8], times: i32) {
+    record[AT_RECONSUME_TIMES..AT_PREPARED_OFFSET].copy_from_slice(&times.to_be_bytes());
+}
+
+/// Each of the messages that one read of the store has found.
+pub fn split_records(mut found: Bytes) -> impl Iterator<Item = Bytes> {
+    std::iter::from_fn(move || {
+        (!found.is_empty()).then(|| found.split_to(Record::stored(&found).len()))
+    })
 }
 
 /// Bytes that are a concatenation of records (the body of a pull's answer): reads them all. An error is

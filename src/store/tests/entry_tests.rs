@@ -46,12 +46,8 @@ fn describe(payload: &[u8]) -> Result<Vec<String>, unit::UnitError> {
                 }
                 text
             }
-            Unit::Delivery {
-                level,
-                offset,
-                record,
-            } => format!(
-                "deliver {level} {offset} {}",
+            Unit::Delivery { waiting, record } => format!(
+                "deliver {waiting:?} {}",
                 String::from_utf8_lossy(record.record.body())
             ),
             Unit::Command { bytes, .. } => format!("{:?}", codec::decode::<Command>(bytes)),
@@ -69,7 +65,7 @@ fn units_come_back_as_they_were_pushed() {
             "{:?}",
             Ok::<_, codec::CodecError>(Command::PutTopic(topic("orders", 4)))
         ),
-        "deliver 5 77 late".to_string(),
+        "deliver Delayed { level: 5, offset: 77 } late".to_string(),
     ];
     assert_eq!(describe(&payload()).unwrap(), expected);
 }

@@ -11,4 +11,5 @@ mod restart_tests;
 mod same_state_tests;
 mod tables_tests;
 mod thread_tests;
+mod waiting_tests;
 mod world;

@@ -145,7 +145,7 @@ pub struct Message {
     pub tag: Option<String>,
     /// `KEYS`.
     pub keys: Option<String>,
-    pub real_topic: Option<String>,
+    pub properties: Vec<u8>,
     pub body: Vec<u8>,
     pub store_ms: i64,
     /// Records in the unit, all alike but for a number behind the body.
@@ -163,7 +163,7 @@ impl Message {
             sender: SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 9), 4000),
             tag: None,
             keys: None,
-            real_topic: None,
+            properties: Vec::new(),
             body: body.as_bytes().to_vec(),
             store_ms: 1_000,
             records: 1,
@@ -188,8 +188,12 @@ impl Message {
     }
 
     /// Where a delayed message goes.
-    pub fn real_topic(mut self, topic: &str) -> Message {
-        self.real_topic = Some(topic.to_string());
+    pub fn real_topic(self, topic: &str) -> Message {
+        self.property("REAL_TOPIC", topic)
+    }
+
+    pub fn property(mut self, name: &str, value: impl ToString) -> Message {
+        push_property(&mut self.properties, name, &value.to_string());
         self
     }
 
@@ -224,16 +228,17 @@ impl Message {
     }
 
     pub fn push_delivery(&self, builder: &mut EntryBuilder, level: u32, offset: i64) {
-        self.with_records(|records| builder.push_delivery(level, offset, &records[0]));
+        self.with_records(|records| {
+            builder.push_delivery(Waiting::Delayed { level, offset }, &records[0])
+        });
     }
 
-    fn with_records(&self, use_them: impl FnOnce(&[NewRecord<'_>])) {
-        let mut properties = Vec::new();
+    pub fn with_records(&self, use_them: impl FnOnce(&[NewRecord<'_>])) {
+        let mut properties = self.properties.clone();
         for (name, value) in [
             ("UNIQ_KEY", &self.key),
             ("TAGS", &self.tag),
             ("KEYS", &self.keys),
-            ("REAL_TOPIC", &self.real_topic),
         ] {
             if let Some(value) = value {
                 push_property(&mut properties, name, value);

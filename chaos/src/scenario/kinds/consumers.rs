@@ -1,0 +1,168 @@
+//! Consumers whose progress is in the state: POP, POP in order, and orderly consumers with their queue locks.
+
+use std::collections::BTreeSet;
+
+use super::super::prelude::*;
+use super::steps::{
+    Answered, CLOCK_ERROR, Counts, GROUP, MESSAGES, TOPIC, all_with_kill, ask, follower,
+    kill_leader, sends, start, with_kill,
+};
+use crate::wire::Popped;
+
+const INVISIBLE: Duration = secs(8);
+
+/// What a group that pops has been given, by queue offset.
+#[derive(Default)]
+struct Pops {
+    orderly: bool,
+    counts: Counts,
+    invisible_until: BTreeMap<i64, Instant>,
+    acknowledged: BTreeSet<i64>,
+}
+
+impl Pops {
+    fn request(&self) -> Frame {
+        Frame::pop(GROUP, TOPIC, if self.orderly { 20 } else { 2 }, INVISIBLE)
+            .with("order", self.orderly)
+            .with("pollTime", 500)
+    }
+
+    fn note(&mut self, answered: &Answered) -> Result<Vec<Popped>> {
+        let popped = answered.reply.popped(GROUP).map_err(violated)?;
+        let offsets: Vec<i64> = popped.iter().map(|popped| popped.record.offset).collect();
+        for (at, &offset) in offsets.iter().enumerate() {
+            let before = self
+                .invisible_until
+                .insert(offset, answered.begun + INVISIBLE);
+            self.counts.early +=
+                usize::from(before.is_some_and(|until| Instant::now() + CLOCK_ERROR < until));
+            self.counts.repeated += usize::from(self.acknowledged.contains(&offset));
+            let is_next = (0..offset).all(|earlier| {
+                self.acknowledged.contains(&earlier) || offsets[..at].contains(&earlier)
+            });
+            self.counts.out_of_order += usize::from(self.orderly && !is_next);
+        }
+        Ok(popped)
+    }
+
+    fn note_acknowledged(&mut self, popped: &Popped, answered: &Answered) {
+        if answered.reply.code == code::SUCCESS {
+            self.acknowledged.insert(popped.record.offset);
+        }
+    }
+
+    /// Pops and acknowledges all that is left, and goes on until whatever was invisible would have come again.
+    async fn drain(&mut self, run: &mut Run) -> Result {
+        let (to, begun) = (follower(run).await?, Instant::now());
+        while begun.elapsed() < INVISIBLE + secs(1)
+            || (self.acknowledged.len() < MESSAGES && begun.elapsed() < PATIENCE)
+        {
+            for popped in self.note(&ask(&to, self.request()).await?)? {
+                self.note_acknowledged(&popped, &ask(&to, popped.acknowledge()).await?);
+            }
+        }
+        self.counts.lost = MESSAGES.saturating_sub(self.acknowledged.len());
+        Ok(())
+    }
+}
+
+/// Of the first messages a third is acknowledged, a third gets more time, and a third is forgotten.
+pub async fn pop(run: &mut Run, orderly: bool) -> Result {
+    start(run, run.setup()).await?;
+    all_with_kill(run, sends(|message| message)).await?;
+    let mut pops = Pops {
+        orderly,
+        ..Pops::default()
+    };
+    let mut popped = pops.note(&ask(&follower(run).await?, pops.request()).await?)?;
+    for answered in with_kill(run, vec![pops.request(); MESSAGES / 3]).await? {
+        popped.extend(pops.note(&answered)?);
+    }
+    let third = popped.len() / 3;
+    if third == 0 {
+        return Err(invalid("too few messages were popped before the next kill"));
+    }
+    let (done, slow) = popped[..2 * third].split_at(third);
+    let acknowledged = all_with_kill(run, done.iter().map(Popped::acknowledge).collect()).await?;
+    for (popped, answered) in done.iter().zip(&acknowledged) {
+        pops.note_acknowledged(popped, answered);
+    }
+    let hidden = all_with_kill(
+        run,
+        slow.iter()
+            .map(|popped| popped.hide_for(INVISIBLE))
+            .collect(),
+    )
+    .await?;
+    for (popped, answered) in slow.iter().zip(hidden) {
+        pops.invisible_until
+            .insert(popped.record.offset, answered.begun + INVISIBLE);
+    }
+    pops.drain(run).await?;
+    pops.counts.judge(run, 0);
+    Ok(())
+}
+
+/// Two members take turns with one queue: lock, read, commit, unlock. Early: the other one got the lock meanwhile.
+pub async fn orderly(run: &mut Run) -> Result {
+    start(run, run.setup()).await?;
+    all_with_kill(run, sends(|message| message)).await?;
+    // Makes the group.
+    ask(
+        &follower(run).await?,
+        Pull::new(GROUP, TOPIC, 0, 0).request(),
+    )
+    .await?;
+    let (mut counts, mut consumed) = (Counts::default(), Vec::new());
+    for (member, other) in [("first", "second"), ("second", "first")] {
+        let locked = all_with_kill(run, vec![lock(code::LOCK, member); 20]).await?;
+        run.require(locked.iter().all(is_granted), || {
+            format!("the {member} member was refused a free lock")
+        });
+        let to = follower(run).await?;
+        let offset = wait_until(PATIENCE, async || to.consumer_offset(GROUP, TOPIC, 0).await)
+            .await?
+            .unwrap_or(0);
+        let pull = Pull {
+            max_messages: 20,
+            ..Pull::new(GROUP, TOPIC, 0, offset)
+        };
+        let end = offset + MESSAGES as i64 / 2;
+        let records = wait_until(PATIENCE, async || to.pull_up_to(pull.clone(), end).await).await?;
+        consumed.extend(
+            records
+                .iter()
+                .map(|record| record.offset)
+                .filter(|offset| *offset < end),
+        );
+        kill_leader(run).await?;
+        counts.early += usize::from(is_granted(
+            &ask(&follower(run).await?, lock(code::LOCK, other)).await?,
+        ));
+        let commit = Frame::request(code::UPDATE_OFFSET)
+            .with("consumerGroup", GROUP)
+            .with("topic", TOPIC);
+        all_with_kill(
+            run,
+            vec![commit.with("queueId", 0).with("commitOffset", end); 20],
+        )
+        .await?;
+        all_with_kill(run, vec![lock(code::UNLOCK, member); 20]).await?;
+    }
+    let different = BTreeSet::from_iter(&consumed).len();
+    counts.lost = MESSAGES - different;
+    counts.repeated = consumed.len() - different;
+    counts.out_of_order = consumed.windows(2).filter(|pair| pair[0] > pair[1]).count();
+    counts.judge(run, 0);
+    Ok(())
+}
+
+fn lock(code: i32, member: &str) -> Frame {
+    let queue = serde_json::json!({"brokerName": BROKER, "queueId": 0, "topic": TOPIC});
+    let body = serde_json::json!({"clientId": member, "consumerGroup": GROUP, "mqSet": [queue]});
+    Frame::request(code).with_body(body.to_string())
+}
+
+fn is_granted(answered: &Answered) -> bool {
+    String::from_utf8_lossy(&answered.reply.body).contains("queueId")
+}

@@ -1,0 +1,59 @@
+//! The queues that consumers read of a topic: this group's, and under shared name servers those of the other brokers, too.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::select_ok;
+use quorumlog_chaos::wire::{Connection, Route};
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use crate::broker::node::Node;
+use crate::broker::pull_rules::PERM_READ;
+use crate::broker::topics::QUEUES_MAX;
+use crate::protocol::body::MessageQueue;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+/// `None`: the topic is not known, or no name server answers.
+pub async fn read_queues(node: &Node, topic: &str) -> Option<BTreeSet<MessageQueue>> {
+    let own = node.store.topic(topic)?;
+    let mut brokers = vec![(
+        node.config.broker_name.clone(),
+        own.perm,
+        own.read_queues as i32,
+    )];
+    if !node.config.name_servers.is_empty() {
+        let servers = node.config.name_servers.iter();
+        let first = select_ok(
+            servers.map(|server| Box::pin(async { route(server, topic).await.ok_or(()) })),
+        );
+        let (route, _) = timeout(ANSWER_WITHIN, first).await.ok()?.ok()?;
+        let others = route
+            .queue_datas
+            .into_iter()
+            .filter(|data| data.broker_name != node.config.broker_name);
+        brokers
+            .extend(others.map(|data| (data.broker_name, data.perm as u32, data.read_queue_nums)));
+    }
+    let readable = brokers.iter().filter(|(_, perm, _)| perm & PERM_READ != 0);
+    let queues = readable.flat_map(|(name, _, count)| {
+        (0..*count)
+            .take(QUEUES_MAX as usize)
+            .map(|queue_id| MessageQueue {
+                broker_name: name.clone(),
+                queue_id,
+                topic: topic.to_string(),
+            })
+    });
+    Some(queues.collect())
+}
+
+async fn route(server: &str, topic: &str) -> Option<Route> {
+    for address in lookup_host(server).await.ok()? {
+        if let Ok(connection) = Connection::open(address, ANSWER_WITHIN).await {
+            return connection.route(topic).await.ok();
+        }
+    }
+    None
+}

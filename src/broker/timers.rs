@@ -1,0 +1,140 @@
+//! Timer messages: the leader delivers each when its time has passed, unless its sender has recalled it.
+
+use std::sync::Arc;
+
+use quorumlog_raft::Weight;
+use tokio::time::sleep;
+
+use super::delivery::{self, LOOK_EVERY, PAUSE, PIPELINE};
+use super::node::Node;
+use super::pull::unreadable;
+use super::pull_rules::quoted;
+use super::send_rules::REGION;
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::Request;
+use crate::cluster::route::{Audience, Prepared, Route};
+use crate::cluster::write::Write;
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::protocol::message::{Record, property};
+use crate::protocol::names::TIMER_TOPIC;
+use crate::protocol::recall::RecallHandle;
+use crate::store::{Command, CommandOutcome, Waiting, WriteOutcome};
+
+pub const ROUTES: &[Route<Node>] = &[Route::read_then_write(
+    code::RECALL_MESSAGE,
+    "RECALL_MESSAGE",
+    Weight::State,
+    Audience::Client,
+    |node, request| Box::pin(recall(node, request)),
+    recalled,
+)
+.refusing(|_, _, refusal| Some(refusal.of_write().with(property::MSG_REGION, REGION)))];
+
+/// More than two leaders' estimates of the state's clock differ by.
+const CLOCKS_APART_MS: i64 = 3_000;
+
+/// Runs until the process ends.
+pub(super) async fn run(node: Arc<Node>) {
+    loop {
+        match deliver_due(&node).await {
+            Ok(true) => {}
+            Ok(false) => sleep(LOOK_EVERY).await,
+            Err(why) => {
+                tracing::warn!(%why, "cannot deliver timer messages, retrying");
+                sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+/// `true`: more may be due.
+async fn deliver_due(node: &Node) -> Result<bool, Refusal> {
+    if node.store.waiting_timers() == 0 {
+        return Ok(false);
+    }
+    // A follower looks, too: when it comes to lead, it need not pass over all that was delivered since its start.
+    let leads = node.cluster.takes(Weight::Messages);
+    let (now_ms, limit) = (node.now_ms(), if leads { PIPELINE.messages_max } else { 1 });
+    let due = node.blocking(move |store| store.due_timers(now_ms, limit));
+    let due = due.await?.map_err(unreadable)?;
+    if !leads || due.is_empty() {
+        return Ok(false);
+    }
+    let count = due.len();
+    let messages = delivery::read(node, TIMER_TOPIC, due).await?;
+    let deliveries = messages
+        .iter()
+        .map(|message| delivery::when_due(node, message));
+    delivery::deliver(node, deliveries.collect()).await?;
+    Ok(count == limit || messages.len() < count)
+}
+
+fn failed(code: i32, why: &str) -> Refusal {
+    (code, format!("recall failed, {why}")).into()
+}
+
+fn too_late() -> Refusal {
+    failed(
+        response::ILLEGAL_OPERATION,
+        "the message was delivered or recalled already",
+    )
+}
+
+fn handle_of(request: &Request) -> Result<RecallHandle, Refusal> {
+    let handle = RecallHandle::decode(request.frame.header.ext.required("recallHandle")?);
+    handle.ok_or_else(|| failed(response::ILLEGAL_OPERATION, "recallHandle is invalid"))
+}
+
+async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    if !node.config.timers.recall {
+        let why = "operation is forbidden: set recallMessageEnable=true on all nodes";
+        return Err(failed(response::NO_PERMISSION, why));
+    }
+    let topic = request.frame.header.ext.required("topic")?;
+    if node.store.topic(topic).is_none() {
+        let why = format!("the topic[{}] not exist", quoted(topic));
+        return Err(failed(response::TOPIC_NOT_EXIST, &why));
+    }
+    let handle = handle_of(request)?;
+    let found = delivery::read(node, TIMER_TOPIC, vec![handle.offset]).await?;
+    let record = found
+        .first()
+        .map(|message| Record::stored(message))
+        .filter(|record| {
+            (record.real_topic(), &*handle.topic) == (topic, topic)
+                && handle.broker_name == node.config.broker_name
+                && record.properties().hot().unique_key == Some(&handle.unique_key)
+        });
+    let Some(record) = record else {
+        let why = "recallHandle names no timer message of this topic and broker";
+        return Err(failed(response::ILLEGAL_OPERATION, why));
+    };
+    if node.store.is_waiting(Waiting::Timer(handle.offset)) {
+        return Ok(Command::Recall(handle.offset).into());
+    }
+    // What waits no more well before its time was recalled.
+    let due_ms: Option<i64> = record.properties().number(property::TIMER_OUT_MS);
+    match due_ms > Some(node.now_ms() + CLOCKS_APART_MS) {
+        true => Ok(success(&handle).into()),
+        false => Err(too_late()),
+    }
+}
+
+fn recalled(
+    _: &Node,
+    request: &Request,
+    _: &Write,
+    outcome: WriteOutcome,
+) -> Result<Reply, Refusal> {
+    if outcome != WriteOutcome::Command(CommandOutcome::Done) {
+        return Err(too_late());
+    }
+    Ok(success(&handle_of(request)?))
+}
+
+fn success(handle: &RecallHandle) -> Reply {
+    Reply::new(response::SUCCESS)
+        .with("msgId", &handle.unique_key)
+        .with(property::MSG_REGION, REGION)
+}

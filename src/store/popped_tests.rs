@@ -1,0 +1,124 @@
+use super::Available::{Again, New, NotBefore};
+use super::*;
+
+fn pop(pop_ms: i64) -> Pop {
+    Pop {
+        group: "g".into(),
+        topic: "t".into(),
+        pop_ms,
+        invisible_ms: 100,
+        orderly: false,
+        attempt: None,
+    }
+}
+
+fn orderly(pop_ms: i64, attempt: &str) -> Pop {
+    Pop {
+        orderly: true,
+        attempt: Some(attempt.into()),
+        ..pop(pop_ms)
+    }
+}
+
+fn new(from: i64, next: i64) -> Take {
+    Take {
+        queue: 0,
+        offsets: (from..next).collect(),
+        new: Some((from, next)),
+    }
+}
+
+fn again(offsets: &[i64]) -> Take {
+    Take {
+        queue: 0,
+        offsets: offsets.to_vec(),
+        new: None,
+    }
+}
+
+/// Messages 0 and 1 are invisible until 100.
+fn after(first: &Pop) -> Popped {
+    let mut popped = Popped::default();
+    assert_eq!(popped.take(first, &new(0, 2)), [Some(0), Some(0)]);
+    popped
+}
+
+#[test]
+fn a_pop_gets_what_the_table_says() {
+    let table = [
+        // the pop, the queue's end
+        (pop(100), 2, NotBefore(101)),
+        (pop(100), 5, New { from: 2, count: 3 }),
+        (
+            pop(100),
+            1 << 40,
+            New {
+                from: 2,
+                count: UNACKNOWLEDGED_MAX - 2,
+            },
+        ),
+        (pop(101), 5, Again(vec![0, 1])),
+        (orderly(100, "second"), 5, NotBefore(101)),
+        (orderly(100, "first"), 5, Again(vec![0, 1])),
+        (orderly(101, "second"), 5, Again(vec![0, 1])),
+    ];
+    for (pop, end, wanted) in table {
+        assert_eq!(
+            after(&orderly(0, "first")).available(&pop, end),
+            wanted,
+            "{pop:?}"
+        );
+    }
+}
+
+#[test]
+fn what_two_pops_have_read_is_given_to_one() {
+    let mut popped = after(&pop(0));
+    assert_eq!(popped.take(&pop(0), &new(0, 3)), [None; 3]);
+    assert!(popped.acknowledge(1, 0));
+    assert_eq!(popped.take(&pop(101), &again(&[0, 1])), [Some(1), None]);
+    assert_eq!(popped.take(&pop(101), &again(&[0])), [None]);
+    assert_eq!(popped.take(&orderly(101, "a"), &new(2, 3)), [None]);
+}
+
+#[test]
+fn a_message_that_always_fails_holds_up_no_others() {
+    let mut popped = after(&pop(0));
+    popped.take(&pop(101), &again(&[0, 1]));
+    assert_eq!(popped.available(&pop(500), 3), New { from: 2, count: 1 });
+    assert_eq!(popped.available(&pop(500), 2), Again(vec![0, 1]));
+}
+
+#[test]
+fn the_offset_of_the_group_stays_before_what_is_not_acknowledged() {
+    let mut popped = after(&pop(0));
+    popped.acknowledge(1, 0);
+    assert_eq!(popped.committed(), 0);
+    popped.acknowledge(0, 0);
+    assert_eq!(popped.committed(), 2);
+    assert_eq!(popped.available(&pop(500), 2), NotBefore(i64::MAX));
+}
+
+#[test]
+fn an_old_receipt_disturbs_no_later_delivery() {
+    for (second, is_acknowledged) in [(pop(101), true), (orderly(101, "a"), false)] {
+        let mut popped = after(&pop(0));
+        popped.take(&second, &again(&[0]));
+        assert!(!popped.hide_until(0, 0, 102, false));
+        assert_eq!(popped.acknowledge(0, 0), is_acknowledged);
+    }
+}
+
+#[test]
+fn a_suspended_delivery_and_a_repeated_attempt_are_no_retries() {
+    let mut popped = after(&orderly(0, "a"));
+    assert_eq!(
+        popped.take(&orderly(1, "a"), &again(&[0, 1])),
+        [Some(0), Some(0)]
+    );
+    assert!(popped.hide_until(0, 1, 10, true));
+    assert_eq!(
+        popped.take(&orderly(102, "b"), &again(&[0, 1])),
+        [Some(0), Some(1)]
+    );
+}

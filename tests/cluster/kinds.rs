@@ -1,0 +1,171 @@
+//! Transactions, timer messages and POP as their clients see them. What holds when leaders die is the scenarios' (rows K).
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use quorumlog_chaos::retry::retry;
+use quorumlog_chaos::wire::{
+    Connection, Frame, Message, Popped, Pull, Record, SendOptions, decode_records,
+};
+
+use crate::common::{Cluster, Setup};
+
+const TOPIC: &str = "kinds";
+const GROUP: &str = "g";
+const PATIENCE: Duration = Duration::from_secs(30);
+const LONG: Duration = Duration::from_secs(600);
+
+async fn single(setup: Setup, queues: i32) -> (Cluster, Connection) {
+    let cluster = Cluster::start_with(Setup { nodes: 1, ..setup }).await;
+    cluster.create_topic(TOPIC, queues).await;
+    let to = cluster.connect_leader().await.with_timeout(2 * PATIENCE);
+    (cluster, to)
+}
+
+fn message(key: &str) -> Message {
+    Message::new(TOPIC, -1, key, key.to_owned())
+}
+
+async fn send(to: &Connection, message: Message) -> Frame {
+    to.call(SendOptions::default().request(&message))
+        .await
+        .unwrap()
+}
+
+async fn code(to: &Connection, request: Frame) -> i32 {
+    to.request(request).await.unwrap().code
+}
+
+async fn pop(to: &Connection, request: Frame) -> Vec<Popped> {
+    let reply = to.request(request).await.unwrap();
+    assert!(matches!(reply.code, 0 | 210), "{reply:?}");
+    reply.popped(GROUP).unwrap()
+}
+
+fn held_pop(messages: usize) -> Frame {
+    Frame::pop(GROUP, TOPIC, messages, LONG).with("pollTime", PATIENCE.as_millis())
+}
+
+/// Waits for the topic and its first message.
+async fn read(to: &Connection, topic: &str) -> Vec<Record> {
+    let read = retry(PATIENCE, Duration::from_millis(10), async || {
+        match to.pull(&Pull::new(GROUP, topic, 0, 0)).await {
+            Ok(pulled) if !pulled.records.is_empty() => Ok(pulled.records),
+            other => Err(other),
+        }
+    });
+    read.await.unwrap()
+}
+
+fn keys(records: &[Record]) -> Vec<&str> {
+    records.iter().filter_map(Record::key).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_ends_once_and_one_that_nobody_ends_is_kept() {
+    let setup = Setup::default()
+        .with("transactionTimeOut", "1")
+        .with("transactionCheckInterval", "1")
+        .with("transactionCheckMax", "2");
+    let (_cluster, to) = single(setup, 1).await;
+    let committed = send(&to, message("committed").half(GROUP)).await;
+    let rolled_back = send(&to, message("rolled-back").half(GROUP)).await;
+    send(&to, message("open").half(GROUP)).await;
+    assert_eq!(code(&to, committed.end_transaction("other", true)).await, 1);
+    assert_eq!(to.max_offset(TOPIC, 0).await, Ok(0));
+    for (sent, commits) in [(&committed, true), (&rolled_back, false)] {
+        assert_eq!(code(&to, sent.end_transaction(GROUP, commits)).await, 0);
+        assert_eq!(code(&to, sent.end_transaction(GROUP, true)).await, 604);
+    }
+    for (key, offsets) in [
+        ("committed", vec![0]),
+        ("rolled-back", vec![]),
+        ("open", vec![i64::MAX]),
+    ] {
+        let found = to.query_messages(TOPIC, key).await.unwrap();
+        assert_eq!(
+            Vec::from_iter(found.iter().map(|record| record.offset)),
+            offsets,
+            "{key}"
+        );
+    }
+    to.heartbeat("producer", &[GROUP], &[]).await.unwrap();
+    for times in ["1", "2"] {
+        let check = decode_records(to.server_request(PATIENCE).await.unwrap().body)
+            .unwrap()
+            .remove(0);
+        assert_eq!((&*check.topic, check.key()), (TOPIC, Some("open")));
+        assert_eq!(check.property("TRANSACTION_CHECK_TIMES"), Some(times));
+    }
+    let kept = read(&to, "TRANS_CHECK_MAX_TIME_TOPIC").await;
+    assert_eq!(
+        (kept[0].key(), kept[0].property("REAL_TOPIC")),
+        (Some("open"), Some(TOPIC))
+    );
+    assert_eq!(keys(&read(&to, TOPIC).await), ["committed"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_timer_can_be_recalled_until_it_is_delivered() {
+    let (_cluster, to) = single(Setup::default().with("recallMessageEnable", "true"), 1).await;
+    let far = || message("far").with_property("TIMER_DELAY_SEC", "600");
+    let recalled = send(&to, far()).await;
+    send(&to, far()).await;
+    let begun = Instant::now();
+    let near = send(&to, message("near").with_property("TIMER_DELAY_MS", "300")).await;
+    assert_eq!(keys(&read(&to, TOPIC).await), ["near"]);
+    assert!(begun.elapsed() >= Duration::from_millis(299));
+    assert_eq!(code(&to, near.recall(TOPIC)).await, 604);
+    for _ in 0..2 {
+        assert_eq!(code(&to, recalled.recall(TOPIC)).await, 0);
+        assert_eq!(to.query_messages(TOPIC, "far").await.unwrap().len(), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_hundred_members_that_wait_get_a_message_each() {
+    let (_cluster, to) = single(Setup::default(), 4).await;
+    let pops = join_all((0..200).map(|_| pop(&to, held_pop(1))));
+    let sends = join_all((0..200).map(|number| send(&to, message(&number.to_string()))));
+    let popped = tokio::join!(pops, sends).0.concat();
+    assert_eq!(
+        BTreeSet::from_iter(popped.iter().map(|popped| popped.record.key())).len(),
+        200
+    );
+    for code in join_all(popped.iter().map(|popped| code(&to, popped.acknowledge()))).await {
+        assert_eq!(code, 0);
+    }
+    for queue in 0..4 {
+        assert_eq!(
+            to.consumer_offset(GROUP, TOPIC, queue).await,
+            to.max_offset(TOPIC, queue).await.map(Some)
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_orderly_pop_waits_for_the_message_before() {
+    let (_cluster, to) = single(Setup::default(), 1).await;
+    for (key, tag) in [("first", "A"), ("filtered", "B"), ("second", "A")] {
+        send(&to, message(key).with_tag(tag)).await;
+    }
+    let orderly = || held_pop(1).with("order", true).with("exp", "A");
+    let first = pop(&to, orderly()).await.remove(0);
+    assert!(pop(&to, orderly().with("pollTime", 0)).await.is_empty());
+    let (again, _) = tokio::join!(
+        pop(&to, orderly()),
+        code(&to, first.hide_for(Duration::from_millis(50)))
+    );
+    assert_eq!(
+        (again[0].record.key(), again[0].record.reconsume_times),
+        (Some("first"), 1)
+    );
+    assert_eq!(code(&to, first.acknowledge()).await, 208);
+    let batch = serde_json::json!({"acks": [{"c": GROUP, "t": TOPIC, "q": 0, "pt": again[0].pop_ms, "so": 0, "b": "AQ=="}]});
+    let (second, _) = tokio::join!(
+        pop(&to, orderly()),
+        code(&to, Frame::request(200_151).with_body(batch.to_string()))
+    );
+    assert_eq!(second[0].record.key(), Some("second"));
+}
