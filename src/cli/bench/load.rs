@@ -29,6 +29,7 @@ pub(super) struct Plan {
     pub batch: usize,
     pub in_flight: usize,
     pub born_ms: i64,
+    pub timers: bool,
     pub measure_from: Instant,
     pub measure_until: Instant,
 }
@@ -128,6 +129,7 @@ async fn one_connection(
                 queues: target.queues,
                 size: plan.size,
                 batch: plan.batch,
+                timers: plan.timers,
             };
             Template::new(&shape, plan.born_ms)
         })

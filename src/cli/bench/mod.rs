@@ -73,6 +73,9 @@ pub(super) struct ProduceArgs {
     /// Messages of a request; above 1 they go as a batch (request code 320)
     #[arg(long, short = 'b', default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     batch: u32,
+    /// Send timer messages, due at times spread from an hour to three days ahead
+    #[arg(long, conflicts_with = "batch")]
+    timers: bool,
     /// Seconds that are measured
     #[arg(long, short = 'd', default_value_t = 10.0, value_parser = seconds)]
     duration: f64,

@@ -31,6 +31,7 @@ pub(super) fn run(args: &ProduceArgs) -> CliResult {
         topic: common.topic.clone(),
         size: args.size as usize,
         batch: args.batch as usize,
+        timers: args.timers,
         in_flight: args.in_flight as usize,
         born_ms: wall.as_millis() as i64,
         measure_from,

@@ -13,6 +13,9 @@ pub(super) const OPAQUE_BASE: i32 = 1_000_000_000;
 pub(super) const OPAQUE_RANGE: i32 = 1_000_000_000;
 /// Stands where a unique key (32 hexadecimal digits) goes.
 const KEY_PLACE: &str = "~key~~key~~key~~key~~key~~key~~k";
+/// Stands where the nine digits of a delay go, and the milliseconds that they may say.
+const DELAY_PLACE: &str = "~~delay~~";
+const DELAY_MS: std::ops::Range<u32> = 3_600_000..259_200_000;
 
 /// What the messages of a run look like.
 #[derive(Clone, Debug)]
@@ -24,6 +27,7 @@ pub(super) struct Shape<'a> {
     pub size: usize,
     /// Messages of a request; a batch (code 320) when more than one.
     pub batch: usize,
+    pub timers: bool,
 }
 
 /// One encoded request and the places that are patched in every copy.
@@ -31,6 +35,7 @@ pub(super) struct Template {
     frame: Vec<u8>,
     opaque_at: usize,
     keys_at: Vec<usize>,
+    delay_at: Option<usize>,
 }
 
 impl Template {
@@ -39,6 +44,9 @@ impl Template {
         let mut properties = Vec::new();
         push_property(&mut properties, property::UNIQ_KEY, KEY_PLACE);
         push_property(&mut properties, property::WAIT, "true");
+        if shape.timers {
+            push_property(&mut properties, property::TIMER_DELAY_MS, DELAY_PLACE);
+        }
         let content = vec![b'q'; shape.size];
         let body = if batch {
             batch_body(shape.batch, &content, &properties)
@@ -78,6 +86,7 @@ impl Template {
             - 10;
         let keys_at = memchr::memmem::find_iter(&frame, KEY_PLACE.as_bytes()).collect();
         Template {
+            delay_at: memchr::memmem::find(&frame, DELAY_PLACE.as_bytes()),
             frame,
             opaque_at,
             keys_at,
@@ -96,6 +105,11 @@ impl Template {
         let copy = &mut out[start..];
         let mut digits = itoa::Buffer::new();
         copy[self.opaque_at..self.opaque_at + 10].copy_from_slice(digits.format(opaque).as_bytes());
+        if let Some(at) = self.delay_at {
+            let delay =
+                DELAY_MS.start + crc32c::crc32c(&keys.next.to_le_bytes()) % DELAY_MS.len() as u32;
+            copy[at..at + DELAY_PLACE.len()].copy_from_slice(format!("{delay:09}").as_bytes());
+        }
         for &at in &self.keys_at {
             keys.write(&mut copy[at..at + 32]);
         }
@@ -164,6 +178,7 @@ mod tests {
 
     fn shape(batch: usize) -> Shape<'static> {
         Shape {
+            timers: false,
             topic: "T",
             queue: 3,
             queues: 4,
