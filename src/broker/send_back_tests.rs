@@ -1,6 +1,7 @@
 use bytes::BytesMut;
 
 use super::*;
+use crate::protocol::message::NewRecord;
 
 #[test]
 fn the_fate_of_a_message_follows_its_tries_and_the_asked_level() {
