@@ -92,9 +92,24 @@ fn expand(tree: &str, prefix: &[String], paths: &mut Vec<Vec<String>>) {
     }
 }
 
-/// Paths of `use` statements, as they stand from the crate's root.
+/// Paths in expressions and types that begin with `crate` or `super`.
+fn inline_paths(code: &str) -> Vec<Vec<String>> {
+    let lines = code.lines().filter(|line| {
+        !line
+            .split(' ')
+            .any(|word| word == "use" || word == "pub(in")
+    });
+    let words =
+        lines.flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':'));
+    let paths = words.filter(|word| word.starts_with("crate::") || word.starts_with("super::"));
+    paths
+        .map(|path| path.split("::").map(str::to_string).collect())
+        .collect()
+}
+
+/// Paths of `use` statements and inline ones, as they stand from the crate's root.
 fn imports_of(code: &str, module: &[String], is_root: bool) -> BTreeSet<Vec<String>> {
-    let mut paths = Vec::new();
+    let mut paths = inline_paths(code);
     let mut rest = code;
     while let Some(at) = rest.find("use ") {
         let line = rest[..at].rsplit('\n').next().unwrap_or("").trim();
@@ -138,6 +153,14 @@ fn sources(root: &Path) -> Vec<Source> {
 
 fn workspace() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+}
+
+#[test]
+fn a_path_without_a_use_counts_as_an_import() {
+    let code = "pub use super::a::A;\nfn f(_: &super::serve::Args) { crate::broker::start(); }";
+    let imports = imports_of(code, &["cli".into(), "node".into()], false);
+    let imports: Vec<_> = imports.iter().map(|path| path.join("::")).collect();
+    assert_eq!(imports, ["broker::start", "cli::serve::Args"]);
 }
 
 #[test]
