@@ -12,16 +12,16 @@ use super::{LOG, NODE_ID, PURGED, Shared, VOTE, lock};
 use crate::env::Files;
 
 const CUT: &str = "cut";
-const COPIED_BYTES: usize = 1 << 20;
+const COPIED_BYTES: u64 = 1 << 20;
 
 /// Copies the segments that have entries after `keep` into a directory of their own, which `quorumlog log` reads. Its path;
 /// `None` where there are none. Nothing may be appended meanwhile.
 pub(super) fn copy(shared: &Shared, keep: Option<u64>) -> io::Result<Option<PathBuf>> {
-    let (last, segments) = {
+    let (last, end, segments) = {
         let state = lock(&shared.state);
         let first = keep.and_then(|keep| state.segment_of_index(keep + 1));
         let segments: Vec<Arc<Segment>> = state.segments[first.unwrap_or(0)..].to_vec();
-        (state.last, segments)
+        (state.last, state.end, segments)
     };
     let Some(last) = last.filter(|last| Some(last.index) > keep) else {
         return Ok(None);
@@ -33,7 +33,7 @@ pub(super) fn copy(shared: &Shared, keep: Option<u64>) -> io::Result<Option<Path
     let to = from.join(CUT).join(name);
     files.create_dir_all(&to.join(LOG))?;
     for name in [NODE_ID, VOTE] {
-        copy_file(files, &from.join(name), &to.join(name))?;
+        copy_file(files, &from.join(name), &to.join(name), u64::MAX)?;
     }
     if let Some(first) = segments.first()
         && let Some(id) = first.header.prev
@@ -45,21 +45,27 @@ pub(super) fn copy(shared: &Shared, keep: Option<u64>) -> io::Result<Option<Path
     }
     for segment in segments {
         let name = segment.path.file_name().unwrap_or_default();
-        copy_file(files, &segment.path, &to.join(LOG).join(name))?;
+        copy_file(
+            files,
+            &segment.path,
+            &to.join(LOG).join(name),
+            segment.offset(end),
+        )?;
     }
     files.sync_dir(&to.join(LOG))?;
     files.sync_dir(&to)?;
     Ok(Some(to))
 }
 
-fn copy_file(files: &dyn Files, from: &Path, to: &Path) -> io::Result<()> {
+/// Copies at most the first `len` bytes.
+fn copy_file(files: &dyn Files, from: &Path, to: &Path, len: u64) -> io::Result<()> {
     let source = files.open(from, false)?;
     let copy = files.open(to, true)?;
     copy.set_len(0)?;
     let mut at = 0;
     loop {
         let mut bytes = BytesMut::new();
-        let count = source.read_at(&mut bytes, COPIED_BYTES, at)?;
+        let count = source.read_at(&mut bytes, COPIED_BYTES.min(len - at) as usize, at)?;
         if count == 0 {
             return copy.sync_data();
         }

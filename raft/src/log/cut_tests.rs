@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::codec::Kind;
+use super::header::HEADER_BYTES;
 use super::testing::*;
 use crate::env::faulty::{FaultyFiles, Op};
 
@@ -64,4 +66,24 @@ async fn a_truncation_that_is_asked_for_again_after_a_failed_sync_leaves_no_mark
         let log = open(&files, FOUR).expect("opens after the power cut");
         assert_eq!(contents(&log).await.len(), 1, "seed {seed}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_segment_that_a_membership_ends_gives_its_space_back_until_it_is_written_again() {
+    const CAPACITY: u64 = 1 << 20;
+    let files = FaultyFiles::new(1);
+    let len = || files.bytes(&segment_path(0)).expect("the segment").len() as u64 - HEADER_BYTES;
+    let log = open(&files, CAPACITY).expect("opens");
+    append_all(&log, 1, 0, &["00", "01"]).await;
+    let mut members = entry(1, 2, "02");
+    members.kind = Kind::Membership;
+    append(&log, vec![members]).await.expect("appends");
+    assert_eq!(len(), 2 * 58);
+    log.close().await.expect("closes");
+
+    let log = open(&files, CAPACITY).expect("opens");
+    assert_eq!(contents(&log).await.len(), 3);
+    log.truncate_after(Some(0)).await.expect("truncates");
+    append_all(&log, 2, 1, &["01", "02", "03"]).await;
+    assert_eq!((contents(&log).await.len(), len()), (4, CAPACITY));
 }

@@ -113,6 +113,24 @@ pub(crate) fn install(files: &dyn Files, dir: &Path, segment: &Segment) -> io::R
     Ok(())
 }
 
+/// Gives back the space behind `end` of a segment that was sealed early. Not synced: the file is right with either length.
+pub(crate) fn release_unused(
+    files: &dyn Files,
+    segment: &Segment,
+    end: Position,
+) -> io::Result<()> {
+    /// Less is not worth that writes wait for it.
+    const RELEASED_MIN: u64 = 512 << 10;
+    let len = segment.offset(end);
+    if len + RELEASED_MIN > segment.allocated() {
+        return Ok(());
+    }
+    match files.open(&segment.path, false)?.set_len(len) {
+        Err(error) if is_full(&error) => Ok(()),
+        done => done,
+    }
+}
+
 /// Cuts a segment's file to `end` and allocates it again, so that old bytes can never be read as entries. On a full
 /// disk it gets the largest part that is to be had: what nobody can refuse, a new leader's first entry, needs room.
 pub(crate) fn cut(file: &dyn LogFile, segment: &Segment, end: Position) -> io::Result<()> {

@@ -22,6 +22,9 @@ impl Writer {
         let write_header = || segment::write_header(file.as_ref(), &segment.header, committed);
         self.sync_beside(&write_header)?;
         let files = self.shared.files.clone();
+        let before = sealed
+            .as_ref()
+            .map(|(full, table)| (full.clone(), table.end));
         if let Some((full, table)) = sealed {
             table.write(files.as_ref(), &full.table_path())?;
             // In this order: a reader that finds no pinned table takes the one that is kept, which may be older.
@@ -31,6 +34,9 @@ impl Writer {
         segment::install(files.as_ref(), &self.shared.log_dir, &segment)?;
         // Nothing is written to the segment before it would be missed.
         self.vote.save_newest(Some(segment.header.first))?;
+        if let Some((full, end)) = before {
+            segment::release_unused(files.as_ref(), &full, end)?;
+        }
         self.active = Some(Active {
             file,
             unmarked_groups: 0,
