@@ -71,7 +71,8 @@ pub enum Command {
     SetRequestMode(String, String, u64, i64),
 }
 
-type Group = (String, bool, bool, u64, i64, bool);
+type Group = (String, bool, bool, u64, i64, bool, [u64; 2], GroupExtras);
+type GroupExtras = ([bool; 2], [i64; 2], Option<String>, Vec<[String; 2]>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Topic {
