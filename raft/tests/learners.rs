@@ -164,6 +164,10 @@ fn cut_payloads(cluster: &Cluster, node: u64) -> Vec<bytes::Bytes> {
         payloads.push(entry.payload.clone());
     });
     assert!(report.unwrap().sound());
+    // Neither the sealed segments nor the last one take their whole capacity.
+    for segment in std::fs::read_dir(copies[0].path().join("log")).unwrap() {
+        assert!(segment.unwrap().metadata().unwrap().len() < 1 << 20);
+    }
     payloads
 }
 
@@ -221,4 +225,24 @@ async fn an_unfilled_learner_that_missed_a_leader_compares_its_log_with_the_next
     cluster.all_applied(3).await;
     cluster.assert_all_the_same();
     assert!(cut_payloads(&cluster, 3).contains(&"old".into()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_runs_hands_over_with_all_that_it_has_and_leads_no_more() {
+    let mut cluster = leader_with(&[2]).await;
+    cluster.stop_node(2).await;
+    // More than is fetched at a time.
+    cluster.write(1, &vec![7; 2 << 20]).await.unwrap();
+    cluster.write(1, b"behind it").await.unwrap();
+    promote(&mut cluster, 2, None).await;
+    assert!(cluster.write(1, b"too late").await.is_err());
+    cluster.all_applied(2).await;
+    cluster.stop_node(1).await;
+    cluster.stop_node(2).await;
+    // Nobody is there to tell it.
+    let mut config = cluster.config(1);
+    config.peers.retain(|peer, _| *peer == 1);
+    config.alone_after = Some(Duration::ZERO);
+    cluster.start_node_with(1, config).await;
+    assert!(cluster.group(1).is_learner());
 }

@@ -63,8 +63,12 @@ fn refuse(code: i32, why: impl Into<String>) -> Refusal {
 /// The node that clients know by this `brokerId`.
 fn node_of(node: &Node, broker_id: u64) -> Option<NodeId> {
     let nodes = node.store.nodes().into_iter();
-    let mut found = nodes.filter(|known| known.broker_id == broker_id);
-    found.next().map(|known| known.node)
+    let members = node.cluster.group.view().borrow().members.clone();
+    let found = nodes.filter(|known| known.broker_id == broker_id && members.contains(&known.node));
+    // A master has told of its node id, which may be the `brokerId` of a slave.
+    found
+        .map(|known| known.node)
+        .min_by_key(|id| *id == node.id())
 }
 
 /// Hands leadership to the broker that is named.

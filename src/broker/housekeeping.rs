@@ -25,13 +25,44 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut view = node.cluster.group.view();
     let mine = node_info(&node.config);
     node.cluster.clock.becomes_known().await;
+    let mut warned = Vec::new();
     loop {
         view.borrow_and_update();
         let announced = node.store.nodes().contains(&mine) || announce(&node, &mine).await;
         let done = announced && (!node.cluster.takes(Weight::State) || ensure_topics(&node).await);
+        let warnings = shared_broker_ids(&node);
+        for warning in warnings.iter().filter(|new| !warned.contains(*new)) {
+            tracing::warn!("{warning}");
+        }
+        warned = warnings;
         let wait = if done { LOOK_AROUND } else { LOOK_AGAIN };
         wait_for_change(&mut view, wait).await;
     }
+}
+
+/// A sentence for each two slaves that clients know by the same id.
+fn shared_broker_ids(node: &Node) -> Vec<String> {
+    let group = &node.cluster.group;
+    let view = group.view().borrow().clone();
+    let silent = group.silent(Duration::from_nanos(1));
+    let mut slaves = node.store.nodes();
+    slaves.retain(|NodeInfo { node, .. }| {
+        view.ready
+            && view.members.contains(node)
+            && !view.voters.contains(node)
+            && !silent.contains(node)
+    });
+    slaves.sort_by_key(|slave| slave.broker_id);
+    let same = slaves
+        .windows(2)
+        .filter(|two| two[0].broker_id == two[1].broker_id);
+    let warning = |two: &[NodeInfo]| {
+        format!(
+            "the slaves at {} and {} both have brokerId={}, so clients find only one of them: give one another brokerId",
+            two[0].address, two[1].address, two[0].broker_id
+        )
+    };
+    same.map(warning).collect()
 }
 
 /// Tells the group what this node says of itself. `false`: try again later.

@@ -34,18 +34,28 @@ pub const ROUTES: &[Route<Node>] = &[
 /// Most slaves of a master. Each that comes anew, and each stranger, is remembered.
 const SLAVES_MAX: usize = 32;
 
+/// A master takes slaves, and a leader in controller mode those brokers that name the same `controllers`.
+fn check_mode(node: &Node, controllers: Option<&str>) -> Result<(), String> {
+    let why = match (node.config.controllers.as_deref(), controllers) {
+        (Some(ours), Some(theirs)) if ours == theirs => return Ok(()),
+        (None, None) if node.config.part == Some(Part::Master) => return Ok(()),
+        (Some(ours), _) => {
+            &format!("takes only brokers with enableControllerMode=true and controllerAddr={ours}")
+        }
+        (None, Some(_)) => "is not in controller mode: remove enableControllerMode",
+        (None, None) => {
+            "takes no slaves: its configuration names no replicas (brokerRole, haListenPort)"
+        }
+    };
+    Err(format!("{} {why}", node.address()))
+}
+
 /// Gives a slave an id the first time, and then sends it the log. One that followed another master has another log's name.
 async fn take_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let refuse = |remark: String| (response::SYSTEM_ERROR, remark);
     let ext = &request.frame.header.ext;
     let own = &node.config.group;
-    if node.config.part != Some(Part::Master) {
-        let remark = format!(
-            "{} takes no slaves: its configuration names no replicas (brokerRole, haListenPort)",
-            node.address()
-        );
-        return Err(refuse(remark).into());
-    }
+    check_mode(node, ext.text("controllerAddr")).map_err(refuse)?;
     let name = ext
         .required("brokerName")
         .map_err(|e| refuse(e.to_string()))?;
@@ -70,7 +80,7 @@ async fn take_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         }
         (Some(_), Ok(Some(slave))) => {
             let slave = NodeId::try_from(slave).unwrap_or_default();
-            if slave == own.node || !group.view().borrow().members.contains(&slave) {
+            if own.peers.contains_key(&slave) || !group.view().borrow().members.contains(&slave) {
                 return Err(refuse(format!(
                     "the master at {} has no slave {}: it was forgotten, or its directory is a copy. Empty it, and it joins anew",
                     node.address(),

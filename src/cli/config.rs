@@ -39,6 +39,20 @@ fn explain(config: &Config) -> Vec<(String, String)> {
         true => ("on this node's disk", "on the disks of"),
         false => ("in this node's memory", "in the memory of"),
     };
+    if config.part == Some(Part::Learner) {
+        let fails = "writing goes on; it counts for inSyncReplicas, and for no majority";
+        return vec![
+            row(
+                "mode",
+                "a learner of the group in controllerAddr: it never leads".to_string(),
+            ),
+            row(
+                "acknowledged",
+                "by the leader; writes that come here are passed on".to_string(),
+            ),
+            row("the node fails", fails.to_string()),
+        ];
+    }
     if let Some(part) = config.part {
         return explain_pair(config, part, here);
     }

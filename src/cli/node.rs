@@ -60,6 +60,7 @@ pub(super) async fn start(
         lost: lost.clone(),
         accept_empty: args.accept_empty,
         promote,
+        grows: slave::grows(&config),
         alone_after: match (args.alone, promote) {
             // Long enough for those that are there to answer.
             (true, _) => Some(Duration::from_secs(2)),
@@ -85,7 +86,7 @@ pub(super) async fn start(
         config.part = Some(Part::Slave { broker_id });
     }
     match config.part {
-        Some(Part::Slave { .. }) => {
+        Some(Part::Slave { .. } | Part::Learner) => {
             tokio::spawn(slave::follow(config.clone(), group.clone()));
         }
         Some(Part::Master) => {
@@ -99,6 +100,9 @@ pub(super) async fn start(
                 lost,
             ));
         }
+        None if slave::grows(&config) => {
+            tokio::spawn(slave::forget_part(config.clone(), group.clone()));
+        }
         None => {}
     }
     let router = crate::broker::start(config, group, store, held_pulls);
@@ -109,7 +113,7 @@ pub(super) async fn start(
 fn group_config(config: &Config) -> GroupConfig {
     let (group, listen) = (&config.group, config.peer_listen());
     GroupConfig {
-        is_learner: matches!(config.part, Some(Part::Slave { .. })),
+        is_learner: matches!(config.part, Some(Part::Slave { .. } | Part::Learner)),
         segment_bytes: config.segment_bytes,
         flush: match config.sync_flush {
             true => FlushMode::Sync,

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use quorumlog_chaos::wire::{Connection, WireError};
 use quorumlog_raft::env::Env;
-use quorumlog_raft::log::identity_of;
+use quorumlog_raft::log::{identity_of, vote_of};
 use rustix::process::{Pid, kill_process};
 use tokio::runtime::Builder;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::serve::START_AGAIN;
 use super::{CliError, CliResult, runtime, slave};
@@ -29,10 +29,12 @@ pub(super) struct PromoteArgs {
     /// What brokerRole becomes
     #[arg(long, default_value = "SYNC_MASTER", value_parser = ["SYNC_MASTER", "ASYNC_MASTER"])]
     role: String,
+    /// Take the change back if the broker has not become the master after so many seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(2..=86_400))]
+    wait: u64,
 }
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-const LEADS_WITHIN: Duration = Duration::from_secs(30);
 
 pub(super) fn run(args: &PromoteArgs) -> CliResult {
     let owner_of = |dir: &Path| identity_of(dir).map(|identity| identity.node);
@@ -46,21 +48,9 @@ pub(super) fn run(args: &PromoteArgs) -> CliResult {
     }
     let runtime = runtime(&mut Builder::new_current_thread())?;
     let begun = Instant::now();
-    runtime.block_on(async {
-        let address = SocketAddr::from((config.broker_ip, config.listen_port));
-        let slave = find_slave(address, &args.file).await?;
-        change(&args.file, &args.role)?;
-        // An old master that follows may have been started with a file that said master.
-        slave::write_part(&config.dir, "slave")?;
-        kill_process(slave, START_AGAIN)
-            .map_err(|error| CliError::new(format!("the slave cannot be told: {error}")))?;
-        println!(
-            "{file} makes it the master; waiting until it leads (its log says for whom it waits)"
-        );
-        until_it_leads(address, &args.file).await
-    })?;
+    runtime.block_on(promote(args, &config))?;
     println!(
-        "{}:{} is the master of {} after {:.1} s. When the old one comes back it follows; write brokerRole=SLAVE into its file",
+        "{}:{} is the master of {} after {:.1} s. The old one follows it; write brokerRole=SLAVE into its file",
         config.broker_ip,
         config.listen_port,
         config.broker_name,
@@ -69,7 +59,56 @@ pub(super) fn run(args: &PromoteArgs) -> CliResult {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The process of the slave, whose master must be gone.
+async fn promote(args: &PromoteArgs, config: &Config) -> Result<(), CliError> {
+    let (path, file) = (&args.file, args.file.display());
+    let address = SocketAddr::from((config.broker_ip, config.listen_port));
+    let slave = find_slave(address, path).await?;
+    let failed = |error: std::io::Error| CliError::new(format!("{file}: {error}"));
+    let write =
+        |text: &str| replace_file(&*Env::real().files, path, &[text.as_bytes()]).map_err(failed);
+    let before = std::fs::read_to_string(path).map_err(failed)?;
+    // An old master that follows may have been started with a file that said master.
+    slave::write_part(&config.dir, "slave")?;
+    write(&promoted(&before, &args.role))?;
+    if let Err(error) = kill_process(slave, START_AGAIN) {
+        write(&before)?;
+        return Err(CliError::new(format!(
+            "the slave cannot be told: {error}. Nothing is changed"
+        )));
+    }
+    println!("{file} makes it the master; waiting until it leads (its log says for whom it waits)");
+    if timeout(Duration::from_secs(args.wait), until_it_leads(address))
+        .await
+        .is_ok()
+    {
+        return Ok(());
+    }
+    let late = format!(
+        "the broker does not lead after {} s: its log says why",
+        args.wait
+    );
+    if has_vote(&config.dir) {
+        return Err(CliError::new(format!(
+            "{late}. It has taken the master's place, so {file} stays as it is now"
+        )));
+    }
+    write(&before)?;
+    let next = match serves_with(slave, path) && kill_process(slave, START_AGAIN).is_ok() {
+        true => "the broker starts again as a slave",
+        false => "the broker has ended: start it again",
+    };
+    Err(CliError::new(format!(
+        "{late}. {file} is as it was, and {next}"
+    )))
+}
+
+/// From then on there is no way back: the other brokers follow no older master.
+fn has_vote(dir: &Path) -> bool {
+    let known = vote_of(dir).zip(identity_of(dir));
+    known.is_some_and(|(vote, own)| vote.voted_for == own.node)
+}
+
+/// The process of the slave.
 async fn find_slave(address: SocketAddr, file: &Path) -> Result<Pid, CliError> {
     let by_hand = "start it, or write brokerId=0 and brokerRole=SYNC_MASTER into its file by hand, and start it then";
     let gone =
@@ -77,12 +116,6 @@ async fn find_slave(address: SocketAddr, file: &Path) -> Result<Pid, CliError> {
     let table = ask(address)
         .await
         .map_err(|error| gone(error.to_string()))?;
-    if let Some(master) = master_of(&table)
-        && ask(master).await.is_ok_and(|table| leads(&table))
-    {
-        let text = format!("the master at {master} runs: stop it first. Nothing is changed");
-        return Err(CliError::new(text));
-    }
     let id = table.get("processId").and_then(|id| id.parse().ok());
     match id.and_then(Pid::from_raw) {
         Some(process) if serves_with(process, file) => Ok(process),
@@ -113,28 +146,7 @@ fn leads(table: &BTreeMap<String, String>) -> bool {
     role.is_some_and(|role| role.eq_ignore_ascii_case("leader"))
 }
 
-/// Where clients reach the master that a slave has followed.
-fn master_of(table: &BTreeMap<String, String>) -> Option<SocketAddr> {
-    let master = table.get("raftLeader")?;
-    let mut nodes = table.get("raftAddresses")?.split(';');
-    nodes.find_map(|node| {
-        let (id, address) = node.split_once('=')?;
-        (id == master).then(|| address.parse().ok())?
-    })
-}
-
-/// Writes the master's keys into a slave's file, and leaves all other lines as they are.
-fn change(path: &Path, role: &str) -> Result<(), CliError> {
-    let failed = |error: std::io::Error| CliError::new(format!("{}: {error}", path.display()));
-    let text = std::fs::read_to_string(path).map_err(failed)?;
-    replace_file(
-        &*Env::real().files,
-        path,
-        &[promoted(&text, role).as_bytes()],
-    )
-    .map_err(failed)
-}
-
+/// A slave's file with the master's keys, and all other lines as they are.
 fn promoted(text: &str, role: &str) -> String {
     let lines =
         text.lines().map(
@@ -147,19 +159,10 @@ fn promoted(text: &str, role: &str) -> String {
     lines.map(|line| line + "\n").collect()
 }
 
-async fn until_it_leads(address: SocketAddr, file: &Path) -> Result<(), CliError> {
-    let begun = Instant::now();
-    while begun.elapsed() < LEADS_WITHIN {
-        if ask(address).await.is_ok_and(|table| leads(&table)) {
-            return Ok(());
-        }
+async fn until_it_leads(address: SocketAddr) {
+    while !ask(address).await.is_ok_and(|table| leads(&table)) {
         sleep(Duration::from_millis(50)).await;
     }
-    Err(CliError::new(format!(
-        "{} says that it is the master now, and the broker does not lead after {} s: its log says why",
-        file.display(),
-        LEADS_WITHIN.as_secs()
-    )))
 }
 
 #[cfg(test)]

@@ -113,6 +113,7 @@ async fn serve(config: Config, args: &ServeArgs) -> Result<Ended, CliError> {
             tracing::info!("stopped while starting: {reason}");
             return Ok(Ended::Stopped);
         }
+        _ = again.recv() => return Ok(Ended::Again),
     };
     let mut listeners = JoinSet::new();
     for (port, listener) in ports {
@@ -249,7 +250,8 @@ fn prepare_dir(dir: &Path) -> Result<(), CliError> {
 
 /// Keeps the list that the nodes' ids follow from: a later start with another one is refused.
 fn keep_controllers(config: &Config) -> Result<(), CliError> {
-    let Some(list) = &config.controllers else {
+    // A learner's list is checked by its leader.
+    let (Some(list), None) = (&config.controllers, config.part) else {
         return Ok(());
     };
     let path = config.dir.join(CONTROLLERS_FILE);

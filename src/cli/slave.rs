@@ -1,4 +1,5 @@
-//! Which node a master or a slave is, and how a slave finds its master and is sent its log.
+//! Which node a master or a slave is, and how a slave finds its master and is sent its log. A learner in controller mode finds
+//! its leader in the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -8,11 +9,11 @@ use std::time::Duration;
 use quorumlog_chaos::wire::{Connection, Frame, WireError, resolve};
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::identity_of;
-use quorumlog_raft::{Group, NodeId};
+use quorumlog_raft::{Group, NodeId, NodeName};
 use tokio::time::{sleep, timeout};
 
 use super::CliError;
-use crate::config::{Config, Copies, GroupKeys, Part};
+use crate::config::{Config, Copies, GroupKeys, Part, controller_voters};
 use crate::protocol::codes::request as code;
 use crate::store::replace_file;
 
@@ -34,7 +35,7 @@ struct Master {
 /// A master without data founds a group only where the name servers know no other broker of its name, or `accept_empty`.
 pub(super) async fn identify(config: &mut Config, accept_empty: bool) -> Result<(), CliError> {
     let Some(part) = config.part else {
-        return Ok(());
+        return check_keys_of_group(config);
     };
     let address = config.group.peers[&config.group.node].clone();
     let (group, node) = match (identity_of(&config.dir), part) {
@@ -44,15 +45,49 @@ pub(super) async fn identify(config: &mut Config, accept_empty: bool) -> Result<
             if !accept_empty {
                 check_alone(config).await?;
             }
-            (format!("{name}@{}", Env::real().clock.wall_ms()), 1)
+            (format!("{name}.{}", Env::real().clock.wall_ms()), 1)
         }
-        (None, Part::Slave { .. }) => {
+        (None, Part::Slave { .. } | Part::Learner) => {
             let master = find_master(config, None).await?;
             (master.group, master.slave)
         }
     };
     config.group = GroupKeys::alone(&group, node, address);
     Ok(())
+}
+
+/// Whether a master or a slave is started as one of several voters.
+pub(super) fn grows(config: &Config) -> bool {
+    config.group.peers.len() > 1 && config.dir.join(PART_FILE).exists()
+}
+
+/// A master or a slave that becomes a voter keeps the name of its log, and its id.
+fn check_keys_of_group(config: &Config) -> Result<(), CliError> {
+    match identity_of(&config.dir).filter(|_| grows(config)) {
+        Some(known) if known.group != config.group.name || known.node != config.group.node => {
+            Err(CliError::new(format!(
+                "{} belongs to a master or a slave. To make a group of them, write enableDLegerCommitLog=true and dLegerGroup={} into \
+             all files, and dLegerSelfId={} into this one (docs/modes.md, Growing)",
+                config.dir.display(),
+                known.group,
+                NodeName(known.node)
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Once the group serves, its directories are like those of any other.
+pub(super) async fn forget_part(config: Config, group: Group) {
+    let mut view = group.view();
+    let is_group = view
+        .wait_for(|view| view.ready && view.voters.len() > 1)
+        .await
+        .is_ok();
+    let path = config.dir.join(PART_FILE);
+    if is_group && let Err(error) = std::fs::remove_file(&path) {
+        tracing::warn!("{} cannot be removed: {error}", path.display());
+    }
 }
 
 /// Fails where another broker of this name is registered, which has a log: a new one would begin beside it.
@@ -82,13 +117,6 @@ const LOST_FILE: &str = "lostSlaves";
 /// A master that chose to be available leads after a start although a slave does not say that it has taken its place.
 const LEADS_ALONE_AFTER: Duration = Duration::from_secs(30);
 
-fn part_text(part: Part) -> &'static str {
-    match part {
-        Part::Master => "master",
-        Part::Slave { .. } => "slave",
-    }
-}
-
 /// Whether the configuration has changed from slave to master since the last start. That it says master is not enough: after a
 /// power cut the files of two brokers may.
 pub(super) fn is_promoted(config: &Config) -> bool {
@@ -98,11 +126,11 @@ pub(super) fn is_promoted(config: &Config) -> bool {
 
 /// Called when the start has succeeded, and the promotion with it.
 pub(super) fn remember_part(config: &Config) -> Result<(), CliError> {
-    let Some(part) = config.part else {
-        return Ok(());
-    };
-    let text = part_text(part);
-    write_part(&config.dir, text)
+    match config.part {
+        Some(Part::Master) => write_part(&config.dir, "master"),
+        Some(Part::Slave { .. }) => write_part(&config.dir, "slave"),
+        Some(Part::Learner) | None => Ok(()),
+    }
 }
 
 pub(super) fn write_part(dir: &Path, text: &str) -> Result<(), CliError> {
@@ -149,10 +177,12 @@ pub(super) async fn watch_lost_slaves(config: Config, group: Group, mut lost: BT
     }
 }
 
-/// The master of a slave, if it is found at once: the slave compares its log with it before it starts.
+/// The voters of a learner; the master of a slave, if it is found at once: the slave compares its log with it before it starts.
 pub(super) async fn leaders(config: &Config) -> BTreeMap<NodeId, String> {
-    if !matches!(config.part, Some(Part::Slave { .. })) {
-        return BTreeMap::new();
+    match (config.part, &config.controllers) {
+        (Some(Part::Learner), Some(list)) => return controller_voters(list),
+        (Some(Part::Slave { .. }), _) => {}
+        _ => return BTreeMap::new(),
     }
     let own = (config.group.name.clone(), config.group.node);
     match timeout(TRY_AGAIN, ask_master(config, Some(&own))).await {
@@ -180,7 +210,7 @@ pub(super) async fn follow(config: Config, group: Group) {
 async fn find_master(config: &Config, own: Option<&(String, NodeId)>) -> Result<Master, CliError> {
     if config.name_servers.is_empty() {
         return Err(CliError::new(
-            "a slave finds its master through a name server, and none is named: start it with -n HOST:PORT, or set namesrvAddr",
+            "a slave, or a broker that is not in controllerAddr, finds its master through a name server, and none is named: start it with -n HOST:PORT, or set namesrvAddr",
         ));
     }
     let mut said = String::new();
@@ -202,6 +232,9 @@ async fn ask_master(config: &Config, own: Option<&(String, NodeId)>) -> Result<M
     let mut request = Frame::request(code::EXCHANGE_BROKER_HA_INFO)
         .with("brokerName", &config.broker_name)
         .with("slaveHaAddress", &config.group.peers[&config.group.node]);
+    if let Some(list) = &config.controllers {
+        request = request.with("controllerAddr", list);
+    }
     if let Some((group, node)) = own {
         request = request.with("group", group).with("slaveNode", node);
     }

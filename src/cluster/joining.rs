@@ -62,15 +62,17 @@ async fn learn_time(cluster: &Cluster) -> bool {
     let (leads, voters) = {
         let view = cluster.group.view();
         let view = view.borrow();
-        (view.role == Role::Leader && view.ready, view.voters.len())
+        (view.role == Role::Leader && view.ready, view.voters.clone())
     };
     let forwarding = &cluster.forwarding;
     let others = cluster.group.others().into_iter();
+    // Learners are no part of a majority.
+    let others = others.filter(|node| voters.len() <= 1 || voters.contains(node));
     let asked = others.map(|node| forwarding.ask_time(node, ANSWER_WITHIN));
     let mut asked: FuturesUnordered<_> = asked.collect();
     let mut others = Vec::new();
     loop {
-        match cluster.clock.begin(leads, voters, &others) {
+        match cluster.clock.begin(leads, voters.len(), &others) {
             Beginning::Told(now_ms) => {
                 cluster.clock.set(now_ms);
                 return true;

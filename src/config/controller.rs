@@ -19,13 +19,18 @@ pub const KEPT: &str = "controllerAddr";
 /// Tells the node that a directory belongs to, if it has been used.
 pub type OwnerOf<'a> = &'a dyn Fn(&Path) -> Option<u64>;
 
-/// The group, and the sorted list of its addresses.
+/// The voters by their ids, from the sorted list of their addresses.
+pub fn voters(list: &str) -> BTreeMap<u64, String> {
+    (1..).zip(list.split(';').map(str::to_string)).collect()
+}
+
+/// The group if this broker is one of its voters, and the sorted list of their addresses.
 pub(super) fn read(
     source: &Source<'_>,
     broker_name: &str,
     owner_of: OwnerOf<'_>,
     warnings: &mut Vec<String>,
-) -> Result<(GroupKeys, String), ConfigError> {
+) -> Result<(Option<GroupKeys>, String), ConfigError> {
     for key in ["dLegerGroup", "dLegerPeers", "dLegerSelfId"] {
         if source.value(key).is_some() {
             warnings.push(source.warn(key, "has no effect in controller mode: see controllerAddr"));
@@ -69,8 +74,7 @@ pub(super) fn read(
         _ => {}
     }
     let list = addresses.join(";");
-    let peers = (1..).zip(addresses.into_iter().map(str::to_string));
-    let peers: BTreeMap<u64, String> = peers.collect();
+    let peers = voters(&list);
     let dir = super::dir(source);
     // The nodes' ids follow from their places in the list: with another list a node would be taken for another one.
     if let Ok(before) = std::fs::read_to_string(dir.join(KEPT))
@@ -82,19 +86,14 @@ pub(super) fn read(
                 "controllerAddr was {} when this group was founded",
                 before.trim()
             ),
-            "Write that again: nodes cannot be added, removed or moved in controller mode yet",
+            "Write that again: voters cannot be added, removed or moved in controller mode; a broker that is not in the list joins without a vote",
         ));
     }
-    let known = owner_of(&dir).filter(|node| peers.contains_key(node));
-    let node = match known.or_else(|| find_itself(source.value("brokerIP1"), &peers)) {
-        Some(node) => node,
-        None => {
-            return Err(source.error(
-                "controllerAddr",
-                &format!("controllerAddr={list} names no free address of this machine"),
-                "Add this broker's address to it on all brokers, and set brokerIP1 to it here",
-            ));
-        }
+    let node = owner_of(&dir).or_else(|| find_itself(source.value("brokerIP1"), &peers));
+    let Some(node) = node.filter(|node| peers.contains_key(node)) else {
+        let text = "does not name this broker, or its address is taken: it is a learner, which has every message and no vote";
+        warnings.push(source.warn("controllerAddr", text));
+        return Ok((None, list));
     };
     let group = GroupKeys {
         name: broker_name.to_string(),
@@ -105,7 +104,7 @@ pub(super) fn read(
             .collect(),
         peers,
     };
-    Ok((group, list))
+    Ok((Some(group), list))
 }
 
 /// What this machine says of an address.

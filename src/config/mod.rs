@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use acks::{AckPolicy, Copies, ReplicaKeys};
-pub use controller::{KEPT as CONTROLLERS_FILE, OwnerOf};
+pub use controller::{KEPT as CONTROLLERS_FILE, OwnerOf, voters as controller_voters};
 pub use group::check_address;
 pub use kinds::{TimerKeys, TransactionKeys};
 pub use pair::Part;
@@ -51,7 +51,7 @@ pub struct Config {
     pub dir: PathBuf,
     /// `enableDLegerCommitLog`, `dLegerGroup`, `dLegerPeers`, `dLegerSelfId`; a single-voter group when off.
     pub group: GroupKeys,
-    /// `brokerRole`, `brokerId`; `None` in a group of voters, and for a broker that nobody follows.
+    /// `brokerRole`, `brokerId`; `None` for one of several voters, and for a broker that nobody follows.
     pub part: Option<Part>,
     /// `controllerAddr`, sorted. A directory keeps it, since the nodes' ids follow from it.
     pub controllers: Option<String>,
@@ -183,28 +183,33 @@ impl Config {
                 let (group, controllers) = read?;
                 (group, Some(controllers))
             }
-            false => (group::read(&source, &broker_name, &mut warnings)?, None),
+            false => (
+                Some(group::read(&source, &broker_name, &mut warnings)?),
+                None,
+            ),
         };
         let part = match is_voted {
-            true => None,
+            true => group.is_none().then_some(Part::Learner),
             false => pair::read(&source, &mut warnings)?,
         };
-        let group = match part {
-            Some(_) => pair::group(&source, &broker_name, broker_ip)?,
-            None => group,
+        let group = match group.filter(|_| part.is_none()) {
+            Some(group) => group,
+            None => pair::group(&source, &broker_name, broker_ip)?,
         };
-        let voters = group.peers.len();
+        let voters = controllers.as_deref().map(controller::voters);
+        let voters = voters.as_ref().unwrap_or(&group.peers).len();
         if is_controlled {
             group::warn_of_even(&source, "controllerAddr", voters, &mut warnings);
         }
         let shape = match (is_voted, part) {
-            (true, _) => Shape::Group { voters },
+            (true, None) => Shape::Group,
+            (true, Some(_)) => Shape::Learner,
             (false, Some(_)) => Shape::Pair,
             (false, None) => Shape::Single,
         };
         promises::check(&source, shape, &mut warnings)?;
         let acks = match shape {
-            Shape::Group { voters } => acks::read(&source, voters, &mut warnings)?,
+            Shape::Group | Shape::Learner => acks::read(&source, voters, &mut warnings)?,
             Shape::Pair => acks::of_pair(&source, &mut warnings)?,
             Shape::Single => AckPolicy::default(),
         };
@@ -287,7 +292,7 @@ impl Config {
     pub fn broker_id(&self) -> u64 {
         match self.part {
             Some(Part::Slave { broker_id }) => broker_id,
-            Some(Part::Master) | None => self.group.node,
+            Some(Part::Master | Part::Learner) | None => self.group.node,
         }
     }
 
@@ -513,8 +518,8 @@ fn with_front_port(source: &Source<'_>, mut config: Config) -> Result<Config, Co
         .and_then(|(_, port)| port.parse::<u16>().ok())
         .unwrap_or(0);
     let peers_key = match (&config.controllers, config.part) {
-        (Some(_), _) => "controllerAddr",
-        (None, Some(_)) => "haListenPort",
+        (Some(_), None) => "controllerAddr",
+        (_, Some(_)) => "haListenPort",
         (None, None) => "dLegerPeers",
     };
     let mut ports = vec![

@@ -5,13 +5,15 @@ use std::net::Ipv4Addr;
 use super::read::Source;
 use super::{ConfigError, GroupKeys};
 
-/// The part of a broker that is in no group of voters.
+/// The part of a broker that is not one of several voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     /// Slaves may follow it.
     Master,
     /// Clients see it under this `brokerId`.
     Slave { broker_id: u64 },
+    /// In controller mode, and not in `controllerAddr`: it follows whoever leads there.
+    Learner,
 }
 
 /// Keys that say that there are replicas.

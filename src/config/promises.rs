@@ -4,12 +4,13 @@
 use super::ConfigError;
 use super::read::Source;
 
-/// Where the keys are read: alone, for a master or a slave, or in a Raft group of so many voters.
+/// Where the keys are read: alone, for a master or a slave, or for a voter or a learner of a Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
     Single,
     Pair,
-    Group { voters: usize },
+    Group,
+    Learner,
 }
 
 /// Weighs all of the keys; pushes warnings, or fails at the first that cannot be kept.
@@ -106,7 +107,9 @@ const REFUSED: &[(&str, &str, &str)] = &[
 ];
 
 fn role(source: &Source<'_>, shape: Shape, warnings: &mut Vec<String>) {
-    let Shape::Group { .. } = shape else { return };
+    let (Shape::Group | Shape::Learner) = shape else {
+        return;
+    };
     for (key, text) in [
         (
             "brokerRole",
@@ -121,7 +124,7 @@ fn role(source: &Source<'_>, shape: Shape, warnings: &mut Vec<String>) {
             "has no effect: replication runs between the addresses of dLegerPeers",
         ),
     ] {
-        if source.value(key).is_some() {
+        if source.value(key).is_some() && (shape, key) != (Shape::Learner, "haListenPort") {
             warnings.push(source.warn(key, text));
         }
     }

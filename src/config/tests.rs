@@ -453,11 +453,8 @@ fn the_controllers_are_the_voters_and_a_broker_finds_itself_among_them() {
     )
     .unwrap();
     Config::parse(&in_dir, "b.conf").unwrap();
-    let nowhere = Config::parse(&text("10.0.0.9", addresses), "b.conf").unwrap_err();
-    assert!(
-        nowhere.problem.contains("no free address of this machine"),
-        "{nowhere}"
-    );
+    let outside = Config::parse(&text("10.0.0.9", addresses), "b.conf").unwrap();
+    assert_eq!(outside.part, Some(Part::Learner));
     // On one machine each takes the first that is free.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();

@@ -15,6 +15,7 @@ mod failover;
 mod followers;
 mod group_settings;
 mod groups;
+mod growing;
 mod kill_all;
 mod kinds;
 mod limits;

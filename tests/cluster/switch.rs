@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorumlog_chaos::wire::{
-    Connection, Message, Pull, SendOptions, SendOutcome, Topic, WireError,
+    Connection, Frame, Message, Pull, SendOptions, SendOutcome, Topic, WireError,
 };
 use tokio::time::sleep;
 
-use crate::common::pair::{BROKER, Pair};
+use crate::common::pair::{BROKER, Pair, until};
 
 const TOPIC: &str = "switched";
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -54,6 +54,37 @@ async fn produce(name_server: SocketAddr, stopped: Arc<AtomicBool>) -> Vec<Strin
         }
     }
     stored
+}
+
+/// Waits until the sender has stored some more at a broker.
+async fn until_more_is_stored(pair: &Pair, at: usize) {
+    let broker = pair.connect(at).await;
+    let mut ends = std::collections::BTreeSet::new();
+    until("more is stored", async || {
+        ends.extend(broker.max_offset(TOPIC, 0).await);
+        // The first step may be the gap of a new master.
+        ends.iter()
+            .nth(1)
+            .zip(ends.last())
+            .is_some_and(|(first, last)| last - first > 50)
+    })
+    .await;
+}
+
+/// Broker 1 is the master, and has these keys.
+async fn assert_all_there(pair: &Pair, stored: &[String]) {
+    // A consumer passes over the offsets that nobody got.
+    let master = pair.connect(1).await;
+    let end = master.max_offset(TOPIC, 0).await.expect("an offset");
+    let all = master.pull_up_to(Pull::new("g", TOPIC, 0, 0), end).await;
+    let all = all.expect("all messages");
+    let there: std::collections::BTreeSet<_> =
+        all.iter().filter_map(|record| record.key()).collect();
+    let missing: Vec<_> = stored
+        .iter()
+        .filter(|key| !there.contains(key.as_str()))
+        .collect();
+    assert!(missing.is_empty(), "{missing:?}");
 }
 
 /// First the slave's: it is sent everything again, although a switch was long ago. Then the master's: it begins no new log beside
@@ -99,7 +130,8 @@ async fn a_slave_takes_its_master_s_place_and_nothing_acknowledged_is_missing() 
     let mut ends = Vec::new();
     for (round, stands_still) in [false, true, false].into_iter().enumerate() {
         let (old, new) = (round % 2, (round + 1) % 2);
-        sleep(Duration::from_secs(2)).await;
+        pair.until_filled(new).await;
+        until_more_is_stored(&pair, old).await;
         // One that stands still believes afterwards that it is the master.
         match stands_still {
             true => pair.pause(old),
@@ -137,27 +169,12 @@ async fn a_slave_takes_its_master_s_place_and_nothing_acknowledged_is_missing() 
             sleep(Duration::from_millis(50)).await;
         }
     }
-    sleep(Duration::from_secs(2)).await;
+    pair.until_filled(0).await;
+    until_more_is_stored(&pair, 1).await;
     stopped.store(true, Ordering::Relaxed);
     let stored = producer.await.expect("it ends by itself");
     assert!(stored.len() > 100, "{}", stored.len());
-    // A consumer passes over the offsets that nobody got.
-    let master = pair.connect(1).await;
-    let end = master.max_offset(TOPIC, 0).await.expect("an offset");
-    let all = master.pull_up_to(Pull::new("g", TOPIC, 0, 0), end).await;
-    let all = all.expect("all messages");
-    let there: std::collections::BTreeSet<_> =
-        all.iter().filter_map(|record| record.key()).collect();
-    let missing: Vec<_> = stored
-        .iter()
-        .filter(|key| !there.contains(key.as_str()))
-        .collect();
-    assert!(
-        missing.is_empty(),
-        "{missing:?}\n{}\n{}",
-        pair.log(0),
-        pair.log(1)
-    );
+    assert_all_there(&pair, &stored).await;
     for copy in [pair.cut(0), pair.cut(1)].concat() {
         let read = Command::new(env!("CARGO_BIN_EXE_quorumlog"))
             .args(["log", "verify"])
@@ -168,4 +185,59 @@ async fn a_slave_takes_its_master_s_place_and_nothing_acknowledged_is_missing() 
         assert!(read.status.success(), "{}: {said}", copy.display());
     }
     disks_are_lost(&mut pair).await;
+}
+
+/// The master waits for no slave: what it acknowledges while its successor starts is nowhere else.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_master_that_runs_hands_over_and_nothing_acknowledged_is_missing() {
+    let pair = Pair::start(2, "inSyncReplicas=1").await;
+    let first = pair.connect(0).await;
+    first
+        .create_topic(&Topic::new(TOPIC, 1))
+        .await
+        .expect("a topic");
+    let stopped = Arc::new(AtomicBool::new(false));
+    let producer = tokio::spawn(produce(pair.name_server, stopped.clone()));
+    pair.until_filled(1).await;
+    until_more_is_stored(&pair, 0).await;
+    pair.promote_by_command(1).await;
+    pair.until_said(0, "handing over").await;
+    until_more_is_stored(&pair, 1).await;
+    stopped.store(true, Ordering::Relaxed);
+    assert_all_there(&pair, &producer.await.expect("it ends by itself")).await;
+    until_in_sync(&pair.connect(1).await, "3").await;
+    assert!(pair.cut(0).is_empty() && pair.cut(2).is_empty());
+}
+
+async fn until_in_sync(master: &Connection, replicas: &str) {
+    until("the replicas are in sync", async || {
+        master.runtime_info().await.expect("what it tells")["inSyncReplicas"] == replicas
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_that_waits_in_vain_is_taken_back() {
+    let mut pair = Pair::start(2, "").await;
+    let master = pair.connect(0).await;
+    pair.until_filled(2).await;
+    pair.master_of(3).await;
+    until("slave 1 has told of itself", async || {
+        let table = master.runtime_info().await.expect("what it tells");
+        table["raftAddresses"].contains(&pair.address(1).to_string())
+    })
+    .await;
+    pair.kill(1);
+    let before = pair.file_text(2);
+    let output = pair.run_promote(2, &["--wait", "4"]).await;
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && said.contains("starts again as a slave"),
+        "{said}"
+    );
+    assert_eq!(pair.file_text(2), before);
+    until_in_sync(&master, "2").await;
+    // It was waiting for this one.
+    let forget = Frame::request(1011).with("brokerControllerIdsToClean", 1);
+    master.call(forget).await.expect("it is forgotten");
 }

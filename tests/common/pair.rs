@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome};
@@ -99,25 +99,60 @@ impl Pair {
             _naming: spawn(dir.path(), "namesrv.log", &args),
             dir,
         };
-        for (at, text) in files.into_iter().enumerate() {
-            let port = free_port();
-            let store = pair.dir.path().join(format!("store{at}"));
-            let text = text
-                .replace("LISTEN", &port.to_string())
-                .replace("HA", &(port + 1).to_string())
-                .replace("STORE", &store.to_string_lossy());
-            let file = pair.dir.path().join(format!("broker{at}.conf"));
-            std::fs::write(&file, text).expect("a file");
-            pair.brokers.push(Broker {
-                file,
-                port,
-                process: None,
-            });
-            pair.spawn(at);
-            // Ports that are free are found by binding them.
-            pair.connect(at).await;
+        for text in files {
+            pair.add(&text).await;
         }
         pair
+    }
+
+    /// Starts one more broker.
+    pub async fn add(&mut self, text: &str) {
+        let (at, port) = (self.brokers.len(), free_port());
+        let text = text
+            .replace("LISTEN", &port.to_string())
+            .replace("HA", &(port + 1).to_string())
+            .replace("STORE", &self.store(at).to_string_lossy());
+        let file = self.dir.path().join(format!("broker{at}.conf"));
+        std::fs::write(&file, text).expect("a file");
+        self.brokers.push(Broker {
+            file,
+            port,
+            process: None,
+        });
+        self.spawn(at);
+        // Ports that are free are found by binding them.
+        self.connect(at).await;
+    }
+
+    pub fn store(&self, at: usize) -> PathBuf {
+        self.dir.path().join(format!("store{at}"))
+    }
+
+    pub fn file_text(&self, at: usize) -> String {
+        std::fs::read_to_string(&self.brokers[at].file).expect("a file")
+    }
+
+    /// Kills a broker, and starts it with more lines in its file.
+    pub fn restart_with(&mut self, at: usize, lines: &str) {
+        self.kill(at);
+        let text = format!("{}\n{lines}\n", self.file_text(at));
+        std::fs::write(&self.brokers[at].file, text).expect("a file");
+        self.spawn(at);
+    }
+
+    /// Waits until a broker follows, and has been sent all that its leader had.
+    pub async fn until_filled(&self, at: usize) {
+        let broker = self.connect(at).await;
+        until("it is filled", async || {
+            let table = broker.runtime_info().await.unwrap_or_default();
+            table.get("raftReady").is_some_and(|ready| ready == "true")
+                && !self.store(at).join("unfilled").exists()
+        })
+        .await;
+    }
+
+    pub async fn until_said(&self, at: usize, text: &str) {
+        until(text, async || self.log(at).contains(text)).await;
     }
 
     /// The `brokerId` of each broker by the name server's word, and its port.
@@ -186,15 +221,19 @@ impl Pair {
     /// The same with one command, while the slave runs.
     pub async fn promote_by_command(&self, slave: usize) -> Duration {
         let begun = Instant::now();
-        let output = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlog"))
-            .arg("promote")
-            .arg(&self.brokers[slave].file)
-            .output()
-            .await
-            .expect("the program starts");
+        let output = self.run_promote(slave, &[]).await;
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{said}\n{}", self.log(slave));
         begun.elapsed()
+    }
+
+    pub async fn run_promote(&self, slave: usize, options: &[&str]) -> Output {
+        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlog"));
+        command
+            .arg("promote")
+            .arg(&self.brokers[slave].file)
+            .args(options);
+        command.output().await.expect("the program starts")
     }
 
     /// Lets a master go on that was paused, and waits until it follows the new one.
@@ -226,8 +265,7 @@ impl Pair {
     /// Its disk is lost.
     pub fn empty(&mut self, at: usize) {
         self.kill(at);
-        let store = self.dir.path().join(format!("store{at}"));
-        std::fs::remove_dir_all(store).expect("its directory");
+        std::fs::remove_dir_all(self.store(at)).expect("its directory");
     }
 
     pub fn kill(&mut self, at: usize) {
@@ -267,6 +305,19 @@ impl Pair {
                 Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}\n{}", self.log(at)),
             }
             sleep(Duration::from_millis(20)).await;
+        }
+    }
+}
+
+impl Drop for Pair {
+    fn drop(&mut self) {
+        for at in (0..self.brokers.len()).filter(|_| std::thread::panicking()) {
+            let log = self.log(at);
+            let lines: Vec<_> = log.lines().collect();
+            eprintln!(
+                "--- broker {at} ---\n{}",
+                lines[lines.len().saturating_sub(30)..].join("\n")
+            );
         }
     }
 }

@@ -34,6 +34,7 @@ async fn nothing_acknowledged_is_missing_after_switches() {
             new.filter(|row| row["reply"]["code"] == 0).count() > SOME
         });
         let (old, new) = (round % 2, (round + 1) % 2);
+        pair.until_filled(new).await;
         // Every third one stands still, and believes afterwards that it is the master.
         match round % 3 {
             2 => pair.pause(old),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -38,6 +39,7 @@ pub(super) async fn bootstrap_group(
     let GroupConfig { node, peers, .. } = config;
     let nodes: BTreeSet<NodeId> = peers.keys().copied().collect();
     match raft.is_initialized().await {
+        Ok(true) if config.grows => return,
         Ok(true) => return compare(&raft, &nodes),
         Ok(false) => {}
         // The core is gone, which is noticed elsewhere.
@@ -83,15 +85,15 @@ async fn wait_for_leader(mut heard: watch::Receiver<Option<LeaderCommitIndex>>) 
 }
 
 /// Asks each other node once how it is configured, as soon as it answers, and warns of what must not differ.
-pub(super) async fn compare_config(
-    links: Links,
-    ours: ConfigChecksum,
-    alike: Vec<(&'static str, String)>,
-) {
-    let others: Vec<&str> = alike.iter().map(|(key, _)| *key).collect();
+pub(super) async fn compare_config(links: Links, config: GroupConfig) {
+    let ours = ConfigChecksum::of(&config.peers, &config.alike);
+    let others: Vec<&str> = config.alike.iter().map(|(key, _)| *key).collect();
     let others = others.join(", ");
     let links = links.all();
-    let compared = links.iter().map(|(node, link)| async {
+    let voters = links
+        .iter()
+        .filter(|(node, _)| config.peers.contains_key(node));
+    let compared = voters.map(|(node, link)| async {
         let theirs = loop {
             match link.peer_status(ASK_BOUND).await {
                 Some(said) => break said.config,
@@ -131,7 +133,8 @@ pub(super) async fn check_members(raft: &RaftNode, config: &GroupConfig) -> Resu
     Err(StartError::State(format!(
         "{} holds a group of its own: it was founded while dLegerPeers named only {}, or without the dLeger keys, and \
          cannot join other nodes. To join them, move that directory away and start while they are all up; its messages \
-         stay behind. To go on alone, name only this node in dLegerPeers",
+         stay behind. To go on alone, name only this node in dLegerPeers. To take its messages into a group, see \
+         docs/modes.md, Growing",
         config.dir.display(),
         NodeName(config.node)
     )))
@@ -154,9 +157,26 @@ pub(super) async fn meet_members(raft: &RaftNode, links: &Links) {
     }
 }
 
+/// Keeps a link to each learner of a group of several voters: only nodes that are known are let in.
+pub(super) async fn meet_learners(raft: RaftNode, links: Links) {
+    let mut metrics = raft.server_metrics();
+    loop {
+        let stored = metrics.borrow_and_update().membership_config.clone();
+        let voters: Vec<NodeId> = stored.membership().voter_ids().collect();
+        for (node, peer) in stored.membership().nodes() {
+            // The slaves of the time before the group are elsewhere now.
+            if voters.len() > 1 && !voters.contains(node) {
+                links.meet(*node, &peer.address);
+            }
+        }
+        if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
 /// Warns when the configured peers are not the stored members.
 fn compare(raft: &RaftNode, configured: &BTreeSet<NodeId>) {
-    use openraft::async_runtime::watch::WatchReceiver;
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let members = metrics.membership_config.membership();

@@ -42,6 +42,8 @@ pub struct GroupConfig {
     pub leaders: BTreeMap<NodeId, String>,
     /// An operator gives this node, a learner until now, the only vote.
     pub promote: bool,
+    /// The directory was last used in a group of one voter, and `peers` names several: they are to become the voters.
+    pub grows: bool,
     /// Learners may follow this node, and one of them may have got the only vote while it was away. How long to wait for
     /// those that do not say; `None`: for ever.
     pub alone_after: Option<Duration>,
@@ -84,6 +86,7 @@ impl GroupConfig {
             is_learner: false,
             leaders: BTreeMap::new(),
             promote: false,
+            grows: false,
             alone_after: None,
             lost: BTreeSet::new(),
             listen: listen.to_string(),

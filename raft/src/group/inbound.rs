@@ -16,9 +16,10 @@ use openraft::raft::{
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::before_start;
 use super::disk_space::DiskSpace;
+use super::handover::Handover;
 use super::lost_data::LostDataGuard;
-use super::only_vote;
 use super::view::LeaderCommitIndex;
 use crate::log::{Log, Vote};
 use crate::peer::{ConfigChecksum, Inbound, LaterEpoch, PeerStatus};
@@ -42,6 +43,8 @@ pub(crate) struct RaftInbound {
     pub log: Log,
     /// `None` in a group of several voters.
     pub later_epoch: Option<LaterEpoch>,
+    /// Of a node with the only vote.
+    pub handover: Option<Arc<Handover>>,
     /// The epoch up to which this log is known to be the beginning of its leader's.
     pub compared: u64,
     /// It may not lead, although its log may still end with a membership in which it had the vote.
@@ -221,6 +224,13 @@ impl Inbound for RaftInbound {
         if let Err(why) = self.lost_data.check_vote(&request) {
             return Box::pin(async { Err(why) });
         }
+        if let Some(handover) = self
+            .handover
+            .clone()
+            .filter(|_| request.leadership_transfer)
+        {
+            return handover.vote(request);
+        }
         let raft = self.raft.clone();
         Box::pin(async move { raft.vote(request).await.map_err(|error| error.to_string()) })
     }
@@ -331,7 +341,7 @@ impl Inbound for RaftInbound {
         PeerStatus {
             leads,
             accepts: self.disk_space.accepts(),
-            ..only_vote::status(&self.log, self.incarnation, self.config)
+            ..before_start::status(&self.log, self.incarnation, self.config)
         }
     }
 
@@ -340,7 +350,7 @@ impl Inbound for RaftInbound {
         after: Option<u64>,
         wanted: bool,
     ) -> BoxFuture<'static, Result<AppendEntriesRequest<TypeConfig>, String>> {
-        only_vote::entries(self.log.clone(), self.view.borrow().node, after, wanted)
+        before_start::entries(self.log.clone(), self.view.borrow().node, after, wanted)
     }
 
     fn call(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Bytes> {

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use super::config::GroupConfig;
 use super::disk_space::DiskSpace;
 use super::gate::{self, GateInput, LastOpen};
+use super::handover::Handover;
 use super::proposal::Budget;
 use super::quorum::Quorum;
 use super::status;
@@ -34,6 +35,8 @@ pub(super) struct Inner {
     pub log: Log,
     pub links: Links,
     pub later_epoch: LaterEpoch,
+    /// Of a node with the only vote.
+    pub handover: Option<Arc<Handover>>,
     /// The last id that was given to a node that is to join.
     pub last_id: AtomicU64,
     pub service: Arc<dyn PeerService>,
@@ -74,6 +77,9 @@ impl Inner {
             input.alone = true; // I-11: without a majority a write is refused, at once.
         }
         gate::lead(&input)?;
+        if self.handover.as_deref().is_some_and(Handover::holds_writes) {
+            return Err(Refusal::NotReady);
+        }
         self.disk_space.check(&self.view.borrow().voters, weight)
     }
 

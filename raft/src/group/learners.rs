@@ -32,9 +32,11 @@ impl Group {
         let peer = |address: &str| Peer {
             address: address.to_string(),
         };
-        // The next master must find this one.
-        let own = (self.node(), peer(&inner.config.peers[&self.node()]));
-        let wanted = BTreeMap::from([own, (node, peer(address))]);
+        let mut wanted = BTreeMap::from([(node, peer(address))]);
+        if inner.config.is_alone() {
+            // The next master must find this one.
+            wanted.insert(self.node(), peer(&inner.config.peers[&self.node()]));
+        }
         let (is_known, replaced) = {
             let metrics = inner.metrics.borrow_watched();
             let members = metrics.membership_config.membership();

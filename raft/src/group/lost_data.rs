@@ -165,7 +165,12 @@ impl LostDataGuard {
     /// One round: the answers of this round only. What they say is remembered as well.
     async fn ask(&self) -> Others {
         let links = self.links.all();
-        let asked = links.iter().map(|(node, link)| async move {
+        // A voter asks the voters that it started with: a learner has no say.
+        let known = self.others();
+        let asked = links
+            .iter()
+            .filter(|(node, _)| self.peers.is_none() || known.contains_key(node));
+        let asked = asked.map(|(node, link)| async move {
             let status = link.peer_status(ANSWER_BOUND).await;
             (*node, status)
         });

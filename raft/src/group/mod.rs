@@ -2,16 +2,19 @@
 //!
 //! The only door of this crate for the broker. Leaves files to `log`, connections to `peer`.
 
+mod before_start;
 mod bootstrap;
 mod config;
 mod disk_space;
 mod gate;
+mod handover;
 mod inbound;
 mod inner;
 mod learners;
 mod lost_data;
 mod lost_data_rules;
 mod only_vote;
+mod only_vote_rules;
 mod proposal;
 mod quorum;
 mod start;

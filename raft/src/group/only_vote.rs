@@ -1,5 +1,5 @@
 //! What a node with the only vote, or one that is to get it, does before it starts: it finds out whether another one was given
-//! the vote meanwhile, and fetches what others have more.
+//! the vote meanwhile, fetches what others have more, and shares the vote where its configuration names a group now.
 //!
 //! An operator who gives the vote to a learner begins a new *epoch*: the upper bits of the term. Whoever meets a later one
 //! than its own cuts off what only it has, keeps a copy of that, and follows.
@@ -7,79 +7,28 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
-use futures_util::stream::{self, BoxStream};
-use futures_util::{FutureExt, StreamExt};
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
-};
+use openraft::raft::VoteRequest;
 use openraft::vote::{RaftLeaderId, RaftVote as _};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::before_start::{ANSWER_BOUND, Contacts};
 use super::config::{GroupConfig, StartError};
+use super::lost_data_rules::Others;
+use super::only_vote_rules::{CannotGrow, Step, has_only_vote, may_grow, next_epoch, next_step};
 use crate::env::Env;
 use crate::log::codec::{Kind, encode_members};
 use crate::log::{Log, NewEntry, Vote};
-use crate::peer::{self, ConfigChecksum, Identity, Inbound, Links, PeerStatus};
-use crate::storage::entry::{RaftVote, TypeConfig, entry_id, raft_log_id};
-use crate::storage::{log_entry, new_entry};
-use crate::types::{EntryId, Members, NodeId, NodeName, epoch_of, first_term_of};
+use crate::peer::{ConfigChecksum, Identity};
+use crate::storage::entry::{RaftVote, entry_id, raft_log_id};
+use crate::storage::new_entry;
+use crate::types::{EntryId, Members, NodeId, NodeName, Peer, epoch_of, first_term_of};
 
 const ASK_EVERY: Duration = Duration::from_millis(100);
-const ANSWER_BOUND: Duration = Duration::from_secs(1);
 /// How long a learner looks for a later epoch before it starts: it is told of one afterwards, too.
 const LEARNER_LOOKS_FOR: Duration = Duration::from_secs(1);
-/// Bytes of entries in one answer.
-const FETCHED_BYTES: u64 = 1 << 20;
 
-/// What others said last; `None`: nothing yet.
-type Others = BTreeMap<NodeId, Option<PeerStatus>>;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Step {
-    Lead,
-    /// That node has entries that this one lacks.
-    Fetch(NodeId),
-    /// Another node got the vote in a later epoch, and this one has entries of it.
-    Follow(NodeId),
-    /// Another node got the vote in a later epoch, and nobody who answers has entries of it.
-    Find(NodeId),
-    /// These have not answered.
-    Wait(Vec<NodeId>),
-}
-
-/// The next step of a node whose log ends with `last`.
-fn next_step(last: Option<EntryId>, others: &Others) -> Step {
-    let said = || {
-        others
-            .iter()
-            .filter_map(|(node, said)| Some((*node, (*said)?)))
-    };
-    let epoch = last.map_or(0, |last| epoch_of(last.term));
-    let newest = said().filter_map(|(_, said)| said.voted).max();
-    if let Some((newest, of)) = newest.filter(|(newest, _)| epoch_of(*newest) > epoch) {
-        let has_entries = |said: &PeerStatus| {
-            let last = said.last.map_or(0, |last| epoch_of(last.term));
-            last == epoch_of(newest)
-        };
-        return match said().find(|(_, said)| has_entries(said)) {
-            Some((node, _)) => Step::Follow(node),
-            None => Step::Find(of),
-        };
-    }
-    let furthest = said().max_by_key(|(_, said)| said.last);
-    if let Some((node, _)) = furthest.filter(|(_, said)| said.last > last) {
-        return Step::Fetch(node);
-    }
-    let silent = others.iter().filter(|(_, said)| said.is_none());
-    let silent: Vec<NodeId> = silent.map(|(node, _)| *node).collect();
-    match silent.is_empty() {
-        true => Step::Lead,
-        false => Step::Wait(silent),
-    }
+fn core(error: std::io::Error) -> StartError {
+    StartError::Core(error.to_string())
 }
 
 /// Settles who has the vote before the node starts; it may come out as a learner. Groups of several voters elect. The epoch up to
@@ -89,14 +38,12 @@ pub(super) async fn settle(
     log: &Log,
     us: &Identity,
     env: &Env,
-    tag: ConfigChecksum,
 ) -> Result<u64, StartError> {
     if config.peers.len() != 1 {
         return Ok(0);
     }
-    let core = |error: std::io::Error| StartError::Core(error.to_string());
     let members = log.last_members().await.map_err(core)?.unwrap_or_default();
-    let is_voter = members.voters.iter().flatten().eq([&config.node]);
+    let is_voter = has_only_vote(config.node, &members, log.vote(), log.appended());
     let promoted = config.promote && !is_voter;
     // It was the master once, and its configuration still says so.
     config.is_learner |= !members.voters.is_empty() && !is_voter && !promoted;
@@ -109,59 +56,97 @@ pub(super) async fn settle(
         .map(|(node, peer)| (*node, peer.address.clone()))
         .chain(config.leaders.clone())
         .collect();
-    if promoted && log.needs_resync() {
-        return Err(StartError::State(format!(
-            "{} has not got all messages of its master yet, and cannot take its place: start it as a slave again, or make \
-             another slave the master",
-            config.dir.display()
-        )));
-    }
-    if others.is_empty() && !promoted {
+    let mut old_voters = Vec::new();
+    if promoted {
+        old_voters.extend(members.voters.iter().flatten());
+        check_promotion(config, log, &old_voters)?;
+    } else if others.is_empty() {
         return Ok(0);
     }
-    let links = Links::start(us, &others, env.net.clone());
-    let inbound = BeforeStart {
-        node: config.node,
-        incarnation: us.incarnation,
-        log: log.clone(),
-        config: tag,
-    };
-    let listener = env.net.listen(&config.listen).await;
-    let listener = listener.map_err(|source| StartError::Listen {
-        address: config.listen.clone(),
-        source,
-    })?;
-    let mut serving = JoinSet::new();
-    serving.spawn(peer::serve(
-        listener,
-        us.clone(),
-        links.clone(),
-        std::sync::Arc::new(inbound),
-    ));
+    let contacts = Contacts::open(config, log, us, env, &others).await?;
     let settling = Settling {
         config,
         log,
-        links: &links,
-        old_voters: match promoted {
-            true => members.voters.iter().flatten().copied().collect(),
-            false => Vec::new(),
-        },
+        contacts: &contacts,
+        old_voters,
     };
     let outcome = settling.run().await;
-    links.all().values().for_each(|link| link.stop());
-    serving.shutdown().await;
-    match outcome? {
+    contacts.close().await;
+    match outcome.map_err(core)? {
         Outcome::Follows { epoch } => {
             config.is_learner = true;
             Ok(epoch)
         }
         Outcome::Leads => {
             if promoted {
-                take_vote(config.node, log, members).await.map_err(core)?;
+                take_vote(config.node, log).await.map_err(core)?;
             }
             Ok(0)
         }
     }
+}
+
+fn check_promotion(config: &GroupConfig, log: &Log, voters: &[NodeId]) -> Result<(), StartError> {
+    let why = match (log.needs_resync(), voters.len()) {
+        (true, _) => {
+            "has not got all messages of its master yet, and cannot take its place: start it as a slave again, or make \
+             another slave the master"
+        }
+        (false, 2..) => {
+            "belongs to a group that elects its leader: start it with the keys of that group"
+        }
+        (false, _) => return Ok(()),
+    };
+    Err(StartError::State(format!("{} {why}", config.dir.display())))
+}
+
+/// Makes all peers voters, if this node has the only vote. One entry is enough: nobody else could lead before it, and nobody
+/// campaigns without it.
+pub(super) async fn share(
+    config: &GroupConfig,
+    log: &Log,
+    us: &Identity,
+    env: &Env,
+) -> Result<(), StartError> {
+    let members = log.last_members().await.map_err(core)?.unwrap_or_default();
+    if log.needs_resync() || !has_only_vote(config.node, &members, log.vote(), log.appended()) {
+        return Ok(());
+    }
+    let slaves = members.nodes.into_keys();
+    let slaves = slaves.filter(|node| *node != config.node).collect();
+    let tag = ConfigChecksum::of(&config.peers, &config.alike);
+    let contacts = Contacts::open(config, log, us, env, &config.peers).await?;
+    let mut named = None;
+    let allowed = loop {
+        match may_grow(log.appended(), &slaves, &contacts.ask().await, tag) {
+            Err(why @ CannotGrow::Absent(node)) => {
+                if named.replace(node) != Some(node) {
+                    tracing::warn!("this master waits to make a group: {why}");
+                }
+                sleep(ASK_EVERY).await;
+            }
+            allowed => break allowed,
+        }
+    };
+    contacts.close().await;
+    allowed.map_err(|why| {
+        StartError::State(format!(
+            "this master makes no group: {why} (docs/modes.md, Growing)"
+        ))
+    })?;
+    let term = log.vote().map_or(0, |vote| vote.term) + 1;
+    raise_vote(log, term, config.node).await.map_err(core)?;
+    let voters = || config.peers.keys().copied();
+    let members = Members {
+        voters: vec![voters().collect()],
+        nodes: voters().map(|node| (node, Peer::default())).collect(),
+    };
+    append_members(log, &members).await.map_err(core)?;
+    tracing::info!(
+        voters = config.peers.len(),
+        "master and slaves are a group now that elects its leader"
+    );
+    Ok(())
 }
 
 enum Outcome {
@@ -175,73 +160,53 @@ enum Outcome {
 struct Settling<'a> {
     config: &'a GroupConfig,
     log: &'a Log,
-    links: &'a Links,
-    /// Those whose place this node takes: they are dead, or it would not be asked to.
+    contacts: &'a Contacts,
+    /// Those whose place this node takes: one that answers hands over, and none is waited for.
     old_voters: Vec<NodeId>,
 }
 
 impl Settling<'_> {
-    async fn run(&self) -> Result<Outcome, StartError> {
-        let core = |error: std::io::Error| StartError::Core(error.to_string());
+    async fn run(&self) -> std::io::Result<Outcome> {
         let mut begun = Instant::now();
         let mut said = String::new();
-        let links = self.links.all();
+        let links = self.contacts.links.all();
         let mut others: Others = links.keys().map(|node| (*node, None)).collect();
+        self.ask(&mut others).await;
         loop {
-            self.ask(&mut others).await?;
-            let step = next_step(self.log.appended(), &others);
-            let waits_for = match step {
-                // A learner is sent them.
-                Step::Lead | Step::Fetch(_) if self.config.is_learner => {
-                    return Ok(Outcome::Follows { epoch: 0 });
-                }
-                Step::Lead if self.old_voters.is_empty() => return Ok(Outcome::Leads),
-                Step::Lead => match self.win(&others).await.map_err(core)? {
-                    true => return Ok(Outcome::Leads),
-                    // Somebody has got more meanwhile.
-                    false => continue,
-                },
-                Step::Follow(node) => {
-                    self.rejoin(node).await.map_err(core)?;
-                    let last = others[&node].and_then(|said| said.last);
-                    let epoch = last.map_or(0, |last| epoch_of(last.term));
-                    return Ok(Outcome::Follows { epoch });
-                }
-                Step::Fetch(node) => {
-                    let voted = others[&node].and_then(|said| said.voted);
-                    self.fetch(node, voted).await.map_err(core)?;
-                    begun = Instant::now();
-                    continue;
-                }
-                Step::Find(_) | Step::Wait(_) if self.config.is_learner => {
-                    if begun.elapsed() >= LEARNER_LOOKS_FOR {
-                        return Ok(Outcome::Follows { epoch: 0 });
-                    }
+            let limit = self.config.alone_after;
+            let goes_alone = limit.is_some_and(|limit| begun.elapsed() >= limit);
+            let waits_for = match next_step(self.config.node, self.log.appended(), &others) {
+                Step::Follow(node) => return self.follow(node, &others).await,
+                Step::Find(_) | Step::Wait(_)
+                    if self.config.is_learner && begun.elapsed() < LEARNER_LOOKS_FOR =>
+                {
                     String::new()
+                }
+                // A learner is sent what it lacks.
+                _ if self.config.is_learner => return Ok(Outcome::Follows { epoch: 0 }),
+                // Without asking again: a master that runs always has more.
+                Step::Fetch(node) => {
+                    let fetching = Instant::now();
+                    let voted = others[&node].and_then(|said| said.voted);
+                    self.fetch(node, voted).await?;
+                    begun += fetching.elapsed();
+                    continue;
                 }
                 Step::Find(master) => {
                     format!("{}, which became the master meanwhile", self.place(master))
                 }
-                Step::Wait(silent) => {
-                    let names: Vec<_> = silent.iter().map(|node| self.place(*node)).collect();
-                    let names = names.join(", ");
-                    let limit = self.config.alone_after;
-                    if limit.is_some_and(|limit| begun.elapsed() >= limit) {
-                        tracing::warn!(
-                            "leading without a word of {names}: what only they have is lost"
-                        );
-                        match self.old_voters.is_empty() || self.win(&others).await.map_err(core)? {
-                            true => return Ok(Outcome::Leads),
-                            false => continue,
+                Step::Wait(silent) if !goes_alone => self.why_it_waits(&silent),
+                step @ (Step::Lead | Step::Wait(_)) => {
+                    if self.old_voters.is_empty() || self.win(&others).await? {
+                        if let Step::Wait(silent) = step {
+                            let names = self.places(&silent);
+                            tracing::warn!(
+                                "leading without a word of {names}: what only they have is lost"
+                            );
                         }
+                        return Ok(Outcome::Leads);
                     }
-                    let until = match limit {
-                        Some(limit) => format!("after {} s it leads without them", limit.as_secs()),
-                        None => "if they are lost for good, start it with --alone".to_string(),
-                    };
-                    format!(
-                        "{names}: one of them may have become the master, or have messages that are not here; {until}"
-                    )
+                    "the last messages of the old master".to_string()
                 }
             };
             if waits_for != said && begun.elapsed() >= ANSWER_BOUND {
@@ -249,11 +214,35 @@ impl Settling<'_> {
                 said = waits_for;
             }
             sleep(ASK_EVERY).await;
+            self.ask(&mut others).await;
         }
     }
 
+    fn why_it_waits(&self, silent: &[NodeId]) -> String {
+        let until = match self.config.alone_after {
+            Some(limit) => format!("after {} s it leads without them", limit.as_secs()),
+            None => "if they are lost for good, start it with --alone".to_string(),
+        };
+        let names = self.places(silent);
+        format!(
+            "{names}: one of them may have become the master, or have messages that are not here; {until}"
+        )
+    }
+
+    /// Makes this log the beginning of that of a node of a later epoch.
+    async fn follow(&self, node: NodeId, others: &Others) -> std::io::Result<Outcome> {
+        self.rejoin(node).await?;
+        let voted = others[&node].and_then(|said| said.voted);
+        let (term, leader) = voted.unwrap_or_default();
+        // An old master that still runs must add nothing to what was compared.
+        raise_vote(self.log, term, leader).await?;
+        Ok(Outcome::Follows {
+            epoch: epoch_of(term),
+        })
+    }
+
     /// Takes the vote, and has the others that answer confirm nothing to the old master from here on. False: one of them has more
-    /// of the log than this node, which is to be fetched first.
+    /// of the log than this node, which is to be fetched first, or the old master has not handed over yet.
     async fn win(&self, others: &Others) -> std::io::Result<bool> {
         let own = self.log.vote().map_or(0, |vote| vote.term);
         let known = others.values().flatten().filter_map(|said| said.voted);
@@ -268,57 +257,47 @@ impl Settling<'_> {
             // The old master's lease counts no more.
             leadership_transfer: true,
         };
-        let there = others.iter().filter(|(_, said)| said.is_some());
-        for (node, _) in there {
-            let Some(link) = self.links.get(*node) else {
+        let there = others
+            .iter()
+            .filter_map(|(node, said)| Some((*node, (*said)?.leads.is_some())));
+        // The master first: one that hears of the new epoch from a slave stops with what only it has.
+        let (masters, slaves): (Vec<_>, Vec<_>) = there.partition(|(_, leads)| *leads);
+        for (node, leads) in masters.into_iter().chain(slaves) {
+            let Some(link) = self.contacts.links.get(node) else {
                 continue;
             };
-            let answer = tokio::time::timeout(ANSWER_BOUND, link.vote(&request)).await;
-            match answer {
-                Ok(Ok(answer)) if !answer.vote_granted => return Ok(false),
-                // One that is gone again, or has not started either, confirms nothing.
-                _ => {}
+            let agrees = match tokio::time::timeout(ANSWER_BOUND, link.vote(&request)).await {
+                Ok(Ok(answer)) => answer.vote_granted,
+                // A slave that is gone again, or has not started either, confirms nothing.
+                _ => !leads,
+            };
+            if !agrees {
+                return Ok(false);
             }
         }
-        self.log
-            .save_vote(Vote {
-                term: first_term_of(epoch),
-                voted_for: self.config.node,
-                committed: false,
-            })
-            .await?;
+        raise_vote(self.log, first_term_of(epoch), self.config.node).await?;
         Ok(true)
     }
 
     fn place(&self, node: NodeId) -> String {
-        let address = self.links.get(node).map(|link| link.address());
+        let address = self.contacts.links.get(node).map(|link| link.address());
         format!("{} at {}", NodeName(node), address.unwrap_or_default())
     }
 
+    fn places(&self, nodes: &[NodeId]) -> String {
+        let places: Vec<_> = nodes.iter().map(|node| self.place(*node)).collect();
+        places.join(", ")
+    }
+
     /// Asks all once more. What somebody said before counts until it says something else.
-    async fn ask(&self, others: &mut Others) -> Result<(), StartError> {
-        let links = self.links.all();
-        let asked = links.iter().map(|(node, link)| async move {
-            // The first question finds no connection yet.
-            let _ = tokio::time::timeout(ANSWER_BOUND / 2, link.connected()).await;
-            (*node, link.peer_status(ANSWER_BOUND).await)
-        });
-        for (node, said) in join_all(asked).await {
-            let is_waited_for =
-                !self.old_voters.contains(&node) && !self.config.lost.contains(&node);
-            if said.is_none() && !is_waited_for {
-                others.remove(&node);
-            } else if said.is_some() {
+    async fn ask(&self, others: &mut Others) {
+        for (node, said) in self.contacts.ask().await {
+            if said.is_some() {
                 others.insert(node, said);
-            }
-            if self.old_voters.contains(&node) && said.is_some_and(|said| said.leads.is_some()) {
-                return Err(StartError::State(format!(
-                    "{} is the master and runs: stop it before this slave takes its place",
-                    self.place(node)
-                )));
+            } else if self.old_voters.contains(&node) || self.config.lost.contains(&node) {
+                others.remove(&node);
             }
         }
-        Ok(())
     }
 
     /// Appends what the other node has more. Both logs are of one epoch: the shorter one is the beginning of the longer.
@@ -335,15 +314,8 @@ impl Settling<'_> {
             return Err(std::io::Error::other(text));
         }
         // No entry may be newer than the vote.
-        let own = self.log.vote().map_or(0, |vote| vote.term);
-        if let Some((term, voted_for)) = voted.filter(|(term, _)| *term > own) {
-            let vote = Vote {
-                term,
-                voted_for,
-                committed: false,
-            };
-            self.log.save_vote(vote).await?;
-        }
+        let (term, voted_for) = voted.unwrap_or_default();
+        raise_vote(self.log, term, voted_for).await?;
         tracing::info!(from = %NodeName(node), entries = entries.len(), "messages fetched that were not here");
         self.log.append(entries, Box::new(|_| {}))?;
         self.log.barrier().await
@@ -390,6 +362,7 @@ impl Settling<'_> {
         wanted: bool,
     ) -> std::io::Result<(Option<EntryId>, Vec<NewEntry>)> {
         let link = self
+            .contacts
             .links
             .get(node)
             .ok_or_else(|| std::io::Error::other("no link"))?;
@@ -403,219 +376,41 @@ impl Settling<'_> {
     }
 }
 
-/// The next epoch that is this node's: no two nodes begin the same.
-fn next_epoch(epoch: u64, node: NodeId) -> u64 {
-    const NODES: u64 = 16;
-    let next = epoch + 1;
-    next + (node % NODES + NODES - next % NODES) % NODES
-}
-
 /// Makes this node the only voter, in the epoch of its vote. Its first entry as the leader commits all that it has.
-async fn take_vote(node: NodeId, log: &Log, members: Members) -> std::io::Result<()> {
-    let term = log.vote().map_or(0, |vote| vote.term);
+async fn take_vote(node: NodeId, log: &Log) -> std::io::Result<()> {
     let members = Members {
         voters: vec![vec![node]],
-        nodes: members.nodes,
+        // What was fetched may name more of them.
+        nodes: log.last_members().await?.unwrap_or_default().nodes,
     };
-    let entry = NewEntry {
-        kind: Kind::Membership,
-        id: EntryId {
-            term,
-            index: log.appended().map_or(0, |last| last.index + 1),
-        },
-        payload: encode_members(&members).into(),
-    };
-    log.append(vec![entry], Box::new(|_| {}))?;
-    log.barrier().await?;
-    tracing::warn!(node = %NodeName(node), term, "this slave is the master now");
+    append_members(log, &members).await?;
+    tracing::warn!(node = %NodeName(node), "this slave is the master now");
     Ok(())
 }
 
-/// A node that has not started yet: it tells of its log, and nothing else.
-struct BeforeStart {
-    node: NodeId,
-    incarnation: u64,
-    log: Log,
-    config: ConfigChecksum,
+/// Appends a membership in the term of this node's vote; durable when this returns.
+async fn append_members(log: &Log, members: &Members) -> std::io::Result<()> {
+    let entry = NewEntry {
+        kind: Kind::Membership,
+        id: EntryId {
+            term: log.vote().map_or(0, |vote| vote.term),
+            index: log.appended().map_or(0, |last| last.index + 1),
+        },
+        payload: encode_members(members).into(),
+    };
+    log.append(vec![entry], Box::new(|_| {}))?;
+    log.barrier().await
 }
 
-const NOT_STARTED: &str = "this node finds out whether it is still the master";
-
-fn not_started<T: Send + 'static>() -> BoxFuture<'static, Result<T, String>> {
-    Box::pin(async { Err(NOT_STARTED.to_string()) })
-}
-
-impl Inbound for BeforeStart {
-    fn vote(
-        &self,
-        _: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>> {
-        not_started()
+/// Saves a vote, if it is of a later term than the last one.
+async fn raise_vote(log: &Log, term: u64, voted_for: NodeId) -> std::io::Result<()> {
+    if term <= log.vote().map_or(0, |vote| vote.term) {
+        return Ok(());
     }
-
-    fn pre_vote(
-        &self,
-        _: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>> {
-        not_started()
-    }
-
-    fn append(
-        &self,
-        _: AppendEntriesRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<StreamAppendResult<TypeConfig>, String>> {
-        not_started()
-    }
-
-    fn stream(
-        &self,
-        _: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
-    ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, String>> {
-        stream::once(async { Err(NOT_STARTED.to_string()) }).boxed()
-    }
-
-    fn transfer(
-        &self,
-        _: TransferLeaderRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<TransferLeaderResponse<TypeConfig>, String>> {
-        not_started()
-    }
-
-    fn peer_status(&self) -> PeerStatus {
-        status(&self.log, self.incarnation, self.config)
-    }
-
-    fn entries(
-        &self,
-        after: Option<u64>,
-        wanted: bool,
-    ) -> BoxFuture<'static, Result<AppendEntriesRequest<TypeConfig>, String>> {
-        entries(self.log.clone(), self.node, after, wanted)
-    }
-
-    /// Whoever asks has other ways to hear that nobody leads.
-    fn call(&self, _: NodeId, _: Bytes) -> BoxFuture<'static, Bytes> {
-        std::future::pending().boxed()
-    }
-
-    fn lost(&self, _: NodeId) {}
-}
-
-/// What a node says of itself that leads nobody.
-pub(super) fn status(log: &Log, incarnation: u64, config: ConfigChecksum) -> PeerStatus {
-    PeerStatus {
-        incarnation,
-        needs_resync: log.needs_resync(),
-        voted: log
-            .vote()
-            .filter(|vote| vote.term > 0)
-            .map(|vote| (vote.term, vote.voted_for)),
-        last: log.appended(),
-        leads: None,
-        accepts: None,
-        config,
-    }
-}
-
-/// The entry at an index, and if wanted those behind it, in the form in which a leader sends them.
-pub(super) fn entries(
-    log: Log,
-    node: NodeId,
-    after: Option<u64>,
-    wanted: bool,
-) -> BoxFuture<'static, Result<AppendEntriesRequest<TypeConfig>, String>> {
-    Box::pin(async move {
-        let from = after.unwrap_or(0);
-        let upto = if wanted { u64::MAX } else { from + 1 };
-        let limit = if wanted { FETCHED_BYTES } else { 0 };
-        let found = log.read_entries(from..upto, limit).await;
-        let mut found = found.map_err(|error| error.to_string())?;
-        // The log may begin behind it.
-        found.retain(|record| record.id.index >= from);
-        let previous = match after {
-            Some(after) if found.first().is_some_and(|first| first.id.index == after) => {
-                Some(found.remove(0).id)
-            }
-            Some(_) => {
-                found.clear();
-                None
-            }
-            None => None,
-        };
-        let entries = found.into_iter().map(log_entry);
-        Ok(AppendEntriesRequest {
-            vote: RaftVote::from_leader_id(RaftLeaderId::new(0, node), false),
-            prev_log_id: previous.map(raft_log_id),
-            entries: entries
-                .collect::<Result<_, _>>()
-                .map_err(|error| error.to_string())?,
-            leader_commit: None,
-        })
+    log.save_vote(Vote {
+        term,
+        voted_for,
+        committed: false,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn id(term: u64, index: u64) -> Option<EntryId> {
-        Some(EntryId { term, index })
-    }
-
-    fn said(voted: (u64, NodeId), last: Option<EntryId>) -> Option<PeerStatus> {
-        Some(PeerStatus {
-            incarnation: 1,
-            needs_resync: false,
-            voted: Some(voted),
-            last,
-            leads: None,
-            accepts: None,
-            config: ConfigChecksum::of(&BTreeMap::new(), &[]),
-        })
-    }
-
-    #[test]
-    fn the_vote_is_used_only_where_nobody_else_got_it() {
-        let second = first_term_of(1);
-        // The log of node 1 ends with 5/90.
-        type Said = (NodeId, Option<PeerStatus>);
-        let table: [(&[Said], Step); 9] = [
-            (&[], Step::Lead),
-            (&[(2, None)], Step::Wait(vec![2])),
-            (&[(2, said((5, 1), id(5, 90)))], Step::Lead),
-            (
-                &[(2, said((5, 1), id(5, 80))), (3, None)],
-                Step::Wait(vec![3]),
-            ),
-            // What others have more may have been acknowledged.
-            (&[(2, said((5, 1), id(5, 91))), (3, None)], Step::Fetch(2)),
-            (
-                &[(2, said((5, 1), id(5, 91))), (3, said((5, 1), id(5, 92)))],
-                Step::Fetch(3),
-            ),
-            (&[(2, said((second, 2), id(second, 70)))], Step::Follow(2)),
-            // Whoever has entries of the new epoch will do.
-            (
-                &[(2, None), (3, said((second, 2), id(second, 70)))],
-                Step::Follow(3),
-            ),
-            (
-                &[(2, None), (3, said((second, 2), id(5, 95)))],
-                Step::Find(2),
-            ),
-        ];
-        for (others, expected) in table {
-            let others = others.iter().copied().collect();
-            assert_eq!(next_step(id(5, 90), &others), expected, "{others:?}");
-        }
-    }
-
-    #[test]
-    fn no_two_nodes_begin_the_same_epoch() {
-        for epoch in 0..40 {
-            let next: Vec<u64> = (1..=16).map(|node| next_epoch(epoch, node)).collect();
-            assert!(next.iter().all(|next| *next > epoch && *next <= epoch + 16));
-            assert_eq!(std::collections::BTreeSet::from_iter(next).len(), 16);
-        }
-    }
+    .await
 }

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use super::config::{GroupConfig, StartError};
 use super::disk_space::DiskSpace;
 use super::gate::LastOpen;
+use super::handover::Handover;
 use super::inbound::{LeaderContact, RaftInbound};
 use super::inner::Inner;
 use super::lost_data::LostDataGuard;
@@ -46,7 +47,10 @@ pub(super) async fn start(
     accept_empty_directory(&config, &log).await?;
     let us = identity(&config);
     let tag = ConfigChecksum::of(&config.peers, &config.alike);
-    let compared = only_vote::settle(&mut config, &log, &us, &env, tag).await?;
+    if config.grows {
+        only_vote::share(&config, &log, &us, &env).await?;
+    }
+    let compared = only_vote::settle(&mut config, &log, &us, &env).await?;
     // It may have come out as a learner.
     let raft_config = raft_config(&config)?;
     let machine = make_machine(make, log.reader(), &env).await?;
@@ -73,11 +77,14 @@ pub(super) async fn start(
         saved_term: Arc::new(move || voted.vote().map_or(0, |vote| vote.term)),
     };
     let replaced = (config.peers.len() == 1).then(|| later_epoch.clone());
-    let store = LogStore::new(log.clone(), applied.clone(), replaced);
+    let store = LogStore::new(log.clone(), applied.clone(), replaced.clone());
     let raft = RaftNode::new(config.node, raft_config, network, store, machine)
         .await
         .map_err(|error| core(&error))?;
-    if let Err(error) = bootstrap::check_members(&raft, &config).await {
+    // A log that is being filled goes through old memberships.
+    if !log.needs_resync()
+        && let Err(error) = bootstrap::check_members(&raft, &config).await
+    {
         // What ended it is said by the error.
         let _ = raft.shutdown().await;
         return Err(error);
@@ -89,6 +96,9 @@ pub(super) async fn start(
     let disk_space = Arc::new(DiskSpace::new(log.clone(), config.clone()));
     disk_space.look(&env);
     let stopping = Arc::new(AtomicBool::new(false));
+    let handover = config
+        .is_alone()
+        .then(|| Handover::new(raft.clone(), later_epoch.clone()));
     let inbound = Arc::new(RaftInbound {
         raft: raft.clone(),
         service: service.clone(),
@@ -97,7 +107,9 @@ pub(super) async fn start(
         lost_data: lost_data.clone(),
         disk_space: disk_space.clone(),
         log: log.clone(),
-        later_epoch: (config.peers.len() == 1).then(|| later_epoch.clone()),
+        // One that waits for its group turns a later master away without starting again.
+        later_epoch: replaced.or_else(|| config.grows.then(LaterEpoch::default)),
+        handover: handover.clone(),
         compared,
         is_learner: config.is_learner,
         incarnation: us.incarnation,
@@ -122,19 +134,16 @@ pub(super) async fn start(
             lost_data.clone(),
             heard_by,
         ));
-        // The others of a sole voter are in no configuration.
-        if config.peers.len() > 1 {
-            tasks.spawn(bootstrap::compare_config(
-                links.clone(),
-                tag,
-                config.alike.clone(),
-            ));
-        }
+    }
+    // A sole voter elects itself from its start, and its others are in no configuration.
+    if !config.is_learner && config.peers.len() > 1 {
+        tasks.spawn(bootstrap::compare_config(links.clone(), config.clone()));
         tasks.spawn(campaign(
             raft.clone(),
             lost_data,
             config.timers.election_max,
         ));
+        tasks.spawn(bootstrap::meet_learners(raft.clone(), links.clone()));
     }
     tasks.spawn(disk_space.clone().watch(env.clone()));
     tasks.spawn(
@@ -153,6 +162,7 @@ pub(super) async fn start(
         log,
         links,
         later_epoch,
+        handover,
         last_id: AtomicU64::new(0),
         service,
         applied,

@@ -60,7 +60,7 @@ pub(crate) use lost_vote::lost_vote;
 pub use purged::Purged;
 pub use reader::{LogReader, ScannedEntry};
 pub(crate) use state::NewEntry;
-pub use vote::Vote;
+pub use vote::{Vote, vote_of};
 
 use crate::env::{Env, Files, WriterMode};
 use crate::types::{EntryId, Members, NodeId, Position};

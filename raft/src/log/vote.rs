@@ -9,7 +9,7 @@ use std::path::Path;
 use super::OpenError;
 use super::codec::u64_at;
 use super::slots::SlotFile;
-use crate::env::Files;
+use crate::env::{Env, Files};
 use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, Position};
 
@@ -22,6 +22,13 @@ pub struct Vote {
     pub voted_for: NodeId,
     /// True when the node voted for is known to have been elected.
     pub committed: bool,
+}
+
+/// The last vote of the node whose data lies in a directory.
+pub fn vote_of(dir: &Path) -> Option<Vote> {
+    VoteFile::open(&*Env::real().files, &dir.join(super::VOTE))
+        .ok()?
+        .1
 }
 
 /// The vote file, open for writing.

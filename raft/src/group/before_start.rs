@@ -1,0 +1,202 @@
+//! A node whose Raft core does not run yet: it asks other nodes about their logs, and tells them of its own.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt, StreamExt, TryFutureExt};
+use openraft::raft::{
+    AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
+use openraft::vote::{RaftLeaderId, RaftVote as _};
+use tokio::task::JoinSet;
+
+use super::config::{GroupConfig, StartError};
+use super::lost_data_rules::Others;
+use crate::env::Env;
+use crate::log::Log;
+use crate::peer::{self, ConfigChecksum, Identity, Inbound, Links, PeerStatus};
+use crate::storage::entry::{RaftVote, TypeConfig, raft_log_id};
+use crate::storage::log_entry;
+use crate::types::NodeId;
+
+pub(super) const ANSWER_BOUND: Duration = Duration::from_secs(1);
+/// Bytes of entries in one answer.
+const FETCHED_BYTES: u64 = 1 << 20;
+
+/// Its links to other nodes, and its listener.
+pub(super) struct Contacts {
+    pub links: Links,
+    serving: JoinSet<()>,
+}
+
+impl Contacts {
+    pub async fn open(
+        config: &GroupConfig,
+        log: &Log,
+        us: &Identity,
+        env: &Env,
+        others: &BTreeMap<NodeId, String>,
+    ) -> Result<Contacts, StartError> {
+        let listener = env.net.listen(&config.listen).await;
+        let listener = listener.map_err(|source| StartError::Listen {
+            address: config.listen.clone(),
+            source,
+        })?;
+        let links = Links::start(us, others, env.net.clone());
+        let inbound = Arc::new(BeforeStart {
+            node: config.node,
+            incarnation: us.incarnation,
+            log: log.clone(),
+            config: ConfigChecksum::of(&config.peers, &config.alike),
+        });
+        let mut serving = JoinSet::new();
+        serving.spawn(peer::serve(listener, us.clone(), links.clone(), inbound));
+        Ok(Contacts { links, serving })
+    }
+
+    /// What each says now.
+    pub async fn ask(&self) -> Others {
+        let links = self.links.all();
+        let asked = links.iter().map(|(node, link)| async move {
+            // The first question finds no connection yet.
+            let _ = tokio::time::timeout(ANSWER_BOUND / 2, link.connected()).await;
+            (*node, link.peer_status(ANSWER_BOUND).await)
+        });
+        join_all(asked).await.into_iter().collect()
+    }
+
+    /// The port is free when this returns.
+    pub async fn close(mut self) {
+        self.links.all().values().for_each(|link| link.stop());
+        self.serving.shutdown().await;
+    }
+}
+
+/// A node that has not started yet: it tells of its log, and nothing else.
+struct BeforeStart {
+    node: NodeId,
+    incarnation: u64,
+    log: Log,
+    config: ConfigChecksum,
+}
+
+const NOT_STARTED: &str = "this node finds out whether it is still the master";
+
+fn not_started<T: Send + 'static>() -> BoxFuture<'static, Result<T, String>> {
+    Box::pin(async { Err(NOT_STARTED.to_string()) })
+}
+
+impl Inbound for BeforeStart {
+    fn vote(
+        &self,
+        _: VoteRequest<TypeConfig>,
+    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>> {
+        not_started()
+    }
+
+    fn pre_vote(
+        &self,
+        _: VoteRequest<TypeConfig>,
+    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>> {
+        not_started()
+    }
+
+    fn append(
+        &self,
+        _: AppendEntriesRequest<TypeConfig>,
+    ) -> BoxFuture<'static, Result<StreamAppendResult<TypeConfig>, String>> {
+        not_started()
+    }
+
+    fn stream(
+        &self,
+        _: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
+    ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, String>> {
+        stream::once(async { Err(NOT_STARTED.to_string()) }).boxed()
+    }
+
+    fn transfer(
+        &self,
+        _: TransferLeaderRequest<TypeConfig>,
+    ) -> BoxFuture<'static, Result<TransferLeaderResponse<TypeConfig>, String>> {
+        not_started()
+    }
+
+    fn peer_status(&self) -> PeerStatus {
+        status(&self.log, self.incarnation, self.config)
+    }
+
+    fn entries(
+        &self,
+        after: Option<u64>,
+        wanted: bool,
+    ) -> BoxFuture<'static, Result<AppendEntriesRequest<TypeConfig>, String>> {
+        entries(self.log.clone(), self.node, after, wanted)
+    }
+
+    /// Whoever asks has other ways to hear that nobody leads.
+    fn call(&self, _: NodeId, _: Bytes) -> BoxFuture<'static, Bytes> {
+        std::future::pending().boxed()
+    }
+
+    fn lost(&self, _: NodeId) {}
+}
+
+/// What a node says of itself that leads nobody.
+pub(super) fn status(log: &Log, incarnation: u64, config: ConfigChecksum) -> PeerStatus {
+    PeerStatus {
+        incarnation,
+        needs_resync: log.needs_resync(),
+        voted: log
+            .vote()
+            .filter(|vote| vote.term > 0)
+            .map(|vote| (vote.term, vote.voted_for)),
+        last: log.appended(),
+        leads: None,
+        accepts: None,
+        config,
+    }
+}
+
+/// The entry at an index, and if wanted those behind it, in the form in which a leader sends them.
+pub(super) fn entries(
+    log: Log,
+    node: NodeId,
+    after: Option<u64>,
+    wanted: bool,
+) -> BoxFuture<'static, Result<AppendEntriesRequest<TypeConfig>, String>> {
+    Box::pin(async move {
+        let read = |indexes, limit| {
+            log.read_entries(indexes, limit)
+                .map_err(|error| error.to_string())
+        };
+        let mut previous = None;
+        if let Some(after) = after {
+            // The log may begin behind it.
+            let first = read(after..after.saturating_add(1), 0)
+                .await?
+                .first()
+                .map(|record| record.id);
+            previous = first.filter(|id| id.index == after);
+        }
+        let from = previous.map_or(0, |id| id.index + 1);
+        let found = match wanted && previous.is_some() == after.is_some() {
+            true => read(from..u64::MAX, FETCHED_BYTES).await?,
+            false => Vec::new(),
+        };
+        let entries = found.into_iter().map(log_entry);
+        Ok(AppendEntriesRequest {
+            vote: RaftVote::from_leader_id(RaftLeaderId::new(0, node), false),
+            prev_log_id: previous.map(raft_log_id),
+            entries: entries
+                .collect::<Result<_, _>>()
+                .map_err(|error| error.to_string())?,
+            leader_commit: None,
+        })
+    })
+}

@@ -1,0 +1,182 @@
+//! Brokers that join those that have messages: a slave, a third voter, a learner in controller mode.
+
+use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, Topic};
+use quorumlog_raft::log::identity_of;
+
+use crate::common::free_port;
+use crate::common::pair::{Pair, conf, until};
+
+const TOPIC: &str = "grown";
+const BROKER: &str = "brokerName=broker-a\nbrokerIP1=127.0.0.1\nlistenPort=LISTEN\nstorePathRootDir=STORE\nslaveReadEnable=true\n";
+
+/// Queue offsets and keys that got SEND_OK.
+#[derive(Default)]
+struct Sent(Vec<(i64, String)>);
+
+impl Sent {
+    async fn add(&mut self, broker: &Connection, key: &str) {
+        let message = Message::new(TOPIC, 0, key, key.to_owned());
+        until(key, async || {
+            let outcome = broker.send(&message, &SendOptions::default()).await;
+            let stored = outcome.stored().filter(|stored| stored.code == 0);
+            self.0
+                .extend(stored.map(|stored| (stored.offset, key.to_owned())));
+            stored.is_some()
+        })
+        .await;
+    }
+
+    async fn are_served_by(&self, broker: &Connection) {
+        for (offset, key) in &self.0 {
+            until(&format!("{key} is at {offset}"), async || {
+                let pulled = broker.pull(&Pull::new("g", TOPIC, 0, *offset)).await;
+                pulled.is_ok_and(|pulled| {
+                    pulled.records.first().and_then(|first| first.key()) == Some(key)
+                })
+            })
+            .await;
+        }
+    }
+}
+
+async fn first_message(broker: &Connection) -> Sent {
+    let topic = Topic::new(TOPIC, 1);
+    until("a topic", async || {
+        broker.create_topic(&topic).await.is_ok()
+    })
+    .await;
+    let mut sent = Sent::default();
+    sent.add(broker, "first").await;
+    sent.are_served_by(broker).await;
+    sent
+}
+
+/// What node `at` of three adds to its file.
+fn group_keys(group: &str, port: u16, at: usize) -> String {
+    let peers = [0, 1, 2]
+        .map(|at| format!("n{at}-127.0.0.1:{}", port + at))
+        .join(";");
+    format!(
+        "enableDLegerCommitLog=true\ndLegerGroup={group}\ndLegerPeers={peers}\ndLegerSelfId=n{at}\n"
+    )
+}
+
+/// Adds the keys of a group to both files of a pair, and starts an empty third node.
+async fn make_group(brokers: &mut Pair) {
+    let group = identity_of(&brokers.store(0))
+        .expect("a used directory")
+        .group;
+    let port = free_port();
+    for at in [0, 1] {
+        brokers.restart_with(at, &group_keys(&group, port, at));
+    }
+    brokers
+        .add(&format!("{BROKER}{}", group_keys(&group, port, 2)))
+        .await;
+    brokers.until_filled(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_broker_grows_into_a_pair_and_a_group_with_its_messages_and_offsets() {
+    let mut brokers = Pair::of_files(vec![BROKER.to_owned()]).await;
+    let single = brokers.connect(0).await;
+    let mut sent = first_message(&single).await;
+    single
+        .commit_offset("g", TOPIC, 0, 1)
+        .await
+        .expect("stored");
+
+    brokers.restart_with(0, "brokerRole=SYNC_MASTER");
+    brokers
+        .add(&format!("{BROKER}brokerRole=SLAVE\nbrokerId=1"))
+        .await;
+    brokers.until_filled(1).await;
+    sent.add(&brokers.connect(0).await, "pair").await;
+    sent.are_served_by(&brokers.connect(1).await).await;
+
+    make_group(&mut brokers).await;
+    let third = brokers.connect(2).await;
+    sent.add(&third, "group").await;
+    brokers.empty(0);
+    sent.add(&third, "without the first disk").await;
+    sent.are_served_by(&third).await;
+    assert_eq!(
+        third
+            .consumer_offset("g", TOPIC, 0)
+            .await
+            .expect("an answer"),
+        Some(1)
+    );
+    // It is sent a log in which it had the only vote once.
+    brokers.spawn(0);
+    brokers.until_filled(0).await;
+    brokers.kill(1);
+    sent.add(&third, "with a new disk").await;
+    sent.are_served_by(&brokers.connect(0).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pair_that_was_switched_is_told_its_keys_and_grows_into_a_group() {
+    let mut brokers = Pair::start(1, "").await;
+    let mut sent = first_message(&brokers.connect(0).await).await;
+    brokers.until_filled(1).await;
+    brokers.promote_by_command(1).await;
+    sent.add(&brokers.connect(1).await, "switched").await;
+    brokers.until_filled(0).await;
+
+    brokers.restart_with(0, &group_keys("broker-a", free_port(), 0));
+    brokers.until_said(0, "and dLegerGroup=broker-a.").await;
+    make_group(&mut brokers).await;
+    brokers.kill(1);
+    let third = brokers.connect(2).await;
+    sent.add(&third, "without the master").await;
+    sent.are_served_by(&third).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_outside_the_controllers_joins_as_a_learner() {
+    let file = conf("07-controller.conf").replace("9878", &free_port().to_string()) + BROKER;
+    let mut brokers = Pair::of_files(vec![file.clone(); 3]).await;
+    let first = brokers.master_of(3).await;
+    let mut sent = first_message(&brokers.connect(first).await).await;
+    brokers.add(&file).await;
+    let leader = brokers.master_of(4).await;
+    let id_of_learner = async |brokers: &Pair| {
+        let mut ids = brokers.ids().await.into_iter();
+        ids.find(|(_, port)| *port == brokers.address(3).port())
+            .map(|(id, _)| id)
+    };
+    let id = id_of_learner(&brokers).await;
+    assert!(id > Some(3), "{id:?}");
+
+    // It follows the next leader, and does not take the address that has become free.
+    brokers.kill(leader);
+    sent.add(&brokers.connect(3).await, "next leader").await;
+    brokers.restart_with(3, "");
+    let learner = brokers.connect(3).await;
+    sent.add(&learner, "started again").await;
+    sent.are_served_by(&learner).await;
+    until("it has its id", async || {
+        id_of_learner(&brokers).await == id
+    })
+    .await;
+
+    // It makes no majority, and has its own copy.
+    brokers.kill((leader + 1) % 3);
+    let message = Message::new(TOPIC, 0, "minority", "minority");
+    let outcome = learner.send(&message, &SendOptions::default()).await;
+    assert!(outcome.stored().is_none(), "{outcome:?}");
+    brokers.kill((leader + 2) % 3);
+    sent.are_served_by(&learner).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_slaves_with_one_broker_id_are_told() {
+    let mut brokers = Pair::start(1, "").await;
+    brokers
+        .add(&format!("{BROKER}brokerRole=SLAVE\nbrokerId=1"))
+        .await;
+    for at in 0..3 {
+        brokers.until_said(at, "both have brokerId=1").await;
+    }
+}
