@@ -105,6 +105,9 @@ async fn open_session(cluster: Cluster) {
         };
         let deadline = Instant::now() + REPLY_WITHIN;
         let written = cluster.write(&command, deadline).await;
+        if let Ok(applied) = written {
+            cluster.group.wait_applied(applied, REPLY_WITHIN).await;
+        }
         // This node's state may lag, and the command may have named an older session than the open one.
         if written.is_err() || !is_open() {
             sleep(TRY_AGAIN).await;

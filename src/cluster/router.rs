@@ -113,23 +113,15 @@ impl<N: Send + Sync> Router<N> {
         if request.forwarded_by.is_none() {
             request.deadline = request.arrived + route.time_limit;
         }
-        let number = match route.need {
-            Need::Write(Weight::Messages) if request.forwarded_by.is_none() => {
-                self.cluster.number_send(route.time_limit)
-            }
-            _ => None,
-        };
-        if let Some(number) = &number {
-            request.id = Some(number.send);
-        }
-        let pending = Box::new(Pending {
-            _number: number,
+        let mut pending = Box::new(Pending {
+            _number: None,
             router: self.clone(),
             route,
             request,
             reply_to,
             ticket: None,
         });
+        pending.take_number(route.time_limit);
         match (&route.handler, route.need) {
             // Behind those that came before it.
             (_, Need::Write(_)) if self.held_writes().attended => {
@@ -301,6 +293,29 @@ impl<N: Send + Sync> Pending<N> {
         self
     }
 
+    /// Whether it is a send of this node's clients that has no number yet.
+    fn lacks_number(&self) -> bool {
+        matches!(self.route.need, Need::Write(Weight::Messages))
+            && self.request.forwarded_by.is_none()
+            && self.request.id.is_none()
+    }
+
+    fn take_number(&mut self, time_left: Duration) {
+        if self.lacks_number()
+            && let Some(number) = self.router.cluster.number_send(time_left)
+        {
+            self.request.id = Some(number.send);
+            self._number = Some(number);
+        }
+    }
+
+    /// Without a number nobody could settle a send whose leader is lost, so it waits a little for a session that is about to open.
+    fn waits_for_session(&self) -> bool {
+        self.lacks_number()
+            && self.router.cluster.session.opens_soon()
+            && self.request.arrived.elapsed() < self.router.write_hold / 2
+    }
+
     async fn serve_read(mut self: Box<Self>) {
         let served = self.read().await;
         self.end(served);
@@ -400,6 +415,11 @@ impl<N: Send + Sync> Pending<N> {
     }
 
     async fn serve_write(mut self: Box<Self>) {
+        self.take_number(
+            self.request
+                .deadline
+                .saturating_duration_since(Instant::now()),
+        );
         match self.try_to_pass().await {
             Passed::NotNeeded => {}
             Passed::Served(served) => return self.end(served),
@@ -546,6 +566,7 @@ impl<N: Send + Sync> Pending<N> {
             Decision::WaitForLeader => return Passed::NotYet(no_leader()),
             Decision::NotServed => Served::HandedBack,
             Decision::Refuse(refusal) => Served::Here(Err(refusal.into())),
+            Decision::Forward(_) if self.waits_for_session() => return Passed::NotYet(no_leader()),
             Decision::Forward(leader) => match self.forward(leader).await {
                 Ok(frame) => Served::Elsewhere(frame),
                 Err(refusal @ Refusal::NoQuorum(_)) => return Passed::NotYet(refusal),

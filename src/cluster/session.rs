@@ -5,14 +5,30 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use crate::store::{OPEN_NUMBERS_MAX, SendId};
 
 /// A send may be stored until this long before its deadline: its client hears that the outcome is not known only when no
 /// copy can be stored any more, whichever node's estimate of the time counts.
 const MARGIN: Duration = Duration::from_millis(100);
 
-#[derive(Default)]
-pub struct Session(Mutex<Numbers>);
+/// A node that has no session so long after its start is far behind, or alone.
+const OPENS_WITHIN: Duration = Duration::from_secs(3);
+
+pub struct Session {
+    numbers: Mutex<Numbers>,
+    started: Instant,
+}
+
+impl Default for Session {
+    fn default() -> Session {
+        Session {
+            numbers: Mutex::default(),
+            started: Instant::now(),
+        }
+    }
+}
 
 #[derive(Default)]
 struct Numbers {
@@ -42,12 +58,16 @@ impl Numbers {
 impl Session {
     fn lock(&self) -> MutexGuard<'_, Numbers> {
         // No code panics while it changes the numbers: a poisoned lock is whole.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The group knows of this process's session.
     pub(super) fn opened(&self, session: u64) {
         self.lock().session = Some(session);
+    }
+
+    pub(super) fn opens_soon(&self) -> bool {
+        self.started.elapsed() < OPENS_WITHIN
     }
 
     /// The next number; `None` while there is no session, or when too many wait.

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorumlog_chaos::checker::Options;
 use quorumlog_chaos::measure::{recovery_after, sends};
+use quorumlog_chaos::retry::retry;
 use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, WireError};
 
 use crate::common::{Cluster, Setup};
@@ -201,4 +202,35 @@ async fn a_rolling_restart_by_sigterm_costs_no_message() {
     cluster
         .drain_and_check(&recorder, TOPIC, QUEUES, &Options::default())
         .await;
+}
+
+/// A send without a number is `[UNKNOWN]` when its leader dies.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_send_through_a_node_that_has_just_started_has_a_number() {
+    let mut cluster = Cluster::start_with(Setup::default().with("writeHoldTimeout", "2000")).await;
+    cluster.create_topic("first", 1).await;
+    let follower = cluster.followers().await[0];
+    cluster.kill(&[follower]);
+    cluster.spawn(follower);
+    let limit = Duration::from_secs(30);
+    let open = async || Connection::open(cluster.address(follower), limit).await;
+    let to = retry(limit, Duration::from_millis(1), open).await.unwrap();
+    let options = SendOptions {
+        born_ms: Some(0),
+        ..SendOptions::default()
+    };
+    let begun = Instant::now();
+    let reply = to
+        .request(options.request(&Message::new("first", 0, "", "body")))
+        .await
+        .unwrap();
+    // The id that a numbered send is given has its born time, that of another one the leader's time.
+    let has_number = reply
+        .ext
+        .get("transactionId")
+        .is_some_and(|id| &id[20..28] == "00000000");
+    assert!(
+        has_number || begun.elapsed() >= Duration::from_secs(1),
+        "{reply:?}"
+    );
 }

@@ -1,5 +1,7 @@
 //! Messages that wait: for the end of their transaction, in a delay level, for their timer, for a retry.
 
+use std::collections::BTreeSet;
+
 use tokio::sync::watch;
 
 use super::super::prelude::*;
@@ -59,7 +61,9 @@ impl Reader {
 
     /// What does not come in time is counted as lost.
     async fn wait_for(&mut self, messages: usize) {
-        let enough = self.got.wait_for(|got| got.len() >= messages);
+        let enough = self.got.wait_for(|got| {
+            BTreeSet::from_iter(got.iter().map(|(_, record)| record.key())).len() >= messages
+        });
         drop(tokio::time::timeout(PATIENCE, enough).await);
     }
 
