@@ -69,7 +69,13 @@ impl<C: Channel> Clients<C> {
         let now = Instant::now();
         let client = &heartbeat.client_id;
         let mut state = self.write();
-        state.register(channel.id(), registrations_of(heartbeat))?;
+        let mut wanted = registrations_of(heartbeat);
+        if heartbeat.without_subscriptions {
+            for (registration, cost) in &mut wanted {
+                *cost = state.cost(registration).unwrap_or(*cost);
+            }
+        }
+        state.register(channel.id(), wanted)?;
         let connection = || MemberConnection {
             channel: channel.clone(),
             version,
@@ -84,11 +90,36 @@ impl<C: Channel> Clients<C> {
         }
         let mut changed = BTreeSet::new();
         for data in &heartbeat.consumers {
-            if state.consume(data, client, connection()) {
+            if state.consume(data, heartbeat, connection()) {
                 changed.insert(data.group.clone());
             }
         }
         Ok(changed.into_iter().collect())
+    }
+
+    /// Whether the heartbeat after this one, which is not registered yet, must carry the subscriptions (`IS_SUB_CHANGE`).
+    pub fn needs_subscriptions(&self, heartbeat: &Heartbeat) -> bool {
+        let state = self.read();
+        let is_outdated = |data: &ConsumerData| {
+            let group = state.consumers.get(&data.group)?;
+            let known = group.members.get(&heartbeat.client_id)?.fingerprint?;
+            let mut topics = group.topics.values();
+            Some(
+                known != heartbeat.fingerprint
+                    || topics.any(|topic| topic.subscription.is_outdated()),
+            )
+        };
+        let mut groups = heartbeat.consumers.iter().take(GROUPS_PER_CLIENT_MAX);
+        heartbeat.fingerprint == 0
+            || groups.any(|data| is_outdated(data).unwrap_or(heartbeat.without_subscriptions))
+    }
+
+    /// When a group is to be told that it has just changed; `None` if it is about to be told anyway.
+    pub fn plan_notification(&self, group: &str) -> Option<Instant> {
+        self.write()
+            .consumers
+            .get_mut(group)?
+            .plan_notification(Instant::now())
     }
 
     /// A client leaves a group on one of its connections; `consumer` says in which role. Returns whether
@@ -162,6 +193,7 @@ impl<C: Channel> Clients<C> {
         };
         Registered {
             group: true,
+            awaits_subscriptions: group.awaits_subscriptions,
             broadcasting: group.message_model == MessageModel::Broadcasting,
             subscription: group.topics.get(topic).map(|t| t.subscription.clone()),
         }

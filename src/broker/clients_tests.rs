@@ -54,6 +54,7 @@ fn heartbeat(client: &str, consumers: Vec<ConsumerData>) -> Heartbeat {
         client_id: client.into(),
         producer_groups: vec!["pg".into()],
         consumers,
+        ..Heartbeat::default()
     }
 }
 
@@ -314,6 +315,7 @@ fn a_full_node_refuses_new_clients_and_takes_them_again_when_others_left() {
         client_id: format!("c{client}"),
         producer_groups: groups.clone(),
         consumers: Vec::new(),
+        ..Heartbeat::default()
     };
     let full = REGISTRATIONS_MAX / GROUPS_PER_CLIENT_MAX;
     for client in 0..full {

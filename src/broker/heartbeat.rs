@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::clients::{ClientVersion, ClientsError};
 use super::node::Node;
@@ -57,6 +57,7 @@ async fn heartbeat(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     heartbeat
         .consumers
         .retain(|data| may_consume(node, &data.group));
+    let needs_subscriptions = node.clients.needs_subscriptions(&heartbeat);
     if let Some(client) = &request.client
         && !heartbeat.client_id.is_empty()
     {
@@ -79,7 +80,9 @@ async fn heartbeat(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         // The client is registered, and its next heartbeat tries again.
         tracing::debug!(%error, ?missing, "consumer groups not made yet");
     }
-    Ok(Reply::new(response::SUCCESS))
+    Ok(Reply::new(response::SUCCESS)
+        .with("IS_SUPPORT_HEART_BEAT_V2", true)
+        .with("IS_SUB_CHANGE", needs_subscriptions))
 }
 
 /// A consumer group is known, or will be.
@@ -91,14 +94,26 @@ fn is_incomplete(node: &Node, group: &str) -> bool {
     node.store.group(group).is_none() || node.store.topic(&names::retry_topic(group)).is_none()
 }
 
-/// Tells each member of each group that it changed, once.
+/// Tells each member of each group that it changed; of a large group, several changes together.
 fn notify_members_changed(node: &Node, groups: &[String]) {
-    for group in groups
-        .iter()
-        .filter(|group| wants_notifications(node, group))
-    {
-        for client in node.clients.connections(group) {
-            notify(&client, group);
+    for group in groups {
+        let due = node.clients.plan_notification(group);
+        let Some(due) = due.filter(|_| wants_notifications(node, group)) else {
+            continue;
+        };
+        let (clients, group) = (node.clients.clone(), group.clone());
+        let notify_all = move || {
+            for client in clients.connections(&group) {
+                notify(&client, &group);
+            }
+        };
+        if due <= Instant::now() {
+            notify_all();
+        } else {
+            tokio::spawn(async move {
+                sleep_until(due).await;
+                notify_all();
+            });
         }
     }
 }

@@ -36,7 +36,7 @@ pub struct Node {
     pub config: Config,
     pub cluster: Cluster,
     pub store: Store,
-    pub clients: Clients,
+    pub clients: Arc<Clients>,
     pub held_pulls: Arc<HeldPulls>,
     pub pop_turns: PopTurns,
     pub disk_reads: DiskReads,
@@ -53,7 +53,7 @@ impl Node {
     pub fn new(config: Config, cluster: Cluster, held_pulls: Arc<HeldPulls>) -> Node {
         let boot_ms = cluster.group.env().clock.wall_ms();
         Node {
-            clients: Clients::default(),
+            clients: Arc::default(),
             disk_reads: DiskReads::new(cluster.group.env().writer),
             offset_commits: OffsetCommits::new(cluster.clone()),
             pop_turns: PopTurns::default(),

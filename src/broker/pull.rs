@@ -106,7 +106,8 @@ fn plan(node: &Node, pull: &Pull<'_>, request: &Request) -> Result<Plan, PullRef
     let sql = node.config.property_filter;
     let filter = filter_of(pull, &registered, group.broadcast_enable, sql).or_else(|refusal| {
         let language = request.frame.header.language;
-        match is_late(&refusal, pull, language) && !node.knows_all_clients() {
+        let may_be_unheard = registered.awaits_subscriptions || !node.knows_all_clients();
+        match is_late(&refusal, pull, language) && may_be_unheard {
             true => Ok(Filter::All),
             false => Err(PullRefusal {
                 code: refusal.code,

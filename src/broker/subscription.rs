@@ -36,6 +36,8 @@ pub struct Registered {
     pub group: bool,
     /// The group consumes by broadcasting.
     pub broadcasting: bool,
+    /// A member has come with a heartbeat that left its subscriptions out.
+    pub awaits_subscriptions: bool,
     pub subscription: Option<Arc<SubscriptionData>>,
 }
 
@@ -45,6 +47,8 @@ pub struct SubscriptionData {
     pub data: Subscription,
     /// Compiled at the first pull that needs it; the pulls share it, however many wait.
     filter: OnceLock<Result<Filter, FilterRefusal>>,
+    /// Set by a pull with a newer version, which a heartbeat without subscriptions would never tell.
+    outdated: OnceLock<()>,
 }
 
 impl SubscriptionData {
@@ -52,7 +56,12 @@ impl SubscriptionData {
         SubscriptionData {
             data,
             filter: OnceLock::new(),
+            outdated: OnceLock::new(),
         }
+    }
+
+    pub fn is_outdated(&self) -> bool {
+        self.outdated.get().is_some()
     }
 
     pub fn filter(&self, sql: bool) -> Result<Filter, FilterRefusal> {
@@ -130,8 +139,11 @@ pub fn filter_of(
             "the consumer's subscription not exist",
         ));
     };
+    if known.data.version >= pull.sub_version {
+        return known.filter(sql);
+    }
+    known.outdated.get_or_init(|| ());
     match text {
-        _ if known.data.version >= pull.sub_version => known.filter(sql),
         Some(text) => own_filter(text),
         None => Err(FilterRefusal::new(
             response::SUBSCRIPTION_NOT_LATEST,

@@ -30,6 +30,10 @@ pub struct Heartbeat {
     pub client_id: String,
     pub producer_groups: Vec<String>,
     pub consumers: Vec<ConsumerData>,
+    /// Of heartbeat v2, else 0: a hash of the client's groups and subscriptions, without their versions.
+    pub fingerprint: i64,
+    /// The subscriptions are left out: they are those that came with this fingerprint.
+    pub without_subscriptions: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use quorumlog_chaos::wire::{Connection, Consumer, Pull, code};
+use quorumlog_chaos::wire::{Connection, Consumer, Frame, Pull, code};
+use serde_json::json;
 
 use crate::bad_input::frame;
 use crate::common::requests::{QueueRef, consumer_list, lock, unlock, unregister};
-use crate::common::{BROKER, Cluster};
+use crate::common::{BROKER, Cluster, Setup};
 
 const GROUP: &str = "members";
 const TOPIC: &str = "groups";
@@ -72,6 +73,71 @@ async fn members_are_told_when_one_comes_or_goes() {
         consumer_list(&first, GROUP).await,
         Ok(vec!["c1".to_owned()])
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_hundred_members_are_told_of_each_other_a_few_times() {
+    let cluster = Cluster::start().await;
+    let leader = cluster.leader().await;
+    let (begun, mut members) = (Instant::now(), Vec::new());
+    for number in 0..200 {
+        members.push(cluster.connect(leader).await);
+        join(&members[number], &format!("c{number}")).await;
+    }
+    told(&members[199], "the last one came").await;
+    let mut times = 0;
+    while members[0]
+        .server_request(Duration::from_millis(100))
+        .await
+        .is_some()
+    {
+        times += 1;
+    }
+    assert!(
+        (5..=5 + begun.elapsed().as_secs()).contains(&times),
+        "told {times} times"
+    );
+}
+
+/// A heartbeat v2, with a subscription of that version or without any. Is the next one to carry them?
+async fn asks_for_subscriptions(connection: &Connection, version: Option<i64>) -> bool {
+    let subscription =
+        version.map(|version| json!({"topic": TOPIC, "subString": "*", "subVersion": version}));
+    let body = json!({"clientID": "c1", "heartbeatFingerprint": 7, "withoutSub": version.is_none(),
+        "consumerDataSet": [{"groupName": GROUP, "subscriptionDataSet": Vec::from_iter(subscription)}]});
+    let reply = connection
+        .call(Frame::request(34).with_body(body.to_string()))
+        .await;
+    reply.expect("a heartbeat").ext["IS_SUB_CHANGE"] == "true"
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn subscriptions_that_heartbeats_leave_out_are_asked_for_when_unknown_or_old() {
+    // A group would serve any pull in its first minute.
+    let cluster = Cluster::start_with(Setup {
+        nodes: 1,
+        ..Setup::default()
+    })
+    .await;
+    cluster.create_topic(TOPIC, 1).await;
+    let client = cluster.connect_leader().await;
+    let pull = async |subscription_version| {
+        let pull = Pull {
+            subscription: None,
+            subscription_version,
+            ..Pull::new(GROUP, TOPIC, 0, 0)
+        };
+        client.request(pull.request()).await.expect("a reply").code
+    };
+    assert!(asks_for_subscriptions(&client, None).await, "unknown");
+    assert_eq!(pull(1).await, code::PULL_NOT_FOUND, "served meanwhile");
+    assert!(!asks_for_subscriptions(&client, Some(1)).await);
+    assert!(!asks_for_subscriptions(&client, None).await);
+    assert_eq!(pull(1).await, code::PULL_NOT_FOUND, "it is kept");
+    assert_eq!(pull(2).await, 25);
+    assert!(asks_for_subscriptions(&client, None).await, "old");
+    asks_for_subscriptions(&client, Some(2)).await;
+    assert!(!asks_for_subscriptions(&client, None).await);
 }
 
 /// Asked again: on a busy machine the other nodes may answer too late for one reply.

@@ -11,7 +11,8 @@ use crate::transcript::{Recorded, Request};
 
 /// Fields whose values are the same on every broker that is fed the same requests. The others are times,
 /// positions, ids and counters of the broker's own.
-const SAME: [&str; 10] = [
+const SAME: [&str; 11] = [
+    "IS_SUB_CHANGE",
     "forbiddenType",
     "groupSysFlag",
     "maxOffset",

@@ -30,16 +30,7 @@ const fn expected(
     }
 }
 
-const EXPECTED: [Expected; 25] = [
-    expected(
-        &["*"],
-        34,
-        &[
-            "field IS_SUPPORT_HEART_BEAT_V2 is missing",
-            "field IS_SUB_CHANGE is missing",
-        ],
-        "heartbeats without subscriptions (v2) are not asked for",
-    ),
+const EXPECTED: &[Expected] = &[
     expected(
         &[
             "cpp_push",
@@ -262,7 +253,7 @@ pub fn check(found: &[Difference]) {
     }
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/protocol.md");
     let page = one_line(&std::fs::read_to_string(page).expect("docs/protocol.md"));
-    for expected in &EXPECTED {
+    for expected in EXPECTED {
         if !page.contains(&one_line(expected.why)) {
             problems.push(format!("not in docs/protocol.md: {}", expected.why));
         }

@@ -3,12 +3,17 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::broker::subscription::SubscriptionData;
 use crate::cluster::client::Client;
 use crate::protocol::body::{ConsumeType, MessageModel, Subscription};
+
+/// A group of so many members is told of each change at once, a larger one once in [`NOTIFY_INTERVAL`] at most.
+const SMALL_GROUP: usize = 4;
+const NOTIFY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connection as this registry needs it.
 pub trait Channel: Clone {
@@ -41,6 +46,10 @@ pub(super) struct Consumers<C> {
     /// The topics that at least one member subscribes to.
     pub topics: BTreeMap<String, Topic>,
     pub members: BTreeMap<String, Member<C>>,
+    /// When its members were last told of a change, or will be.
+    pub notified: Instant,
+    /// A new member has left its subscriptions out, and nobody has told any since.
+    pub awaits_subscriptions: bool,
 }
 
 pub(super) struct Topic {
@@ -54,6 +63,8 @@ pub(super) struct Topic {
 pub(super) struct Member<C> {
     pub connections: BTreeMap<u64, MemberConnection<C>>,
     pub topics: BTreeSet<String>,
+    /// Of the heartbeat that told its topics.
+    pub fingerprint: Option<i64>,
 }
 
 pub(super) struct MemberConnection<C> {
@@ -67,6 +78,7 @@ impl<C> Default for Member<C> {
         Member {
             connections: BTreeMap::new(),
             topics: BTreeSet::new(),
+            fingerprint: None,
         }
     }
 }
@@ -95,6 +107,18 @@ impl<C> Consumers<C> {
             }
         }
         self.topics.len() > count
+    }
+
+    /// When the members are to be told of a change that happens now; `None` if they are about to be told anyway.
+    pub fn plan_notification(&mut self, now: Instant) -> Option<Instant> {
+        if self.notified > now {
+            return None;
+        }
+        self.notified = match self.members.len() <= SMALL_GROUP {
+            true => now,
+            false => now.max(self.notified + NOTIFY_INTERVAL),
+        };
+        Some(self.notified)
     }
 
     /// A member wants these topics no more: drops those that nobody wants now; returns whether there were any.

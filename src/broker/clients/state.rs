@@ -83,6 +83,15 @@ impl<C: Channel> State<C> {
         Ok(())
     }
 
+    /// What a member's registration costs so far.
+    pub fn cost(&self, registration: &Registration) -> Option<usize> {
+        let connection = self.member(registration)?.newest()?.channel.id();
+        self.registrations
+            .get(&connection)?
+            .get(registration)
+            .copied()
+    }
+
     pub fn member(&self, registration: &Registration) -> Option<&Member<C>> {
         let members = match registration.kind {
             Kind::Producer => self.producers.get(&registration.group)?,
@@ -95,9 +104,10 @@ impl<C: Channel> State<C> {
     pub fn consume(
         &mut self,
         data: &ConsumerData,
-        client: &str,
+        heartbeat: &Heartbeat,
         connection: MemberConnection<C>,
     ) -> bool {
+        let client = &heartbeat.client_id;
         let group = self
             .consumers
             .entry(data.group.clone())
@@ -107,6 +117,8 @@ impl<C: Channel> State<C> {
                 consume_from_where: data.consume_from_where,
                 topics: BTreeMap::new(),
                 members: BTreeMap::new(),
+                notified: connection.renewed,
+                awaits_subscriptions: false,
             });
         group.consume_type = data.consume_type;
         group.message_model = data.message_model;
@@ -116,6 +128,12 @@ impl<C: Channel> State<C> {
         member
             .connections
             .insert(connection.channel.id(), connection);
+        if heartbeat.without_subscriptions {
+            group.awaits_subscriptions |= new_member;
+            return new_member;
+        }
+        group.awaits_subscriptions = false;
+        member.fingerprint = Some(heartbeat.fingerprint);
         let topics = data.subscriptions.iter().map(|s| s.topic.clone()).collect();
         let before = std::mem::replace(&mut member.topics, topics);
         let dropped = before.difference(&member.topics).cloned().collect();

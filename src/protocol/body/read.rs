@@ -32,6 +32,10 @@ struct WireHeartbeat {
     producers: List<WireProducer>,
     #[serde(rename = "consumerDataSet")]
     consumers: List<WireConsumer>,
+    #[serde(rename = "heartbeatFingerprint")]
+    fingerprint: Scalar,
+    #[serde(rename = "withoutSub")]
+    without_subscriptions: Option<bool>,
 }
 
 #[derive(Default, Deserialize)]
@@ -136,7 +140,13 @@ impl Heartbeat {
         const WHAT: &str = "a heartbeat";
         let wire: WireHeartbeat = json(WHAT, body)?;
         let consumers = wire.consumers.0.into_iter().map(WireConsumer::checked);
+        let fingerprint = wire.fingerprint.into_number().map_err(|why| BodyError {
+            what: WHAT,
+            why: format!("heartbeatFingerprint: {why}"),
+        })?;
         Ok(Heartbeat {
+            fingerprint,
+            without_subscriptions: fingerprint != 0 && wire.without_subscriptions == Some(true),
             client_id: wire.client_id.into_text(),
             producer_groups: (wire.producers.0.into_iter())
                 .map(|producer| producer.group_name.into_text())

@@ -19,6 +19,8 @@ fn a_java_heartbeat_is_read() {
     assert_eq!(
         Heartbeat::parse(body).unwrap(),
         Heartbeat {
+            fingerprint: 0,
+            without_subscriptions: false,
             client_id: "10.0.0.9@1234#5".into(),
             producer_groups: vec!["pg".into()],
             consumers: vec![ConsumerData {
