@@ -122,6 +122,8 @@ fn system_topics(config: &Config) -> Vec<TopicConfig> {
             template,
         ));
     }
+    let trace = config.trace_topic.iter();
+    topics.extend(trace.map(|name| TopicConfig::plain(name, 1, PERM_READ_WRITE)));
     topics.extend(super::send_rules::template(
         names::AUTO_CREATE_TOPIC,
         config,

@@ -118,7 +118,8 @@ fn target<'a>(node: &Node, send: &Send<'a>, request: &Request) -> Result<Target<
         QueueChoice::Illegal => return Err(illegal_queue(send.queue_id, &topic, request)),
     };
     if let Some(group) = group
-        && rules::is_exhausted(send, request.frame.header.version, &group)
+        // An orderly consumer sends only what it has given up.
+&& (node.store.holds_locks(&group.name, node.now_ms()) || rules::is_exhausted(send, request.frame.header.version, &group))
     {
         return Ok(Target {
             topic: Cow::Owned(ensure_dlq(node, &group, &mut ensure)),

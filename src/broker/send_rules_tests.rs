@@ -242,7 +242,7 @@ fn limits_are_exact_and_named_with_the_value() {
     let (code, remark) = check_body(&body, BODY_BYTES_MAX).unwrap_err();
     assert_eq!(code, 13);
     assert!(
-        remark.contains("4194304B") && remark.contains("4194305B"),
+        remark.contains("16515072B") && remark.contains("16515073B"),
         "{remark}"
     );
     assert_eq!(check_body(b"", 10).unwrap_err().0, 13);

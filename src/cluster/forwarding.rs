@@ -15,14 +15,14 @@ use super::clock::PeerTime;
 use super::refusal::Refusal;
 use super::request::{Listener, Request};
 use super::wire::{PeerAnswer, PeerRequest, REQUEST_HEAD_BYTES_MAX};
-use crate::protocol::frame::Frame;
+use crate::protocol::frame::{FRAME_BYTES_MAX, Frame};
 use crate::store::Command;
 
 /// Requests that one node has passed on at a time, or holds until there is a leader, and their bytes.
 const FORWARDED_MAX: usize = 10_000;
 const FORWARDED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Longest frame that fits a call to another node.
-const FRAME_BYTES_MAX: usize = CALL_BYTES_MAX - REQUEST_HEAD_BYTES_MAX;
+// Every frame of a client fits a call to another node.
+const _: () = assert!(FRAME_BYTES_MAX + REQUEST_HEAD_BYTES_MAX <= CALL_BYTES_MAX);
 /// Requests of this node's clients that are held at the leader, and the longest frame of one: half of what a link carries
 /// at a time, and a quarter of its bytes, so that writes always find room.
 const HELD_MAX: usize = CALLS_PER_LINK / 2;
@@ -73,7 +73,6 @@ impl Forwarding {
     /// Makes room for one request more, or says why there is none.
     pub fn admit(self: &Arc<Self>, request: &Request) -> Result<Ticket, Refusal> {
         let bytes = request.frame.raw.len();
-        check_length(bytes)?;
         let requests = self.requests.fetch_add(1, Ordering::Relaxed);
         let waiting = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         // Made first, so that a refusal gives back what was just counted.
@@ -227,26 +226,4 @@ impl Forwarding {
 
 fn replaced() -> CallError {
     CallError::NoAnswer("another node leads now".to_string())
-}
-
-fn check_length(bytes: usize) -> Result<(), Refusal> {
-    let limit = FRAME_BYTES_MAX;
-    match bytes <= limit {
-        true => Ok(()),
-        false => Err(Refusal::TooLong { bytes, limit }),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_request_too_long_for_the_way_to_the_leader_is_refused_in_words_that_name_the_limit() {
-        assert!(check_length(FRAME_BYTES_MAX).is_ok());
-        let reply = check_length(CALL_BYTES_MAX).unwrap_err().of_write();
-        let remark = reply.remark.unwrap();
-        assert_eq!(reply.code, 13, "{remark}");
-        assert!(remark.contains("of at most"), "{remark}");
-    }
 }

@@ -32,7 +32,7 @@ const BATCH_WRITES: usize = 1024;
 /// rest of its batch down with it.
 const WRITE_ROOM: usize = MAX_PAYLOAD_BYTES - BATCH_BYTES;
 /// Bytes of records that a send may have. Checked before it is submitted, in words that name the messages.
-pub const WRITE_BYTES_MAX: usize = 5 * 1024 * 1024;
+pub const WRITE_BYTES_MAX: usize = 17 * 1024 * 1024;
 const _: () = assert!(WRITE_BYTES_MAX < WRITE_ROOM);
 /// Bytes that may wait to be proposed, all batches together. Beyond it writes are refused as busy.
 const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -33,9 +33,6 @@ pub enum Refusal {
     /// In no log, never will be: it is larger than an entry may be. Trying again cannot help.
     #[error("it takes {bytes} bytes in the log, of at most {limit}")]
     TooLarge { bytes: u64, limit: u64 },
-    /// The leader cannot be asked so much at a time. Trying again cannot help.
-    #[error("the request has {bytes} bytes, of at most {limit} that can be passed to the leader")]
-    TooLong { bytes: usize, limit: usize },
     /// Too much waits already. Trying again later can help.
     #[error("{0}")]
     Busy(String),
@@ -71,7 +68,7 @@ impl Refusal {
                 response::SERVICE_NOT_AVAILABLE,
                 "[REFUSED] service not available now",
             ),
-            Refusal::TooLarge { .. } | Refusal::TooLong { .. } => (
+            Refusal::TooLarge { .. } => (
                 response::MESSAGE_ILLEGAL,
                 "[REFUSED] the message is illegal",
             ),
@@ -190,11 +187,6 @@ mod tests {
                 LogRefusal::TooLarge { bytes: 9, limit: 8 }.into(),
                 13,
                 "[REFUSED] the message is illegal: it takes 9 bytes in the log, of at most 8",
-            ),
-            (
-                Refusal::TooLong { bytes: 9, limit: 8 },
-                13,
-                "[REFUSED] the message is illegal: the request has 9 bytes, of at most 8 that can be passed to the leader",
             ),
             (
                 Refusal::Busy("the write queue is full".to_string()),

@@ -32,6 +32,8 @@ pub(super) const READ: &[&str] = &[
     "brokerDeduplication",
     "slaveReadEnable",
     "enablePropertyFilter",
+    "traceTopicEnable",
+    "msgTraceTopicName",
     "accessMessageInMemoryMaxRatio",
     "autoCreateTopicEnable",
     "autoCreateSubscriptionGroup",
@@ -248,8 +250,6 @@ pub(super) const NO_EFFECT: &[(&str, &str)] = &[
         "traceOn",
         "the trace property is always true, as RocketMQ's default",
     ),
-    ("msgTraceTopicName", "trace topics are ordinary topics"),
-    ("traceTopicEnable", "trace topics are ordinary topics"),
     (
         "filterSupportRetry",
         "a message that was given back has passed its filter before",

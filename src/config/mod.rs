@@ -79,6 +79,8 @@ pub struct Config {
     pub slave_read: bool,
     /// `enablePropertyFilter`, default false: consumers may subscribe with SQL92.
     pub property_filter: bool,
+    /// `msgTraceTopicName`, with `traceTopicEnable`.
+    pub trace_topic: Option<String>,
     /// `accessMessageInMemoryMaxRatio`, default 40: a consumer that is more of the machine's memory behind reads from a follower
     /// that serves reads.
     pub in_memory_percent: u64,
@@ -88,7 +90,7 @@ pub struct Config {
     pub auto_create_group: bool,
     /// `defaultTopicQueueNums`, default 8: queues of TBW102.
     pub default_topic_queues: u32,
-    /// `maxMessageSize`, default and at most 4 MiB.
+    /// `maxMessageSize`, default 4 MiB.
     pub message_bytes_max: usize,
     /// `messageDelayLevel`, default RocketMQ's 18 levels.
     pub delay_levels: Vec<Duration>,
@@ -208,11 +210,14 @@ impl Config {
             (false, None) => Shape::Single,
         };
         promises::check(&source, shape, &mut warnings)?;
-        let acks = match shape {
+        let mut acks = match shape {
             Shape::Group | Shape::Learner => acks::read(&source, voters, &mut warnings)?,
             Shape::Pair => acks::of_pair(&source, &mut warnings)?,
             Shape::Single => AckPolicy::default(),
         };
+        let message_bytes_max = message_bytes_max(&source, &mut warnings)?;
+        // One message on its way puts no replica out of sync.
+        acks.behind_max = acks.behind_max.max(2 * message_bytes_max);
         name_the_rest(&source, &mut warnings);
         let name_servers = name_servers(&source)?;
         let config = Config {
@@ -252,6 +257,7 @@ impl Config {
             deduplicate: source.flag("brokerDeduplication", false)?,
             slave_read: source.flag("slaveReadEnable", false)?,
             property_filter: source.flag("enablePropertyFilter", false)?,
+            trace_topic: trace_topic(&source)?,
             in_memory_percent: source
                 .number("accessMessageInMemoryMaxRatio", 0, 100)?
                 .unwrap_or(40),
@@ -260,9 +266,7 @@ impl Config {
             default_topic_queues: source
                 .number("defaultTopicQueueNums", 1, 1024)?
                 .unwrap_or(8) as u32,
-            message_bytes_max: source
-                .number("maxMessageSize", 1, MESSAGE_BYTES_MAX)?
-                .unwrap_or(MESSAGE_BYTES_MAX) as usize,
+            message_bytes_max: message_bytes_max as usize,
             delay_levels: delay_levels(&source)?,
             transactions: kinds::transactions(&source)?,
             timers: kinds::timers(&source)?,
@@ -300,6 +304,21 @@ impl Config {
     pub fn node_name(&self) -> &str {
         &self.group.names[&self.group.node]
     }
+}
+
+fn trace_topic(source: &Source<'_>) -> Result<Option<String>, ConfigError> {
+    let name = source.name("msgTraceTopicName")?;
+    let name = name.unwrap_or_else(|| crate::protocol::names::TRACE_TOPIC.to_string());
+    Ok(source.flag("traceTopicEnable", false)?.then_some(name))
+}
+
+fn message_bytes_max(source: &Source<'_>, warnings: &mut Vec<String>) -> Result<u64, ConfigError> {
+    let asked = source.number("maxMessageSize", 1, i32::MAX as u64)?;
+    if asked > Some(MESSAGE_BYTES_MAX) {
+        let text = format!("counts as {MESSAGE_BYTES_MAX}: a frame has 16 MiB at most");
+        warnings.push(source.warn("maxMessageSize", &text));
+    }
+    Ok(asked.unwrap_or(4 * MIB).min(MESSAGE_BYTES_MAX))
 }
 
 /// Reads the file again without each line that was wrong, and adds what is wrong then.

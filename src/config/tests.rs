@@ -134,8 +134,8 @@ fn each_wrong_value_is_named_with_file_line_and_fix() {
             "b.conf:2: raftHeartbeatInterval (76 ms) is more than half of raftElectionTimeoutMin (150 ms). Make the heartbeat a third of the election timeout, so that one lost heartbeat costs no election".into(),
         ),
         (
-            "maxMessageSize=4194305",
-            "b.conf:2: maxMessageSize=4194305 is not a whole number from 1 to 4194304. Give maxMessageSize a number in these bounds, or remove it for the default".into(),
+            "maxMessageSize=0",
+            "b.conf:2: maxMessageSize=0 is not a whole number from 1 to 2147483647. Give maxMessageSize a number in these bounds, or remove it for the default".into(),
         ),
         (
             "messageDelayLevel=1s 5x",

@@ -16,8 +16,8 @@ pub use record::{
     NewRecord, Record, RecordError, fill_in, records, set_reconsume_times, split_records,
 };
 
-/// Largest body (`maxMessageSize`): exactly this many bytes are accepted.
-pub const BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Largest body that `maxMessageSize` may allow: with its properties and a header it must fit a client's frame.
+pub const BODY_BYTES_MAX: usize = super::frame::FRAME_BYTES_MAX - 256 * 1024;
 /// Largest properties text, bytes.
 pub const PROPERTIES_BYTES_MAX: usize = 32767;
 /// Longest topic name that a record can hold, bytes: a retry or DLQ topic of any length that RocketMQ's

@@ -299,6 +299,6 @@ impl State {
     }
 }
 
-fn expired(lock: &Lock, now_ms: i64) -> bool {
+pub(super) fn expired(lock: &Lock, now_ms: i64) -> bool {
     now_ms - lock.renewed_ms > LOCK_EXPIRY_MS
 }

@@ -267,6 +267,13 @@ impl Store {
         held.map(|(queue, _)| queue.clone()).collect()
     }
 
+    /// Whether any member of a group holds the lock of a queue.
+    pub fn holds_locks(&self, group: &str, now_ms: i64) -> bool {
+        let state = self.shared.read();
+        let mut locks = state.small.locks.get(group).into_iter().flatten();
+        locks.any(|(_, lock)| !apply_command::expired(lock, now_ms))
+    }
+
     /// Who holds the lock of (group, topic, queue), and when it was last renewed (ms, by the state's clock).
     pub fn lock_holder(&self, group: &str, topic: &str, queue: i32) -> Option<(String, i64)> {
         let queue = command::QueueId {

@@ -21,6 +21,7 @@ mod kinds;
 mod limits;
 mod lookups;
 mod majority_loss;
+mod messages;
 mod one_left;
 mod output;
 mod pairs;

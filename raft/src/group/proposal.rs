@@ -18,8 +18,8 @@ const BUDGET_BYTES: u32 = 64 << 20;
 /// What an entry costs besides its payload.
 const ENTRY_BYTES: usize = 256;
 /// Largest payload of one entry: with the 1 MiB of entries that may precede it in a batch it still fits
-/// in a frame between nodes, which is at most 8 MiB.
-pub const MAX_PAYLOAD_BYTES: usize = 6 << 20;
+/// in a frame between nodes, which is at most 20 MiB.
+pub const MAX_PAYLOAD_BYTES: usize = 18 << 20;
 /// How often a proposal that waits for the budget looks at the gate again.
 const GATE_EVERY: Duration = Duration::from_millis(50);
 
@@ -200,7 +200,7 @@ mod tests {
         let budget = Budget::new();
         let open = || Ok(());
         let mut held = Vec::new();
-        for _ in 0..10 {
+        for _ in 0..BUDGET_BYTES as usize / MAX_PAYLOAD_BYTES {
             held.push(budget.share(MAX_PAYLOAD_BYTES, open).await.unwrap());
         }
         let more = timeout(

@@ -263,7 +263,7 @@ pub(crate) fn encode_append(
         head.put_u64_le(id.term);
         head.put_u64_le(id.index);
         head.put_u8(kind);
-        // A frame is at most 8 MiB, which `OutFrame` checks; a longer payload cannot leave this node.
+        // A frame is at most 20 MiB, which `OutFrame` checks; a longer payload cannot leave this node.
         head.put_u32_le(u32::try_from(payload.len()).unwrap_or(u32::MAX));
         body.push(payload);
     }

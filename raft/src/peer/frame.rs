@@ -13,9 +13,9 @@ use crate::checksum::Checksummed;
 use crate::sabotage::{self, Sabotage};
 
 /// Largest value of a frame's length field. An AppendEntries batch is at most about 1 MiB, or one entry, whose
-/// payload may have 6 MiB (`MAX_PAYLOAD_BYTES`); a call carries a send with a body of up to 4 MiB and 64 KiB around it.
-/// 8 MiB leaves room for both.
-pub(crate) const MAX_FRAME_BYTES: usize = 8 << 20;
+/// payload may have 18 MiB (`MAX_PAYLOAD_BYTES`); a call carries a client's frame of up to 16 MiB.
+/// 20 MiB leaves room for both.
+pub(crate) const MAX_FRAME_BYTES: usize = 20 << 20;
 /// Longest request of a call.
 pub const CALL_BYTES_MAX: usize = MAX_FRAME_BYTES - COUNTED_HEADER_BYTES;
 /// Largest frame before the handshake is over.
