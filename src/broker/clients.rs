@@ -249,15 +249,15 @@ impl<C: Channel> Clients<C> {
         groups.find_map(|group| state.producers.get(group)?.get(client_id)?.connection())
     }
 
-    /// The connection of one member of a producer group or consumer group, with its language.
-    pub fn client(&self, group: &str, client_id: &str) -> Option<(C, ClientVersion)> {
+    /// The connection of one member of a consumer group, with its language.
+    pub fn member(&self, group: &str, client_id: &str) -> Option<(C, ClientVersion)> {
         let state = self.read();
-        let consumer = state
+        let connection = state
             .consumers
-            .get(group)
-            .and_then(|g| g.members.get(client_id));
-        let producer = || state.producers.get(group).and_then(|g| g.get(client_id));
-        let connection = consumer.or_else(producer)?.newest()?;
+            .get(group)?
+            .members
+            .get(client_id)?
+            .newest()?;
         Some((connection.channel.clone(), connection.version))
     }
 }

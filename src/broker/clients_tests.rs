@@ -277,8 +277,8 @@ async fn silent_clients_are_forgotten_after_two_minutes() {
     tokio::time::advance(Duration::from_secs(1)).await;
     assert_eq!(clients.expire_clients(Instant::now()), ["g"]);
     assert_eq!(clients.members("g"), ["b"]);
-    assert!(clients.client("pg", "a").is_none(), "the producer went too");
-    assert!(clients.client("pg", "b").is_some());
+    assert!(clients.producer("a").is_none(), "the producer went too");
+    assert!(clients.producer("b").is_some());
     assert!(clients.closed(1).is_empty(), "nothing is left of it");
 }
 

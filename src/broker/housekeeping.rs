@@ -110,6 +110,7 @@ pub(super) fn delay_topic(config: &Config) -> TopicConfig {
 fn system_topics(config: &Config) -> Vec<TopicConfig> {
     let template = PERM_READ_WRITE | PERM_INHERIT;
     let mut topics = vec![
+        TopicConfig::plain(&names::reply_topic(&config.cluster), 1, PERM_READ_WRITE),
         TopicConfig::plain(names::SELF_TEST_TOPIC, 1, PERM_READ_WRITE),
         TopicConfig::plain(names::OFFSET_MOVED_TOPIC, 1, PERM_READ_WRITE),
         delay_topic(config),

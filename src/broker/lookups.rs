@@ -104,8 +104,11 @@ async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 
 /// The message at a position of the log.
 async fn view(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let offset = request.frame.header.ext.required_i64("offset");
-    let offset = offset.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
+    let offset = request.frame.header.ext.required_i64("offset")?;
+    Ok(Reply::new(response::SUCCESS).with_body(message_at(node, request, offset).await?))
+}
+
+pub async fn message_at(node: &Node, request: &Request, offset: i64) -> Result<Bytes, Refusal> {
     let host = node.address();
     let search = move |store: &Store| match u64::try_from(offset) {
         Ok(position) => Ok(Vec::from_iter(store.message_at(position, host)?)),
@@ -113,7 +116,7 @@ async fn view(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     };
     let mut found = look_up(node, request, true, search).await?;
     match found.pop() {
-        Some(message) => Ok(Reply::new(response::SUCCESS).with_body(message)),
+        Some(message) => Ok(message),
         None => {
             let remark = format!("can not find message by the offset, {offset}");
             Err((response::SYSTEM_ERROR, remark).into())

@@ -27,7 +27,9 @@ mod pop_rules;
 mod pop_turns;
 mod pull;
 mod pull_rules;
+mod relay;
 mod replicas;
+mod reset;
 mod runtime;
 mod send;
 mod send_back;
@@ -58,6 +60,8 @@ pub fn routes() -> Routes<Node> {
         offsets::ROUTES,
         heartbeat::ROUTES,
         consumer_list::ROUTES,
+        relay::ROUTES,
+        reset::ROUTES,
         locks::ROUTES,
         send_back::ROUTES,
         transactions::ROUTES,

@@ -14,13 +14,14 @@ use super::pull_rules::{PullAnswer, PullRefusal, answer, check, hold_time, limit
 use super::subscription::{filter_of, is_late};
 use crate::cluster::Freshness;
 use crate::cluster::refusal::Refusal;
-use crate::cluster::request::Request;
+use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::route::{Audience, Need, Route};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::filter::Filter;
 use crate::protocol::frame::Reply;
 use crate::protocol::request::{PULL_COMMIT_OFFSET, Pull};
-use crate::store::{GroupConfig, ReadLimits, ReadOutcome, StoreError, Wait};
+use crate::store::command::QueueId;
+use crate::store::{Command, GroupConfig, ReadLimits, ReadOutcome, StoreError, Wait};
 
 /// What a pull may take, beside the time that it waits for a message.
 pub const TIME_LIMIT: Duration = Duration::from_secs(5);
@@ -70,6 +71,9 @@ async fn pull(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     node.ensure_group(group, request).await?;
     let plan = plan(node, &pull, request)
         .map_err(|refusal| Refusal::NotHere(Box::new(refusal.reply())))?;
+    if let Some(moved) = follow_reset(node, &pull, &plan).await? {
+        return Ok(moved);
+    }
     // How far the group is, for a client that asks for an offset below 0.
     let progress = match pull.queue_offset < 0 {
         true => node.store.consumer_offset(group, pull.topic, pull.queue_id),
@@ -82,7 +86,7 @@ async fn pull(node: &Node, request: &Request) -> Result<Reply, Refusal> {
             let reply = found.reply(plan.topic_sys_flag, node.suggested_broker());
             Err(Refusal::NotHere(Box::new(reply)))
         }
-        response::PULL_NOT_FOUND => hold(node, request, &plan, found).await,
+        response::PULL_NOT_FOUND => hold(node, request, &pull, &plan, found).await,
         _ => Ok(reply(node, &plan, found)),
     }
 }
@@ -134,6 +138,37 @@ fn plan(node: &Node, pull: &Pull<'_>, request: &Request) -> Result<Plan, PullRef
     })
 }
 
+/// After a reset of the group's offset, sends its consumer there: once in any case, so that it drops what it holds, and again
+/// until it comes, since a reply may be lost.
+async fn follow_reset(node: &Node, pull: &Pull<'_>, plan: &Plan) -> Result<Option<Reply>, Refusal> {
+    let (group, topic, queue) = (pull.consumer_group, pull.topic, pull.queue_id);
+    if node.store.pending_reset(group, topic, queue).is_none() {
+        return Ok(None);
+    }
+    // This node may lag behind the end of the reset. Boxed: every pull would carry the room for it.
+    let deadline = Instant::now() + REPLY_WITHIN;
+    Box::pin(node.cluster.settle(deadline)).await?;
+    let Some((offset, told)) = node.store.pending_reset(group, topic, queue) else {
+        return Ok(None);
+    };
+    let arrived = told && pull.queue_offset == offset;
+    let (min, max) = node.store.queue_bounds(topic, queue).unwrap_or((0, 0));
+    let (group, topic) = (group.to_string(), topic.to_string());
+    let command = Command::FollowReset {
+        group,
+        queue: QueueId { topic, queue },
+        offset,
+        arrived,
+    };
+    Box::pin(node.cluster.write(&command, deadline)).await?;
+    let moved = PullAnswer {
+        remark: "OFFSET_RESET",
+        next: offset,
+        ..answer(ReadOutcome::OutOfRange { min, max }, offset)
+    };
+    Ok((!arrived).then(|| moved.reply(plan.topic_sys_flag, node.suggested_broker())))
+}
+
 async fn read(
     node: &Node,
     request: &Request,
@@ -167,6 +202,7 @@ pub async fn read_queue(
 async fn hold(
     node: &Node,
     request: &Request,
+    pull: &Pull<'_>,
     plan: &Plan,
     found: PullAnswer,
 ) -> Result<Reply, Refusal> {
@@ -191,6 +227,9 @@ async fn hold(
             .filter(|client| client.is_backlogged())
         {
             client.wait_drained().await;
+        }
+        if let Some(moved) = follow_reset(node, pull, plan).await? {
+            return Ok(moved);
         }
         let end = node.store.queue_bounds(&plan.topic, plan.queue);
         if end.is_some_and(|(_, end)| end != from) {

@@ -41,7 +41,7 @@ const fn route(code: i32, name: &'static str) -> Route<Node> {
 }
 
 /// Adds what clients expect in every reply to a send, errors included.
-fn with_region(reply: Reply) -> Reply {
+pub fn with_region(reply: Reply) -> Reply {
     reply
         .with(property::MSG_REGION, rules::REGION)
         .with(property::TRACE_ON, "true")

@@ -140,7 +140,10 @@ pub(super) fn settings(topic: &TopicConfig) -> TopicSettings {
 
 /// Whether a topic belongs to the system, so that it is neither made nor deleted by request.
 fn is_system_topic(topic: &str, config: &Config) -> bool {
-    names::is_system_topic(topic) || topic == config.cluster || topic == config.broker_name
+    names::is_system_topic(topic)
+        || topic == config.cluster
+        || topic == config.broker_name
+        || topic == names::reply_topic(&config.cluster)
 }
 
 fn topic_asked_for(asked: &CreateTopic<'_>, config: &Config) -> Result<TopicConfig, Refused> {

@@ -190,6 +190,10 @@ fn command_text(command: &Command) -> String {
         Command::Unlock { group, queues, .. } => {
             format!("unlock {} queues for {group}", queues.len())
         }
+        Command::ResetOffsets { group, topic, .. } => format!("reset of {group} in {topic}"),
+        Command::FollowReset { group, offset, .. } => {
+            format!("{group} follows a reset to {offset}")
+        }
         Command::AnnounceNode(node) => format!("node {} at {}", NodeName(node.node), node.address),
     }
 }

@@ -51,6 +51,15 @@ struct Calls {
     waiting: Mutex<BTreeMap<i32, oneshot::Sender<Frame>>>,
 }
 
+/// Forgets a call when its caller stops waiting.
+struct OpenCall<'a>(&'a Client, i32);
+
+impl Drop for OpenCall<'_> {
+    fn drop(&mut self) {
+        self.0.calls().remove(&self.1);
+    }
+}
+
 /// The client did not answer: it is gone, or took too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the client did not answer")]
@@ -109,6 +118,7 @@ impl Client {
         let opaque = self.calls.last_opaque.fetch_add(1, Ordering::Relaxed);
         let (answer, answered) = oneshot::channel();
         self.calls().insert(opaque, answer);
+        let _call = OpenCall(self, opaque);
         let mut frame = BytesMut::new();
         encode_request(code, opaque, 0, ext, body, &mut frame);
         self.send_frame(frame.freeze());
@@ -116,7 +126,6 @@ impl Client {
             answer = timeout(within, answered) => answer.ok().and_then(Result::ok),
             () = self.wait_closed() => None,
         };
-        self.calls().remove(&opaque);
         answer.ok_or(NoAnswer)
     }
 

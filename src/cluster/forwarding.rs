@@ -15,6 +15,7 @@ use super::clock::PeerTime;
 use super::refusal::Refusal;
 use super::request::{Listener, Request};
 use super::wire::{PeerAnswer, PeerRequest, REQUEST_HEAD_BYTES_MAX};
+use crate::protocol::codes::response;
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame};
 use crate::store::Command;
 
@@ -170,6 +171,31 @@ impl Forwarding {
         replies
             .filter_map(|reply| Frame::decode_whole(reply.ok()??.0).ok())
             .collect()
+    }
+
+    /// The reply of the first other node that serves the request. One at a time, so that it is carried out once.
+    pub async fn ask_in_turn(
+        self: &Arc<Self>,
+        request: &Request,
+    ) -> Result<Option<Bytes>, Refusal> {
+        let _ticket = self.admit(request)?;
+        let silent = self.group.silent(SILENT_AFTER);
+        for node in self
+            .group
+            .others()
+            .into_iter()
+            .filter(|node| !silent.contains(node))
+        {
+            match self.ask(node, request, request.deadline).await {
+                Ok(Some((frame, _))) => return Ok(Some(frame)),
+                Ok(None) | Err(CallError::NotSent(_)) => {}
+                Err(CallError::NoAnswer(why)) => {
+                    let remark = format!("node {} did not answer: {why}", NodeName(node));
+                    return Err((response::SYSTEM_ERROR, remark).into());
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// What time it is for another node.

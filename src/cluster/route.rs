@@ -27,6 +27,8 @@ pub enum Need {
     ThisNode,
     /// All nodes: each knows only its own clients. Their replies are merged.
     EachNode(Merge),
+    /// One node that a certain client is connected to: this one, else the first other that does not say `NotHere`.
+    NodeOfClient,
     /// A node that has replayed its log and is not behind what it showed before.
     StaleRead,
     /// As `StaleRead` where `slaveReadEnable` is set, else as `FreshRead`.

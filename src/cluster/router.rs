@@ -331,7 +331,7 @@ impl<N: Send + Sync> Pending<N> {
         loop {
             let fresh = router.decide(self.route.need, &self.request) == Decision::Local;
             let served_here = match self.route.need {
-                Need::ThisNode | Need::EachNode(_) => true,
+                Need::ThisNode | Need::EachNode(_) | Need::NodeOfClient => true,
                 _ => fresh || (stale_will_do && self.may_serve_stale().await),
             };
             if !served_here {
@@ -354,6 +354,15 @@ impl<N: Send + Sync> Pending<N> {
                     if forwarded && !fresh() =>
                 {
                     return Served::HandedBack;
+                }
+                (Need::NodeOfClient, Err(Refusal::NotHere(_))) if forwarded => {
+                    return Served::HandedBack;
+                }
+                (Need::NodeOfClient, Err(nowhere @ Refusal::NotHere(_))) => {
+                    return match router.cluster.forwarding.ask_in_turn(&self.request).await {
+                        Ok(Some(frame)) => Served::Elsewhere(frame),
+                        other => Served::Here(Err(other.err().unwrap_or(nowhere))),
+                    };
                 }
                 (_, reply) if forwarded => return Served::Here(reply),
                 (Need::EachNode(merge), reply) => return self.merge(merge, reply).await,

@@ -32,6 +32,7 @@ pub(super) const READ: &[&str] = &[
     "brokerDeduplication",
     "slaveReadEnable",
     "enablePropertyFilter",
+    "useServerSideResetOffset",
     "traceTopicEnable",
     "msgTraceTopicName",
     "accessMessageInMemoryMaxRatio",
@@ -244,6 +245,10 @@ pub(super) const NO_EFFECT: &[(&str, &str)] = &[
     (
         "brokerPermission",
         "not built yet: a broker is readable and writable",
+    ),
+    (
+        "storeReplyMessageEnable",
+        "a reply is passed to its requester and not stored",
     ),
     ("regionId", "messages carry the region DefaultRegion"),
     (

@@ -79,6 +79,8 @@ pub struct Config {
     pub slave_read: bool,
     /// `enablePropertyFilter`, default false: consumers may subscribe with SQL92.
     pub property_filter: bool,
+    /// `useServerSideResetOffset`, default true.
+    pub reset_by_pull: bool,
     /// `msgTraceTopicName`, with `traceTopicEnable`.
     pub trace_topic: Option<String>,
     /// `accessMessageInMemoryMaxRatio`, default 40: a consumer that is more of the machine's memory behind reads from a follower
@@ -258,6 +260,7 @@ impl Config {
             slave_read: source.flag("slaveReadEnable", false)?,
             property_filter: source.flag("enablePropertyFilter", false)?,
             trace_topic: trace_topic(&source)?,
+            reset_by_pull: source.flag("useServerSideResetOffset", true)?,
             in_memory_percent: source
                 .number("accessMessageInMemoryMaxRatio", 0, 100)?
                 .unwrap_or(40),

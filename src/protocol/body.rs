@@ -3,6 +3,7 @@
 
 pub mod groups;
 mod lenient;
+pub mod offsets;
 mod read;
 pub mod replicas;
 mod write;

@@ -46,6 +46,8 @@ pub mod property {
     /// Clients add it to what they have pulled.
     pub const MAX_OFFSET: &str = "MAX_OFFSET";
     pub const ORIGIN_MESSAGE_ID: &str = "ORIGIN_MESSAGE_ID";
+    pub const REPLY_TO_CLIENT: &str = "REPLY_TO_CLIENT";
+    pub const PUSH_REPLY_TIME: &str = "PUSH_REPLY_TIME";
     pub const MSG_REGION: &str = "MSG_REGION";
     pub const TRACE_ON: &str = "TRACE_ON";
     pub const CLUSTER: &str = "CLUSTER";

@@ -114,6 +114,20 @@ pub struct SendBack<'a> {
     pub max_reconsume_times: Option<i32>,
 }
 
+/// INVOKE_BROKER_TO_RESET_OFFSET 222.
+#[derive(Clone, Debug)]
+pub struct ResetOffset<'a> {
+    pub group: &'a str,
+    pub topic: &'a str,
+    /// Ms since the epoch; negative: the end of each queue.
+    pub timestamp: i64,
+    /// Messages that were not consumed may be skipped.
+    pub force: bool,
+    /// One queue instead of all, and for it an offset instead of the time.
+    pub queue_id: Option<i32>,
+    pub offset: Option<i64>,
+}
+
 /// UNREGISTER_CLIENT 35; empty group names are absent ones (C++).
 #[derive(Clone, Debug)]
 pub struct Unregister<'a> {
@@ -319,6 +333,19 @@ impl<'a> SendBack<'a> {
             origin_msg_id: ext.text("originMsgId"),
             origin_topic: ext.text("originTopic"),
             max_reconsume_times: ext.i32("maxReconsumeTimes")?,
+        })
+    }
+}
+
+impl<'a> ResetOffset<'a> {
+    pub fn read(ext: &'a Ext) -> Result<ResetOffset<'a>, FieldError> {
+        Ok(ResetOffset {
+            group: ext.required("group")?,
+            topic: ext.required("topic")?,
+            timestamp: ext.required_i64("timestamp")?,
+            force: ext.bool("isForce")?.unwrap_or(false),
+            queue_id: ext.i32("queueId")?.filter(|queue| *queue >= 0),
+            offset: ext.i64("offset")?.filter(|offset| *offset != -1),
         })
     }
 }

@@ -188,7 +188,15 @@ impl Client {
                 assert_eq!(frame.header.opaque, opaque);
                 return frame;
             }
-            self.note(&frame);
+            if frame.header.is_oneway() {
+                self.note(&frame);
+            } else {
+                let mut answer = BytesMut::new();
+                Reply::new(0)
+                    .answering(frame.header.opaque)
+                    .encode(&mut answer);
+                self.stream.write_all(&answer).await.unwrap();
+            }
         }
     }
 

@@ -10,7 +10,7 @@ fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
     let group = ("consumerGroup", "g");
     let body = |text: &str| text.to_string();
     let (fields, body) = match code {
-        10 | 310 | 320 => {
+        10 | 310 | 320 | 324 | 325 => {
             let fields = [
                 ("producerGroup", "pg"),
                 ("topic", "t"),
@@ -20,7 +20,7 @@ fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
                 ("sysFlag", "0"),
                 ("bornTimestamp", "1700000000000"),
                 ("flag", "0"),
-                ("properties", ""),
+                ("properties", "REPLY_TO_CLIENT\u{1}c1"),
                 ("reconsumeTimes", "0"),
             ];
             let batch = "\0\0\0\u{18}\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\u{2}hi\0\0";
@@ -55,7 +55,8 @@ fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
         30..=32 => (queue.to_vec(), body("")),
         33 => (vec![("offset", "0")], body("")),
         34 => {
-            let text = "{\"clientID\":\"c1\",\"consumerDataSet\":[{\"groupName\":\"g\",\"messageModel\":1,\
+            let text = "{\"clientID\":\"c1\",\"producerDataSet\":[{\"groupName\":\"pg\"}],\
+                \"consumerDataSet\":[{\"groupName\":\"g\",\"messageModel\":1,\
                 \"consumeType\":1,\"consumeFromWhere\":0,\"subscriptionDataSet\":[{\"topic\":\"t\",\
                 \"subString\":\"*\",\"subVersion\":\"5\"}]}]}";
             (Vec::new(), body(text))
@@ -113,6 +114,17 @@ fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
             (Vec::new(), body(text))
         }
         46 => (Vec::new(), body("{\"clientId\":\"c1\",\"group\":\"g\"}")),
+        222 | 223 => {
+            let fields = [
+                ("topic", "%RETRY%g"),
+                ("group", "g"),
+                ("timestamp", "0"),
+                ("queueId", "0"),
+                ("offset", "-1"),
+            ];
+            (fields.to_vec(), body(""))
+        }
+        307 | 309 => (vec![group, ("clientId", "c1"), ("msgId", "")], body("")),
         105 => (vec![("topic", "t")], body("")),
         21 | 28 | 106 | 206 | 216 | 907 | 1005 | 1007 => (Vec::new(), body("")),
         906 => {
@@ -183,6 +195,11 @@ async fn every_write_finds_the_next_leader_when_leadership_moves_between_gate_an
         if let Some((name, value)) = &told {
             fields.retain(|(field, _)| field != name);
             fields.push((name, value));
+        }
+        let id;
+        if code == code::CONSUME_MESSAGE_DIRECTLY {
+            id = format!("{:032X}", client.pull_one().await);
+            fields.push(("msgId", &id));
         }
         let proposer = &server.node.cluster.proposer;
         let is_write = !matches!(route.handler, Handler::Read(_));

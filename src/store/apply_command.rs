@@ -43,6 +43,18 @@ impl State {
                 queue,
                 offset,
             } => self.commit_offset(group, topic, queue, offset),
+            Command::ResetOffsets {
+                group,
+                topic,
+                offsets,
+                by_pull,
+            } => self.reset_offsets(&group, &topic, offsets, by_pull),
+            Command::FollowReset {
+                group,
+                queue,
+                offset,
+                arrived,
+            } => self.follow_reset(&group, queue, offset, arrived),
             Command::Lock {
                 group,
                 client,
@@ -195,6 +207,10 @@ impl State {
             group.remove(name);
         }
         self.small.offsets.retain(|_, topics| !topics.is_empty());
+        self.small.resets.retain(|_, resets| {
+            resets.retain(|queue, _| queue.topic != name);
+            !resets.is_empty()
+        });
         for locks in self.small.locks.values_mut() {
             locks.retain(|queue, _| queue.topic != name);
         }
@@ -220,7 +236,7 @@ impl State {
         CommandOutcome::Done
     }
 
-    fn commit_offset(
+    pub(super) fn commit_offset(
         &mut self,
         group: String,
         topic: String,
@@ -238,6 +254,9 @@ impl State {
             return CommandOutcome::NoSuchTopic;
         }
         self.remove_popped(&group, &topic, queue);
+        if self.pending_reset(&group, &topic, queue).is_some() {
+            return CommandOutcome::Done;
+        }
         let topics = self.small.offsets.entry(group).or_default();
         topics.entry(topic).or_default().insert(queue, offset);
         CommandOutcome::Done

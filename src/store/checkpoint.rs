@@ -22,7 +22,7 @@ use super::state::{Small, State, Topic, Topics};
 
 const MAGIC: [u8; 8] = *b"QLCHECK\n";
 /// Others are not read: what the state means may have changed with it, and the log tells all of it again.
-const VERSION: u32 = 10;
+const VERSION: u32 = 11;
 const ENDING: &str = ".ckpt";
 /// Checkpoints kept.
 const KEPT: usize = 3;

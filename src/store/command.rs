@@ -173,6 +173,20 @@ pub enum Command {
         topic: String,
         mode: RequestMode,
     },
+    /// Sets a group's offsets, by queue. `by_pull`: each stays as it is until a consumer has followed.
+    ResetOffsets {
+        group: String,
+        topic: String,
+        offsets: Vec<(i32, i64)>,
+        by_pull: bool,
+    },
+    /// A consumer is told of the reset to `offset`, or has `arrived` there.
+    FollowReset {
+        group: String,
+        queue: QueueId,
+        offset: i64,
+        arrived: bool,
+    },
 }
 
 /// What a command did.

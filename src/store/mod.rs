@@ -31,6 +31,7 @@ mod queue;
 mod queue_item;
 mod read;
 mod read_waiting;
+mod resets;
 mod restore;
 mod send_id;
 mod sessions;
@@ -257,6 +258,11 @@ impl Store {
         let state = self.shared.read();
         let topics = state.small.offsets.get(group)?;
         topics.get(topic)?.get(&queue).copied()
+    }
+
+    /// The offset that a group was reset to and has not followed yet, and whether a consumer was told of it.
+    pub fn pending_reset(&self, group: &str, topic: &str, queue: i32) -> Option<(i64, bool)> {
+        self.shared.read().pending_reset(group, topic, queue)
     }
 
     /// The queues that a client of a group has locked.

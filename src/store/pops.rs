@@ -81,6 +81,8 @@ impl State {
 
     pub(super) fn pop(&mut self, pop: &Pop, takes: &[Take]) -> CommandOutcome {
         let given = takes.iter().flat_map(|take| {
+            // A pop begins at the group's offset by itself.
+            self.end_reset(&pop.group, &pop.topic, take.queue);
             self.change_popped(&pop.group, &pop.topic, take.queue, |popped| {
                 popped.take(pop, take)
             })

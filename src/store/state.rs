@@ -138,6 +138,8 @@ pub(super) struct Small {
     pub nodes: BTreeMap<u64, NodeInfo>,
     /// Group, topic, queue: next offset to consume.
     pub offsets: BTreeMap<String, BTreeMap<String, BTreeMap<i32, i64>>>,
+    /// Group, then queue: offsets that were reset and that no consumer has followed yet; whether one was told.
+    pub resets: BTreeMap<String, BTreeMap<QueueId, bool>>,
     /// Group, then queue.
     pub locks: BTreeMap<String, BTreeMap<QueueId, Lock>>,
     /// Delay level: next queue offset to deliver.

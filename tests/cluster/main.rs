@@ -25,6 +25,7 @@ mod messages;
 mod one_left;
 mod output;
 mod pairs;
+mod relay;
 mod retry;
 mod routes;
 mod semantics;

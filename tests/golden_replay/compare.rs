@@ -197,6 +197,9 @@ fn record(recorded: &Record, ours: &Record, learnt: &Learnt, differences: &mut V
 }
 
 fn body(code: i64, recorded: &Bytes, ours: &Bytes, differences: &mut Vec<String>) {
+    if recorded == ours {
+        return;
+    }
     if recorded.is_empty() || ours.is_empty() {
         if recorded.is_empty() != ours.is_empty() {
             let size = |body: &Bytes| if body.is_empty() { "none" } else { "some" };

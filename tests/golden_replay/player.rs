@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
-use quorumlog_chaos::wire::{Frame, split};
+use quorumlog_chaos::wire::{Frame, HeaderKind, split};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -25,8 +25,8 @@ use crate::transcript::{Call, Line, Recorded, Request, Step, Transcript};
 /// What the group answers to; whatever else is asked must get 3.
 const BROKER_CODES: &[i64] = &[
     10, 11, 12, 14, 15, 17, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 41, 42, 46, 105, 106, 200,
-    201, 206, 215, 216, 310, 320, 352, 361, 370, 400, 401, 906, 907, 1002, 1007, 1011, 200_050,
-    200_051, 200_052, 200_053, 200_054, 200_151,
+    201, 206, 215, 216, 222, 223, 307, 309, 310, 320, 324, 325, 351, 352, 361, 370, 400, 401, 906,
+    907, 1002, 1007, 1011, 200_050, 200_051, 200_052, 200_053, 200_054, 200_151,
 ];
 const NAME_SERVER_CODES: [i64; 4] = [105, 106, 206, 216];
 const NOT_SUPPORTED: i32 = 3;
@@ -67,6 +67,7 @@ pub async fn play(transcript: &Transcript, servers: &Servers) -> (usize, Vec<Dif
         asked: BTreeMap::new(),
         pushed: BTreeMap::new(),
         told: BTreeSet::new(),
+        calls: BTreeMap::new(),
         learnt: Learnt::default(),
         compared: 0,
         differences: Vec::new(),
@@ -90,6 +91,8 @@ struct Player<'a> {
     pushed: BTreeMap<String, u64>,
     /// Connections and groups that a recorded push came for, of C++ clients.
     told: BTreeSet<(String, Option<String>)>,
+    /// Our opaque for each recorded request of the server.
+    calls: BTreeMap<Call, i32>,
     learnt: Learnt,
     compared: usize,
     differences: Vec<Difference>,
@@ -146,6 +149,19 @@ impl<'a> Player<'a> {
     }
 
     async fn request(&mut self, line: &'a Line, request: &'a Request) {
+        if request.is_answer()
+            && let Some(opaque) = self.calls.remove(&(line.conn.clone(), request.opaque()))
+        {
+            let answer = Frame {
+                flag: 1,
+                opaque,
+                ..Frame::request(request.code as i32).with_body(request.body.clone())
+            };
+            return self
+                .wire(&line.conn)
+                .write(&answer.encode(HeaderKind::Json))
+                .await;
+        }
         let mut changed = self.learnt.receipts(request);
         changed.extend(with_timer_moved(request).map(|properties| ("i".to_owned(), properties)));
         for name in ["suspendTimeoutMillis", "pollTime"] {
@@ -243,13 +259,19 @@ impl<'a> Player<'a> {
             return self.differ(line.number, recorded.code, "push is missing".to_owned());
         };
         self.compared += 1;
-        self.pushed.insert(line.conn.clone(), order);
+        match ours.flag {
+            0 => drop(
+                self.calls
+                    .insert((line.conn.clone(), recorded.opaque), ours.opaque),
+            ),
+            _ => drop(self.pushed.insert(line.conn.clone(), order)),
+        }
         if self.scenario.starts_with("cpp") {
             self.told.insert((line.conn.clone(), group));
         }
         let fields = |frame: &Frame| frame.ext.keys().cloned().collect::<Vec<_>>();
         let was: Vec<String> = recorded.ext.keys().cloned().collect();
-        if was != fields(&ours) || ours.flag != 2 {
+        if was != fields(&ours) || i64::from(ours.flag) != recorded.flag {
             let what = format!("push has {:?}, flag {}", fields(&ours), ours.flag);
             self.differ(line.number, recorded.code, what);
         }

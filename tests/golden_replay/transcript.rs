@@ -51,6 +51,7 @@ pub struct Request {
 /// What the server said.
 pub struct Recorded {
     pub opaque: i64,
+    pub flag: i64,
     pub code: i64,
     pub ext: BTreeMap<String, String>,
     pub body: Bytes,
@@ -148,6 +149,7 @@ fn without_message(values: &[Value]) -> BTreeSet<Call> {
 fn recorded(value: &Value) -> Recorded {
     let ext = value["extFields"].as_object();
     Recorded {
+        flag: flag(value),
         opaque: number(&value["opaque"]),
         code: number(&value["code"]),
         ext: ext
@@ -237,6 +239,11 @@ fn literal(value: &Value) -> String {
 impl Request {
     pub fn opaque(&self) -> i64 {
         number(&self.header["opaque"])
+    }
+
+    /// It answers a request of the server.
+    pub fn is_answer(&self) -> bool {
+        self.header.get("flag") == Some(&json!(1))
     }
 
     /// A field of the header, as text.

@@ -161,7 +161,6 @@ impl RouteInputs<'_> {
     pub fn has_fronts(&self, topic: &TopicConfig) -> bool {
         let name = topic.name.as_str();
         let own = [&self.config.cluster, &self.config.broker_name];
-        let reply_topic = || format!("{}_REPLY_TOPIC", self.config.cluster);
         self.config.write_fronts
             && self.voters().len() > 1
             && topic.perm & PERM_WRITE != 0
@@ -171,7 +170,6 @@ impl RouteInputs<'_> {
             // The template counts: from it a producer makes the queues of a topic that is not there yet.
             && (name == names::AUTO_CREATE_TOPIC || !names::is_system_topic(name))
             && !own.iter().any(|own| *own == name)
-            && name != reply_topic()
     }
 
     /// One write-only broker name for every voter, with a single queue. Without read permission no client

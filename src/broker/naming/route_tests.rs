@@ -300,7 +300,6 @@ fn only_what_ordinary_producers_write_to_has_fronts() {
         "SCHEDULE_TOPIC_XXXX",
         "rmq_sys_anything",
         "DefaultCluster",
-        "DefaultCluster_REPLY_TOPIC",
         "b",
     ] {
         assert_eq!(lines(name, 6), 1, "{name}");

@@ -1,0 +1,82 @@
+//! Bodies with an offset for each queue. They are not JSON: RocketMQ writes the queue, an object, in the place of a key.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Deserializer, json};
+
+use super::{JSON_BYTES_MAX, MessageQueue};
+
+fn table(offsets: &[(MessageQueue, i64)]) -> String {
+    let rows = offsets
+        .iter()
+        .map(|(queue, offset)| format!("{}:{offset}", json!(queue)));
+    format!("{{{}}}", rows.collect::<Vec<_>>().join(","))
+}
+
+/// Body of 220, and of a reply to 222.
+pub fn of_reset(offsets: &[(MessageQueue, i64)]) -> String {
+    format!(r#"{{"offsetTable":{}}}"#, table(offsets))
+}
+
+/// Body of 220 for the C++ client, which reads JSON only.
+pub fn of_reset_as_list(offsets: &[(MessageQueue, i64)]) -> String {
+    let rows = offsets.iter().map(|(queue, offset)| {
+        let mut row = json!(queue);
+        row["offset"] = json!(offset);
+        row
+    });
+    json!({"offsetTable": rows.collect::<Vec<_>>()}).to_string()
+}
+
+/// Body of a reply to 223, from each client's table.
+pub fn of_consumers(tables: &BTreeMap<String, String>) -> String {
+    let rows = tables
+        .iter()
+        .map(|(id, table)| format!("{}:{table}", json!(id)));
+    let rows = rows.collect::<Vec<_>>().join(",");
+    format!(r#"{{"consumerTable":{{{rows}}},"messageQueueTable":{{}}}}"#)
+}
+
+/// The table in a client's answer to 221, written anew: one client cannot spoil what the others say.
+pub fn read_table(body: &[u8]) -> Option<String> {
+    let text = str::from_utf8(body)
+        .ok()
+        .filter(|text| text.len() <= JSON_BYTES_MAX)?;
+    let (_, mut rest) = text.split_once(r#""messageQueueTable":{"#)?;
+    let mut offsets = Vec::new();
+    while !rest.starts_with('}') {
+        let mut keys = Deserializer::from_str(rest).into_iter();
+        let queue = keys.next()?.ok()?;
+        rest = rest[keys.byte_offset()..].strip_prefix(':')?;
+        let (offset, behind) = rest.split_at(rest.find([',', '}'])?);
+        offsets.push((queue, offset.parse().ok()?));
+        rest = behind.trim_start_matches(',');
+    }
+    Some(table(&offsets))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_is_read_only_when_it_is_whole() {
+        let table = r#"{{"brokerName":"b}","queueId":0,"topic":"t"}:5,{"brokerName":"b","queueId":1,"topic":"t"}:-1}"#;
+        let body = format!(r#"{{"consumerTable":{{}},"messageQueueTable":{table}}}"#);
+        assert_eq!(read_table(body.as_bytes()).as_deref(), Some(table));
+        for end in 0..body.len() - 1 {
+            assert_eq!(read_table(&body.as_bytes()[..end]), None);
+        }
+    }
+
+    #[test]
+    fn the_cpp_client_gets_a_list() {
+        let queue = MessageQueue {
+            broker_name: "b".into(),
+            queue_id: 1,
+            topic: "t".into(),
+        };
+        let list = r#"{"offsetTable":[{"brokerName":"b","offset":5,"queueId":1,"topic":"t"}]}"#;
+        assert_eq!(of_reset_as_list(&[(queue, 5)]), list);
+    }
+}
