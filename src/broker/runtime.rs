@@ -61,6 +61,7 @@ fn add_own(node: &Node, table: &mut BTreeMap<String, String>) {
             node.cluster.acks.in_sync().len().to_string(),
         );
     }
+    put("inSyncChanges", node.cluster.acks.changes().join("; "));
     let changes = node.store.setting_changes().into_iter();
     put("settingChanges", changes.collect::<Vec<_>>().join("; "));
     let nodes = node.store.nodes().into_iter();

@@ -61,6 +61,8 @@ struct Figures {
     pub send_results: BTreeMap<String, u64>,
     /// The last changes of keys that decide what may be lost.
     pub setting_changes: Vec<String>,
+    /// The last changes of the replicas in sync.
+    pub in_sync_changes: Vec<String>,
     /// Client addresses of the group's nodes, as far as this one knows them.
     pub addresses: Vec<String>,
 }
@@ -176,11 +178,8 @@ fn figures(body: &[u8]) -> Option<Figures> {
                 Some((status.to_string(), count.parse().ok()?))
             })
             .collect(),
-        setting_changes: text("settingChanges")
-            .split("; ")
-            .filter(|change| !change.is_empty())
-            .map(str::to_string)
-            .collect(),
+        setting_changes: sentences(&text("settingChanges")),
+        in_sync_changes: sentences(&text("inSyncChanges")),
         addresses: text("raftAddresses")
             .split(';')
             .filter_map(|node| Some(node.split_once('=')?.1.to_string()))
@@ -352,10 +351,17 @@ fn watched_lines(leader: &Figures) -> String {
             "  {in_sync} in sync; {seconds:.1} s without writes since it was started; senders were told: {results}\n"
         ));
     }
+    for change in &leader.in_sync_changes {
+        text.push_str(&format!("  {change}\n"));
+    }
     for change in &leader.setting_changes {
         text.push_str(&format!("  setting changed: {change}\n"));
     }
     text
+}
+
+fn sentences(list: &str) -> Vec<String> {
+    list.split_terminator("; ").map(str::to_string).collect()
 }
 
 #[cfg(test)]

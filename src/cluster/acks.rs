@@ -2,10 +2,11 @@
 //!
 //! The log gives every message a majority first. Whatever a policy asks for comes on top of that.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use chrono::DateTime;
 use futures_util::StreamExt;
 use quorumlog_raft::{EntryId, Group, InSync, NodeId, NodeName, Role};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -19,6 +20,8 @@ use crate::protocol::frame::Reply;
 const LOOK_AGAIN: Duration = Duration::from_millis(1);
 /// How often changes are looked for that come without a message: a replica that falls silent.
 const WATCH_EVERY: Duration = Duration::from_millis(100);
+/// Changes of the replicas in sync that are remembered.
+const CHANGES_MAX: usize = 8;
 
 /// What the policy asks for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +80,8 @@ struct Seen {
     in_sync: BTreeSet<NodeId>,
     /// Since when there have been too few.
     too_few_since: Option<Instant>,
+    /// In words, the oldest first.
+    changes: VecDeque<String>,
 }
 
 impl Acks {
@@ -85,6 +90,7 @@ impl Acks {
             at: Instant::now() - LOOK_AGAIN,
             in_sync: BTreeSet::new(),
             too_few_since: None,
+            changes: VecDeque::new(),
         };
         Acks {
             group,
@@ -205,22 +211,61 @@ impl Acks {
             sleep(WATCH_EVERY).await;
             let now = self.in_sync();
             if now != last && !now.is_empty() {
-                let members = BTreeSet::from_iter(self.group.view().borrow().members.clone());
-                let (there, gone) = (names(&now), names(&members - &now));
-                let majority = self.majority();
-                let writes = match self.need(now.len()) {
-                    _ if now.len() < majority => "refused".to_string(),
-                    Need::Refuse => "refused".to_string(),
-                    Need::AllInSync => format!("acknowledged by {}", now.len()),
-                    Need::Copies(copies) if copies.max(majority) > now.len() => {
-                        "stored, and answered with SLAVE_NOT_AVAILABLE".to_string()
-                    }
-                    Need::Copies(copies) => format!("acknowledged by {}", copies.max(majority)),
-                };
-                let (there, gone) = (there.join(" "), gone.join(" "));
-                tracing::info!(in_sync = %there, %gone, %writes, "replicas in sync");
+                self.tell(&now);
             }
             last = now;
+        }
+    }
+
+    /// The last changes of the replicas in sync while this process led, the oldest first.
+    pub fn changes(&self) -> Vec<String> {
+        self.look(|seen| seen.changes.iter().cloned().collect())
+    }
+
+    fn tell(&self, now: &BTreeSet<NodeId>) {
+        let majority = self.majority();
+        let writes = match self.need(now.len()) {
+            _ if now.len() < majority => "refused".to_string(),
+            Need::Refuse => "refused".to_string(),
+            Need::AllInSync => format!("acknowledged by {}", now.len()),
+            Need::Copies(copies) if copies.max(majority) > now.len() => {
+                "stored, and answered with SLAVE_NOT_AVAILABLE".to_string()
+            }
+            Need::Copies(copies) => format!("acknowledged by {}", copies.max(majority)),
+        };
+        let members = self.group.view().borrow().members.clone();
+        let gone = members.into_iter().filter(|node| !now.contains(node));
+        let gone: Vec<String> = gone
+            .map(|node| format!("{} ({})", NodeName(node), self.why_gone(node)))
+            .collect();
+        let (there, gone) = (
+            names(now).join(" "),
+            if gone.is_empty() {
+                "none".to_string()
+            } else {
+                gone.join(" ")
+            },
+        );
+        tracing::info!(in_sync = %there, %gone, %writes, "replicas in sync");
+        let at =
+            DateTime::from_timestamp_millis(self.group.env().clock.wall_ms()).unwrap_or_default();
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        if seen.changes.len() == CHANGES_MAX {
+            seen.changes.pop_front();
+        }
+        seen.changes.push_back(format!(
+            "{} in sync: {there}, gone: {gone}, writes: {writes}",
+            at.format("%F %TZ")
+        ));
+    }
+
+    fn why_gone(&self, node: NodeId) -> String {
+        match self.group.lag(node) {
+            _ if self.group.silent(Duration::from_nanos(1)).contains(&node) => {
+                "not connected".to_string()
+            }
+            lag if lag >= self.policy.behind_max => format!("{lag} bytes behind"),
+            _ => "does not answer".to_string(),
         }
     }
 }

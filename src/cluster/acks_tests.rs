@@ -47,6 +47,7 @@ fn read(text: &str) -> ReplicaKeys {
             "enableAutoInSyncReplicas" => keys.auto = value == "true",
             "enableControllerMode" => keys.controller = value == "true",
             "allAckInSyncStateSet" => keys.all = value == "true",
+            "haMaxGapNotInSync" | "slaveTimeout" => {}
             other => panic!("{other}"),
         }
     }
@@ -62,7 +63,7 @@ fn the_keys_mean_what_they_mean_to_rocketmq() {
     let mut checked = 0;
     for row in rows {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-        let [keys, in_sync, waits, expected] = cells[..] else {
+        let [keys, in_sync, waits, expected, ..] = cells[..] else {
             panic!("{row}")
         };
         let expected = match expected {

@@ -72,7 +72,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
     (
         "enableElectUncleanMaster",
         "a replica without all acknowledged messages never leads here",
-        "Remove the key",
+        "Remove the key. Where the disks of a majority are lost for good, start the emptied nodes once with `quorumlog serve --accept-empty`",
     ),
     (
         "duplicationEnable",

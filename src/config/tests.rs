@@ -549,7 +549,9 @@ fn the_files_to_copy_load_without_a_warning() {
     }
     assert_eq!(load("single.conf").group.peers.len(), 1);
     assert_eq!(load("controller.conf").group.peers.len(), 3);
-    assert_eq!(load("master.conf").part, Some(Part::Master));
+    for mode in ["", "-async", "-quorum", "-adaptive"] {
+        assert_eq!(load(&format!("master{mode}.conf")).part, Some(Part::Master));
+    }
     let slave = Some(Part::Slave { broker_id: 1 });
     assert_eq!(load("slave.conf").part, slave);
 }

@@ -199,4 +199,9 @@ async fn operators_see_who_is_in_sync() {
         assert!(begun.elapsed() < Duration::from_secs(60), "{states}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+    let gone = format!("n{} (not connected)", (at + 1) % cluster.len());
+    crate::common::pair::until("the change is told with its reason", async || {
+        leader.runtime_info().await.expect("an answer")["inSyncChanges"].contains(&gone)
+    })
+    .await;
 }

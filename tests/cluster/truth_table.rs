@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quorumlog_chaos::wire::{Connection, Topic, code};
+use futures_util::{StreamExt, stream};
+use quorumlog_chaos::wire::{Connection, Message, SendOptions, Topic, code};
 use tokio::time::sleep;
 
 use crate::common::free_port;
@@ -19,6 +20,10 @@ const AT_ONCE: usize = 3;
 struct Row {
     in_sync: usize,
     waits: bool,
+    /// Those that are not in sync are far behind, and not dead.
+    lagging: bool,
+    /// So many of those in sync stand still.
+    paused: usize,
     /// With a code, or refused.
     told: Option<i32>,
 }
@@ -42,11 +47,20 @@ fn table() -> BTreeMap<String, Vec<Row>> {
     let text = conf("truth-table.txt");
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let in_sync = cells[1].parse().expect("a number");
+        let in_sync: usize = cells[1].parse().expect("a number");
+        let paused = match cells.get(4) {
+            Some(&"paused") => in_sync + 1 - cells[3].parse().unwrap_or(in_sync),
+            _ => 0,
+        };
         let row = Row {
             in_sync,
             waits: cells[2] == "yes",
-            told: told(is_elected(cells[0]), in_sync, cells[3]),
+            lagging: cells.get(4) == Some(&"lagging"),
+            paused,
+            told: match paused {
+                0 => told(is_elected(cells[0]), in_sync, cells[3]),
+                _ => Some(code::FLUSH_SLAVE_TIMEOUT),
+            },
         };
         table.entry(cells[0].to_string()).or_default().push(row);
     }
@@ -86,6 +100,16 @@ async fn until_in_sync(leader: &Connection, wanted: usize) {
     }
 }
 
+async fn write_beyond_the_gap(leader: &Connection) {
+    let large = Message::new(TOPIC, 0, "", vec![7; 1 << 20]).with_property("WAIT", "false");
+    for _ in 0..9 {
+        leader
+            .call(SendOptions::default().request(&large))
+            .await
+            .expect("it waits for no slave");
+    }
+}
+
 async fn try_out(keys: String, rows: Vec<Row>) {
     let mut group = start(&keys).await;
     let at = group.master_of(BROKERS).await;
@@ -98,11 +122,21 @@ async fn try_out(keys: String, rows: Vec<Row>) {
     let mut others: Vec<usize> = (0..BROKERS).filter(|other| *other != at).collect();
     for (number, row) in rows.iter().enumerate() {
         while others.len() + 1 > row.in_sync {
-            group.kill(others.pop().expect("another broker"));
+            let other = others.pop().expect("another broker");
+            match row.lagging {
+                true => group.pause(other),
+                false => group.kill(other),
+            }
+        }
+        if row.lagging {
+            write_beyond_the_gap(&leader).await;
         }
         until_in_sync(&leader, row.in_sync).await;
         // Until its lease ends, a leader that lost its majority cannot know it.
         sleep(LEASE).await;
+        others[..row.paused]
+            .iter()
+            .for_each(|other| group.pause(*other));
         let found = send_with(&leader, TOPIC, &number.to_string(), row.waits).await;
         assert_eq!(found, row.told, "{keys}, {} in sync", row.in_sync);
     }
@@ -110,14 +144,12 @@ async fn try_out(keys: String, rows: Vec<Row>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn real_brokers_do_what_the_table_says() {
-    let mut table: Vec<_> = table().into_iter().collect();
-    while !table.is_empty() {
-        let some = table.split_off(table.len().saturating_sub(AT_ONCE));
-        let tried = some
-            .into_iter()
-            .map(|(keys, rows)| tokio::spawn(try_out(keys, rows)));
-        for tried in tried.collect::<Vec<_>>() {
-            tried.await.expect("as the table says");
-        }
-    }
+    let tried = async |(keys, rows)| {
+        tokio::spawn(try_out(keys, rows))
+            .await
+            .expect("as the table says")
+    };
+    stream::iter(table())
+        .for_each_concurrent(AT_ONCE, tried)
+        .await;
 }

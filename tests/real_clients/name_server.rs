@@ -4,7 +4,9 @@
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use quorumlog_chaos::wire::{Connection, Route};
+use quorumlog_chaos::retry::retry;
+use quorumlog_chaos::wire::{Connection, Frame, Route, Topic};
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::common::{BROKER, Cluster, Setup, free_port};
@@ -13,9 +15,9 @@ use crate::script::{Script, java_libraries};
 const TOPIC: &str = "registered";
 const PATIENCE: Duration = Duration::from_secs(60);
 
-struct NameServer(Child);
+struct RocketMq(Child);
 
-impl Drop for NameServer {
+impl Drop for RocketMq {
     fn drop(&mut self) {
         // It may have ended by itself; both calls fail then.
         let _ended = self.0.kill();
@@ -23,13 +25,17 @@ impl Drop for NameServer {
     }
 }
 
-fn start(port: u16, dir: &std::path::Path) -> NameServer {
-    let conf = dir.join("namesrv.conf");
-    std::fs::write(&conf, format!("listenPort={port}\n")).expect("a file");
+/// RocketMQ's name server or broker, by its main class.
+fn start(class: &str, keys: &str, dir: &std::path::Path) -> RocketMq {
+    let conf = dir.join(format!("{class}.conf"));
+    std::fs::write(&conf, keys).expect("a file");
+    let opened = ["java.nio", "sun.nio.ch", "jdk.internal.ref"];
     let process = Command::new("java")
-        .args(["-Xmx256m", "-cp"])
+        .args(opened.map(|package| format!("--add-opens=java.base/{package}=ALL-UNNAMED")))
+        .arg(format!("-Duser.home={}", dir.display()))
+        .args(["-XX:TieredStopAtLevel=1", "-Xmx512m", "-cp"])
         .arg(java_libraries())
-        .arg("org.apache.rocketmq.namesrv.NamesrvStartup")
+        .arg(format!("org.apache.rocketmq.{class}"))
         .arg("-c")
         .arg(conf)
         .env("ROCKETMQ_HOME", dir)
@@ -37,7 +43,7 @@ fn start(port: u16, dir: &std::path::Path) -> NameServer {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
-    NameServer(process.expect("java"))
+    RocketMq(process.expect("java"))
 }
 
 /// The topic's route, once it names this address as the leader's.
@@ -60,7 +66,11 @@ async fn route_to(name_server: &Connection, leader: &str) -> Route {
 async fn a_real_name_server_knows_the_leader_and_its_successor() {
     let port = free_port();
     let dir = tempfile::tempdir().expect("a directory");
-    let _name_server = start(port, dir.path());
+    let _name_server = start(
+        "namesrv.NamesrvStartup",
+        &format!("listenPort={port}\n"),
+        dir.path(),
+    );
     let address = format!("127.0.0.1:{port}");
     let setup = Setup::default().with("namesrvAddr", &address);
     let mut cluster = Cluster::start_with(setup).await;
@@ -117,4 +127,55 @@ async fn a_real_name_server_knows_the_leader_and_its_successor() {
         new.filter(|row| row["reply"]["code"] == 0).count() > 100
     });
     client.finish();
+    shares_a_topic_with_a_real_broker(&cluster, &name_server, dir.path()).await;
+}
+
+async fn shares_a_topic_with_a_real_broker(
+    cluster: &Cluster,
+    name_server: &Connection,
+    dir: &std::path::Path,
+) {
+    // It listens two ports below, too.
+    let port = free_port() + 2;
+    let keys = format!(
+        "brokerName=real\nbrokerIP1=127.0.0.1\nlistenPort={port}\nhaListenPort=0\nnamesrvAddr={}\ntimerWheelEnable=false\n",
+        name_server.peer()
+    );
+    let _broker = start("broker.BrokerStartup", &keys, dir);
+    let in_route = retry(2 * PATIENCE, Duration::from_millis(500), async || {
+        let real = Connection::open(([127, 0, 0, 1], port).into(), PATIENCE)
+            .await
+            .map_err(drop)?;
+        real.create_topic(&Topic::new(TOPIC, 2))
+            .await
+            .map_err(drop)?;
+        name_server
+            .route(TOPIC)
+            .await
+            .ok()
+            .filter(|route| route.broker("real").is_some())
+            .ok_or(())
+    });
+    assert!(
+        in_route
+            .await
+            .expect("the real broker in the route")
+            .broker(BROKER)
+            .is_some()
+    );
+    // A client asks any one broker for its queues.
+    let query = json!({"topic": TOPIC, "consumerGroup": "g", "clientId": "c", "messageModel": "BROADCASTING"});
+    let assigned = retry(PATIENCE, Duration::from_millis(100), async || {
+        let reply = cluster
+            .connect_leader()
+            .await
+            .call(Frame::request(400).with_body(query.to_string()))
+            .await;
+        let body: Value = serde_json::from_slice(&reply.map_err(drop)?.body).expect("JSON");
+        body["messageQueueAssignments"]
+            .as_array()
+            .map(Vec::len)
+            .ok_or(())
+    });
+    assert_eq!(assigned.await, Ok(4 + 2));
 }

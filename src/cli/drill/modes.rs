@@ -189,8 +189,9 @@ async fn drill(mode: &Mode) -> Result<Drilled, CliError> {
         let upto = lock(&sent).len();
         brokers.mend(step, leader).await?;
         let sends: Vec<Sent> = lock(&sent)[from..upto].to_vec();
-        let (missing, there) = brokers.compare(&sends).await?;
-        held &= there == 0 && (missing == 0 || mode.may_lose);
+        let (missing, there, end) = brokers.compare(&sends).await?;
+        let is_behind = sends.iter().any(|sent| sent.offset >= Some(end));
+        held &= !is_behind && there == 0 && (missing == 0 || mode.may_lose);
         let fate = match (missing, there) {
             (0, 0) => "nothing lost".to_string(),
             (missing, 0) => format!("{missing} acknowledged lost"),
@@ -201,7 +202,10 @@ async fn drill(mode: &Mode) -> Result<Drilled, CliError> {
             name.to_string(),
             outage(&sends, span),
             told(&sends),
-            fate,
+            format!(
+                "{fate}, offsets {}",
+                if is_behind { "behind" } else { "not behind" }
+            ),
         ]);
     }
     sender.abort();
@@ -212,6 +216,8 @@ async fn drill(mode: &Mode) -> Result<Drilled, CliError> {
 struct Sent {
     key: String,
     outcome: Outcome,
+    /// Where its sender was told that it is.
+    offset: Option<i64>,
     ended: Instant,
 }
 
@@ -279,7 +285,9 @@ async fn send_on(name_server: SocketAddr, sent: Arc<Mutex<Vec<Sent>>>) {
             number += 1;
             let key = format!("m{number}");
             let message = Message::new(TOPIC, 0, &key, key.clone());
-            let outcome = match leader.send(&message, &SendOptions::default()).await {
+            let told = leader.send(&message, &SendOptions::default()).await;
+            let offset = told.stored().map(|stored| stored.offset);
+            let outcome = match told {
                 SendOutcome::Ok(stored) => match stored.code {
                     10..=11 => Outcome::SlaveNotAvailable,
                     12 => Outcome::FlushSlaveTimeout,
@@ -292,6 +300,7 @@ async fn send_on(name_server: SocketAddr, sent: Arc<Mutex<Vec<Sent>>>) {
             lock(&sent).push(Sent {
                 key,
                 outcome,
+                offset,
                 ended,
             });
             if outcome >= Outcome::Refused {
@@ -543,8 +552,8 @@ impl<'a> Brokers<'a> {
         }
     }
 
-    /// How many acknowledged messages are missing, and how many refused ones are there.
-    async fn compare(&self, sends: &[Sent]) -> Result<(usize, usize), CliError> {
+    /// How many acknowledged messages are missing, how many refused ones are there, and where the queue ends.
+    async fn compare(&self, sends: &[Sent]) -> Result<(usize, usize, i64), CliError> {
         let failed = |error| CliError::new(format!("the messages cannot be read: {error}"));
         let leader = self.connect(self.leader().await?).await?;
         let end = leader.max_offset(TOPIC, 0).await.map_err(failed)?;
@@ -558,7 +567,11 @@ impl<'a> Brokers<'a> {
             of.filter(|sent| there.contains(sent.key.as_str()) == is_there)
                 .count()
         };
-        Ok((count(Outcome::Ok, false), count(Outcome::Refused, true)))
+        Ok((
+            count(Outcome::Ok, false),
+            count(Outcome::Refused, true),
+            end,
+        ))
     }
 }
 
