@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::held_pulls::{ANY_QUEUE, HeldPull};
 use super::node::Node;
 use super::pop_rules::{self as rules, Given};
-use super::pop_turns::Turn;
+use super::pop_turns::{Line, Turn};
 use super::pull::{HELD_FRAME_BYTES_MAX, TIME_LIMIT, read_queue, unreadable};
 use super::pull_rules::{check_access, check_queue};
 use super::subscription::compile;
@@ -90,15 +90,13 @@ async fn pop(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         )
             .into());
     };
-    let PopRequest {
-        group,
-        topic,
-        queue,
-        ..
-    } = plan.asked;
-    let mut turn = node.pop_turns.enter(&node.held_pulls, group, topic, queue);
+    let mut turn = node.pop_turns.enter(&node.held_pulls, &plan.asked);
     while let Some(claims) = plan.claim(&mut turn, &held, limits.messages_max).await {
-        let (takes, messages) = plan.read(claims, limits, &filter).await?;
+        // Others wait for the queues that it has claimed.
+        let Ok(read) = timeout(REPLY_WITHIN, plan.read(claims, limits, &filter)).await else {
+            break;
+        };
+        let (takes, messages) = read?;
         let pop = plan.pop_now(invisible_ms);
         let given = match take(node, &pop, takes, messages).await {
             Ok(given) => given,
@@ -207,9 +205,10 @@ async fn notification(node: &Node, request: &Request) -> Result<Reply, Refusal> 
         }
         Err(visible_ms)
     };
+    let turn = node.pop_turns.enter(&node.held_pulls, &plan.asked);
     let held = plan.hold();
     let has_message = match &held {
-        Some(held) => plan.while_held(plan.wait_for(held, look)).await.is_some(),
+        Some(held) => plan.wait_for(&turn.line, held, look).await.is_some(),
         None => look().is_ok(),
     };
     Ok(Reply::new(response::SUCCESS)
@@ -217,19 +216,29 @@ async fn notification(node: &Node, request: &Request) -> Result<Reply, Refusal> 
         .with("pollingFull", held.is_none()))
 }
 
+/// The queues that a request means, if its group may consume them.
+fn queues_of(
+    node: &Node,
+    request: &Request,
+    asked: &PopRequest<'_>,
+) -> Result<Range<i32>, Refusal> {
+    let (group, topic) = (node.store.group(asked.group), node.store.topic(asked.topic));
+    let (_, topic) = check_access(asked.group, asked.topic, group, topic)?;
+    let queues = match asked.queue {
+        ..0 => 0..topic.read_queues as i32,
+        queue => {
+            check_queue(queue, &topic, &request.client_address)?;
+            queue..queue + 1
+        }
+    };
+    Ok(queues)
+}
+
 impl<'a> Plan<'a> {
     async fn check(node: &'a Node, request: &'a Request) -> Result<Plan<'a>, Refusal> {
         let asked = PopRequest::read(&request.frame.header.ext)?;
         node.ensure_group(asked.group, request).await?;
-        let (group, topic) = (node.store.group(asked.group), node.store.topic(asked.topic));
-        let (_, topic) = check_access(asked.group, asked.topic, group, topic)?;
-        let queues = match asked.queue {
-            ..0 => 0..topic.read_queues as i32,
-            queue => {
-                check_queue(queue, &topic, &request.client_address)?;
-                queue..queue + 1
-            }
-        };
+        let queues = queues_of(node, request, &asked)?;
         let hold = match request.frame.raw.len() <= HELD_FRAME_BYTES_MAX {
             true => hold_wanted(request).min(request.hold_max),
             false => Duration::ZERO,
@@ -289,10 +298,12 @@ impl<'a> Plan<'a> {
     /// A new group begins at the first message, if it asks for that or the queue is young; else at the last (RocketMQ).
     async fn ensure_offsets(&self, init_mode: i32) -> Result<(), Refusal> {
         let (store, PopRequest { group, topic, .. }) = (&self.node.store, self.asked);
-        let new = self
-            .queues
-            .clone()
-            .filter(|queue| store.consumer_offset(group, topic, *queue).is_none());
+        let new = self.queues.clone().filter(|&queue| {
+            let end = || store.queue_bounds(topic, queue).map_or(0, |(_, end)| end);
+            store
+                .consumer_offset(group, topic, queue)
+                .is_none_or(|offset| offset > end())
+        });
         let first_offset = |queue| {
             let (min, end) = store.queue_bounds(topic, queue).unwrap_or((0, 0));
             let behind = store.bytes_behind(topic, queue, min).unwrap_or(0);
@@ -330,34 +341,61 @@ impl<'a> Plan<'a> {
         wanted: usize,
     ) -> Option<Vec<(i32, Available)>> {
         let line = turn.line.clone();
-        let mut look = || turn.claim(wanted, || self.available());
-        self.while_held(async {
-            // What a client does not read would be invisible to the others.
+        self.wait_for(&line, held, || {
+            // Its offsets are gone where the topic was deleted and made again.
+            let has_offset = self.queues.clone().take(1).all(|queue| {
+                self.node
+                    .store
+                    .pop_offset(self.asked.group, self.asked.topic, queue)
+                    .is_some()
+            });
+            match has_offset {
+                true => turn.claim(wanted, || self.available()).map(Some),
+                false => Ok(None),
+            }
+        })
+        .await?
+    }
+
+    /// Whether the checks would come to the same now, and the client reads: what it does not would be invisible to the others.
+    fn is_current(&self) -> bool {
+        queues_of(self.node, self.request, &self.asked).is_ok_and(|queues| queues == self.queues)
+            && !self
+                .request
+                .client
+                .as_ref()
+                .is_some_and(|client| client.is_backlogged())
+    }
+
+    /// Looks once. As the first in its line it looks again whenever a queue has changed, and at the time that `look` has named.
+    async fn wait_for<T>(
+        &self,
+        line: &Line,
+        held: &HeldPull,
+        mut look: impl FnMut() -> Result<T, i64>,
+    ) -> Option<T> {
+        let waiting = async {
             if let Some(client) = &self.request.client {
                 client.wait_drained().await;
             }
-            if let Ok(claims) = look() {
-                return claims;
+            if let Ok(found) = look() {
+                return Some(found);
             }
             let _first = line.lock().await;
-            self.wait_for(held, look).await
-        })
-        .await
-    }
-
-    /// Looks again whenever a queue has changed, and at the time that `look` has named.
-    async fn wait_for<T>(&self, held: &HeldPull, mut look: impl FnMut() -> Result<T, i64>) -> T {
-        loop {
-            let changed = held.grown();
-            let wait_ms = match look() {
-                Ok(found) => return found,
-                Err(visible_ms) => visible_ms.saturating_sub(self.node.now_ms()).max(1),
-            };
-            tokio::select! {
-                () = changed => {}
-                () = sleep(Duration::from_millis(wait_ms as u64).min(HOLD_MAX)) => {}
+            while self.is_current() {
+                let changed = held.grown();
+                let wait_ms = match look() {
+                    Ok(found) => return Some(found),
+                    Err(visible_ms) => visible_ms.saturating_sub(self.node.now_ms()).max(1),
+                };
+                tokio::select! {
+                    () = changed => {}
+                    () = sleep(Duration::from_millis(wait_ms as u64).min(HOLD_MAX)) => {}
+                }
             }
-        }
+            None
+        };
+        self.while_held(waiting).await?
     }
 
     /// `None`: its time is up, or the client should ask another node.

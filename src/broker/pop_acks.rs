@@ -65,13 +65,17 @@ fn acknowledge_batch(node: &Node, request: &Request) -> Result<Prepared, Refusal
             offsets,
             pop_ms: ack.pop_ms,
         };
-        check(node, request, &receipt)?;
         receipts.push(receipt);
     }
-    match receipts.is_empty() {
-        true => Err((response::NO_MESSAGE, "acks is empty".to_string()).into()),
-        false => Ok(Command::Acknowledge(receipts).into()),
+    // One that is wrong does not undo the others.
+    let mut refusal = Refusal::from((response::NO_MESSAGE, "acks is empty".to_string()));
+    for receipt in &receipts {
+        match check(node, request, receipt) {
+            Ok(()) => return Ok(Command::Acknowledge(receipts).into()),
+            Err(wrong) => refusal = wrong,
+        }
     }
+    Err(refusal)
 }
 
 fn change_invisible_time(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
@@ -147,7 +151,8 @@ fn answer(
         node.held_pulls.wake(&receipt.topic, receipt.queue);
     }
     if outcome != WriteOutcome::Command(CommandOutcome::Done) {
-        let remark = "the receipt counts no more: its message was acknowledged, or popped again";
+        let remark =
+            "a receipt does not count: its message was acknowledged, popped again, or never popped";
         return Err((response::NO_MESSAGE, remark.to_string()).into());
     }
     let reply = Reply::new(response::SUCCESS);

@@ -5,10 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::held_pulls::{ANY_QUEUE, HeldPulls};
+use crate::protocol::pop::PopRequest;
 use crate::store::popped::Available;
 
 /// Group and topic.
 type Key = (String, String);
+/// Of those that wait for the same, only the first one looks.
+pub type Line = Arc<tokio::sync::Mutex<()>>;
 
 #[derive(Default)]
 pub struct PopTurns(Mutex<BTreeMap<Key, Pops>>);
@@ -18,8 +21,8 @@ struct Pops {
     count: usize,
     /// Queues that a pop is reading, or waits for the log with.
     busy: BTreeSet<i32>,
-    /// Of those that wait for the same queue, or for any, only the first one looks.
-    lines: BTreeMap<i32, Arc<tokio::sync::Mutex<()>>>,
+    /// By queue, and whether they are orderly.
+    lines: BTreeMap<(i32, bool), Line>,
 }
 
 /// One pop under way.
@@ -28,7 +31,7 @@ pub struct Turn<'a> {
     held: &'a HeldPulls,
     key: Key,
     claimed: Vec<i32>,
-    pub line: Arc<tokio::sync::Mutex<()>>,
+    pub line: Line,
 }
 
 impl PopTurns {
@@ -36,18 +39,16 @@ impl PopTurns {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn enter<'a>(
-        &'a self,
-        held: &'a HeldPulls,
-        group: &str,
-        topic: &str,
-        queue: i32,
-    ) -> Turn<'a> {
-        let key = (group.to_string(), topic.to_string());
+    pub fn enter<'a>(&'a self, held: &'a HeldPulls, asked: &PopRequest<'_>) -> Turn<'a> {
+        let key = (asked.group.to_string(), asked.topic.to_string());
         let mut all = self.lock();
         let pops = all.entry(key.clone()).or_default();
         pops.count += 1;
-        let line = pops.lines.entry(queue.max(ANY_QUEUE)).or_default().clone();
+        let line = pops
+            .lines
+            .entry((asked.queue.max(ANY_QUEUE), asked.orderly))
+            .or_default()
+            .clone();
         Turn {
             turns: self,
             held,
@@ -124,10 +125,17 @@ mod tests {
     #[test]
     fn two_pops_get_different_queues_and_nothing_is_kept_of_them() {
         let (turns, held) = (PopTurns::default(), HeldPulls::default());
+        let asked = PopRequest {
+            group: "g",
+            topic: "t",
+            queue: ANY_QUEUE,
+            poll_ms: 0,
+            orderly: false,
+            attempt: None,
+        };
         let new = || Available::New { from: 0, count: 5 };
         let available = || vec![(0, new()), (1, Available::NotBefore(7)), (2, new())];
-        let [mut first, mut second, mut third] =
-            [0; 3].map(|_| turns.enter(&held, "g", "t", ANY_QUEUE));
+        let [mut first, mut second, mut third] = [0; 3].map(|_| turns.enter(&held, &asked));
         assert_eq!(first.claim(5, available), Ok(vec![(0, new())]));
         assert_eq!(second.claim(32, available), Ok(vec![(2, new())]));
         assert_eq!(third.claim(32, available), Err(7));

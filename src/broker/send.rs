@@ -262,7 +262,7 @@ fn batch(
     let each = items.iter().map(|item| Message {
         flag: item.flag,
         // An item's own, as it came: nothing is added to the messages of a batch.
-        properties: body.slice_ref(item.properties),
+        properties: rules::without_receipt(body.slice_ref(item.properties)),
         body: body.slice_ref(item.body),
     });
     let messages = Messages {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorumlog_raft::NodeId;
 
 use crate::cluster::proposer::WRITE_BYTES_MAX;
@@ -9,7 +10,7 @@ use crate::cluster::refusal::Refusal;
 use crate::config::{Config, TimerKeys};
 use crate::protocol::codes::response;
 use crate::protocol::message::{
-    BatchItem, NewRecord, PROPERTIES_BYTES_MAX, Properties, SYS_FLAG_PREPARED,
+    BatchItem, NewRecord, PROPERTIES_BYTES_MAX, Properties, SYS_FLAG_PREPARED, SYS_FLAG_ROLLBACK,
     SYS_FLAG_TRANSACTION_MASK, property, push_property,
 };
 use crate::protocol::names;
@@ -198,6 +199,9 @@ pub fn hold<'a>(
 ) -> Result<Option<Hold<'a>>, Refused> {
     let illegal = |remark: &str| Err((response::MESSAGE_ILLEGAL, remark.to_string()));
     let properties = Properties(send.properties.as_bytes());
+    if send.sys_flag & SYS_FLAG_TRANSACTION_MASK == SYS_FLAG_ROLLBACK {
+        return illegal("sysFlag says that the message is rolled back: no consumer would get it");
+    }
     let delay = match delay_level(found.delay, &config.delay_levels)? {
         Some(level) => Some(Hold::Level(level)),
         None if found.timer => timer(properties, &config.timers, came_ms, now_ms)?,
@@ -221,9 +225,12 @@ pub fn hold<'a>(
     let group = properties
         .value(property::PGROUP)
         .unwrap_or(send.producer_group);
-    if group.is_empty() || group.len() > names::RETRY_TOPIC_CHARS_MAX {
+    if group.is_empty()
+        || group.contains(char::is_control)
+        || group.len() > names::RETRY_TOPIC_CHARS_MAX
+    {
         return illegal(
-            "a transactional message needs its producer group (PGROUP), of 255 bytes at most",
+            "a transactional message needs its producer group (PGROUP), of 255 printable bytes at most",
         );
     }
     Ok(Some(Hold::Half { group }))
@@ -431,6 +438,21 @@ pub fn stored_properties(
     }
     push_hold(&mut out, destination);
     out
+}
+
+/// A client that pops a message with an old `POP_CK` would acknowledge another one with it.
+pub fn without_receipt(properties: Bytes) -> Bytes {
+    if Properties(&properties).value(property::POP_CK).is_none() {
+        return properties;
+    }
+    let mut out = Vec::new();
+    for (name, value) in Properties(&properties)
+        .iter()
+        .filter(|(name, _)| *name != property::POP_CK)
+    {
+        push_property(&mut out, name, value);
+    }
+    out.into()
 }
 
 /// Appends what a message that waits needs to find its way.

@@ -168,6 +168,8 @@ fn a_message_waits_for_what_the_table_says() {
         // configuration, properties, sysFlag, tries; it is 1,000 ms
         ("", "TAGS=a", 0, 0, Ok(None)),
         ("", "TRAN_MSG=true PGROUP=pg", 0, 0, half),
+        ("", "PGROUP=p=g", 4, 0, Err(13)),
+        ("", "", 12, 0, Err(13)),
         ("", "PGROUP=pg", 4, 0, half),
         ("", "TRAN_MSG=false", 8, 0, Ok(None)),
         ("", "TRAN_MSG=true DELAY=3", 0, 1, Ok(Some(Hold::Level(3)))),

@@ -95,11 +95,11 @@ fn one_topic(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 /// The settings of all topics, or of as many as are asked for: `topicSeq` says how many the client has.
 fn all_topics(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let (known, most) = page_asked_for(request, "topicSeq", "maxTopicNum")?;
-    // Before the topics, which may then be newer than the version says: whoever compares it asks again.
-    let version = node.store.applied_index();
     let topics = node.store.topics();
+    // A client begins again when the version differs between two pages.
+    let version = crc32c::crc32c(&json(&topics));
     let page: Vec<_> = topics.iter().skip(known).take(most).map(settings).collect();
-    let body = topic_table(&page, version, node.wall_ms());
+    let body = topic_table(&page, version.into(), 0);
     let reply = Reply::new(response::SUCCESS).with("totalTopicNum", topics.len());
     Ok(reply.with_body(body))
 }

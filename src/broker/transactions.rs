@@ -41,6 +41,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const FOLLOWER_WAITS_MS: i64 = 1_000;
 /// A transaction is given up when no producer of its group could be asked for so long: RocketMQ's 72 hours of retention.
 const UNASKED_MAX_MS: i64 = 72 * 3_600_000;
+const PRODUCERS_BACK_WITHIN: Duration = Duration::from_secs(600);
+const IMMUNITY_MAX: Duration = Duration::from_millis(UNASKED_MAX_MS as u64);
 
 async fn end(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let ext = &request.frame.header.ext;
@@ -124,19 +126,21 @@ fn push_checks(properties: &mut Vec<u8>, checks: u32) {
 enum Step {
     Wait,
     Check,
+    CheckOrGiveUp,
     GiveUp,
 }
 
 /// What is to be done about an open transaction. Only checks that a producer was sent count.
 fn next_step(half: &Half, keys: &TransactionKeys, now_ms: i64) -> Step {
     let wait = match (half.checks, half.immunity_s) {
-        (0, Some(seconds)) => Duration::from_secs(seconds.into()),
+        (0, Some(seconds)) => Duration::from_secs(seconds.into()).min(IMMUNITY_MAX),
         (0, None) => keys.timeout,
         _ => keys.check_interval,
     };
     match now_ms - half.since_ms - wait.as_millis() as i64 {
         ..=0 => Step::Wait,
-        late_ms if half.checks >= keys.checks_max || late_ms > UNASKED_MAX_MS => Step::GiveUp,
+        _ if half.checks >= keys.checks_max => Step::GiveUp,
+        late_ms if late_ms > UNASKED_MAX_MS => Step::CheckOrGiveUp,
         _ => Step::Check,
     }
 }
@@ -164,8 +168,14 @@ async fn attend(node: &Node, halves: &[(i64, Half)]) -> Result<(), Refusal> {
     let (mut to_check, mut to_give_up) = (Vec::new(), Vec::new());
     for (offset, half) in halves {
         match next_step(half, &node.config.transactions, now_ms) {
-            Step::Check if producer_for(node, *offset, half).is_some() => {
+            Step::Check | Step::CheckOrGiveUp if producer_for(node, *offset, half).is_some() => {
                 to_check.push((*offset, half.checks))
+            }
+            // After a long outage producers must have had the time to come back.
+            Step::CheckOrGiveUp
+                if leads && !node.cluster.group.changed_within(PRODUCERS_BACK_WITHIN) =>
+            {
+                to_give_up.push(*offset)
             }
             Step::GiveUp if leads => to_give_up.push(*offset),
             _ => {}
@@ -222,13 +232,18 @@ async fn check(node: &Node, mut halves: Vec<(i64, u32)>) -> Result<(), Refusal> 
         .write(&command, Instant::now() + REPLY_WITHIN)
         .await?;
     node.cluster.group.wait_applied(applied, REPLY_WITHIN).await;
+    // All at once: the first checks make their producer look as if it did not read.
+    let mut asking = Vec::new();
     for (message, (offset, checks)) in messages.iter().zip(halves) {
         if let Some(half) = node.store.half(offset)
             && (half.checks, half.checked_by) == (checks + 1, node.id())
             && let Some(producer) = producer_for(node, offset, &half)
         {
-            ask(node, &producer, &Record::stored(message), half.checks);
+            asking.push((producer, message, half.checks));
         }
+    }
+    for (producer, message, checks) in asking {
+        ask(node, &producer, &Record::stored(message), checks);
     }
     Ok(())
 }
@@ -278,7 +293,8 @@ mod tests {
             (15, None, 30_000, Step::Wait),
             (15, None, 30_001, Step::GiveUp),
             (0, None, UNASKED_MAX_MS, Step::Check),
-            (0, None, UNASKED_MAX_MS + 6_001, Step::GiveUp),
+            (0, None, UNASKED_MAX_MS + 6_001, Step::CheckOrGiveUp),
+            (0, Some(u32::MAX), UNASKED_MAX_MS + 1, Step::Check),
         ];
         for (checks, immunity_s, now_ms, step) in table {
             let half = Half {

@@ -92,11 +92,12 @@ impl Clock {
         begin(leads, voters, self.system.wall_ms(), others)
     }
 
-    /// Brings the state's time 1 ms nearer to the wall clock.
-    pub(super) fn adjust(&self) {
+    /// Brings the state's time 1 ms nearer to the wall clock; by how much it was behind.
+    pub(super) fn adjust(&self) -> i64 {
         let wrong_ms = self.system.wall_ms() - self.now_ms();
         self.ahead_ms
             .fetch_add(wrong_ms.signum(), Ordering::Relaxed);
+        wrong_ms
     }
 }
 

@@ -17,6 +17,8 @@ const TRY_AGAIN: Duration = Duration::from_millis(50);
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 /// The state's time comes nearer to the wall clock by 1 ms in this time.
 const ADJUST_EVERY: Duration = Duration::from_secs(1);
+/// An operator is told when the two differ by more.
+const APART_MS: i64 = 5_000;
 
 /// Runs until the process ends.
 pub async fn run(cluster: Cluster) {
@@ -29,9 +31,17 @@ pub async fn run(cluster: Cluster) {
     }
     cluster.clock.set_known();
     tokio::spawn(open_session(cluster.clone()));
+    let mut was_apart = false;
     loop {
         sleep(ADJUST_EVERY).await;
-        cluster.clock.adjust();
+        let behind_ms = cluster.clock.adjust();
+        let is_apart = behind_ms.abs() > APART_MS;
+        if !std::mem::replace(&mut was_apart, is_apart) && is_apart {
+            tracing::warn!(
+                behind_ms,
+                "the group's clock and this machine's differ: timers and invisible times go by the group's (docs/protocol.md, Clocks)"
+            );
+        }
     }
 }
 

@@ -74,7 +74,12 @@ impl Change {
 
     /// Whether it waits for more replicas than a majority.
     pub fn waits(&self) -> bool {
-        matches!(self, Change::Messages(messages) if messages.waits)
+        match self {
+            Change::Messages(messages) => messages.waits,
+            // A slave that has the message and not its recall would deliver it.
+            Change::Command(Command::Recall(_)) => true,
+            _ => false,
+        }
     }
 
     /// `id`: of the request, if it has one.

@@ -154,7 +154,7 @@ pub enum Command {
         node: u64,
         halves: Vec<(i64, u32)>,
     },
-    /// Gives a group these offsets in the queues where it has none.
+    /// Gives a group these offsets in the queues where it has none. One beyond the end of its queue becomes that end.
     EnsureOffsets {
         group: String,
         topic: String,

@@ -153,11 +153,11 @@ impl Popped {
         let give = |&offset: &i64| {
             let (pop_ms, retries) = match self.messages.get(&offset) {
                 None if take.new.is_some() => (pop.pop_ms, 0),
-                Some(before) if is_repeated => (before.pop_ms, before.retries),
                 Some(before) if before.invisible_until_ms < pop.pop_ms => (
                     pop.pop_ms,
                     before.retries.saturating_add((!before.suspended).into()),
                 ),
+                Some(before) if is_repeated => (before.pop_ms, before.retries),
                 _ => return None,
             };
             let invisible_until_ms = pop.pop_ms + pop.invisible_ms;
@@ -175,11 +175,13 @@ impl Popped {
         take.offsets.iter().map(give).collect()
     }
 
-    /// A late acknowledgement counts, too. `false`: not this one, since it would let the next message of an orderly queue
+    /// A late acknowledgement counts, too. `false`: it was never popped, or this one would let the next message of an orderly queue
     /// overtake the delivery that is under way.
     pub(super) fn acknowledge(&mut self, offset: i64, pop_ms: i64) -> bool {
         let message = self.messages.get(&offset);
-        if self.orderly && message.is_some_and(|message| pop_ms < message.pop_ms) {
+        if offset >= self.next
+            || (self.orderly && message.is_some_and(|message| pop_ms < message.pop_ms))
+        {
             return false;
         }
         self.remove(offset);

@@ -118,7 +118,7 @@ fn a_suspended_delivery_and_a_repeated_attempt_are_no_retries() {
     );
     assert!(popped.hide_until(0, 1, 10, true));
     assert_eq!(
-        popped.take(&orderly(102, "b"), &again(&[0, 1])),
+        popped.take(&orderly(102, "a"), &again(&[0, 1])),
         [Some(0), Some(1)]
     );
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use super::Store;
 use super::command::{CommandOutcome, RequestMode};
 use super::popped::{Available, Pop, Popped, Receipt, Take};
-use super::state::State;
+use super::state::{State, Topic};
 
 impl State {
     /// First and next offset of a queue.
@@ -63,9 +63,9 @@ impl State {
         topic: String,
         offsets: Vec<(i32, i64)>,
     ) -> CommandOutcome {
-        if self.topics.by_name(&topic).is_none() {
+        let Some(Topic { queues, .. }) = self.topics.by_name(&topic) else {
             return CommandOutcome::NoSuchTopic;
-        }
+        };
         let known = self
             .small
             .offsets
@@ -74,7 +74,11 @@ impl State {
             .entry(topic)
             .or_default();
         for (queue, offset) in offsets {
-            known.entry(queue).or_insert(offset);
+            let known = known.entry(queue).or_insert(offset);
+            *known = queues
+                .get(&queue)
+                .map_or(0, |queue| queue.next())
+                .min(*known);
         }
         CommandOutcome::Done
     }

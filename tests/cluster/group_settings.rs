@@ -61,6 +61,12 @@ async fn the_settings_of_a_group_are_checked_and_outlive_the_leader() {
     assert_eq!(first["subscriptionGroupTable"], json!({"g": settings}));
     assert_eq!(second["subscriptionGroupTable"]["h"]["retryMaxTimes"], 16);
     assert_eq!(first["dataVersion"], second["dataVersion"]);
+    let topics = read(&broker, Frame::request(21)).await;
+    broker
+        .call(Frame::request(200).with_body(r#"{"groupName":"between"}"#))
+        .await
+        .expect("a group");
+    assert_eq!(read(&broker, Frame::request(21)).await, topics);
 }
 
 #[tokio::test(flavor = "multi_thread")]

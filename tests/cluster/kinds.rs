@@ -9,6 +9,7 @@ use quorumlog_chaos::wire::{
     Connection, Frame, Message, Popped, Pull, Record, SendOptions, decode_records,
 };
 
+use crate::common::requests::send_batch;
 use crate::common::{Cluster, Setup};
 
 const TOPIC: &str = "kinds";
@@ -168,4 +169,40 @@ async fn an_orderly_pop_waits_for_the_message_before() {
         code(&to, Frame::request(200_151).with_body(batch.to_string()))
     );
     assert_eq!(second[0].record.key(), Some("second"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_offset_beyond_the_end_and_an_old_receipt_hide_no_message() {
+    let (_cluster, to) = single(Setup::default(), 1).await;
+    let at_once = || held_pop(1).with("pollTime", 0);
+    pop(&to, at_once()).await;
+    to.commit_offset(GROUP, TOPIC, 0, 4).await.unwrap();
+    assert!(pop(&to, at_once()).await.is_empty());
+    let passed_on = message("next").with_property("POP_CK", "0 1 1 0 0 b 0 7");
+    send_batch(&to, &[passed_on], &SendOptions::default()).await;
+    let record = pop(&to, at_once()).await.remove(0).record;
+    assert_eq!(
+        (record.key(), record.property("POP_CK")),
+        (Some("next"), None)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pop_from_before_the_topic_grew_holds_up_no_later_one() {
+    let (cluster, to) = single(Setup::default(), 1).await;
+    pop(&to, held_pop(1).with("pollTime", 0)).await;
+    let later = async {
+        cluster.create_topic(TOPIC, 2).await;
+        pop(&to, held_pop(1).with("pollTime", 0)).await;
+        let sent = send(
+            &to,
+            Message {
+                queue: 1,
+                ..message("new")
+            },
+        );
+        tokio::join!(pop(&to, held_pop(1).with("pollTime", 10_000)), sent).0
+    };
+    let (earlier, later) = tokio::join!(pop(&to, held_pop(1)), later);
+    assert_eq!(earlier.len() + later.len(), 1);
 }
