@@ -1,0 +1,72 @@
+"""Makes a topic and a group at the cluster that NAMESRV_ADDR names, for clients that cannot do it themselves.
+
+Usage: admin.py NAME [MESSAGE_TYPE]
+"""
+
+import json
+import os
+import socket
+import struct
+import sys
+import time
+
+CREATE_TOPIC, GET_ROUTE, CREATE_GROUP = 17, 105, 200
+
+
+def call(address, code, body=b"", **fields):
+    """The body of the reply to one request; OSError if it fails."""
+    fields = {name: str(value) for name, value in fields.items()}
+    header = json.dumps({"code": code, "language": "JAVA", "version": 513, "opaque": 1, "extFields": fields}).encode()
+    with socket.create_connection(tuple(address.rsplit(":", 1)), timeout=30) as connection:
+        connection.sendall(struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body)
+        with connection.makefile("rb") as stream:
+            frame = stream.read(int.from_bytes(stream.read(4), "big"))
+    if not frame:
+        raise OSError(f"{address} closed the connection after request {code}")
+    end = 4 + int.from_bytes(frame[1:4], "big")
+    reply = json.loads(frame[4:end])
+    if reply["code"] != 0:
+        raise OSError(f"{address} answered request {code} with {reply['code']}: {reply.get('remark')}")
+    return frame[end:]
+
+
+def patiently(attempt, seconds=60):
+    """Repeats `attempt` while it raises OSError."""
+    deadline = time.monotonic() + seconds
+    while True:
+        try:
+            return attempt()
+        except OSError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.1)
+
+
+def master(topic="TBW102", fronts=0):
+    """The cluster's name and the master's address, if every name server has them in the topic's route."""
+    for server in os.environ["NAMESRV_ADDR"].split(";"):
+        route = json.loads(call(server, GET_ROUTE, topic=topic))
+        if len(route["brokerDatas"]) <= fronts:
+            raise OSError(f"{server} does not know all {fronts} write fronts")
+        # A write front's name is the group's with an ending.
+        broker = min(route["brokerDatas"], key=lambda broker: broker["brokerName"])
+        if "0" not in broker["brokerAddrs"]:
+            raise OSError(f"{server} knows no master of {broker['brokerName']}")
+    return broker["cluster"], broker["brokerAddrs"]["0"]
+
+
+def make(name, message_type="NORMAL"):
+    """Makes a topic of four queues, and a group of the same name that retries a message once."""
+    _, address = master()
+    group = {"groupName": name, "retryMaxTimes": 1, "consumeMessageOrderly": message_type == "FIFO"}
+    call(address, CREATE_GROUP, json.dumps(group).encode())
+    topics = [(name, 4, f"+message.type={message_type}"), (f"%RETRY%{name}", 1, ""), (f"%DLQ%{name}", 1, "")]
+    for topic, queues, attributes in topics:
+        call(address, CREATE_TOPIC, topic=topic, defaultTopic="TBW102", readQueueNums=queues, writeQueueNums=queues,
+             perm=6, topicFilterType="SINGLE_TAG", order="false", attributes=attributes)
+        patiently(lambda: master(topic))
+    return name
+
+
+if __name__ == "__main__":
+    make(*sys.argv[1:])

@@ -1,0 +1,177 @@
+"""The C++ client, through the Python wheel that has it inside, at the cluster that NAMESRV_ADDR names."""
+
+import ctypes
+import os
+import time
+import unittest
+import uuid
+from collections import namedtuple
+
+import admin
+from rocketmq.client import Message, Producer, PullConsumer, PushConsumer, RecvMessage, SendStatus
+from rocketmq.exceptions import ffi_check
+from rocketmq.ffi import SEND_EXCEPTION_CALLBACK, SEND_SUCCESS_CALLBACK, MessageModel, _CConsumeStatus, _CSendResult, dll
+
+# So many sends in turn reach every queue and every write front.
+ROUND = 14
+Delivery = namedtuple("Delivery", "text times at")
+# Clients live as long as the process: the library takes seconds to shut one down.
+clients = []
+
+
+def wait_for_locks(client):
+    """The wheel counts the time limit of its connections' lock from 1970, and drops a request that finds it taken."""
+    set_limit = dll._ZN8rocketmq8MQClient29setTcpTransportTryLockTimeoutEm
+    set_limit(ctypes.c_void_p(client._handle), ctypes.c_uint64(int(time.time() + 3600) * 1000))
+
+
+def started(client):
+    wait_for_locks(client)
+    client.set_namesrv_addr(os.environ["NAMESRV_ADDR"])
+    client.start()
+    clients.append(client)
+    return client
+
+
+def round_of(prefix):
+    return [f"{prefix}-{n:02}" for n in range(ROUND)]
+
+
+class ClientTest(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.producer = started(Producer("cpp-producer", timeout=30_000))
+        cls.reader = started(PullConsumer("cpp-reader"))
+
+    def setUp(self):
+        self.topic = admin.make(f"cpp-{uuid.uuid4()}")
+
+    def message(self, text, tag="tag", delay_level=0):
+        message = Message(self.topic)
+        message.set_body(text)
+        message.set_tags(tag)
+        if delay_level:
+            message.set_delay_time_level(delay_level)
+        return message
+
+    def send_round(self, prefix, **settings):
+        for text in round_of(prefix):
+            self.assertEqual(SendStatus.OK, self.producer.send_sync(self.message(text, **settings)).status)
+
+    def listen(self, expression="*", succeeds=lambda delivery: True, **settings):
+        """Starts a push consumer. The list grows by what it has succeeded with."""
+        done = []
+
+        def on_message(_consumer, handle):
+            message = RecvMessage(handle)
+            delivery = Delivery(str(message), message.reconsume_times, time.monotonic())
+            if not succeeds(delivery):
+                return _CConsumeStatus.RECONSUME_LATER.value
+            done.append(delivery)
+            return _CConsumeStatus.CONSUME_SUCCESS.value
+
+        consumer = PushConsumer(self.topic, **settings)
+        consumer.set_instance_name(str(uuid.uuid4()))
+        # The binding's own subscribe() cannot report a failed delivery.
+        ffi_check(dll.Subscribe(consumer._handle, self.topic.encode(), expression.encode()))
+        consumer._register_callback(on_message)
+        started(consumer)
+        return done
+
+    def eventually(self, expected, look):
+        deadline = time.monotonic() + 90
+        while (seen := look()) != expected and time.monotonic() < deadline:
+            time.sleep(0.1)
+        self.assertEqual(expected, seen)
+
+    def await_done(self, done, texts):
+        self.eventually(set(texts), lambda: {delivery.text for delivery in list(done)})
+
+    def await_stored(self, texts):
+        pulled = []
+
+        def pull():
+            pulled.extend(message.body for message in self.reader.pull(self.topic))
+            return sorted(pulled)
+
+        self.eventually([text.encode() for text in texts], pull)
+
+    def test_sync_and_pull(self):
+        self.send_round("m")
+        self.await_stored(round_of("m"))
+
+    def test_async(self):
+        outcomes = []
+        messages = [self.message(text) for text in round_of("m")]
+        # The library passes the result by value; the binding's own send_async() takes it for a pointer.
+        by_value = ctypes.CFUNCTYPE(None, _CSendResult)(lambda result: outcomes.append(result.sendStatus))
+        callbacks = ctypes.cast(by_value, SEND_SUCCESS_CALLBACK), SEND_EXCEPTION_CALLBACK(outcomes.append)
+        for message in messages:
+            ffi_check(dll.SendMessageAsync(self.producer._handle, message, *callbacks))
+        self.eventually([SendStatus.OK] * ROUND, lambda: list(outcomes))
+        self.await_stored(round_of("m"))
+
+    def test_one_way(self):
+        for text in round_of("m"):
+            self.producer.send_oneway(self.message(text))
+        self.await_stored(round_of("m"))
+
+    def test_batch(self):
+        messages = [self.message(text) for text in round_of("m")]
+        for n in range(0, ROUND, 2):
+            self.assertEqual(SendStatus.OK, self.producer.send_batch(messages[n:n + 2]).status)
+        self.await_stored(round_of("m"))
+
+    def test_compressed(self):
+        text = "much of the same " * 1000
+        self.producer.send_sync(self.message(text))
+        self.await_stored([text])
+
+    def test_push_by_tags(self):
+        for tag in ["red", "green", "blue"]:
+            self.send_round(tag, tag=tag)
+        self.await_done(self.listen("red || blue"), round_of("red") + round_of("blue"))
+
+    def test_broadcast(self):
+        members = [self.listen(message_model=MessageModel.BROADCASTING) for _ in range(2)]
+
+        # A member begins at the ends of the queues, whenever it gets to them.
+        def send_and_look():
+            self.send_round("m")
+            return [{delivery.text for delivery in list(done)} for done in members]
+
+        self.eventually([set(round_of("m"))] * 2, send_and_look)
+
+    def test_orderly(self):
+        keys = range(ROUND // 2)
+        for key in keys:
+            for text in round_of(key):
+                self.producer.send_orderly(self.message(text), key)
+        done = self.listen(orderly=True)
+        for key in keys:
+            self.eventually(round_of(key), lambda: [each.text for each in done if each.text.startswith(f"{key}-")])
+
+    def test_delay_level(self):
+        done = self.listen()
+        self.send_round("now")
+        self.await_done(done, round_of("now"))
+        sent = time.monotonic()
+        self.send_round("later", delay_level=1)
+        self.await_done(done, round_of("now") + round_of("later"))
+        self.assertGreater(min(each.at for each in done if each.text.startswith("later")) - sent, 0.95)
+
+    def test_retries(self):
+        self.send_round("m")
+        self.await_done(self.listen(succeeds=lambda delivery: delivery.times == 1), round_of("m"))
+
+    def test_dead_letters(self):
+        self.send_round("bad")
+        self.listen(succeeds=lambda delivery: False)
+        self.topic = f"%DLQ%{self.topic}"
+        self.await_stored(round_of("bad"))
+
+
+if __name__ == "__main__":
+    # The library writes its logs and offsets there.
+    os.environ["HOME"] = os.environ["CLIENT_HOME"]
+    os._exit(0 if unittest.main(exit=False).result.wasSuccessful() else 1)

@@ -1,0 +1,207 @@
+package clients;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.stream.Collectors.toSet;
+import static org.apache.rocketmq.client.producer.LocalTransactionState.COMMIT_MESSAGE;
+import static org.apache.rocketmq.client.producer.LocalTransactionState.ROLLBACK_MESSAGE;
+import static org.apache.rocketmq.client.producer.LocalTransactionState.UNKNOW;
+import static org.junit.jupiter.api.Assertions.assertArrayEquals;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.util.Collections;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Random;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.atomic.AtomicBoolean;
+import org.apache.rocketmq.client.producer.LocalTransactionState;
+import org.apache.rocketmq.client.producer.SendCallback;
+import org.apache.rocketmq.client.producer.SendResult;
+import org.apache.rocketmq.client.producer.SendStatus;
+import org.apache.rocketmq.client.producer.TransactionListener;
+import org.apache.rocketmq.client.producer.TransactionMQProducer;
+import org.apache.rocketmq.client.utils.MessageUtil;
+import org.apache.rocketmq.common.MQVersion;
+import org.apache.rocketmq.common.compression.CompressionType;
+import org.apache.rocketmq.common.compression.CompressorFactory;
+import org.apache.rocketmq.common.message.Message;
+import org.apache.rocketmq.common.message.MessageExt;
+import org.apache.rocketmq.common.message.MessageQueue;
+import org.apache.rocketmq.common.sysflag.MessageSysFlag;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.EnumSource;
+
+/** The ways to send, and the kinds of bodies. */
+class SendTest extends Fixture {
+    @Test
+    void sync() throws Exception {
+        var producer = producer();
+        var results = sendRound(producer, "m", message -> message.putUserProperty("city", "杭州"));
+        var used = results.stream().map(result -> result.getMessageQueue().getBrokerName());
+        var offered = producer.fetchPublishMessageQueues(topic).stream().map(MessageQueue::getBrokerName);
+        assertEquals(offered.collect(toSet()), used.collect(toSet()), "a round reaches every write front");
+        awaitStored("m");
+        for (var message : stored(topic)) {
+            var result = results.get(round("m").indexOf(message.getKeys()));
+            assertEquals(result.getMsgId(), message.getMsgId());
+            assertEquals(result.getQueueOffset(), message.getQueueOffset());
+            assertEquals("tag", message.getTags());
+            assertEquals("杭州", message.getUserProperty("city"));
+        }
+    }
+
+    @Test
+    void async() throws Exception {
+        var producer = producer();
+        var outcomes = new CopyOnWriteArrayList<Object>();
+        for (String text : round("m")) {
+            producer.send(message(text), new SendCallback() {
+                @Override
+                public void onSuccess(SendResult result) {
+                    outcomes.add(result.getSendStatus());
+                }
+
+                @Override
+                public void onException(Throwable failure) {
+                    outcomes.add(failure);
+                }
+            });
+        }
+        eventually(() -> assertEquals(Collections.nCopies(ROUND, SendStatus.SEND_OK), outcomes));
+        awaitStored("m");
+    }
+
+    @Test
+    void oneWay() throws Exception {
+        var producer = producer();
+        for (String text : round("m")) {
+            producer.sendOneway(message(text));
+        }
+        awaitStored("m");
+    }
+
+    @Test
+    void batch() throws Exception {
+        var producer = producer();
+        var messages = round("m").stream().map(this::message).toList();
+        for (int n = 0; n < ROUND; n += 2) {
+            assertEquals(SendStatus.SEND_OK, producer.send(messages.subList(n, n + 2)).getSendStatus());
+        }
+        awaitStored("m");
+    }
+
+    @Test
+    void firstSendMakesTheTopic() throws Exception {
+        topic = unique("new");
+        sendRound(producer(), "m");
+        awaitStored("m");
+    }
+
+    @Test
+    void delayLevel() throws Exception {
+        assertDelayed(5000, message -> message.setDelayTimeLevel(2));
+    }
+
+    @ParameterizedTest
+    @EnumSource
+    void compressed(CompressionType type) throws Exception {
+        var producer = producer();
+        // The setter has moved between 4.9 and 5.5.
+        boolean v4 = MQVersion.getVersionDesc(MQVersion.CURRENT_VERSION).startsWith("V4");
+        Object owner = v4 ? producer.getDefaultMQProducerImpl() : producer;
+        owner.getClass().getMethod("setCompressType", CompressionType.class).invoke(owner, type);
+        if (v4) {
+            // There it changes the flag alone.
+            var compressor = owner.getClass().getDeclaredField("compressor");
+            compressor.setAccessible(true);
+            compressor.set(owner, CompressorFactory.getCompressor(type));
+        }
+        String text = "much of the same ".repeat(1000);
+        producer.send(new Message(topic, text.getBytes(UTF_8)));
+        eventually(() -> assertEquals(List.of(text), texts(stored(topic))));
+        var message = stored(topic).get(0);
+        assertEquals(type, MessageSysFlag.getCompressionType(message.getSysFlag()));
+        assertTrue(message.getStoreSize() < text.length() / 2);
+    }
+
+    @Test
+    void eightMebibytes() throws Exception {
+        var producer = producer();
+        producer.setMaxMessageSize(Integer.MAX_VALUE);
+        producer.setCompressMsgBodyOverHowmuch(Integer.MAX_VALUE);
+        byte[] body = new byte[8 << 20];
+        new Random(1).nextBytes(body);
+        var brokers = new HashSet<String>();
+        for (var queue : producer.fetchPublishMessageQueues(topic)) {
+            if (brokers.add(queue.getBrokerName())) {
+                assertEquals(SendStatus.SEND_OK, producer.send(new Message(topic, body), queue).getSendStatus());
+            }
+        }
+        var given = listen(consumer());
+        eventually(() -> assertEquals(brokers.size(), given.stream().map(MessageExt::getMsgId).distinct().count()));
+        given.forEach(message -> assertArrayEquals(body, message.getBody()));
+    }
+
+    @Test
+    void transactions() throws Exception {
+        var checked = new CopyOnWriteArrayList<MessageExt>();
+        var decided = new AtomicBoolean();
+        var producer = new TransactionMQProducer(group);
+        producer.setTransactionListener(new TransactionListener() {
+            @Override
+            public LocalTransactionState executeLocalTransaction(Message message, Object state) {
+                return (LocalTransactionState) state;
+            }
+
+            @Override
+            public LocalTransactionState checkLocalTransaction(MessageExt message) {
+                if (!decided.get()) {
+                    return UNKNOW;
+                }
+                checked.add(message);
+                return text(message).startsWith("late-commit") ? COMMIT_MESSAGE : ROLLBACK_MESSAGE;
+            }
+        });
+        started(producer);
+        sendHalves(producer, "rollback", ROLLBACK_MESSAGE);
+        sendHalves(producer, "late-rollback", UNKNOW);
+        sendHalves(producer, "late-commit", UNKNOW);
+        sendHalves(producer, "commit", COMMIT_MESSAGE);
+        awaitStored("commit");
+        decided.set(true);
+        awaitGiven(checked, "late-rollback", "late-commit");
+        awaitStored("commit", "late-commit");
+    }
+
+    private void sendHalves(TransactionMQProducer producer, String prefix, LocalTransactionState state)
+            throws Exception {
+        for (String text : round(prefix)) {
+            assertEquals(SendStatus.SEND_OK, producer.sendMessageInTransaction(message(text), state).getSendStatus());
+        }
+    }
+
+    @Test
+    void requestReply() throws Exception {
+        var replier = producer();
+        var outcomes = new ConcurrentHashMap<String, Object>();
+        listen(consumer(), request -> {
+            try {
+                var reply = MessageUtil.createReplyMessage(request, ("re: " + text(request)).getBytes(UTF_8));
+                outcomes.put(text(request), replier.send(reply).getSendStatus());
+            } catch (Exception failure) {
+                outcomes.put(text(request), failure);
+            }
+            return true;
+        });
+        var requester = producer();
+        // A reply finds the requester only after its first heartbeat.
+        eventually(() -> requester.request(message("first"), 3000));
+        for (String text : round("m")) {
+            assertEquals("re: " + text, text(requester.request(message(text), TIMEOUT)));
+        }
+        eventually(() -> round("m").forEach(text -> assertEquals(SendStatus.SEND_OK, outcomes.get(text))));
+    }
+}
