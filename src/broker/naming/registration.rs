@@ -6,7 +6,6 @@ use crate::broker::node::Node;
 use crate::broker::topics::settings;
 use crate::config::Part;
 use crate::protocol::body::{self, TopicSettings};
-use crate::protocol::names;
 use crate::store::TopicConfig;
 
 /// One broker name as a name server is to know it.
@@ -64,8 +63,9 @@ pub fn registration(node: &Node, name: BrokerName) -> Option<Registration> {
         });
     }
     let written = topics.iter().filter(|topic| inputs.has_fronts(topic));
-    // A name server refuses a new broker that has one topic only.
-    let test = TopicConfig::plain(names::SELF_TEST_TOPIC, 1, PERM_WRITE);
+    let broker = inputs.front_name(own.node);
+    // RocketMQ's proxy finds the front by this topic, and a name server refuses a new broker that has only one.
+    let namesake = TopicConfig::plain(&broker, 1, PERM_WRITE);
     let of_front = |topic: &TopicConfig| {
         settings(&TopicConfig {
             perm: PERM_WRITE,
@@ -74,9 +74,9 @@ pub fn registration(node: &Node, name: BrokerName) -> Option<Registration> {
             ..topic.clone()
         })
     };
-    let topics: Vec<_> = written.chain([&test]).map(of_front).collect();
+    let topics: Vec<_> = written.chain([&namesake]).map(of_front).collect();
     (topics.len() > 1).then(|| Registration {
-        broker: inputs.front_name(own.node),
+        broker,
         id: 0,
         address: own.front_address.clone(),
         term,

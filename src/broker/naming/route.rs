@@ -47,6 +47,11 @@ impl RouteInputs<'_> {
         known: Option<&TopicConfig>,
         group_known: bool,
     ) -> Option<TopicRoute> {
+        // RocketMQ's proxy finds a broker's address in the route of the topic that bears its name.
+        if known.is_none() && self.config.write_fronts && front_node(self.config, name).is_some() {
+            let front = self.fronts(0).find(|front| front.name == name)?;
+            return Some(TopicRoute(vec![front]));
+        }
         let made_up;
         let topic = match known {
             Some(_) if name == names::AUTO_CREATE_TOPIC && !self.config.auto_create_topic => None,

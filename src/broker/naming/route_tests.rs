@@ -306,6 +306,15 @@ fn only_what_ordinary_producers_write_to_has_fronts() {
     }
 }
 
+#[test]
+fn a_front_is_found_as_a_topic_of_its_name() {
+    let config = config();
+    let (view, nodes) = (view(1, Some(1), Some(1)), nodes(false));
+    let route = |name| text(inputs(&config, &view, &nodes).topic(name, None, false));
+    assert_eq!(route("b-front-n1"), "b-front-n1 r1w1p2 0=10.0.0.2:30912");
+    assert_eq!(route("b-front-n3"), "no route");
+}
+
 /// Its write queues were taken away to let it run dry.
 #[test]
 fn a_topic_without_write_queues_offers_no_place_to_write() {
