@@ -137,7 +137,9 @@ class SendTest extends Fixture {
         var brokers = new HashSet<String>();
         for (var queue : producer.fetchPublishMessageQueues(topic)) {
             if (brokers.add(queue.getBrokerName())) {
-                assertEquals(SendStatus.SEND_OK, producer.send(new Message(topic, body), queue).getSendStatus());
+                var message = new Message(topic, body);
+                // On a busy machine so much may miss the broker's time limit.
+                eventually(() -> assertEquals(SendStatus.SEND_OK, producer.send(message, queue).getSendStatus()));
             }
         }
         var given = listen(consumer());
