@@ -13,7 +13,7 @@ use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Need, Prepared, Route};
 use crate::cluster::write::Write;
-use crate::protocol::body::{MessageQueue, from_json, json};
+use crate::protocol::body::{MessageModel, MessageQueue, from_json, json};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::names;
@@ -45,7 +45,12 @@ fn set_mode(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         topic,
         consumer_group: group,
         mode,
+        pop_share_queue_num,
     } = from_json("a request mode", &request.frame.body)?;
+    let mode = RequestMode {
+        mode: mode.unwrap_or_default(),
+        share: pop_share_queue_num.unwrap_or(0),
+    };
     if names::is_retry_topic(&topic) {
         return Err((
             response::NO_PERMISSION,
@@ -103,7 +108,7 @@ async fn queues_of(
     let queues = read_queues(node, &asked.topic)
         .await
         .ok_or("the topic has no route")?;
-    if asked.message_model == "BROADCASTING" {
+    if asked.message_model == MessageModel::Broadcasting {
         return Ok(queues);
     }
     let strategy = match asked.strategy_name.as_str() {

@@ -44,7 +44,7 @@ fn acknowledge_batch(node: &Node, request: &Request) -> Result<Prepared, Refusal
         false => from_json("a batch of acknowledgements", &request.frame.body)?,
     };
     let (mut receipts, mut count) = (Vec::new(), 0);
-    for ack in batch.acks {
+    for ack in batch.acks.unwrap_or_default() {
         let offsets = ack.offsets().ok_or_else(|| {
             (
                 response::SYSTEM_ERROR,

@@ -171,6 +171,10 @@ async fn ask_consumer(node: &Node, request: &Request) -> Result<Reply, Refusal> 
         };
         body = message_at(node, request, position as i64).await?;
         ext.push("brokerName", &node.config.broker_name);
+        if let Some(topic) = asked.text("topic").and_then(|name| node.store.topic(name)) {
+            ext.push("topicSysFlag", topic.sys_flag);
+        }
+        ext.push("groupSysFlag", node.group_or_new(group)?.sys_flag);
     }
     let answer = call(&consumer, request.code(), &ext, &body, request.deadline).await;
     answer.map(Reply::from).ok_or_else(|| {

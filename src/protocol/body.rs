@@ -45,7 +45,8 @@ pub enum ConsumeType {
     Pop,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
 pub enum MessageModel {
     Broadcasting,
     #[default]

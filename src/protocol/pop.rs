@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-use super::body::MessageQueue;
+use super::body::{MessageModel, MessageQueue};
 use super::header::{Ext, FieldError};
 
 /// What POP_MESSAGE 200050, PEEK_MESSAGE 200052 and NOTIFICATION 200054 have in common.
@@ -70,7 +70,7 @@ impl ExtraInfo {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct BatchAcks {
-    pub acks: Vec<BatchAck>,
+    pub acks: Option<Vec<BatchAck>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -115,11 +115,9 @@ pub enum Mode {
 
 /// How a group consumes a topic whose queues the broker assigns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct RequestMode {
     pub mode: Mode,
     /// A member pops the queues of so many others, too; 0 and less: of all.
-    #[serde(rename = "popShareQueueNum")]
     pub share: i32,
 }
 
@@ -129,8 +127,8 @@ pub struct RequestMode {
 pub struct SetRequestMode {
     pub topic: String,
     pub consumer_group: String,
-    #[serde(flatten)]
-    pub mode: RequestMode,
+    pub mode: Option<Mode>,
+    pub pop_share_queue_num: Option<i32>,
 }
 
 /// QUERY_ASSIGNMENT 400.
@@ -140,7 +138,7 @@ pub struct QueryAssignment {
     pub topic: String,
     pub consumer_group: String,
     pub client_id: String,
-    pub message_model: String,
+    pub message_model: MessageModel,
     #[serde(default)]
     pub strategy_name: String,
 }

@@ -69,6 +69,8 @@ pub enum Command {
     Acknowledge(Vec<Receipt>),
     ChangeInvisibleTime(Receipt, i64, bool),
     SetRequestMode(String, String, u64, i64),
+    ResetOffsets(String, String, Vec<(i64, i64)>, bool),
+    FollowReset(String, (String, i64), i64, bool),
 }
 
 type Group = (String, bool, bool, u64, i64, bool, [u64; 2], GroupExtras);

@@ -131,7 +131,11 @@ pub fn json<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, B
     if body.trim_ascii_start().first() == Some(&b'[') {
         return Err(error("a list where an object was expected".into()));
     }
-    serde_json::from_slice(body).map_err(|cause| error(cause.to_string()))
+    let mut reader = serde_json::Deserializer::from_slice(body);
+    let read =
+        serde_path_to_error::deserialize(&mut reader).map_err(|cause| error(cause.to_string()))?;
+    reader.end().map_err(|cause| error(cause.to_string()))?;
+    Ok(read)
 }
 
 impl Heartbeat {

@@ -186,3 +186,27 @@ fn lists_and_tables_are_rocketmqs() {
         r#"{"brokerAddrTable":{},"clusterAddrTable":{}}"#
     );
 }
+
+#[test]
+fn a_body_that_is_refused_names_its_field() {
+    use crate::protocol::pop::{BatchAcks, QueryAssignment, SetRequestMode};
+    let refused = [
+        (
+            from_json::<BatchAcks>("", br#"{"acks":[{"q":"x"}]}"#).err(),
+            "acks[0].q",
+        ),
+        (
+            from_json::<QueryAssignment>("", br#"{"messageModel":"x"}"#).err(),
+            "messageModel",
+        ),
+        (
+            from_json::<SetRequestMode>("", br#"{"popShareQueueNum":"x"}"#).err(),
+            "popShareQueueNum",
+        ),
+        (Heartbeat::parse(br#"{"withoutSub":3}"#).err(), "withoutSub"),
+    ];
+    for (error, field) in refused {
+        let why = error.expect(field).why;
+        assert!(why.starts_with(field), "{why}");
+    }
+}
