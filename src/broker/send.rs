@@ -248,6 +248,7 @@ fn batch(
     let max = node.config.message_bytes_max;
     let found = rules::scan(send.properties.as_bytes());
     rules::check_not_held(&found, send.sys_flag)?;
+    rules::check_not_delayed(&found, &node.config.delay_levels)?;
     rules::check_body(body, max)?;
     let items = split_batch(body).map_err(|error| {
         let remark = format!("the batch is illegal: {error}");

@@ -365,12 +365,18 @@ pub fn check_batch(
         let found = scan(item.properties);
         pulled |= found.pulled;
         check_not_held(&found, 0)?;
-        if delay_level(found.delay, levels)?.is_some() {
-            let remark = "the messages of a batch cannot be delayed (DELAY): send them one by one";
-            return Err((response::MESSAGE_ILLEGAL, remark.to_string()));
-        }
+        check_not_delayed(&found, levels)?;
     }
     Ok(pulled)
+}
+
+/// For a batch, and for each of its messages.
+pub fn check_not_delayed(found: &Scanned<'_>, levels: &[Duration]) -> Result<(), Refused> {
+    if delay_level(found.delay, levels)?.is_none() {
+        return Ok(());
+    }
+    let remark = "the messages of a batch cannot be delayed (DELAY): send them one by one";
+    Err((response::MESSAGE_ILLEGAL, remark.to_string()))
 }
 
 /// Checks what the messages of a batch take in the log: many small ones take far more than their bodies.

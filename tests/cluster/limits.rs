@@ -1,7 +1,8 @@
 //! What the broker does not take, the code it says so with, and the last size that it still takes.
 
 use quorumlog_chaos::wire::{
-    Connection, Frame, Message, Pull, SendForm, SendOptions, SendOutcome, WireError, code,
+    Connection, Frame, Message, Pull, SendForm, SendOptions, SendOutcome, WireError, batch_body,
+    code,
 };
 use quorumlog_raft::env::Env;
 
@@ -46,6 +47,11 @@ async fn limits_are_answered_with_their_code_and_name() {
     let long = "p".repeat(PROPERTIES_MAX + 1);
     let larger = message(TOPIC, 0).with_property("long", &long);
     refused(&leader, &larger, code::MESSAGE_ILLEGAL, "32767").await;
+
+    let batch = Message::new(TOPIC, 0, "batch", batch_body(&[message(TOPIC, 0)]));
+    let delayed = SendOptions::default().request(&batch.with_property("DELAY", "1"));
+    let reply = leader.request(delayed.with("m", true)).await;
+    assert_eq!(reply.expect("an answer").code, code::MESSAGE_ILLEGAL);
 
     let illegal = code::INVALID_PARAMETER;
     refused(&leader, &message("bad topic!", 0), illegal, "bad topic!").await;
