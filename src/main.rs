@@ -3,12 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use mimalloc::MiMalloc;
 use quorumlog::cli::Cli;
-
-/// A message's memory is often freed by another thread than the one that took it.
-#[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
     match quorumlog_raft::sabotage::warning() {
