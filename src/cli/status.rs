@@ -178,8 +178,8 @@ fn figures(body: &[u8]) -> Option<Figures> {
                 Some((status.to_string(), count.parse().ok()?))
             })
             .collect(),
-        setting_changes: sentences(&text("settingChanges")),
-        in_sync_changes: sentences(&text("inSyncChanges")),
+        setting_changes: sentences(text("settingChanges")),
+        in_sync_changes: sentences(text("inSyncChanges")),
         addresses: text("raftAddresses")
             .split(';')
             .filter_map(|node| Some(node.split_once('=')?.1.to_string()))
