@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use quorumlog_chaos::cluster::usage::stands_still;
 use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -280,6 +281,11 @@ impl Pair {
 
     pub fn pause(&self, at: usize) {
         self.signal(at, Signal::STOP);
+        // Its threads go on until one of them has taken the signal.
+        let process = self.brokers[at].process.as_ref().expect("it runs");
+        while !stands_still(process.0.id()).expect("it runs") {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     pub fn resume(&self, at: usize) {
