@@ -190,7 +190,7 @@ fn indexes(good: &Path, whole: &NodeFiles) {
     let wrong = changed(good, "wrong-index", |dir| {
         edit(&of_kind(dir, "index")[0], |bytes| {
             let directory = u64::from_le_bytes(bytes[16..24].try_into().expect("eight bytes"));
-            let block = 48 + directory as usize;
+            let block = 52 + directory as usize;
             let items = whole.indexes[0].rows[0].items.len().min(1024);
             assert!(items > 1);
             bytes[block + 16] ^= 1;
