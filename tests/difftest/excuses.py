@@ -16,6 +16,7 @@ MEANT = {
     "outcome unknown": lambda d: d.request == 37 and d.values == ("none", 0) and X(d.op, "commitOrRollback") == 0,
     "first outcome counts": lambda d: d.request == 37 and d.values in ((0, 604), (604, 0), (604, 1)),
     "timer wheel": lambda d: d.key.endswith(("TIMER_ENQUEUE_MS", "TIMER_DEQUEUE_MS")),
+    "receipt in a batch": lambda d: d.key == "m.p.POP_CK" and d.values[1] is None,
     "timer overflow": lambda d: d.values == (0, 13) and "9223372036854775807" in d.op.get("p", {}).values(),
     "client's clock": lambda d: d.op.get("bad") in ("bornTime", "pollTime"),
     "start of a filtered pop": lambda d: d.key == "x.startOffsetInfo" and X(d.op, "exp") not in (None, "*"),
