@@ -14,6 +14,7 @@ mod groups;
 mod heartbeat;
 pub mod held_pulls;
 mod housekeeping;
+pub mod lag;
 mod locks;
 mod lookups;
 mod memory;
@@ -37,6 +38,7 @@ mod send_rules;
 mod subscription;
 mod timers;
 mod topics;
+pub mod traffic;
 mod transactions;
 
 use std::sync::Arc;
@@ -88,10 +90,16 @@ pub fn start(
     held_pulls: Arc<HeldPulls>,
 ) -> Arc<Router<Node>> {
     let write_hold = config.write_hold;
+    let view = group.view();
+    store.count_while(move || {
+        let view = view.borrow();
+        view.ready && view.leader == Some(view.node)
+    });
     let cluster = Cluster::new(&config, group, store);
     tokio::spawn(joining::run(cluster.clone()));
     let node = Arc::new(Node::new(config, cluster.clone(), held_pulls));
     tokio::spawn(housekeeping::run(node.clone()));
+    tokio::spawn(node.traffic.clone().run(node.store.clone()));
     tokio::spawn(delay::run(node.clone()));
     tokio::spawn(timers::run(node.clone()));
     tokio::spawn(transactions::run(node.clone()));

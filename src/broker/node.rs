@@ -16,6 +16,7 @@ use super::held_pulls::HeldPulls;
 use super::offset_commits::OffsetCommits;
 use super::pop_turns::PopTurns;
 use super::send_rules::{PERM_READ_WRITE, Refused};
+use super::traffic::Traffic;
 use crate::cluster::Cluster;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{REPLY_WITHIN, Request};
@@ -41,6 +42,7 @@ pub struct Node {
     pub pop_turns: PopTurns,
     pub disk_reads: DiskReads,
     pub offset_commits: Arc<OffsetCommits>,
+    pub traffic: Arc<Traffic>,
     /// When this node started, ms since the epoch.
     pub boot_ms: i64,
     /// True once it lets its clients go.
@@ -57,6 +59,7 @@ impl Node {
             disk_reads: DiskReads::new(cluster.group.env().writer),
             offset_commits: OffsetCommits::new(cluster.clone()),
             pop_turns: PopTurns::default(),
+            traffic: Arc::default(),
             boot_ms,
             stops: watch::Sender::new(false),
             turns: AtomicU32::new(0),

@@ -105,6 +105,11 @@ async fn pop(node: &Node, request: &Request) -> Result<Reply, Refusal> {
             Err(refusal) => return Err(refusal),
         };
         turn.release();
+        if !given.is_empty() {
+            let bytes = given.iter().map(|given| given.message.len()).sum();
+            node.traffic
+                .count(&pop.group, &pop.topic, given.len(), bytes, None);
+        }
         if !given.is_empty() || Instant::now() >= plan.until {
             return Ok(rules::reply(&pop, &given, plan.rest()));
         }

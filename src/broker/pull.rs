@@ -178,7 +178,23 @@ async fn read(
     let (topic, queue, limits) = (plan.topic.clone(), plan.queue, plan.limits);
     let (store, filter, host) = (node.store.clone(), plan.filter.clone(), node.address());
     let read = move |wait| store.read(&topic, queue, from, limits, &filter, host, wait);
-    Ok(answer(read_queue(node, request, read).await?, from))
+    let outcome = read_queue(node, request, read).await?;
+    if let ReadOutcome::Found {
+        records,
+        count,
+        next,
+        ..
+    } = &outcome
+    {
+        node.traffic.count(
+            &plan.group.name,
+            &plan.topic,
+            *count,
+            records.len(),
+            Some((queue, *next)),
+        );
+    }
+    Ok(answer(outcome, from))
 }
 
 /// Reads what is in memory on this task, and what is not on a thread that may wait for the disk.

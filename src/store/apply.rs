@@ -171,6 +171,10 @@ impl State {
                 duplicate: true,
             });
         }
+        if self.counts {
+            topic.stored.add(items.iter().map(|item| item.length));
+            self.stored.add(items.iter().map(|item| item.length));
+        }
         let begin = self.small.first_offset;
         let queue = topic.queues.entry(queue_id);
         let queue = queue.or_insert_with(|| Queue::beginning_at(begin));

@@ -37,7 +37,9 @@ impl StateMachine for Machine {
             return Bytes::new();
         }
         self.grown.clear();
+        let counts = self.shared.counts.get().is_some_and(|counts| counts());
         let mut state = self.shared.write();
+        state.counts = counts;
         begin(&mut self.keeper, &mut state, entry);
         let mut context = EntryContext {
             payload_position: entry.payload_position,

@@ -21,6 +21,8 @@ pub(super) struct Shared {
     pub blocks: BlockCache,
     pub arrivals: OnceLock<Arc<dyn MessageArrivingListener>>,
     pub warm: Warm,
+    /// Says whether what is stored now is counted.
+    pub counts: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// As in the state, for whoever only wants to know the time.
     pub now_ms: AtomicI64,
 }
@@ -40,6 +42,7 @@ impl Shared {
             blocks: BlockCache::default(),
             arrivals: OnceLock::new(),
             warm,
+            counts: OnceLock::new(),
         }
     }
 

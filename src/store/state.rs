@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::changes::Changes;
 use super::command::{GroupConfig, NodeInfo, QueueId, RequestMode, TopicConfig};
+use super::counts::Stored;
 use super::dedup::Window;
 use super::index_file::{SealedContent, SealedRun};
 use super::keys::Keys;
@@ -32,6 +33,7 @@ pub(super) struct Topic {
     pub deduplicates: bool,
     /// Queues that hold a message or did.
     pub queues: BTreeMap<i32, Queue>,
+    pub stored: Stored,
 }
 
 impl Topic {
@@ -45,6 +47,7 @@ impl Topic {
             config,
             incarnation,
             queues: BTreeMap::new(),
+            stored: Stored::default(),
         }
     }
 
@@ -105,6 +108,11 @@ impl Topics {
         let mut topics: Vec<&Topic> = self.slots.iter().flatten().collect();
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         topics
+    }
+
+    /// In no useful order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Topic> {
+        self.slots.iter().flatten()
     }
 
     /// In no useful order.
@@ -203,6 +211,9 @@ pub(super) struct State {
     pub segment: Position,
     /// What the tables have not been told yet.
     pub changes: Changes,
+    /// Whether the entry being applied is counted, here and in its topics.
+    pub counts: bool,
+    pub stored: Stored,
 }
 
 impl State {

@@ -1,0 +1,121 @@
+//! What operators read of the state: what was stored, and how far consumer groups are behind.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::Store;
+use super::counts::Stored;
+use super::queue::Queue;
+use super::state::{State, Topic};
+
+/// Where a consumer group stands in one queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueLag {
+    pub topic: Arc<str>,
+    pub queue: i32,
+    /// The queue's first offset, and the one that its next message gets.
+    pub min: i64,
+    pub end: i64,
+    /// What the group has committed.
+    pub offset: Option<i64>,
+    /// The oldest message that is there and not consumed, or `end`.
+    pub next: i64,
+    /// Messages that are there and not consumed.
+    pub lag: i64,
+    /// The first offset that was not given to a consumer.
+    pub pulled: i64,
+    /// The part of `lag` that was.
+    pub in_flight: i64,
+}
+
+impl Topic {
+    /// The queues that it is set to have, and those beyond that hold messages still.
+    fn queue_ids(&self) -> impl Iterator<Item = i32> {
+        let count = self.config.read_queues.max(self.config.write_queues) as i32;
+        let beyond = self.queues.range(count..);
+        let beyond = beyond.filter(|(_, queue)| queue.count_from(queue.min) > 0);
+        (0..count).chain(beyond.map(|(id, _)| *id))
+    }
+}
+
+impl State {
+    fn lag(&self, group: &str, topic: &Topic, id: i32) -> QueueLag {
+        let empty = Queue::default();
+        let queue = topic.queues.get(&id).unwrap_or(&empty);
+        let offset = || self.small.offsets.get(group)?.get(&*topic.name)?.get(&id);
+        let popped = || self.small.popped.get(&*topic.name)?.get(group)?.get(&id);
+        let within = |offset: i64| queue.skip_gap(offset.clamp(queue.min, queue.next()));
+        let offset = offset().copied();
+        let next = within(offset.unwrap_or(queue.min));
+        let (pulled, in_flight) = popped().map_or((next, 0), |popped| {
+            (within(popped.next), popped.len() as i64)
+        });
+        QueueLag {
+            topic: topic.name.clone(),
+            queue: id,
+            min: queue.min,
+            end: queue.next(),
+            offset,
+            next,
+            lag: in_flight + queue.count_from(pulled),
+            pulled,
+            in_flight,
+        }
+    }
+}
+
+impl Store {
+    /// Has what is stored counted whenever `leads` says so; once.
+    pub fn count_while(&self, leads: impl Fn() -> bool + Send + Sync + 'static) {
+        let first = self.shared.counts.set(Box::new(leads)).is_ok();
+        assert!(first, "a second rule for counting");
+    }
+
+    /// Of each topic that has got messages, sorted by name.
+    pub fn stored(&self) -> Vec<(Arc<str>, Stored)> {
+        let state = self.shared.read();
+        let topics = state
+            .topics
+            .iter()
+            .filter(|topic| topic.stored.count.times > 0);
+        let mut stored: Vec<_> = topics
+            .map(|topic| (topic.name.clone(), topic.stored))
+            .collect();
+        drop(state);
+        stored.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        stored
+    }
+
+    pub fn stored_in(&self, topic: &str) -> Stored {
+        let state = self.shared.read();
+        state
+            .topics
+            .by_name(topic)
+            .map(|topic| topic.stored)
+            .unwrap_or_default()
+    }
+
+    /// Of all topics, deleted ones too.
+    pub fn stored_total(&self) -> Stored {
+        self.shared.read().stored
+    }
+
+    /// The topics in which a group has an offset.
+    pub fn topics_of(&self, group: &str) -> BTreeSet<String> {
+        let state = self.shared.read();
+        let topics = state.small.offsets.get(group).into_iter().flatten();
+        topics.map(|(topic, _)| topic.clone()).collect()
+    }
+
+    /// Where a group stands in each queue of a topic. Of messages in flight the state knows the popped ones only.
+    pub fn lag(&self, group: &str, topic: &str) -> Vec<QueueLag> {
+        let state = self.shared.read();
+        let Some(topic) = state.topics.by_name(topic) else {
+            return Vec::new();
+        };
+        topic
+            .queue_ids()
+            .map(|id| state.lag(group, topic, id))
+            .collect()
+    }
+}
