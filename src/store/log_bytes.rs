@@ -20,6 +20,7 @@ pub(super) trait LogBytes: Send + Sync + 'static {
         visit: &mut dyn FnMut(ScannedEntry),
     ) -> Result<(), ReadError>;
     fn dir(&self) -> PathBuf;
+    fn suspect(&self, _position: Position) {}
 }
 
 impl LogBytes for LogReader {
@@ -50,5 +51,9 @@ impl LogBytes for LogReader {
 
     fn dir(&self) -> PathBuf {
         LogReader::dir(self)
+    }
+
+    fn suspect(&self, position: Position) {
+        LogReader::suspect(self, position);
     }
 }

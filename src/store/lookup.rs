@@ -37,6 +37,7 @@ impl Shared {
         };
         let whole = RECORD_PREFIX_BYTES + item.length as usize;
         if whole != bytes.len() || check(&bytes, topic, queue).is_err() {
+            self.log.suspect(position);
             return Err(StoreError::Damaged {
                 position,
                 what: "its CRC or its size is wrong".to_string(),

@@ -287,8 +287,9 @@ impl Shared {
             for pick in group {
                 let from = (first_byte(pick) - start) as usize;
                 let to = (end_byte(pick) - start) as usize;
-                let record =
-                    check(&bytes[from..to], topic, queue).map_err(|what| StoreError::Damaged {
+                let record = check(&bytes[from..to], topic, queue)
+                    .inspect_err(|_| self.log.suspect(start))
+                    .map_err(|what| StoreError::Damaged {
                         position: pick.item.position,
                         what,
                     })?;

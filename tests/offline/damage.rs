@@ -12,7 +12,7 @@ use crate::common::{Cluster, Setup};
 use crate::copies::{copy, edit, of_kind};
 
 const TOPIC: &str = "damage";
-const HEADER: usize = 4096;
+const HEADER: usize = 16384;
 const FRAME: usize = 56;
 
 /// A stopped single node with some segments.
@@ -98,7 +98,10 @@ fn segments(good: &Path, whole: &NodeFiles) {
     assert_eq!(found(&[flipped], None), [Invariant::Durable]);
 
     let header = changed(good, "header", |dir| {
-        edit(&of_kind(dir, "seg")[1], |bytes| bytes[30] ^= 1);
+        edit(&of_kind(dir, "seg")[1], |bytes| {
+            bytes[30] ^= 1;
+            bytes[12288 + 30] ^= 1;
+        });
     });
     assert_eq!(found(&[header], None), [Invariant::Durable]);
 
@@ -123,7 +126,10 @@ fn votes(good: &Path, whole: &NodeFiles) {
     assert_eq!((both.vote, both.damage.len()), (None, 1));
     let identity = good.with_file_name("identity");
     copy(good, &identity);
-    edit(&identity.join("node.id"), |bytes| bytes[17] ^= 1);
+    edit(&identity.join("node.id"), |bytes| {
+        bytes[17] ^= 1;
+        bytes[4096 + 17] ^= 1;
+    });
     let error = offline::read(&identity).expect_err("whose directory is it?");
     assert!(error.to_string().contains("node.id"), "{error}");
 }

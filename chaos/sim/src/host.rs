@@ -196,6 +196,7 @@ fn group_config(plan: &Plan, config: &Config) -> GroupConfig {
         },
         disk_reserve: RESERVE,
         cache_bytes: plan.cache_bytes,
+        repairs: false,
         ..GroupConfig::voter(&group.name, group.node, &group.peers, &listen, &config.dir)
     }
 }

@@ -1,7 +1,7 @@
 //! What time, firmware and operators do to files: flipped bits, torn tails, zeros, garbage, missing and swapped
 //! files, directories rolled back. Where to aim is read by `offline`.
 //!
-//! A segment `log/<first position, 20 digits>.seg` is a header block of 4096 bytes, then entries. An entry is a frame of
+//! A segment `log/<first position, 20 digits>.seg` is a header of four blocks, then entries. An entry is a frame of
 //! 56 bytes, with its index at 32 and its position at 40, and its payload.
 
 use std::ops::Range;
@@ -15,7 +15,7 @@ use crate::offline;
 use crate::rng::Rng;
 
 /// Bytes in front of the first entry.
-pub const HEADER_BYTES: u64 = 4096;
+pub const HEADER_BYTES: u64 = offline::SEGMENT_HEADER_BYTES as u64;
 /// Bytes in front of a payload.
 pub const FRAME_BYTES: u64 = 56;
 /// A slot of a vote file lies at the start of a block.
@@ -127,17 +127,6 @@ pub fn read(path: &Path, range: Range<u64>) -> Result<Vec<u8>> {
 pub fn flip_bit(path: &Path, offset: u64, bit: u32) -> Result<()> {
     let byte = read(path, offset..offset + 1)?[0];
     overwrite(path, offset, &[byte ^ (1 << (bit % 8))])
-}
-
-/// Turns one bit in the middle of an entry's payload around (of its frame when it has none).
-pub fn flip_entry(segment: &Segment, entry: &Entry) -> Result<()> {
-    let len = entry.bytes.end - entry.bytes.start;
-    let at = if len > FRAME_BYTES {
-        entry.bytes.start + FRAME_BYTES + (len - FRAME_BYTES) / 2
-    } else {
-        entry.bytes.start + len / 2
-    };
-    flip_bit(&segment.path, at, 3)
 }
 
 /// Ends the file before the byte at `len`.

@@ -5,12 +5,12 @@ use super::*;
 /// A segment at position 1000 with an entry of 66 bytes, one without a payload, and one of 2056 bytes, in a longer file.
 fn example(dir: &Path) -> (Segment, Vec<Entry>) {
     let path = dir.join("segment");
-    fs_err::write(&path, vec![7; 20_000]).unwrap();
+    fs_err::write(&path, vec![7; 32_288]).unwrap();
     let entry = |index, bytes| Entry { index, bytes };
     let entries = [
-        entry(40, 4096..4162),
-        entry(41, 4162..4218),
-        entry(42, 4218..6274),
+        entry(40, 16384..16450),
+        entry(41, 16450..16506),
+        entry(42, 16506..18562),
     ];
     (Segment { path, first: 1000 }, entries.to_vec())
 }
@@ -18,7 +18,7 @@ fn example(dir: &Path) -> (Segment, Vec<Entry>) {
 #[test]
 fn damage_is_where_it_was_wanted_and_nowhere_else() {
     let dir = tempfile::tempdir().unwrap();
-    let (segment, entries) = example(dir.path());
+    let (segment, _) = example(dir.path());
     let whole = fs_err::read(&segment.path).unwrap();
     let changed = |damage: &dyn Fn() -> Result<()>| {
         damage().unwrap();
@@ -30,27 +30,20 @@ fn damage_is_where_it_was_wanted_and_nowhere_else() {
         (changed[0], *changed.last().unwrap(), changed.len())
     };
     let path = &segment.path;
-    assert_eq!(
-        changed(&|| flip_entry(&segment, &entries[0])),
-        (4157, 4157, 1)
-    );
-    assert_eq!(
-        changed(&|| flip_entry(&segment, &entries[1])),
-        (4190, 4190, 1)
-    );
-    assert_eq!(changed(&|| zero(path, 5000..5010)), (5000, 5009, 10));
-    let (first, last, _) = changed(&|| garbage(path, 6274..8000, 1));
-    assert!(first >= 6274 && last < 8000);
-    truncate(path, 5000).unwrap();
-    assert_eq!(fs_err::read(path).unwrap().len(), 5000);
+    assert_eq!(changed(&|| flip_bit(path, 16445, 3)), (16445, 16445, 1));
+    assert_eq!(changed(&|| zero(path, 17288..17298)), (17288, 17297, 10));
+    let (first, last, _) = changed(&|| garbage(path, 18562..20288, 1));
+    assert!(first >= 18562 && last < 20288);
+    truncate(path, 17288).unwrap();
+    assert_eq!(fs_err::read(path).unwrap().len(), 17288);
 }
 
 #[test]
 fn torn_entries_follow_the_last_one_and_their_checksum_is_that_of_another() {
     let dir = tempfile::tempdir().unwrap();
     let (segment, entries) = example(dir.path());
-    assert_eq!(append_torn(&segment, &entries[0], 2).unwrap(), 4294);
-    let torn = read(&segment.path, 4162..4228).unwrap();
+    assert_eq!(append_torn(&segment, &entries[0], 2).unwrap(), 16582);
+    let torn = read(&segment.path, 16450..16516).unwrap();
     let number = |at: usize| u64::from_le_bytes(torn[at..at + 8].try_into().unwrap());
     assert_eq!((number(32), number(40)), (41, 1066));
     assert!(torn[..32].iter().chain(&torn[48..]).all(|byte| *byte == 7));

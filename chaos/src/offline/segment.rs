@@ -8,7 +8,7 @@ use super::bytes::{u32_at, u64_at};
 use super::small::{Mark, mark};
 
 /// Bytes of a segment before its first entry.
-pub const HEADER_BYTES: usize = 4096;
+pub const HEADER_BYTES: usize = 16384;
 const FRAME_BYTES: usize = 56;
 const PAYLOAD_MAX: u32 = 256 << 20;
 const ENTRY_MAGIC: u32 = 0x514c_4531;
@@ -74,14 +74,16 @@ pub enum Stop {
 impl Segment {
     /// Reads the header of a segment file whose bytes are given.
     pub fn open(path: PathBuf, bytes: Bytes, group: u32) -> Result<Segment, &'static str> {
-        let Some(block) = bytes.get(..HEADER_BYTES) else {
+        let Some(blocks) = bytes.get(..HEADER_BYTES) else {
             return Err("the header is cut short");
         };
-        let crc = crc32c::crc32c_append(crc32c::crc32c(&block[..12]), &block[16..72]);
-        if &block[..8] != b"QLSEGMNT" || u32_at(block, 12) != crc {
-            return Err("the header is damaged");
-        }
-        if u32_at(block, 8) != 1 {
+        let is_whole = |block: &&[u8]| {
+            let crc = crc32c::crc32c_append(crc32c::crc32c(&block[..12]), &block[16..72]);
+            &block[..8] == b"QLSEGMNT" && u32_at(block, 12) == crc
+        };
+        let mut copies = blocks.chunks(3 * 4096);
+        let block = copies.find(is_whole).ok_or("the header is damaged")?;
+        if u32_at(block, 8) != 2 {
             return Err("the header has an unknown version");
         }
         if u32_at(block, 16) != group {
@@ -92,7 +94,7 @@ impl Segment {
             first: u64_at(block, 24),
             first_index: u64_at(block, 32),
             before: (block[20] == 1).then(|| (u64_at(block, 40), u64_at(block, 48))),
-            mark: mark(block),
+            mark: mark(blocks),
             capacity: u64_at(block, 56),
             group,
             bytes: bytes.clone(),

@@ -11,7 +11,7 @@ const PURGED_MAGIC: u32 = 0x514c_5031;
 const MARK_MAGIC: u32 = 0x514c_4d31;
 /// Where the two slots lie in a file of their own, and in a segment's header block.
 const OWN: [usize; 2] = [0, 4096];
-const IN_HEADER: [usize; 2] = [1024, 2048];
+const IN_HEADER: [usize; 2] = [4096, 8192];
 
 /// Who a directory belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,20 +59,23 @@ pub fn identity(path: &Path) -> Result<Identity, OfflineError> {
         path: path.to_owned(),
         what: "no whole identity".to_owned(),
     };
-    parse_identity(&bytes).ok_or_else(damaged)
+    bytes
+        .chunks(4096)
+        .find_map(parse_identity)
+        .ok_or_else(damaged)
 }
 
 fn parse_identity(bytes: &[u8]) -> Option<Identity> {
     let mut fields = Fields(bytes);
     let magic = fields.take(8)?;
     let crc = fields.u32()?;
-    if magic != b"QLNODEID" || crc32c::crc32c(fields.0) != crc || fields.u32()? != 1 {
+    if magic != b"QLNODEID" || fields.u32()? != 2 {
         return None;
     }
     let node = fields.u64()?;
     let len = usize::try_from(fields.u32()?).ok()?;
     let group = std::str::from_utf8(fields.take(len)?).ok()?.to_owned();
-    fields.is_empty().then_some(Identity { group, node })
+    (crc32c::crc32c(&bytes[12..28 + len]) == crc).then_some(Identity { group, node })
 }
 
 /// `Err`: neither slot is whole. `Ok(None)`: no vote was given yet.

@@ -5,8 +5,8 @@ use clap::ValueEnum;
 
 use super::storage::directory::Lack;
 use super::{
-    Fault, Result, Run, clients, clock, graceful, invalid, kill, kinds, links, partition, pause,
-    peers, starve, storage, syscall,
+    Fault, Result, Run, clients, clock, graceful, invalid, kill, kinds, links, operator, partition,
+    pause, peers, starve, storage, syscall,
 };
 use crate::checker::Floor;
 use crate::cluster::doctor::Facility;
@@ -131,11 +131,12 @@ pub async fn perform(name: &str, run: &mut Run) -> Result {
         "torn-tail-all" => storage::tail::all_replicas(run).await,
         "torn-tail-bytes" => storage::trial::run(run, 31).await,
         "torn-tail-every-byte" => storage::trial::run(run, 1).await,
-        "flip-in-active" => storage::damage::in_active(run).await,
+        "flip-in-active" => storage::damage::in_active(run, 1).await,
         "flip-in-sealed" => storage::damage::in_sealed(run).await,
         "flip-under-leader" => storage::damage::under_leader(run).await,
         "flip-helix" => storage::damage::different_entries(run).await,
-        "flip-on-majority" => storage::damage::on_majority(run).await,
+        "flip-on-majority" => storage::damage::in_active(run, 2).await,
+        "hundred-flips" => storage::rot::flips(run, 100).await,
         "index-damage" => storage::beside::index(run).await,
         "vote-damage" => storage::beside::vote(run).await,
         "checkpoint-damage" => storage::beside::checkpoint(run).await,
@@ -172,6 +173,10 @@ pub async fn perform(name: &str, run: &mut Run) -> Result {
         "malicious-commands" => clients::admin::malicious_commands(run).await,
         "retry-after-unknown" => clients::retries::retry_after_unknown(run).await,
         "first-commits" => clients::offsets::first_commits(run).await,
+        "hand-overs" => operator::hand_overs(run).await,
+        "newer-version" => storage::damage::newer_version(run).await,
+        "topics-in-failover" => operator::topics(run).await,
+        "backup-and-restore" => operator::backup(run).await,
         "kill-in-transactions" => kinds::waiting::transactions(run).await,
         "kill-in-delays" => kinds::waiting::delays(run).await,
         "kill-in-timers" => kinds::waiting::timers(run).await,
@@ -234,6 +239,7 @@ mod tests {
         };
         let mut wanted: BTreeSet<String> = families.into_iter().flat_map(numbered).collect();
         wanted.remove("C3");
+        wanted.extend(["O2", "O8", "O9", "O10"].map(String::from));
         assert_eq!(rows, wanted);
     }
 }

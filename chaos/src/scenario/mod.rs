@@ -14,6 +14,7 @@ mod graceful;
 mod kill;
 mod kinds;
 mod links;
+mod operator;
 mod partition;
 mod pause;
 mod peers;

@@ -17,12 +17,12 @@ use tokio::task::JoinSet;
 
 use super::config::{GroupConfig, StartError};
 use super::lost_data_rules::Others;
-use crate::env::Env;
-use crate::log::Log;
+use crate::env::{Env, WriterMode};
+use crate::log::{Directory, Log};
 use crate::peer::{self, ConfigChecksum, Identity, Inbound, Links, PeerStatus};
 use crate::storage::entry::{RaftVote, TypeConfig, raft_log_id};
 use crate::storage::log_entry;
-use crate::types::NodeId;
+use crate::types::{NodeId, Position};
 
 pub(super) const ANSWER_BOUND: Duration = Duration::from_secs(1);
 /// Bytes of entries in one answer.
@@ -49,10 +49,8 @@ impl Contacts {
         })?;
         let links = Links::start(us, others, env.net.clone());
         let inbound = Arc::new(BeforeStart {
-            node: config.node,
-            incarnation: us.incarnation,
-            log: log.clone(),
-            config: ConfigChecksum::of(&config.peers, &config.alike),
+            log: Some(log.clone()),
+            ..BeforeStart::without_log(config, us, env)
         });
         let mut serving = JoinSet::new();
         serving.spawn(peer::serve(listener, us.clone(), links.clone(), inbound));
@@ -78,14 +76,30 @@ impl Contacts {
 }
 
 /// A node that has not started yet: it tells of its log, and nothing else.
-struct BeforeStart {
+pub(super) struct BeforeStart {
     node: NodeId,
     incarnation: u64,
-    log: Log,
+    /// `None` while it is being repaired: the node only gives copies of entries.
+    log: Option<Log>,
+    directory: Directory,
+    mode: WriterMode,
     config: ConfigChecksum,
 }
 
-const NOT_STARTED: &str = "this node finds out whether it is still the master";
+impl BeforeStart {
+    pub fn without_log(config: &GroupConfig, us: &Identity, env: &Env) -> BeforeStart {
+        BeforeStart {
+            node: config.node,
+            incarnation: us.incarnation,
+            log: None,
+            directory: Directory::new(env.files.clone(), &config.dir, &config.group),
+            mode: env.writer,
+            config: ConfigChecksum::of(&config.peers, &config.alike),
+        }
+    }
+}
+
+const NOT_STARTED: &str = "this node repairs its log, or finds out whether it is still the master";
 
 fn not_started<T: Send + 'static>() -> BoxFuture<'static, Result<T, String>> {
     Box::pin(async { Err(NOT_STARTED.to_string()) })
@@ -127,8 +141,14 @@ impl Inbound for BeforeStart {
         not_started()
     }
 
-    fn peer_status(&self) -> PeerStatus {
-        status(&self.log, self.incarnation, self.config)
+    fn peer_status(&self) -> Option<PeerStatus> {
+        Some(status(self.log.as_ref()?, self.incarnation, self.config))
+    }
+
+    fn copies(&self, from: Position) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        let (directory, mode) = (self.directory.clone(), self.mode);
+        let copies = async move { mode.spawn_blocking(move || directory.copies(from)).await? };
+        copies.map_err(|error| error.to_string()).boxed()
     }
 
     fn entries(
@@ -136,7 +156,10 @@ impl Inbound for BeforeStart {
         after: Option<u64>,
         wanted: bool,
     ) -> BoxFuture<'static, Result<AppendEntriesRequest<TypeConfig>, String>> {
-        entries(self.log.clone(), self.node, after, wanted)
+        match &self.log {
+            Some(log) => entries(log.clone(), self.node, after, wanted),
+            None => not_started(),
+        }
     }
 
     /// Whoever asks has other ways to hear that nobody leads.

@@ -66,6 +66,8 @@ pub struct GroupConfig {
     /// not answer has confirmed anything that is not on the others. Without it, a node whose directory was
     /// made empty does nothing by itself until all others have answered.
     pub accept_empty: bool,
+    /// Damaged files are looked for and repaired. Off only where damage would be a fault of this program: in the simulation.
+    pub repairs: bool,
     /// What else must be the same on all nodes: key and value. A difference between two nodes is only told.
     pub alike: Vec<(&'static str, String)>,
 }
@@ -98,8 +100,14 @@ impl GroupConfig {
             // What a follower that is a little behind reads again.
             cache_bytes: 16 << 20,
             accept_empty: false,
+            repairs: true,
             alike: Vec::new(),
         }
+    }
+
+    /// Other voters know of every vote of this node that counted.
+    pub(super) fn outlives_lost_vote(&self) -> bool {
+        self.repairs && self.peers.len() > 2 && !self.grows && !self.accept_empty
     }
 
     /// Nobody else has a vote.

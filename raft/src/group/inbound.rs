@@ -26,7 +26,7 @@ use crate::peer::{ConfigChecksum, Inbound, LaterEpoch, PeerStatus};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
 use crate::storage::entry::TypeConfig;
-use crate::types::{EntryId, NodeId, PeerService, Role, View, epoch_of};
+use crate::types::{EntryId, NodeId, PeerService, Position, Role, View, epoch_of};
 
 /// Pause between the nodes that may campaign when their leader's connection broke, so that the first one has
 /// the votes (durably) before the next one asks.
@@ -333,16 +333,24 @@ impl Inbound for RaftInbound {
         })
     }
 
-    fn peer_status(&self) -> PeerStatus {
+    fn copies(&self, from: Position) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        let (log, directory) = (self.log.clone(), self.log.directory());
+        Box::pin(async move {
+            let copies = log.blocking(move || directory.copies(from)).await;
+            copies.map_err(|error| error.to_string())
+        })
+    }
+
+    fn peer_status(&self) -> Option<PeerStatus> {
         let leads = {
             let view = self.view.borrow();
             (view.role == Role::Leader).then_some(view.term)
         };
-        PeerStatus {
+        Some(PeerStatus {
             leads,
             accepts: self.disk_space.accepts(),
             ..before_start::status(&self.log, self.incarnation, self.config)
-        }
+        })
     }
 
     fn entries(

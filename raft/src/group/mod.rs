@@ -17,6 +17,8 @@ mod only_vote;
 mod only_vote_rules;
 mod proposal;
 mod quorum;
+mod repair;
+mod scrub;
 mod start;
 mod status;
 mod view;

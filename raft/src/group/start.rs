@@ -17,10 +17,11 @@ use super::inbound::{LeaderContact, RaftInbound};
 use super::inner::Inner;
 use super::lost_data::LostDataGuard;
 use super::proposal::Budget;
+use super::repair::{self, Starting};
 use super::watchdog::{self, OnFatal};
-use super::{bootstrap, only_vote, view};
-use crate::env::{Env, WriterMode, random};
-use crate::log::{Log, LogReader, OpenError, Options, lost_vote};
+use super::{bootstrap, only_vote, scrub, view};
+use crate::env::{Env, PeerListener, WriterMode, random};
+use crate::log::{Log, LogReader, OpenError, Options, Vote, lost_vote};
 use crate::peer::{self, ConfigChecksum, Identity, LaterEpoch, Links, Network};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::{LogStore, Machine, RaftNode};
@@ -42,10 +43,15 @@ pub(super) async fn start(
     if let Some(warning) = sabotage::warning().map_err(StartError::Config)? {
         tracing::warn!("{warning}");
     }
-    let log = open_log(&config, &env).await?;
-    check_vote(&config, &log)?;
-    accept_empty_directory(&config, &log).await?;
     let us = identity(&config);
+    let starting = Starting::new(&config, &us, &env);
+    let log = open_repaired(&config, &env, &starting).await?;
+    check_vote(&config, &log).await?;
+    accept_empty_directory(&config, &log).await?;
+    let mut repairing = JoinSet::new();
+    if config.repairs {
+        repairing.spawn(starting.repair_open(log.clone()));
+    }
     let tag = ConfigChecksum::of(&config.peers, &config.alike);
     if config.grows {
         only_vote::share(&config, &log, &us, &env).await?;
@@ -54,11 +60,6 @@ pub(super) async fn start(
     // It may have come out as a learner.
     let raft_config = raft_config(&config)?;
     let machine = make_machine(make, log.reader(), &env).await?;
-    let listener = env.net.listen(&config.listen).await;
-    let listener = listener.map_err(|source| StartError::Listen {
-        address: config.listen.clone(),
-        source,
-    })?;
     let core = |error: &dyn std::fmt::Display| StartError::Core(error.to_string());
     let machine = Machine::new(log.clone(), machine).map_err(|error| core(&error))?;
     let applied = machine.applied();
@@ -81,14 +82,26 @@ pub(super) async fn start(
     let raft = RaftNode::new(config.node, raft_config, network, store, machine)
         .await
         .map_err(|error| core(&error))?;
-    // A log that is being filled goes through old memberships.
-    if !log.needs_resync()
-        && let Err(error) = bootstrap::check_members(&raft, &config).await
-    {
-        // What ended it is said by the error.
-        let _ = raft.shutdown().await;
-        return Err(error);
+    // It may hold the port.
+    repairing.shutdown().await;
+    let mut tasks = JoinSet::new();
+    if config.repairs {
+        tasks.spawn(repair::while_running(
+            log.clone(),
+            links.clone(),
+            env.writer,
+        ));
+        tasks.spawn(scrub::small_files(log.clone()));
+        tasks.spawn(scrub::segments(log.clone()));
     }
+    let listener = match listen_as_member(&raft, &config, &log, &env).await {
+        Ok(listener) => listener,
+        Err(error) => {
+            // What ended it is said by the error.
+            let _ = raft.shutdown().await;
+            return Err(error);
+        }
+    };
     bootstrap::meet_members(&raft, &links).await;
 
     let (heard, heard_by) = watch::channel(None);
@@ -117,7 +130,6 @@ pub(super) async fn start(
         lease: config.timers.election_max,
     });
     let incarnation = us.incarnation;
-    let mut tasks = JoinSet::new();
     tasks.spawn(peer::serve(listener, us, links.clone(), inbound));
     tasks.spawn(view::follow(
         raft.clone(),
@@ -172,6 +184,23 @@ pub(super) async fn start(
         budget: Budget::new(),
         stopping,
         tasks: Mutex::new(tasks),
+    })
+}
+
+async fn listen_as_member(
+    raft: &RaftNode,
+    config: &GroupConfig,
+    log: &Log,
+    env: &Env,
+) -> Result<Box<dyn PeerListener>, StartError> {
+    // A log that is being filled goes through old memberships.
+    if !log.needs_resync() {
+        bootstrap::check_members(raft, config).await?;
+    }
+    let listener = env.net.listen(&config.listen).await;
+    listener.map_err(|source| StartError::Listen {
+        address: config.listen.clone(),
+        source,
     })
 }
 
@@ -235,16 +264,29 @@ fn raft_config(config: &GroupConfig) -> Result<Arc<Config>, StartError> {
     Ok(Arc::new(settings))
 }
 
-fn check_vote(config: &GroupConfig, log: &Log) -> Result<(), StartError> {
+/// A node that has lost a vote goes on with the care of an emptied one, where others can stand in for it.
+async fn check_vote(config: &GroupConfig, log: &Log) -> Result<(), StartError> {
     let voted = log.vote().map(|vote| vote.term);
     let logged = log.appended().map(|last| last.term);
-    match lost_vote(voted, logged) {
-        None => Ok(()),
-        Some(what) => {
-            let path = config.dir.join("vote");
-            Err(OpenError::Vote { path, what }.into())
-        }
+    let Some(what) = lost_vote(voted, logged) else {
+        return Ok(());
+    };
+    let path = config.dir.join("vote");
+    if !config.outlives_lost_vote() {
+        return Err(OpenError::Vote { path, what }.into());
     }
+    tracing::warn!(
+        "{what}: this node counts as an emptied one until every other node has answered"
+    );
+    // No entry may be newer than the vote; one for itself helps nobody.
+    let vote = Vote {
+        term: logged.unwrap_or_default(),
+        voted_for: config.node,
+        committed: false,
+    };
+    let io = |source| OpenError::io(&path, source);
+    log.mark_lost().await.map_err(io)?;
+    Ok(log.save_vote(vote).await.map_err(io)?)
 }
 
 /// A node that is alone has nobody to ask: an empty directory of its own is all there is.
@@ -273,6 +315,35 @@ async fn accept_empty_directory(config: &GroupConfig, log: &Log) -> Result<(), S
     let path = config.dir.clone();
     let io = |source| StartError::Log(OpenError::Io { path, source });
     log.mark_resynced().await.map_err(io)
+}
+
+/// Opens the log, after the repair of what keeps it from being opened.
+async fn open_repaired(
+    config: &GroupConfig,
+    env: &Env,
+    starting: &Starting,
+) -> Result<Log, StartError> {
+    let mut before = String::new();
+    loop {
+        let error = match open_log(config, env).await {
+            Err(StartError::Log(error)) if config.repairs && error.to_string() != before => error,
+            opened => return opened,
+        };
+        before = error.to_string();
+        match &error {
+            OpenError::Damaged { path, .. } => {
+                let repaired = starting.repair_unopened(path).await;
+                if !repaired.map_err(|source| OpenError::io(path, source))? {
+                    return Err(error.into());
+                }
+            }
+            OpenError::Vote { path, what } if config.outlives_lost_vote() => {
+                tracing::warn!("{}: {what}: making a new one", path.display());
+                starting.directory.replace_vote()?;
+            }
+            _ => return Err(error.into()),
+        }
+    }
 }
 
 async fn open_log(config: &GroupConfig, env: &Env) -> Result<Log, StartError> {

@@ -6,7 +6,7 @@ use crate::env::Files;
 use crate::env::faulty::FaultyFiles;
 
 const BIG: u64 = 8192;
-const HEADER: usize = 4096;
+const HEADER: usize = 16384;
 const FRAMED: usize = 58;
 
 /// A log of three entries that are known to be durable and three that are not, as after a crash.
@@ -174,24 +174,26 @@ async fn a_whole_entry_that_this_program_does_not_know_is_refused_and_not_cut() 
 async fn a_damaged_mark_falls_back_to_the_other_and_two_are_refused() {
     let files = crashed().await;
     let mut one = bytes(&files);
-    one[1024] ^= 1;
+    one[4096] ^= 1;
     let mut other = bytes(&files);
-    other[2048] ^= 1;
+    other[8192] ^= 1;
     for damaged in [one, other] {
         assert_eq!(reopened(&files, damaged).await.expect("opens"), 6);
     }
     let mut both = bytes(&files);
-    both[1024] ^= 1;
-    both[2048] ^= 1;
+    both[4096] ^= 1;
+    both[8192] ^= 1;
     assert!(reopened(&files, both).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_header_of_a_used_segment_is_refused() {
+async fn a_damaged_header_falls_back_to_its_copy_and_two_are_refused() {
     let files = crashed().await;
     for at in 0..72 {
         let mut header = bytes(&files);
         header[at] ^= 1;
+        assert_eq!(reopened(&files, header.clone()).await.expect("opens"), 6);
+        header[12288 + at] ^= 1;
         assert!(reopened(&files, header).await.is_err(), "byte {at}");
     }
 }
@@ -277,7 +279,10 @@ async fn an_inspection_finds_nothing_wrong_with_a_sound_directory() {
     let ends: Vec<_> = report.segments.iter().map(|found| found.end).collect();
     assert_eq!(ends, [116, 232, 348]);
     let mark = report.segments[2].mark.expect("a mark");
-    assert_eq!((mark.position, mark.index), (348, Some(5)));
+    assert_eq!(
+        (mark.position, mark.last.map(|last| last.index)),
+        (348, Some(5))
+    );
     assert_eq!(report.identity.map(|identity| identity.node), Some(1));
 }
 
@@ -297,6 +302,7 @@ async fn an_inspection_does_not_miss_a_segment_that_it_cannot_read() {
         let files = three_segments().await;
         let mut damaged = files.bytes(&segment_path(first)).expect("the segment");
         damaged[20] ^= 1;
+        damaged[12288 + 20] ^= 1;
         files.put(&segment_path(first), damaged);
         let findings = inspected(&files).1.findings;
         assert!(

@@ -9,6 +9,7 @@ use super::header::Header;
 use super::scan::{Scanner, Step};
 use super::segment::Segment;
 use super::state::State;
+use super::suspects::Damage;
 use super::table::Table;
 use super::{Shared, lock};
 use crate::env::LogFile;
@@ -197,14 +198,12 @@ fn damaged(
     let why = error.map_or("the segment ends before it".to_string(), |error| {
         error.to_string()
     });
-    io::Error::new(
-        io::ErrorKind::InvalidData,
-        format!(
-            "{}: entry {index} at byte {} is damaged: {why}",
-            segment.path.display(),
-            segment.offset(position)
-        ),
-    )
+    let text = format!(
+        "{}: entry {index} at byte {} is damaged: {why}",
+        segment.path.display(),
+        segment.offset(position)
+    );
+    io::Error::new(io::ErrorKind::InvalidData, Damage { position, text })
 }
 
 /// The table of a sealed segment: from memory, its file, or a scan of the segment.
@@ -235,7 +234,11 @@ fn load_table(shared: &Shared, segment: &Arc<Segment>, next: &Header) -> io::Res
 }
 
 /// Builds the table of a sealed segment, which must be whole.
-fn scan_table(shared: &Shared, segment: &Arc<Segment>, next: &Header) -> io::Result<Table> {
+pub(super) fn scan_table(
+    shared: &Shared,
+    segment: &Arc<Segment>,
+    next: &Header,
+) -> io::Result<Table> {
     let header = &segment.header;
     let mut table = Table::empty(header);
     let mut scanner = Scanner::new(

@@ -1,22 +1,23 @@
-//! The header block of a segment file, with its durable marks.
+//! The four blocks in front of a segment's entries: the header, two durable marks, the header again.
 
 use std::io;
 
 use bytes::BytesMut;
 
 use super::codec::{u32_at, u64_at};
-use super::slots::{SLOT_BYTES, encode_slot, newest};
+use super::slots::{BLOCK, SLOT_BYTES, decode_slot, encode_slot, newest};
 use crate::env::LogFile;
 use crate::types::{EntryId, Position};
 
-/// Bytes of the header block.
-pub(crate) const HEADER_BYTES: u64 = 4096;
+/// Bytes in front of the first entry.
+pub(crate) const HEADER_BYTES: u64 = 4 * BLOCK;
 const MAGIC: &[u8; 8] = b"QLSEGMNT";
-const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 2;
 const FIXED: usize = 72;
 const MARK_MAGIC: u32 = 0x514c_4d31;
-/// The two slots lie in sectors of their own.
-const MARK_OFFSETS: [u64; 2] = [1024, 2048];
+/// Each has a block of its own: a bad block harms one of them, and writing a mark touches no other.
+const HEADER_OFFSETS: [u64; 2] = [0, 3 * BLOCK];
+const MARK_OFFSETS: [u64; 2] = [BLOCK, 2 * BLOCK];
 
 /// What a segment's header says about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,8 +37,8 @@ pub(crate) struct Header {
 pub struct Mark {
     /// Everything before this position was durable.
     pub position: Position,
-    /// Last index that was durable.
-    pub index: Option<u64>,
+    /// The entry that ends there.
+    pub last: Option<EntryId>,
     /// Last entry known to be committed then; maybe beyond what was durable here.
     pub committed: Option<EntryId>,
 }
@@ -50,7 +51,7 @@ pub(crate) enum HeaderError {
 }
 
 impl Header {
-    /// The whole block, both marks saying that everything before this segment is durable.
+    /// All four blocks, both marks saying that everything before this segment is durable.
     pub fn encode(&self, committed: Option<EntryId>) -> Vec<u8> {
         let mut block = vec![0; HEADER_BYTES as usize];
         block[0..8].copy_from_slice(MAGIC);
@@ -65,9 +66,10 @@ impl Header {
         block[56..64].copy_from_slice(&self.capacity.to_le_bytes());
         let crc = header_crc(&block);
         block[12..16].copy_from_slice(&crc.to_le_bytes());
+        block.copy_within(..FIXED, HEADER_OFFSETS[1] as usize);
         let mark = Mark {
             position: self.first,
-            index: self.prev.map(|prev| prev.index),
+            last: self.prev,
             committed,
         };
         for (sequence, offset) in MARK_OFFSETS.iter().enumerate() {
@@ -77,7 +79,15 @@ impl Header {
         block
     }
 
-    pub fn decode(block: &[u8]) -> Result<Header, HeaderError> {
+    /// The first of the two copies that is whole.
+    pub fn decode(blocks: &[u8]) -> Result<Header, HeaderError> {
+        match Header::decode_copy(blocks) {
+            Err(HeaderError::Torn) => Header::decode_copy(from(blocks, HEADER_OFFSETS[1])),
+            decoded => decoded,
+        }
+    }
+
+    fn decode_copy(block: &[u8]) -> Result<Header, HeaderError> {
         if block.len() < FIXED || &block[0..8] != MAGIC {
             return Err(HeaderError::Torn);
         }
@@ -85,7 +95,7 @@ impl Header {
         if u32_at(block, 12) != header_crc(block) {
             return Err(HeaderError::Torn);
         }
-        if version > VERSION {
+        if version != VERSION {
             return Err(HeaderError::Version(version));
         }
         Ok(Header {
@@ -101,6 +111,10 @@ impl Header {
     }
 }
 
+fn from(blocks: &[u8], offset: u64) -> &[u8] {
+    blocks.get(offset as usize..).unwrap_or_default()
+}
+
 fn header_crc(block: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&block[0..12]), &block[16..FIXED])
 }
@@ -108,7 +122,10 @@ fn header_crc(block: &[u8]) -> u32 {
 fn encode_mark(sequence: u64, mark: &Mark) -> [u8; SLOT_BYTES] {
     let mut content = [0; 40];
     content[0..8].copy_from_slice(&mark.position.to_le_bytes());
-    content[8..16].copy_from_slice(&mark.index.map_or(0, |index| index + 1).to_le_bytes());
+    if let Some(last) = mark.last {
+        content[8..16].copy_from_slice(&(last.index + 1).to_le_bytes());
+        content[32..40].copy_from_slice(&last.term.to_le_bytes());
+    }
     if let Some(committed) = mark.committed {
         content[16..24].copy_from_slice(&committed.term.to_le_bytes());
         content[24..32].copy_from_slice(&(committed.index + 1).to_le_bytes());
@@ -124,11 +141,14 @@ pub(crate) fn write_mark(file: &dyn LogFile, sequence: u64, mark: &Mark) -> io::
 
 /// The newest mark of a header block, with its sequence. `None`: both slots are damaged.
 pub(crate) fn read_mark(block: &[u8]) -> Option<(u64, Mark)> {
-    let slot = |offset: u64| block.get(offset as usize..).unwrap_or_default();
-    let (sequence, content) = newest(MARK_MAGIC, slot(MARK_OFFSETS[0]), slot(MARK_OFFSETS[1]))?;
+    let [first, second] = MARK_OFFSETS.map(|offset| from(block, offset));
+    let (sequence, content) = newest(MARK_MAGIC, first, second)?;
     let mark = Mark {
         position: u64_at(&content, 0),
-        index: u64_at(&content, 8).checked_sub(1),
+        last: u64_at(&content, 8).checked_sub(1).map(|index| EntryId {
+            term: u64_at(&content, 32),
+            index,
+        }),
         committed: u64_at(&content, 24).checked_sub(1).map(|index| EntryId {
             term: u64_at(&content, 16),
             index,
@@ -137,9 +157,29 @@ pub(crate) fn read_mark(block: &[u8]) -> Option<(u64, Mark)> {
     Some((sequence, mark))
 }
 
-/// Reads the header block of a segment file.
+/// Reads the four blocks of a segment file.
 pub(crate) fn read_block(file: &dyn LogFile) -> io::Result<BytesMut> {
     let mut block = BytesMut::with_capacity(HEADER_BYTES as usize);
     file.read_at(&mut block, HEADER_BYTES as usize, 0)?;
     Ok(block)
+}
+
+/// What to write at which offset, so that both headers and both marks are whole. `mark`: the newest, where memory has it.
+pub(super) fn mended(
+    file: &dyn LogFile,
+    header: &Header,
+    mark: Option<(u64, Mark)>,
+) -> io::Result<Vec<(u64, Vec<u8>)>> {
+    let (found, new) = (read_block(file)?, header.encode(None));
+    let mark = mark.or(read_mark(&found)).or(read_mark(&new));
+    let (sequence, mark) = mark.expect("a new header has marks");
+    let headers = HEADER_OFFSETS
+        .into_iter()
+        .filter(|offset| !from(&found, *offset).starts_with(&new[..FIXED]))
+        .map(|offset| (offset, new[..FIXED].to_vec()));
+    let marks = MARK_OFFSETS
+        .into_iter()
+        .filter(|offset| decode_slot(MARK_MAGIC, from(&found, *offset)).is_none())
+        .map(|offset| (offset, encode_mark(sequence, &mark).to_vec()));
+    Ok(headers.chain(marks).collect())
 }

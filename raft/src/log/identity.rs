@@ -1,4 +1,4 @@
-//! `node.id`: which node of which group a data directory belongs to.
+//! `node.id`: which node of which group a data directory belongs to. Two copies, each in a block of its own.
 
 use std::path::Path;
 
@@ -6,11 +6,12 @@ use bytes::BytesMut;
 
 use super::OpenError;
 use super::codec::{u32_at, u64_at};
+use super::slots::BLOCK;
 use crate::env::{Env, Files};
 use crate::types::{NodeId, NodeName};
 
-/// The newest format of the data directory this program knows.
-pub const FORMAT: u32 = 1;
+/// The format of the data directory.
+pub const FORMAT: u32 = 2;
 const MAGIC: &[u8; 8] = b"QLNODEID";
 const FIXED: usize = 28;
 const MAX_NAME: usize = 255;
@@ -39,38 +40,49 @@ pub(crate) fn read(files: &dyn Files, path: &Path) -> Result<Option<Identity>, O
     if !files.exists(path).map_err(io)? {
         return Ok(None);
     }
-    let mut bytes = BytesMut::new();
-    let file = files.open(path, false).map_err(io)?;
-    file.read_at(&mut bytes, FIXED + MAX_NAME, 0).map_err(io)?;
-    let damaged = || OpenError::Damaged {
-        path: path.to_path_buf(),
-        offset: 0,
-        entry: "identity".to_string(),
-        durable: 0,
-    };
-    if bytes.len() < FIXED || &bytes[..8] != MAGIC {
-        return Err(damaged());
-    }
-    let version = u32_at(&bytes, 12);
-    if version > FORMAT {
-        return Err(OpenError::Version {
+    match decode(&read_bytes(files, path).map_err(io)?) {
+        Some((FORMAT, identity)) => Ok(Some(identity)),
+        Some((found, _)) => Err(OpenError::Version {
             path: path.to_path_buf(),
-            found: version,
+            found,
             known: FORMAT,
-        });
+        }),
+        None => Err(OpenError::Damaged {
+            path: path.to_path_buf(),
+            offset: 0,
+            entry: "identity".to_string(),
+            durable: 0,
+        }),
     }
-    let len = u32_at(&bytes, 24) as usize;
-    if len > MAX_NAME
-        || bytes.len() != FIXED + len
-        || crc32c::crc32c(&bytes[12..]) != u32_at(&bytes, 8)
-    {
-        return Err(damaged());
+}
+
+fn read_bytes(files: &dyn Files, path: &Path) -> std::io::Result<BytesMut> {
+    let mut bytes = BytesMut::new();
+    let file = files.open(path, false)?;
+    file.read_at(&mut bytes, BLOCK as usize + FIXED + MAX_NAME, 0)?;
+    Ok(bytes)
+}
+
+/// Format and identity of the first copy that is whole.
+fn decode(bytes: &[u8]) -> Option<(u32, Identity)> {
+    bytes.chunks(BLOCK as usize).find_map(|block| {
+        let len = u32_at(block.get(..FIXED)?, 24) as usize;
+        let copy = block.get(..FIXED + len)?;
+        let is_whole = &copy[..8] == MAGIC && crc32c::crc32c(&copy[12..]) == u32_at(copy, 8);
+        let group = String::from_utf8(copy[FIXED..].to_vec()).ok()?;
+        let node = u64_at(copy, 16);
+        is_whole.then_some((u32_at(copy, 12), Identity { group, node }))
+    })
+}
+
+/// Writes the file again if it is damaged, and says whether it was. That of another node is left as it is.
+pub(super) fn mend(files: &dyn Files, path: &Path, own: &Identity) -> std::io::Result<bool> {
+    let found = read_bytes(files, path)?;
+    if found == encode(own) || decode(&found).is_some_and(|(_, found)| found != *own) {
+        return Ok(false);
     }
-    let group = String::from_utf8(bytes[FIXED..].to_vec()).map_err(|_| damaged())?;
-    Ok(Some(Identity {
-        group,
-        node: u64_at(&bytes, 16),
-    }))
+    write(files, path, own).map_err(std::io::Error::other)?;
+    Ok(true)
 }
 
 /// Writes the file; it is there as a whole and durable when this returns.
@@ -99,5 +111,7 @@ fn encode(identity: &Identity) -> Vec<u8> {
     bytes.extend_from_slice(name);
     let crc = crc32c::crc32c(&bytes[12..]);
     bytes[8..12].copy_from_slice(&crc.to_le_bytes());
+    bytes.resize(BLOCK as usize, 0);
+    bytes.extend_from_within(..FIXED + name.len());
     bytes
 }

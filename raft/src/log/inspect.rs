@@ -212,7 +212,9 @@ fn open(
     let block = header::read_block(file.as_ref()).map_err(|error| damaged(error.to_string()))?;
     let header = Header::decode(&block).map_err(|error| match error {
         HeaderError::Torn => damaged("the header is damaged".to_string()),
-        HeaderError::Version(version) => damaged(format!("format version {version} is newer")),
+        HeaderError::Version(version) => {
+            damaged(format!("format version {version} is not this program's"))
+        }
     })?;
     if header.first != first {
         return Err(damaged(format!("the header is that of {}", header.first)));

@@ -461,7 +461,7 @@ async fn a_quiet_log_records_how_far_it_is_durable() {
     // Losing an entry before the mark is damage now, not a torn tail.
     log.close().await.expect("closes");
     let mut bytes = files.bytes(&segment_path(0)).expect("the segment");
-    bytes[4096 + 2 * 58..].fill(0);
+    bytes[16384 + 2 * 58..].fill(0);
     files.put(&segment_path(0), bytes);
     assert!(matches!(open(&files, BIG), Err(OpenError::Damaged { .. })));
 }

@@ -4,6 +4,7 @@
 //! or of openraft.
 
 mod cache;
+mod check;
 pub(crate) mod codec;
 mod cut;
 mod entries;
@@ -13,6 +14,7 @@ pub mod inspect;
 mod lost_vote;
 mod open;
 mod open_files;
+mod patch;
 mod purged;
 mod queue;
 mod reader;
@@ -24,7 +26,9 @@ mod segment;
 mod segments_at_start;
 mod slots;
 mod state;
+mod suspects;
 mod table;
+mod unopened;
 mod vote;
 mod writer;
 
@@ -38,6 +42,8 @@ mod damage_tests;
 mod log_tests;
 #[cfg(test)]
 mod open_files_tests;
+#[cfg(test)]
+mod repair_tests;
 #[cfg(test)]
 mod segments_at_start_tests;
 #[cfg(test)]
@@ -54,12 +60,15 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
+pub(crate) use check::Held;
 pub use header::Mark;
 pub use identity::{Identity, identity_of};
 pub(crate) use lost_vote::lost_vote;
+pub(crate) use patch::{Checked, Extent, Patch, Proven};
 pub use purged::Purged;
 pub use reader::{LogReader, ScannedEntry};
 pub(crate) use state::NewEntry;
+pub(crate) use unopened::{Directory, Locked};
 pub use vote::{Vote, vote_of};
 
 use crate::env::{Env, Files, WriterMode};
@@ -97,7 +106,7 @@ pub enum OpenError {
         expected: String,
     },
     #[error(
-        "{path}: format version {found} is newer than this program knows ({known}); start the newer version"
+        "{path}: format version {found} is not this program's ({known}); start the version that wrote it"
     )]
     Version {
         path: PathBuf,
@@ -141,7 +150,7 @@ pub enum ReadError {
     OutOfRange(Position),
     #[error("{path}: {source}")]
     Io { path: PathBuf, source: io::Error },
-    /// Retrying does not help: the bytes on this disk are not what was written.
+    /// The bytes on this disk are not what was written. Retrying helps once they are repaired.
     #[error(
         "{path}: entry {entry} at byte {offset} is damaged and not served; the other nodes hold it"
     )]
@@ -196,6 +205,7 @@ pub(crate) struct Shared {
     needs_resync: AtomicBool,
     /// There was no space to make the next segment in advance.
     next_segment_missing: AtomicBool,
+    suspects: suspects::Suspects,
     fatal: watch::Sender<Option<String>>,
 }
 
@@ -376,7 +386,7 @@ impl Log {
             return Ok(records);
         }
         let shared = self.shared.clone();
-        self.blocking(move || entries::read(&shared, range, limit))
+        self.read_repaired(move || entries::read(&shared, range, limit))
             .await
     }
 

@@ -87,6 +87,7 @@ pub(crate) fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
         queue: Queue::default(),
         needs_resync: AtomicBool::new(unfilled),
         next_segment_missing: AtomicBool::new(false),
+        suspects: Default::default(),
         fatal,
     });
     let io = |source| OpenError::io(&log_dir, source);

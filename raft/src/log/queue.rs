@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 
 use super::codec::Record;
 use super::lock;
+use super::patch::{Extent, Proven};
 use super::purged::Purged;
 use super::segment::Segment;
 use super::table::Table;
@@ -20,6 +21,15 @@ pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A full segment, and the table of its entries.
 pub(crate) type Sealed = (Arc<Segment>, Arc<Table>);
+
+/// What is damaged, and to be written again.
+pub(crate) enum Mend {
+    Entries(Extent, Proven),
+    /// Headers and durable marks.
+    Header(Extent),
+    /// Those of the vote, and of this purge watermark.
+    Slots(Option<Purged>),
+}
 
 /// What the log writer does. `generation` counts truncations: a write planned before one says nothing
 /// about entries appended after it.
@@ -56,6 +66,10 @@ pub(crate) enum Job {
         generation: u64,
         done: Done,
     },
+    Mend {
+        what: Box<Mend>,
+        done: Done,
+    },
     /// Tries again to make the next segment's file, if there was no space for it.
     Prepare,
     /// Answers when everything before it is done.
@@ -88,6 +102,7 @@ impl Job {
             Job::Vote { done, .. }
             | Job::Truncate { done, .. }
             | Job::Purge { done, .. }
+            | Job::Mend { done, .. }
             | Job::Barrier { done } => done(Err(error())),
             Job::Close { done } => done(Ok(())),
         }

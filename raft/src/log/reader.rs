@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
@@ -10,7 +12,7 @@ use super::recovery::beginning;
 use super::scan::{Scanner, Step};
 use super::segment::Segment;
 use super::{ReadError, Shared, lock};
-use crate::env::LogFile;
+use crate::env::{LogFile, WriterMode};
 use crate::types::{EntryId, Position};
 
 /// Positioned reads, shared and cheap to clone. Reads never block the log writer.
@@ -78,6 +80,7 @@ impl LogReader {
             .read_at(&mut bytes, in_file, segment.offset(position))
             .map_err(|source| io_error(&segment, source))?;
         if read < in_file {
+            self.suspect(position);
             return Err(ReadError::Damaged {
                 path: segment.path.clone(),
                 offset: segment.offset(position) + read as u64,
@@ -169,7 +172,8 @@ impl LogReader {
     }
 
     /// Calls `visit(entry)` for each entry of the segment that begins at `segment`, in order, up to the
-    /// entry whose end is `until`. For rebuilding what is derived from the log. Checks every CRC.
+    /// entry whose end is `until`. For rebuilding what is derived from the log. Checks every CRC, and waits
+    /// for the repair of what is damaged.
     pub fn scan(
         &self,
         segment: Position,
@@ -215,10 +219,20 @@ impl LogReader {
         let file = self.file(segment, from.position)?;
         let header = &segment.header;
         let mut scanner = Scanner::new(file, header.group, header.first, limit, from);
+        let mut waited_at = None;
         loop {
             match scanner.step().map_err(io)? {
                 Step::Entry(record) => visit(scanned(&record)),
                 Step::End => return Ok(*scanner.expected()),
+                Step::Bad(_) if waited_at != Some(scanner.position()) => {
+                    waited_at = Some(scanner.position());
+                    let pauses = self.pauses_for_repair(scanner.position());
+                    // Without threads nobody could repair meanwhile.
+                    if self.shared.writer == WriterMode::Thread {
+                        pauses.for_each(std::thread::sleep);
+                    }
+                    scanner.forget_read();
+                }
                 Step::Bad(error) => {
                     let index = scanner.expected().index.unwrap_or(header.first_index);
                     return Err(ReadError::Damaged {
@@ -229,6 +243,32 @@ impl LogReader {
                 }
             }
         }
+    }
+
+    /// Reports that bytes at a position failed a check: their segment is checked, and repaired from other nodes. Cheap.
+    pub fn suspect(&self, position: Position) {
+        if let Some((segment, _)) = self.segment_at(position) {
+            self.shared.suspects.add(segment);
+        }
+    }
+
+    /// As [`LogReader::suspect`]; the pauses to make before reading there again.
+    pub(super) fn pauses_for_repair(&self, position: Position) -> impl Iterator<Item = Duration> {
+        self.suspect(position);
+        let segment = self
+            .segment_at(position)
+            .map_or(position, |(first, _)| first);
+        self.shared.suspects.pauses(segment)
+    }
+
+    /// Segments that wait for their repair.
+    pub fn damaged_segments(&self) -> usize {
+        self.shared.suspects.watch().borrow().len()
+    }
+
+    /// Places in the log's files that were repaired since it was opened.
+    pub fn repairs(&self) -> u64 {
+        self.shared.suspects.repairs.load(Ordering::Relaxed)
     }
 
     /// The directory that holds the segment files, for files that live beside them.

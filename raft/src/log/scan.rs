@@ -93,12 +93,16 @@ impl Scanner {
                 Ok(Step::Entry(record))
             }
             Err(error) => {
-                // Read again from here, should anyone step again.
-                self.buffer.clear();
-                self.buffered = self.position();
+                self.forget_read();
                 Ok(Step::Bad(error))
             }
         }
+    }
+
+    /// The next step reads the file again.
+    pub fn forget_read(&mut self) {
+        self.buffer.clear();
+        self.buffered = self.position();
     }
 
     fn fill(&mut self, need: usize) -> io::Result<()> {

@@ -1,6 +1,6 @@
 //! A segment file, and how a new one is made.
 //!
-//! The block is 4096 bytes; entries follow. A position's file offset is
+//! Entries follow the header's blocks. A position's file offset is
 //! `HEADER_BYTES + (position - first position)`.
 
 use std::io;

@@ -118,7 +118,7 @@ fn read_header(
         Err(HeaderError::Version(found)) => Err(OpenError::Version {
             path: path.to_path_buf(),
             found,
-            known: 1,
+            known: header::VERSION,
         }),
         _ => Err(damaged(path, "header", 0)),
     }

@@ -29,7 +29,7 @@ async fn a_last_segment_without_header_or_entries_is_dropped() {
 async fn the_segment_before_one_that_was_never_begun_is_looked_at_as_the_last() {
     let files = is_unused().await;
     let mut marks = files.bytes(&segment_path(LAST.start)).expect("there");
-    marks[1024..4096].fill(0);
+    marks[4096..12288].fill(0);
     files.put(&segment_path(LAST.start), marks);
     let error = open(&files, TWO).err().expect("refused");
     assert!(error.to_string().contains("durable marks"), "{error}");

@@ -16,7 +16,7 @@ use crate::env::{Files, LogFile};
 pub(crate) const SLOT_BYTES: usize = 64;
 const CONTENT: usize = 40;
 /// Each slot of a file has a block of its own, so that one torn or bad block harms one slot.
-const BLOCK: u64 = 4096;
+pub(super) const BLOCK: u64 = 4096;
 
 /// Encodes a slot: magic, sequence, up to 40 bytes of content, checksum.
 pub(crate) fn encode_slot(magic: u32, sequence: u64, content: &[u8; CONTENT]) -> [u8; SLOT_BYTES] {
@@ -125,4 +125,13 @@ fn read(file: &dyn LogFile, magic: u32) -> io::Result<Option<(u64, [u8; CONTENT]
     file.read_at(&mut first, SLOT_BYTES, 0)?;
     file.read_at(&mut second, SLOT_BYTES, BLOCK)?;
     Ok(newest(magic, &first, &second))
+}
+
+/// Whether both slots of a file are whole. Their checksums cover the magic, whichever it is.
+pub(super) fn are_whole(files: &dyn Files, path: &Path) -> io::Result<bool> {
+    let len = BLOCK as usize + SLOT_BYTES;
+    let mut bytes = BytesMut::new();
+    let read = files.open(path, false)?.read_at(&mut bytes, len, 0)?;
+    let is_whole = |slot: &[u8]| decode_slot(u32_at(slot, 0), slot).is_some();
+    Ok(read == len && bytes.chunks(BLOCK as usize).all(is_whole))
 }

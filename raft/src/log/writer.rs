@@ -5,6 +5,7 @@
 
 mod active;
 mod background;
+mod mend;
 mod roll;
 mod truncate;
 
@@ -188,6 +189,7 @@ impl Writer {
                     });
                 answer(done, result)
             }
+            Job::Mend { what, done } => answer(done, self.mend(*what)),
             Job::Prepare => {
                 let under_way = self
                     .prepared

@@ -459,6 +459,14 @@ pub(crate) fn decode_entries(payload: &[u8]) -> Result<(Option<u64>, bool), Code
     decode("a request for entries", payload)
 }
 
+pub(crate) fn encode_copies(position: u64) -> Vec<u8> {
+    encode(&position)
+}
+
+pub(crate) fn decode_copies(payload: &[u8]) -> Result<u64, CodecError> {
+    decode("a request for copies", payload)
+}
+
 pub(crate) fn encode_status(status: &PeerStatus) -> Vec<u8> {
     encode(status)
 }

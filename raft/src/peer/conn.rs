@@ -258,6 +258,7 @@ async fn read_answers(
             | Kind::StatusAnswer
             | Kind::CallAnswer
             | Kind::EntriesAnswer
+            | Kind::CopiesAnswer
             | Kind::Refused
             | Kind::Failed => {
                 // Nobody waits any more when the request was given up.

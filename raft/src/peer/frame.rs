@@ -57,6 +57,8 @@ pub(crate) enum Kind {
     CallAnswer = 33,
     Entries = 34,
     EntriesAnswer = 35,
+    Copies = 36,
+    CopiesAnswer = 37,
     /// The request was understood but not carried out; nothing happened. The payload says why.
     Refused = 48,
     /// The request may have been carried out, but there is no result. The payload says why.
@@ -64,7 +66,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Kind; 22] = [
+    const ALL: [Kind; 24] = [
         Kind::Hello,
         Kind::Welcome,
         Kind::Reject,
@@ -85,6 +87,8 @@ impl Kind {
         Kind::CallAnswer,
         Kind::Entries,
         Kind::EntriesAnswer,
+        Kind::Copies,
+        Kind::CopiesAnswer,
         Kind::Refused,
         Kind::Failed,
     ];

@@ -10,7 +10,7 @@ use openraft::raft::{
 
 use super::peer_status::PeerStatus;
 use crate::storage::entry::TypeConfig;
-use crate::types::NodeId;
+use crate::types::{NodeId, Position};
 
 /// The node behind the listener. An `Err` is a text for the other side: there is no result.
 pub(crate) trait Inbound: Send + Sync + 'static {
@@ -41,8 +41,11 @@ pub(crate) trait Inbound: Send + Sync + 'static {
         request: TransferLeaderRequest<TypeConfig>,
     ) -> BoxFuture<'static, Result<TransferLeaderResponse<TypeConfig>, String>>;
 
-    /// How this node stands now.
-    fn peer_status(&self) -> PeerStatus;
+    /// How this node stands now; `None` while it cannot tell.
+    fn peer_status(&self) -> Option<PeerStatus>;
+
+    /// Whole entries from a position on, as they stand in this node's files.
+    fn copies(&self, from: Position) -> BoxFuture<'static, Result<Vec<u8>, String>>;
 
     /// The entry at an index as the one before the others, which follow if they are wanted.
     fn entries(

@@ -166,6 +166,18 @@ impl Link {
         codec::decode_status(&answer.ok()?.ok()?).ok()
     }
 
+    /// The other node's entries from a position on, as they stand in its files.
+    pub(crate) async fn copies(&self, from: Position, bound: Duration) -> Result<Bytes, String> {
+        // A new link has no connection yet.
+        let wait = CALL_CONNECT_WAIT.saturating_sub(self.down_for());
+        let _ = tokio::time::timeout(wait, self.connected()).await;
+        let head = codec::encode_copies(from);
+        match tokio::time::timeout(bound, self.ask(Kind::Copies, &head)).await {
+            Ok(answer) => answer.map_err(|error| error.to_string()),
+            Err(_) => Err(format!("no answer within {bound:?}")),
+        }
+    }
+
     /// Asks the other node for its vote.
     pub(crate) async fn vote(
         &self,

@@ -168,7 +168,7 @@ impl Session {
             Kind::Status => {
                 let status = self.inbound.peer_status();
                 self.answer(id, Kind::StatusAnswer, async move {
-                    Ok(codec::encode_status(&status))
+                    Ok(codec::encode_status(&status.ok_or("it repairs its log")?))
                 })?;
             }
             Kind::Entries => {
@@ -180,6 +180,10 @@ impl Session {
                         .for_each(|payload| head.extend_from_slice(payload));
                     Ok(head)
                 })?;
+            }
+            Kind::Copies => {
+                let copies = self.inbound.copies(codec::decode_copies(&payload)?);
+                self.answer(id, Kind::CopiesAnswer, copies)?;
             }
             Kind::StreamAppend => {
                 let (request, stream) = codec::decode_append(&payload, self.from)?;

@@ -138,8 +138,12 @@ impl Inbound for Shared {
         Box::pin(async { Err("not here".into()) })
     }
 
-    fn peer_status(&self) -> PeerStatus {
-        PeerStatus {
+    fn copies(&self, _: u64) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        Box::pin(async { Err("it has none".to_string()) })
+    }
+
+    fn peer_status(&self) -> Option<PeerStatus> {
+        Some(PeerStatus {
             incarnation: 4,
             needs_resync: true,
             voted: Some((3, 1)),
@@ -147,7 +151,7 @@ impl Inbound for Shared {
             leads: None,
             accepts: Some(Weight::Messages),
             config: ConfigChecksum::of(&BTreeMap::new(), &[]),
-        }
+        })
     }
 
     fn entries(
@@ -250,7 +254,7 @@ async fn a_node_says_how_it_stands() {
     let pair = pair().await;
     let link = pair.network.links.get(2).unwrap();
     let asked = link.peer_status(Duration::from_secs(20));
-    assert_eq!(asked.await, Some(Shared(pair.made.clone()).peer_status()));
+    assert_eq!(asked.await, Shared(pair.made.clone()).peer_status());
 }
 
 async fn until(condition: impl Fn() -> bool) {

@@ -168,7 +168,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let log = self.log.clone();
         let found = self
             .log
-            .blocking(move || log.last_of_terms(from, to))
+            .read_repaired(move || log.last_of_terms(from, to))
             .await?;
         Ok(found.into_iter().map(raft_log_id).collect())
     }

@@ -1,10 +1,10 @@
 //! Files beside the log that are damaged (D11 to D13). What the log can make again is made again; without its vote a
-//! node does not start.
+//! node takes the care of an emptied one.
 
 use super::super::prelude::*;
 use super::damage::start_sealed;
 use super::readback::read_all;
-use super::{kill_one, refuses_to_start, start};
+use super::{elects_nobody, kill_one, note_loss, start};
 use crate::cluster::damage::VoteDamage;
 
 const GROUP: &str = "chaos_damage";
@@ -77,15 +77,26 @@ pub async fn vote(run: &mut Run) -> Result {
     ] {
         let at = run.some_follower().await?;
         kill_one(run, at).await?;
-        let path = run.cluster[at].store.join("vote");
-        let whole = fs_err::read(&path)?;
         let damaged = run.fault("vote", format!("{how:?}"));
         damage::damage_vote(&run.cluster[at].store, how)?;
         if how != VoteDamage::OneSlot {
-            refuses_to_start(run, at, &["vote"]).await?;
-            fs_err::write(&path, &whole)?;
+            note_loss(run, at);
+        }
+        if how == VoteDamage::BothSlots {
+            let leader = run.cluster.leader().await?;
+            let pause = run.inject(Fault::Pause(vec![leader])).await?;
+            run.cluster.spawn(at)?;
+            let why = "a lost vote may be known to a silent node only";
+            elects_nobody(run, [at, 3 - at - leader], why).await?;
+            run.end(pause).await?;
         }
         run.end(damaged).await?;
+        let marker = run.cluster[at].store.join("unfilled");
+        wait_until(PATIENCE, async || match marker.exists() {
+            true => Err(format!("n{at} does not vote again")),
+            false => Ok(()),
+        })
+        .await?;
     }
     Ok(())
 }

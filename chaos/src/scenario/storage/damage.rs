@@ -1,18 +1,16 @@
 //! Entries that rot (D7 to D10). A node never serves them, never takes them for a torn tail, and never votes on a log
-//! that they shorten. Repair from the peers is not built: the operator restores the file or empties the directory.
+//! that they shorten. It fetches them from any node that has them. What a newer version wrote is no damage (O8).
 
 use super::super::prelude::*;
 use super::readback::{read_all, read_back};
-use super::{
-    kill_one, may_end, refuses_to_start, small_segments, start_large, wait_segments, wipe,
-};
+use super::{kill_one, refuses_to_start, small_segments, start_large, wait_segments, wipe};
 use crate::cluster::damage::{Entry, Segment};
 
 /// Segments that must be sealed before the damage.
 const SEALED: usize = 2;
 
 /// A cluster under load whose nodes have sealed segments.
-pub(super) async fn start_sealed(run: &mut Run) -> Result {
+pub async fn start_sealed(run: &mut Run) -> Result {
     start_large(run).await?;
     for at in 0..3 {
         wait_segments(run, at, SEALED + 1).await?;
@@ -20,31 +18,46 @@ pub(super) async fn start_sealed(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// An entry with a message, in the middle of those that the segment that is written to says to be durable.
-fn durable_in_active(run: &Run, at: usize) -> Result<(Segment, Entry)> {
+/// The segment that is written to, and the entries that it says to be durable.
+fn durable_in_active(run: &Run, at: usize) -> Result<(Segment, Vec<Entry>)> {
     let mut active = damage::active(&run.cluster[at].store)?;
     let durable = active.durable;
     active.entries.retain(|entry| entry.bytes.end <= durable);
-    let mut later = active.entries.drain(active.entries.len() / 2..);
-    let big = later.find(|entry| entry.bytes.end - entry.bytes.start > 400);
-    let entry = big.ok_or_else(|| invalid("no message in the active segment"))?;
-    drop(later);
-    Ok((active.segment, entry))
+    Ok((active.segment, active.entries))
 }
 
-/// A message in a sealed segment, of which one bit of the body can be turned around.
-struct SealedMessage {
-    segment: Segment,
-    /// Index of the entry that has the message.
+/// A bit of an entry that was turned around.
+struct Flipped {
+    path: PathBuf,
     index: u64,
-    /// File offset of a byte in the middle of the message's record.
+    /// File offset of the byte, and what it was.
     at: u64,
+    whole: Vec<u8>,
 }
 
-impl SealedMessage {
-    /// One that readers get, of the entry `number` behind the middle of the oldest segment: not of a send that was
-    /// recognised as a repetition and has no place in a queue.
-    fn find(run: &Run, at: usize, number: usize) -> Result<SealedMessage> {
+impl Flipped {
+    fn new(segment: &Segment, index: u64, at: u64) -> Result<Flipped> {
+        let path = segment.path.clone();
+        let whole = damage::read(&path, at..at + 1)?;
+        damage::flip_bit(&path, at, 3)?;
+        Ok(Flipped {
+            path,
+            index,
+            at,
+            whole,
+        })
+    }
+
+    fn in_entry(segment: &Segment, entry: &Entry) -> Result<Flipped> {
+        Flipped::new(
+            segment,
+            entry.index,
+            entry.bytes.start.midpoint(entry.bytes.end),
+        )
+    }
+
+    /// In a message that readers get, of the entry `number` behind the middle of the oldest segment.
+    fn in_sealed(run: &Run, at: usize, number: usize) -> Result<Flipped> {
         let store = &run.cluster[at].store;
         let [segment, next, ..] = &damage::segments(store)?[..] else {
             return Err(invalid("no sealed segment"));
@@ -59,73 +72,109 @@ impl SealedMessage {
         let message = sealed.get(sealed.len() / 2 + number);
         let message = message.ok_or_else(|| invalid("too few messages in a sealed segment"))?;
         let in_file = segment.offset(message.got.pos as u64);
-        Ok(SealedMessage {
-            segment: segment.clone(),
-            index: message.index,
-            at: in_file + u64::from(message.len) / 2,
-        })
+        Flipped::new(segment, message.index, in_file + u64::from(message.len) / 2)
     }
 
-    /// Damages the message; done again, it is whole.
-    fn flip(&self) -> Result {
-        Ok(damage::flip_bit(&self.segment.path, self.at, 3)?)
+    /// Waits until the node says of the entry that it is damaged, and `what`.
+    async fn is_named(&self, run: &Run, at: usize, what: &str) -> Result {
+        let entry = format!("entry {} at", self.index);
+        wait_until(PATIENCE, async || {
+            let log = run.cluster[at].log_text().unwrap_or_default();
+            let said = log
+                .lines()
+                .find(|line| line.contains(&entry) && line.contains(what));
+            said.map(drop)
+                .ok_or(format!("n{at} does not say {what:?} of its damaged entry"))
+        })
+        .await
+    }
+
+    async fn is_repaired(&self, run: &mut Run, at: usize) -> Result {
+        self.is_named(run, at, "repaired").await?;
+        let is_whole = damage::read(&self.path, self.at..self.at + 1)? == self.whole;
+        run.require(is_whole, || {
+            format!("n{at} has not repaired entry {}", self.index)
+        });
+        Ok(())
     }
 }
 
-pub async fn in_active(run: &mut Run) -> Result {
+/// Kills all nodes. The same entries are durable in the newest segment of each.
+async fn kill_all_alike(run: &mut Run) -> Result {
+    loop {
+        run.stop_load().await;
+        for at in 0..3 {
+            run.catches_up(at, PATIENCE).await?;
+        }
+        let is_long = |at| durable_in_active(run, at).is_ok_and(|(_, entries)| entries.len() > 20);
+        if (0..3).all(is_long) {
+            return Ok(run.cluster.kill(&[0, 1, 2])?);
+        }
+        run.begin_load();
+        run.wait_acknowledged(200).await?;
+    }
+}
+
+/// Damages the entry `number` of the newest segment of a node, after [`kill_all_alike`].
+fn flip_in_active(run: &Run, at: usize, number: usize) -> Result<Flipped> {
+    let (segment, entries) = durable_in_active(run, at)?;
+    let entry = entries
+        .get(number)
+        .ok_or_else(|| invalid("too few durable entries"))?;
+    Flipped::in_entry(&segment, entry)
+}
+
+/// The same entry is damaged on so many nodes. They wait, and change nothing, until one is there that has it.
+pub async fn in_active(run: &mut Run, nodes: usize) -> Result {
     run.start_loaded(small_segments(run), 300).await?;
-    let at = run.some_follower().await?;
-    kill_one(run, at).await?;
-    let (segment, entry) = durable_in_active(run, at)?;
-    let flip = run.fault_of_few("flip", segment.path.display());
-    damage::flip_entry(&segment, &entry)?;
-    let before = fs_err::read(&segment.path)?;
-    let index = entry.index.to_string();
-    refuses_to_start(run, at, &["damaged", &index, "was not cut"]).await?;
-    let untouched = fs_err::read(&segment.path)? == before;
-    run.require(untouched, || {
-        format!("{} was changed", segment.path.display())
-    });
-    run.wait_acknowledged(200).await?;
-    // What the refusal says to do.
-    wipe(run, at)?;
-    run.end(flip).await
+    kill_all_alike(run).await?;
+    run.quorum_lost();
+    run.begin_load();
+    let flip = run.fault("flip", format!("{nodes} nodes"));
+    let mut flips = Vec::new();
+    for at in 0..nodes {
+        let flipped = flip_in_active(run, at, 15)?;
+        flips.push((fs_err::read(&flipped.path)?, flipped));
+        run.cluster.spawn(at)?;
+    }
+    for (at, (before, flipped)) in flips.iter().enumerate() {
+        flipped.is_named(run, at, "was not cut").await?;
+        sleep(secs(1)).await;
+        let waits = run.cluster.view(at).await.is_none() && fs_err::read(&flipped.path)? == *before;
+        run.require(waits, || format!("n{at} starts on damaged files"));
+    }
+    run.quorum_back();
+    run.end(flip).await?;
+    for (at, (_, flipped)) in flips.iter().enumerate() {
+        flipped.is_repaired(run, at).await?;
+    }
+    Ok(())
 }
 
 pub async fn in_sealed(run: &mut Run) -> Result {
     start_sealed(run).await?;
     let at = run.some_follower().await?;
     kill_one(run, at).await?;
-    let message = SealedMessage::find(run, at, 0)?;
-    let flip = run.fault_of_few("flip-offline", format!("n{at}"));
-    message.flip()?;
-    run.cluster.restart_dead().await?;
-    fails_closed(run, at).await?;
-    message.flip()?;
-    drop(flip);
-    read_all(run, at, "after the file was restored").await?;
-    let message = SealedMessage::find(run, at, 7)?;
-    let flip = run.fault_of_few("flip-online", format!("n{at}"));
-    message.flip()?;
-    fails_closed(run, at).await?;
-    message.flip()?;
-    run.end(flip).await
-}
-
-/// A node with one damaged entry serves everything but its messages, and goes on.
-async fn fails_closed(run: &mut Run, at: usize) -> Result {
-    let back = read_back(run, at).await?;
-    run.cluster.unexpected_ends()?;
-    let running = run.cluster[at].is_running();
-    run.require(running, || {
-        format!("n{at} ended when its damaged entry was read")
-    });
-    let (whole, failed) = (back.whole, back.failed.len() as u64);
-    run.figure("messages that could not be read", failed as f64);
-    run.require(failed > 0 && whole > 10 * failed, || {
-        format!("with one damaged entry n{at} serves {whole} messages and fails {failed}")
-    });
-    run.wait_acknowledged(50).await
+    // The last one is left to the check in the background.
+    for (number, name) in ["flip-offline", "flip-online", "flip-unread"]
+        .iter()
+        .enumerate()
+    {
+        let _flip = run.fault(name, format!("n{at}"));
+        let flipped = Flipped::in_sealed(run, at, 7 * number)?;
+        run.cluster.restart_dead().await?;
+        if number < 2 {
+            let failed = read_back(run, at).await?.failed.len();
+            run.figure("messages that could not be read at first", failed as f64);
+            run.require(failed <= 1, || {
+                format!("n{at} fails {failed} messages for one bit")
+            });
+        } else {
+            run.stop_load().await;
+        }
+        flipped.is_repaired(run, at).await?;
+    }
+    read_all(run, at, "after the repair").await
 }
 
 pub async fn under_leader(run: &mut Run) -> Result {
@@ -133,89 +182,67 @@ pub async fn under_leader(run: &mut Run) -> Result {
     // Nothing of the damaged entry is left in anybody's memory.
     run.cluster.kill(&[0, 1, 2])?;
     run.cluster.restart_dead().await?;
-    let leading = run.cluster.leader_and_term().await?;
-    let leader = leading.0;
-    let message = SealedMessage::find(run, leader, 0)?;
-    let flip = run.fault("flip-online", format!("n{leader}"));
-    message.flip()?;
+    let leader = run.cluster.leader().await?;
     let filled = (leader + 1) % 3;
     kill_one(run, filled).await?;
     wipe(run, filled)?;
-    run.cluster.spawn(filled)?;
-    let index = message.index;
-    // A leader that cannot read what it must send gives up: another one, whose entry is whole, takes over.
-    if let Some(status) = may_end(run, leader, secs(10)).await? {
-        let names_it = run.cluster[leader]
-            .log_text()?
-            .contains(&format!("entry {index} "));
-        run.require(status.code() == Some(70) && names_it, || {
-            format!("n{leader} ended with {status}; names entry {index}: {names_it}")
-        });
-        run.figure("leader gave up", 1.0);
-    } else {
-        let last = damage::read_node(&run.cluster[filled].store)?.last();
-        // Unless another led in between, and filled the node.
-        let leads = run.cluster.leader_and_term().await? == leading;
-        run.require(!leads || last < Some(index), || {
-            format!("n{filled} has entry {last:?}, though {index} cannot be read")
-        });
-    }
-    run.wait_acknowledged(50).await?;
-    message.flip()?;
-    run.end(flip).await
+    let flip = run.fault("flip-online", format!("n{leader}"));
+    let flipped = Flipped::in_sealed(run, leader, 0)?;
+    run.end(flip).await?;
+    run.catches_up(filled, PATIENCE).await?;
+    flipped.is_repaired(run, leader).await
 }
 
+/// No node can open its log, nor replay it: there is nobody to elect before the repair.
 pub async fn different_entries(run: &mut Run) -> Result {
     start_sealed(run).await?;
-    run.stop_load().await;
-    run.cluster.kill(&[0, 1, 2])?;
-    let mut flipped = Vec::new();
+    kill_all_alike(run).await?;
+    let mut flips = Vec::new();
     for at in 0..3 {
-        let message = SealedMessage::find(run, at, 5 * at)?;
-        let fault = run.fault("flip", format!("n{at}"));
-        message.flip()?;
-        flipped.push((message, fault));
+        let _flip = run.fault("flip", format!("n{at}"));
+        let (segment, entries) = durable_in_active(run, at)?;
+        flips.push((at, Flipped::in_sealed(run, at, 5 * at)?));
+        // Of three entries in a row each node keeps one.
+        let lost = entries.iter().skip(10).take(3).enumerate();
+        for (_, entry) in lost.filter(|(number, _)| *number != at) {
+            Flipped::in_entry(&segment, entry)?;
+        }
+        damage::zero(&segment.path, 0..4096)?;
+        damage::wipe_dir(&run.cluster[at].store.join("checkpoint"))?;
     }
-    let mut entries: Vec<u64> = flipped.iter().map(|(message, _)| message.index).collect();
-    entries.dedup();
-    if entries.len() < 3 {
-        return Err(invalid("the damaged entries are not different ones"));
-    }
+    let begun = Instant::now();
     run.cluster.restart_dead().await?;
-    run.begin_load();
-    run.wait_acknowledged(50).await?;
-    for at in 0..3 {
-        fails_closed(run, at).await?;
+    run.figure_ms("the group served", begun.elapsed());
+    for (at, flipped) in flips {
+        flipped.is_repaired(run, at).await?;
+        read_all(run, at, "after the repair").await?;
     }
-    // Each damaged message is still whole on two nodes: read everywhere, it is only missing where it is damaged.
-    flipped.iter().try_for_each(|(message, _)| message.flip())
+    Ok(())
 }
 
-pub async fn on_majority(run: &mut Run) -> Result {
-    run.start_loaded(small_segments(run), 300).await?;
-    run.cluster.kill(&[0, 1, 2])?;
-    run.quorum_lost();
-    let index = durable_in_active(run, 0)?.1.index;
-    let flip = run.fault("flip-majority", format!("entry {index}"));
-    let mut flipped = Vec::new();
-    for at in [0, 1] {
-        let active = damage::active(&run.cluster[at].store)?;
-        let mut durable = active.entries.into_iter();
-        let entry = durable.find(|entry| entry.index == index && entry.bytes.end <= active.durable);
-        let missing = || invalid(format!("entry {index} is not durable on n{at}"));
-        let (segment, entry) = (active.segment, entry.ok_or_else(missing)?);
-        damage::flip_entry(&segment, &entry)?;
-        flipped.push((segment, entry));
+/// Each node in turn finds an entry of a newer version in its log, as after a downgrade.
+pub async fn newer_version(run: &mut Run) -> Result {
+    run.start_loaded(run.setup(), 300).await?;
+    // The entry's kind, or its version.
+    for (at, byte) in [(0, 12), (1, 13), (2, 13)] {
+        let stop = run.inject(Fault::Stop(at)).await?;
+        let (segment, entries) = durable_in_active(run, at)?;
+        let entry = entries
+            .iter()
+            .find(|entry| entry.bytes.end - entry.bytes.start > 400);
+        let bytes = entry.ok_or_else(|| invalid("no message"))?.bytes.clone();
+        let known = damage::read(&segment.path, bytes.clone())?;
+        let mut newer = known.clone();
+        newer[byte] = 99;
+        let crc = crc32c::crc32c(&newer[8..]);
+        newer[4..8].copy_from_slice(&crc.to_le_bytes());
+        damage::overwrite(&segment.path, bytes.start, &newer)?;
+        refuses_to_start(run, at, &["newer version"]).await?;
+        let is_kept = damage::read(&segment.path, bytes.clone())? == newer;
+        run.require(is_kept, || format!("n{at} changed what it does not know"));
+        run.wait_acknowledged(100).await?;
+        damage::overwrite(&segment.path, bytes.start, &known)?;
+        run.end(stop).await?;
     }
-    run.cluster.spawn(2)?;
-    for at in [0, 1] {
-        refuses_to_start(run, at, &["damaged", &index.to_string()]).await?;
-    }
-    // The one that is whole stays alone: the load is refused.
-    sleep(secs(6)).await;
-    run.quorum_back();
-    for (segment, entry) in &flipped {
-        damage::flip_entry(segment, entry)?;
-    }
-    run.end(flip).await
+    Ok(())
 }

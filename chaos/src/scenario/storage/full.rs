@@ -65,7 +65,10 @@ pub async fn leader(run: &mut Run) -> Result {
     fill_up(run, &[at]).await?;
     sleep(secs(6)).await;
     let next = run.cluster.leader().await?;
-    run.figure("leadership moved", f64::from(u8::from(next != at)));
+    run.require(next != at, || {
+        format!("n{at} still leads, with a full disk")
+    });
+    run.wait_acknowledged(100).await?;
     let begun = Instant::now();
     let back = read_through(run, at).await?;
     let took = begun.elapsed();
@@ -75,10 +78,6 @@ pub async fn leader(run: &mut Run) -> Result {
         format!("n{at}, far behind, needed {took:?} to pass {whole} messages on")
     });
     require_all(run, at, "with a full disk", &back);
-    let refused = refusals(run, full.since)?;
-    run.require(next != at || refused > 0, || {
-        "a leader with a full disk neither hands over nor refuses".to_owned()
-    });
     run.disks[at].empty()?;
     run.end(full).await?;
     run.catches_up(at, PATIENCE).await
@@ -123,13 +122,18 @@ pub async fn all(run: &mut Run) -> Result {
 pub async fn segment_roll(run: &mut Run) -> Result {
     start_large(run).await?;
     let at = run.some_follower().await?;
-    let no_room = SyscallFault::new("fallocate", Effect::Error("ENOSPC"));
-    let fault = run.fault("no-room", format!("n{at}: fallocate"));
-    let fault = fault.holding(no_room.inject(run.cluster[at].pid()?)?);
-    others_write_segments(run, at).await?;
-    drop(fault);
-    stays_or_ends_with_its_reason(run, at).await?;
-    run.catches_up(at, PATIENCE).await
+    // Entry tables, index files and checkpoints begin with `ftruncate`.
+    for call in ["fallocate", "ftruncate"] {
+        let no_room = SyscallFault::new(call, Effect::Error("ENOSPC"));
+        let fault = run.fault("no-room", format!("n{at}: {call}"));
+        let fault = fault.holding(no_room.inject(run.cluster[at].pid()?)?);
+        others_write_segments(run, at).await?;
+        run.end(fault).await?;
+        run.catches_up(at, PATIENCE).await?;
+    }
+    let back = read_back(run, at).await?;
+    require_all(run, at, "with room again", &back);
+    Ok(())
 }
 
 /// A node may have ended for want of room; it says so, and is started again.

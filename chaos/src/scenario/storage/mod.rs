@@ -8,6 +8,7 @@ pub mod errors;
 pub mod full;
 pub mod power;
 mod readback;
+pub mod rot;
 pub mod slow;
 pub mod tail;
 pub mod trial;

@@ -47,7 +47,7 @@ impl Active {
     ) -> io::Result<()> {
         let mark = Mark {
             position,
-            index: last.map(|last| last.index),
+            last,
             committed,
         };
         self.mark_sequence += 1;

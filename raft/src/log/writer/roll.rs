@@ -43,7 +43,7 @@ impl Writer {
             mark_sequence: 1,
             mark: Mark {
                 position: segment.header.first,
-                index: segment.header.prev.map(|prev| prev.index),
+                last: segment.header.prev,
                 committed,
             },
             segment,

@@ -1,0 +1,165 @@
+//! What operators do to a group under load: leadership handed over (O2), topics made and deleted (O9), a backup (O10).
+
+use super::prelude::*;
+use crate::cluster::tool;
+use crate::measure::unavailable;
+use crate::wire::Topic;
+use crate::workload::got_of;
+
+/// `mqadmin electMaster`.
+const ELECT_MASTER: i32 = 1002;
+/// Without an acknowledgement around one hand-over, at most. The goal on a quiet machine is 500 ms.
+const AWAY_MAX: Duration = secs(3);
+const AWAY: Duration = ms(100);
+
+/// Asks the leader to hand over, and lets the load go on for 2 s; whether it said that it has.
+async fn hand_over(run: &mut Run, to: usize, name: &str) -> Result<bool> {
+    let leader = run.cluster.connect(run.cluster.leader().await?).await?;
+    let fault = run.fault(name, format!("n{to}"));
+    let request = Frame::request(ELECT_MASTER).with("brokerId", to + 1);
+    let is_done = leader.call(request).await.is_ok();
+    sleep(secs(2)).await;
+    run.wait_acknowledged(20).await?;
+    let away = unavailable(&run.events()?, fault.since, run.now(), AWAY);
+    run.figure(format!("ms away in a {name}"), away.as_millis() as f64);
+    run.require_in_time(away <= AWAY_MAX, || {
+        format!("away for {away:?} in a {name}")
+    });
+    Ok(is_done)
+}
+
+pub async fn hand_overs(run: &mut Run) -> Result {
+    run.start_loaded(run.setup(), 200).await?;
+    for _ in 0..10 {
+        let to = run.some_follower().await?;
+        hand_over(run, to, "hand-over").await?;
+    }
+    for fault in [Fault::Pause, Fault::Kill] {
+        let to = run.some_follower().await?;
+        let fault = run.inject(fault(vec![to])).await?;
+        let is_done = hand_over(run, to, "hand-over to a silent node").await?;
+        run.require(!is_done, || format!("the silent n{to} is said to lead"));
+        if run.cluster[to].is_paused {
+            run.cluster.resume(to)?;
+            hand_over(run, to, "hand-over to a node behind").await?;
+        }
+        run.end(fault).await?;
+    }
+    Ok(())
+}
+
+/// Makes and deletes topics until a request fails. Notes of each whether it must exist; `None`: nobody knows.
+async fn churn(to: &Connection, topics: &mut BTreeMap<String, Option<bool>>) {
+    for _ in 0..200 {
+        let name = format!("churn-{}", topics.len());
+        let mut exists = to.create_topic(&Topic::new(&name, 1)).await.map(|()| true);
+        if exists.is_ok() && !topics.len().is_multiple_of(3) {
+            exists = to.delete_topic(&name).await.map(|()| false);
+        }
+        topics.insert(name, exists.as_ref().ok().copied());
+        if exists.is_err() {
+            return;
+        }
+    }
+}
+
+/// Waits until all name servers route the same topics, and those that they must.
+async fn routes_converge(run: &Run, topics: &mut BTreeMap<String, Option<bool>>) -> Result {
+    let mut servers = Vec::new();
+    for at in 0..3 {
+        run.catches_up(at, PATIENCE).await?;
+        servers.push(run.cluster.connect_name_server(at).await?);
+    }
+    for (name, exists) in topics {
+        let agreed = wait_until(RECOVERS_WITHIN, async || {
+            let routes = join_all(servers.iter().map(|server| server.route(name))).await;
+            let wanted = exists.unwrap_or(routes[0].is_ok());
+            let agrees = |route: &Result<_, _>| match route {
+                Ok(_) => wanted,
+                Err(error) => !wanted && matches!(error, WireError::Code { code: 17, .. }),
+            };
+            match routes.iter().all(agrees) {
+                true => Ok(wanted),
+                false => Err(format!("{name} must exist: {exists:?}; routes: {routes:?}")),
+            }
+        });
+        *exists = Some(agreed.await?);
+    }
+    Ok(())
+}
+
+pub async fn topics(run: &mut Run) -> Result {
+    run.start_loaded(run.setup(), 200).await?;
+    let mut topics = BTreeMap::new();
+    for round in 0..4 {
+        let leader = run.cluster.leader().await?;
+        let to = run.cluster.connect((leader + round / 2) % 3).await?;
+        let fault = [Fault::Kill, Fault::Pause][round % 2](vec![leader]);
+        let ((), fault) = tokio::join!(churn(&to, &mut topics), async {
+            sleep(ms(50 + run.rng.below(150) as u64)).await;
+            run.inject(fault).await
+        });
+        run.wait_acknowledged(100).await?;
+        // The old leader knows this topic, and misses its end.
+        if let Some((name, exists)) = topics.iter_mut().find(|(_, exists)| **exists == Some(true)) {
+            let next = run.cluster.connect(run.cluster.leader().await?).await?;
+            *exists = next.delete_topic(name).await.ok().map(|()| false);
+        }
+        run.end(fault?).await?;
+        routes_converge(run, &mut topics).await?;
+    }
+    let kill = run.inject(Fault::Kill(vec![0, 1, 2])).await?;
+    run.end(kill).await?;
+    run.figure("topics", topics.len() as f64);
+    routes_converge(run, &mut topics).await
+}
+
+/// Copies the directory of a running node as docs/durability.md says: the log last.
+fn back_up(run: &Run, at: usize, to: &Path) -> Result {
+    fs_err::create_dir_all(to)?;
+    damage::wipe_dir(to)?;
+    let mut paths = damage::files_ending(&run.cluster[at].store, "")?;
+    paths.retain(|path| !path.ends_with("tables"));
+    paths.sort_by_key(|path| path.ends_with("log"));
+    for path in paths {
+        damage::copy_dir(&path, &to.join(path.file_name().unwrap_or_default()))?;
+    }
+    Ok(tool(&run.server.to_string_lossy(), "log verify")
+        .arg(to)
+        .run()?)
+}
+
+pub async fn backup(run: &mut Run) -> Result {
+    super::storage::damage::start_sealed(run).await?;
+    let leader = run.cluster.connect(run.cluster.leader().await?).await?;
+    let ends = join_all((0..QUEUES).map(|queue| leader.max_offset(TOPIC, queue))).await;
+    let dir = run.dir.join("restored");
+    let copying = run.fault("backup", dir.display());
+    for at in 0..3 {
+        // A file may be renamed under the copy.
+        let to = dir.join(format!("n{at}"));
+        wait_until(RECOVERS_WITHIN, async || back_up(run, at, &to)).await?;
+        run.wait_acknowledged(100).await?;
+    }
+    run.end(copying).await?;
+    run.stop_load().await;
+    let site = Arc::new(Site::create(Placement::Loopback, 3)?);
+    let restored = Cluster::start(&site, &Setup::new(&run.server, &dir)).await?;
+    restored.create_topic("after-restore", 1).await?;
+    let copy = restored.connect(restored.leader().await?).await?;
+    for (queue, end) in (0..).zip(ends) {
+        let end = end.map_err(invalid)?;
+        let read = async |from: &Connection| -> Result<Vec<_>> {
+            let pull = Pull::new("restore", TOPIC, queue, 0);
+            let records = from.pull_up_to(pull, end).await.map_err(violated)?;
+            let before = records.iter().filter(|record| record.offset < end);
+            Ok(before.map(|record| got_of(record, TOPIC, queue)).collect())
+        };
+        let (had, has) = (read(&leader).await?, read(&copy).await?);
+        run.figure("messages of a restored queue", has.len() as f64);
+        run.require(had == has && !has.is_empty(), || {
+            format!("the restored queue {queue} differs")
+        });
+    }
+    Ok(())
+}

@@ -1,0 +1,209 @@
+//! Checks of the files of an open log. What memory still knows is written again here; entries come from other nodes.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::header::{self, Header};
+use super::identity::{self, Identity};
+use super::patch::{Extent, Proven};
+use super::queue::{Job, Mend};
+use super::segment::Segment;
+use super::suspects::{Damage, Suspects};
+use super::table::Table;
+use super::unopened::Directory;
+use super::{Log, NODE_ID, PURGED, VOTE, entries, lock, slots};
+use crate::types::Position;
+
+/// A segment of an open log, as it was at some moment.
+#[derive(Clone)]
+pub(crate) struct Held {
+    pub extent: Extent,
+    segment: Arc<Segment>,
+    /// Header of the segment after it.
+    next: Option<Header>,
+    generation: u64,
+}
+
+impl Log {
+    pub fn suspects(&self) -> &Suspects {
+        &self.shared.suspects
+    }
+
+    pub fn directory(&self) -> Directory {
+        let options = &self.shared.options;
+        Directory::new(self.shared.files.clone(), &options.dir, &options.group)
+    }
+
+    /// As [`Log::blocking`]; where `read` meets damage, it is done again after the repair.
+    pub async fn read_repaired<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> io::Result<T> + Clone + Send + 'static,
+    ) -> io::Result<T> {
+        let mut before = None;
+        loop {
+            let result = self.blocking(read.clone()).await;
+            let damaged = result.as_ref().err().and_then(Damage::position_in);
+            let Some(position) = damaged.filter(|_| damaged != before) else {
+                return result;
+            };
+            before = damaged;
+            for pause in self.reader().pauses_for_repair(position) {
+                tokio::time::sleep(pause).await;
+            }
+        }
+    }
+
+    /// The segment that begins at `first`. `None`: it has left the log, or nothing in it is durable.
+    pub async fn hold(&self, first: Position) -> io::Result<Option<Held>> {
+        let (segment, next, durable, generation) = {
+            let state = lock(&self.shared.state);
+            let at = state
+                .segment_of(first)
+                .filter(|_| first < state.durable_end);
+            let Some(at) = at.filter(|at| state.segments[*at].header.first == first) else {
+                return Ok(None);
+            };
+            let next = state.segments.get(at + 1).map(|next| next.header);
+            let durable = match next {
+                Some(next) if next.first <= state.durable_end => (next.first, next.prev),
+                _ => (state.durable_end, state.durable),
+            };
+            (state.segments[at].clone(), next, durable, state.generation)
+        };
+        let (end, Some(last)) = durable else {
+            return Ok(None);
+        };
+        let (files, path) = (self.shared.files.clone(), segment.path.clone());
+        let file = self.blocking(move || files.open(&path, false)).await;
+        if !lock(&self.shared.state).holds(&segment) {
+            return Ok(None);
+        }
+        let extent = Extent {
+            path: segment.path.clone(),
+            file: file?,
+            header: segment.header,
+            end,
+            last,
+        };
+        Ok(Some(Held {
+            extent,
+            segment,
+            next,
+            generation,
+        }))
+    }
+
+    /// Whether the segment is still as it was held: neither purged, nor the log truncated.
+    pub fn still_has(&self, held: &Held) -> bool {
+        let state = lock(&self.shared.state);
+        state.generation == held.generation && state.holds(&held.segment)
+    }
+
+    /// Writes entries over damaged ones; durable when this returns.
+    pub async fn patch(&self, held: &Held, entries: Proven) -> io::Result<()> {
+        self.mend(held, Mend::Entries(held.extent.clone(), entries))
+            .await?;
+        self.suspects().repairs.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn mend(&self, held: &Held, what: Mend) -> io::Result<()> {
+        self.wait(|done| {
+            // Under the lock: a truncation is either seen here, or carried out after the job.
+            let state = lock(&self.shared.state);
+            if state.generation != held.generation || !state.holds(&held.segment) {
+                return Err(io::Error::other("the log has changed meanwhile"));
+            }
+            self.push(Job::Mend {
+                what: what.into(),
+                done,
+            })
+        })
+        .await
+    }
+
+    fn note_repair(&self, path: &Path, what: &str) {
+        tracing::warn!("{}: {what} was damaged: repaired", path.display());
+        self.suspects().repairs.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Checks both headers and both durable marks of a segment.
+    pub async fn check_header(&self, held: &Held) -> io::Result<()> {
+        let Extent { file, header, .. } = held.extent.clone();
+        let is_whole = move || Ok(header::mended(&*file, &header, None)?.is_empty());
+        if self.fails_twice(is_whole).await? {
+            self.mend(held, Mend::Header(held.extent.clone())).await?;
+            self.note_repair(&held.extent.path, "a header or a durable mark");
+        }
+        Ok(())
+    }
+
+    /// A single look may see a slot that is half written.
+    async fn fails_twice(
+        &self,
+        check: impl Fn() -> io::Result<bool> + Send + 'static,
+    ) -> io::Result<bool> {
+        self.blocking(move || Ok(!check()? && !check()?)).await
+    }
+
+    /// Checks the entry table of a sealed segment, whose entries have just been read.
+    pub async fn check_table(&self, held: &Held) -> io::Result<()> {
+        let Some(next) = held.next.filter(|_| held.segment.pinned_table().is_none()) else {
+            return Ok(());
+        };
+        let (log, held) = (self.clone(), held.clone());
+        self.blocking(move || {
+            let (shared, segment) = (&log.shared, &held.segment);
+            let path = segment.table_path();
+            if Table::read(&*shared.files, &path, &segment.header, &next)?.is_none() {
+                let table = entries::scan_table(shared, segment, &next)?;
+                if log.still_has(&held) {
+                    table.write(&*shared.files, &path)?;
+                    log.note_repair(&path, "the entry table");
+                }
+            }
+            // What no consumer reads leaves the page cache: the next check reads the disk.
+            let is_read = lock(&shared.state).open_files.get(segment).is_some();
+            match is_read {
+                true => Ok(()),
+                false => held.extent.file.forget_cached(),
+            }
+        })
+        .await
+    }
+
+    /// Checks `vote`, `purged` and `node.id`.
+    pub async fn check_small_files(&self) -> io::Result<()> {
+        let options = &self.shared.options;
+        for name in [VOTE, PURGED] {
+            let (files, path) = (self.shared.files.clone(), options.dir.join(name));
+            let is_whole = move || Ok(!files.exists(&path)? || slots::are_whole(&*files, &path)?);
+            if self.fails_twice(is_whole).await? {
+                self.wait(|done| {
+                    let state = lock(&self.shared.state);
+                    let what = Mend::Slots(state.purged);
+                    self.push(Job::Mend {
+                        what: what.into(),
+                        done,
+                    })
+                })
+                .await?;
+                self.note_repair(&options.dir.join(name), "a slot");
+            }
+        }
+        let own = Identity {
+            group: options.group.clone(),
+            node: options.node,
+        };
+        let (files, path) = (self.shared.files.clone(), options.dir.join(NODE_ID));
+        if self
+            .blocking(move || identity::mend(&*files, &path, &own))
+            .await?
+        {
+            self.note_repair(&options.dir.join(NODE_ID), "a copy");
+        }
+        Ok(())
+    }
+}
