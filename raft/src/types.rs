@@ -122,7 +122,7 @@ pub struct Checkpoint {
 /// index that [`StateMachine::restored`] covers.
 pub trait StateMachine: Send + 'static {
     /// What the machine restored from its own newest checkpoint, before the first `apply`. Replay starts
-    /// after it. `None` for an empty machine: replay starts at the log's beginning.
+    /// after it. `None` for an empty machine. It must reach the log's snapshot, if there is one.
     fn restored(&self) -> Option<AppliedMark>;
 
     /// Applies one proposed entry and returns its opaque result, which the proposer of this entry gets.
@@ -132,17 +132,6 @@ pub trait StateMachine: Send + 'static {
     /// An entry that Raft made for itself (a blank entry of a new term, a membership) was committed. The
     /// payload is empty; only `segment` and `mark` matter.
     fn advance(&mut self, entry: &Committed);
-
-    /// The newest image to bring another node's machine to where this one was. `None`: this machine makes
-    /// none, and its log must never be purged.
-    fn checkpoint(&mut self) -> Option<Checkpoint> {
-        None
-    }
-
-    /// Replaces everything by another node's image. `false`: this machine cannot.
-    fn install(&mut self, _checkpoint: &Checkpoint) -> bool {
-        false
-    }
 }
 
 /// Requests from other nodes of the group that are not Raft's own: what a follower passes to the leader.

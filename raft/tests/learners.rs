@@ -92,7 +92,7 @@ async fn promote(cluster: &mut Cluster, node: u64, lost: Option<u64>) {
 }
 
 async fn until_replaced(cluster: &Cluster, node: u64) {
-    let replaced = cluster.group(node).is_replaced();
+    let replaced = cluster.group(node).must_restart();
     let replaced = tokio::time::timeout(support::PATIENCE, replaced).await;
     replaced.expect("it hears of the new leader");
 }

@@ -134,11 +134,10 @@ async fn serve(config: Config, args: &ServeArgs) -> Result<Ended, CliError> {
         }
     }
     say(std::io::stdout(), &serving_line(&router.node.config));
-    let is_replaced = router.node.cluster.group.is_replaced();
     let (reason, again) = tokio::select! {
         reason = stop.asked() => (reason, false),
         _ = again.recv() => ("it starts again with its configuration file as it is now", true),
-        () = is_replaced => ("another broker has become the master: this one starts again as its slave", true),
+        reason = router.node.cluster.group.must_restart() => (reason, true),
     };
     tracing::info!("stopping: {reason}");
     if tokio::time::timeout(STOP_WITHIN, stop_node(&router, listeners))

@@ -74,6 +74,10 @@ pub trait Files: Send + Sync + 'static {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>>;
     /// Free bytes of the file system that holds `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
+    /// Used bytes of that file system; 0 where nobody counts them.
+    fn used_bytes(&self, _path: &Path) -> io::Result<u64> {
+        Ok(0)
+    }
     /// How long the log writer waits before each group of writes. Only asked in [`WriterMode::Task`], where
     /// nothing else would take time.
     fn write_time(&self) -> Duration {

@@ -181,12 +181,14 @@ pub(super) fn status(log: &Log, incarnation: u64, config: ConfigChecksum) -> Pee
             .map(|vote| (vote.term, vote.voted_for)),
         last: log.appended(),
         leads: None,
-        accepts: None,
+        disk_percent: 0,
+accepts: None,
         config,
     }
 }
 
-/// The entry at an index, and if wanted those behind it, in the form in which a leader sends them.
+/// The entry at an index, and if wanted those behind it, in the form in which a leader sends them. For one that is purged, the
+/// last purged one.
 pub(super) fn entries(
     log: Log,
     node: NodeId,
@@ -198,9 +200,8 @@ pub(super) fn entries(
             log.read_entries(indexes, limit)
                 .map_err(|error| error.to_string())
         };
-        let mut previous = None;
-        if let Some(after) = after {
-            // The log may begin behind it.
+        let mut previous = log.purged().filter(|purged| Some(purged.index) >= after);
+        if let Some(after) = after.filter(|_| previous.is_none()) {
             let first = read(after..after.saturating_add(1), 0)
                 .await?
                 .first()
@@ -208,7 +209,7 @@ pub(super) fn entries(
             previous = first.filter(|id| id.index == after);
         }
         let from = previous.map_or(0, |id| id.index + 1);
-        let found = match wanted && previous.is_some() == after.is_some() {
+        let found = match wanted && previous.map(|id| id.index) == after {
             true => read(from..u64::MAX, FETCHED_BYTES).await?,
             false => Vec::new(),
         };

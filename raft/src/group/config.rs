@@ -60,6 +60,10 @@ pub struct GroupConfig {
     /// Free bytes of the file system below which proposals are refused; below half of it, entries of the leader
     /// too.
     pub disk_reserve: u64,
+    /// Messages are also refused while more than this percentage of the disk is used.
+    pub disk_percent_max: u8,
+    /// Bytes a second that a replica which is far behind may gain on its leader while writes go on.
+    pub catch_up_rate: u64,
     /// Bytes of recent entries kept in memory for replication.
     pub cache_bytes: usize,
     /// An operator's word that an empty directory is missing nothing: neither this node nor any node that does
@@ -97,6 +101,8 @@ impl GroupConfig {
             flush: FlushMode::Sync,
             timers: Timers::default(),
             disk_reserve: 0,
+            disk_percent_max: 100,
+            catch_up_rate: 32 << 20,
             // What a follower that is a little behind reads again.
             cache_bytes: 16 << 20,
             accept_empty: false,

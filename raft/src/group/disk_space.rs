@@ -21,7 +21,7 @@ use super::gate::SpaceLevel;
 use super::status;
 use crate::env::{Env, WriterMode};
 use crate::log::Log;
-use crate::peer::Links;
+use crate::peer::{Links, PeerStatus};
 use crate::storage::RaftNode;
 use crate::storage::entry::{LogEntry, TypeConfig};
 use crate::types::{EntryId, NodeId, NodeName, Refusal, Role, View, Weight};
@@ -41,7 +41,9 @@ pub(super) struct DiskSpace {
     config: GroupConfig,
     disk: watch::Sender<SpaceLevel>,
     /// What the others said last and when; only while leading.
-    others: Mutex<BTreeMap<NodeId, (Instant, Option<Weight>)>>,
+    others: Mutex<BTreeMap<NodeId, (Instant, PeerStatus)>>,
+    /// Used and free bytes of this node's disk together.
+    size: AtomicU64,
     /// The newest term whose leadership this node may have given away.
     transfer_term: AtomicU64,
 }
@@ -68,6 +70,12 @@ fn should_transfer(disks: Disks) -> bool {
     disks.own_full && !majority_is_full(disks)
 }
 
+/// Messages are deleted for this figure, which no minority must be able to raise.
+fn reached_by_majority(mut percents: Vec<u8>) -> u8 {
+    percents.sort_unstable_by(|a, b| b.cmp(a));
+    percents.get(percents.len() / 2).copied().unwrap_or(0)
+}
+
 impl DiskSpace {
     pub fn new(log: Log, config: GroupConfig) -> DiskSpace {
         DiskSpace {
@@ -75,6 +83,7 @@ impl DiskSpace {
             config,
             disk: watch::Sender::new(SpaceLevel::default()),
             others: Mutex::default(),
+            size: AtomicU64::new(0),
             transfer_term: AtomicU64::new(0),
         }
     }
@@ -87,7 +96,7 @@ impl DiskSpace {
             return Err(Refusal::DiskFull {
                 free: self.disk.borrow().free,
                 reserve: match (weight, self.log.bytes_before_roll()) {
-                    (Weight::Messages, None) => reserve,
+                    (Weight::Messages, None) => reserve.max(self.kept_free()),
                     // A segment more than the reserve is needed.
                     (Weight::Messages, Some(_)) => reserve / 2 + self.config.segment_bytes,
                     (Weight::State, _) => reserve / 4 * 3,
@@ -150,8 +159,8 @@ impl DiskSpace {
     fn disks(&self, voters: &[NodeId], weight: Weight) -> Disks {
         let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         let said = |full: bool| {
-            let lately = others.iter().filter(|(node, (at, accepts))| {
-                let said = *accepts < Some(weight);
+            let lately = others.iter().filter(|(node, (at, status))| {
+                let said = status.accepts < Some(weight);
                 voters.contains(node) && at.elapsed() <= ANSWER_BOUND && said == full
             });
             lately.count()
@@ -164,13 +173,40 @@ impl DiskSpace {
         }
     }
 
+    /// The bytes that are free when the largest allowed part of the disk is used.
+    fn kept_free(&self) -> u64 {
+        self.size.load(Ordering::Relaxed) / 100 * u64::from(100 - self.config.disk_percent_max)
+    }
+
+    /// How much of this node's disk is used, as `df` says it.
+    pub fn percent(&self) -> u8 {
+        let size = self.size.load(Ordering::Relaxed);
+        let used = size.saturating_sub(self.disk.borrow().free);
+        used.saturating_mul(100).div_ceil(size.max(1)) as u8
+    }
+
+    /// See [`super::Group::disk_percent`].
+    pub fn percent_of_majority(&self, voters: &[NodeId]) -> u8 {
+        let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let percent = |voter: &NodeId| match others.get(voter) {
+            _ if *voter == self.config.node => self.percent(),
+            Some((at, said)) if at.elapsed() <= ANSWER_BOUND => said.disk_percent,
+            _ => 0,
+        };
+        reached_by_majority(voters.iter().map(percent).collect())
+    }
+
     /// Looks at the disk.
     pub fn look(&self, env: &Env) {
         // Unknown is not full: a write that fails ends the node anyway.
         let free = env.files.free_bytes(&self.config.dir).unwrap_or(u64::MAX);
         let reserve = self.config.disk_reserve;
         let last = *self.disk.borrow();
-        let now = last.look(free, reserve);
+        let used = env.files.used_bytes(&self.config.dir).unwrap_or(0);
+        self.size.store(used.saturating_add(free), Ordering::Relaxed);
+        let mut now = last.look(free, reserve);
+        let reserve = reserve.max(self.kept_free());
+        now.refuse_messages = last.look(free, reserve).refuse_messages;
         if now.refuse_messages != last.refuse_messages {
             match now.refuse_messages {
                 true => tracing::warn!(free, reserve, "writes refused: the disk is nearly full"),
@@ -223,7 +259,7 @@ impl DiskSpace {
                 .flatten()
             {
                 let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
-                others.insert(node, (Instant::now(), said.accepts));
+                others.insert(node, (Instant::now(), said));
             }
             let lately = transfer_started.is_some_and(|at| at.elapsed() < HAND_OVER_EVERY);
             let weights = [Weight::Messages, Weight::State];
@@ -246,8 +282,8 @@ impl DiskSpace {
             let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
             replicas.retain(|replica| {
                 let said = others.get(&replica.node);
-                said.is_some_and(|(at, accepts)| {
-                    *accepts >= Some(weight) && at.elapsed() <= ANSWER_BOUND
+                said.is_some_and(|(at, status)| {
+ status.accepts >= Some(weight) && at.elapsed() <= ANSWER_BOUND
                 })
             });
         }
@@ -280,6 +316,14 @@ impl DiskSpace {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn full_disks_of_a_minority_delete_nothing() {
+        let rows: [(&[u8], u8); 5] = [(&[90], 90), (&[99, 10], 10), (&[10, 99, 20], 20), (&[86, 0, 99], 86), (&[], 0)];
+        for (percents, expected) in rows {
+            assert_eq!(reached_by_majority(percents.to_vec()), expected);
+        }
+    }
 
     #[test]
     fn a_leader_refuses_when_full_disks_leave_no_majority_and_hands_over_when_they_do() {

@@ -19,10 +19,11 @@ use tokio::time::{Instant, sleep};
 use super::before_start;
 use super::disk_space::DiskSpace;
 use super::handover::Handover;
+use super::install::Install;
 use super::lost_data::LostDataGuard;
 use super::view::LeaderCommitIndex;
 use crate::log::{Log, Vote};
-use crate::peer::{ConfigChecksum, Inbound, LaterEpoch, PeerStatus};
+use crate::peer::{ConfigChecksum, Inbound, LaterEpoch, PeerStatus, SnapshotPart};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
 use crate::storage::entry::TypeConfig;
@@ -41,6 +42,7 @@ pub(crate) struct RaftInbound {
     pub lost_data: Arc<LostDataGuard>,
     pub disk_space: Arc<DiskSpace>,
     pub log: Log,
+    pub install: Arc<Install>,
     /// `None` in a group of several voters.
     pub later_epoch: Option<LaterEpoch>,
     /// Of a node with the only vote.
@@ -341,6 +343,11 @@ impl Inbound for RaftInbound {
         })
     }
 
+    fn snapshot(&self, from: NodeId, part: SnapshotPart, bytes: Bytes) -> BoxFuture<'static, Result<u64, String>> {
+        let install = self.install.clone();
+        Box::pin(async move { install.receive(from, part, bytes).await })
+    }
+
     fn peer_status(&self) -> Option<PeerStatus> {
         let leads = {
             let view = self.view.borrow();
@@ -349,6 +356,7 @@ impl Inbound for RaftInbound {
         Some(PeerStatus {
             leads,
             accepts: self.disk_space.accepts(),
+            disk_percent: self.disk_space.percent(),
             ..before_start::status(&self.log, self.incarnation, self.config)
         })
     }

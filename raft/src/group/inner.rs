@@ -13,6 +13,7 @@ use super::config::GroupConfig;
 use super::disk_space::DiskSpace;
 use super::gate::{self, GateInput, LastOpen};
 use super::handover::Handover;
+use super::install::Install;
 use super::proposal::Budget;
 use super::quorum::Quorum;
 use super::status;
@@ -33,6 +34,7 @@ pub(super) struct Inner {
     pub env: Env,
     pub raft: RaftNode,
     pub log: Log,
+    pub install: Arc<Install>,
     pub links: Links,
     pub later_epoch: LaterEpoch,
     /// Of a node with the only vote.

@@ -22,7 +22,8 @@ fn full(voted: Option<(u64, NodeId)>, last: Option<EntryId>) -> Option<PeerStatu
         voted,
         last,
         leads: None,
-        accepts: Some(Weight::Messages),
+        disk_percent: 0,
+accepts: Some(Weight::Messages),
         config: peers(3),
     })
 }

@@ -10,12 +10,14 @@ mod gate;
 mod handover;
 mod inbound;
 mod inner;
+mod install;
 mod learners;
 mod lost_data;
 mod lost_data_rules;
 mod only_vote;
 mod only_vote_rules;
 mod proposal;
+mod purge;
 mod quorum;
 mod repair;
 mod scrub;
@@ -147,11 +149,21 @@ impl Group {
         self.inner.config.is_learner
     }
 
-    /// Waits until another node is found to have got the only vote after this one, which must be started again then.
-    pub async fn is_replaced(&self) {
-        let mut later = self.inner.later_epoch.subscribe();
-        // The sender lives as long as this node.
-        let _ = later.wait_for(|later| *later).await.is_ok();
+    /// Waits until this node cannot go on without being started again, and says why.
+    pub async fn must_restart(&self) -> &'static str {
+        let mut replaced = self.inner.later_epoch.subscribe();
+        let mut received = self.inner.install.saved.subscribe();
+        // The senders live as long as this node.
+        tokio::select! {
+            biased;
+            _ = replaced.wait_for(|is| *is) => "another broker has become the master: this one starts again as its slave",
+            _ = received.wait_for(|is| *is) => "the leader has deleted what this node lacks: it starts again from the leader's snapshot",
+        }
+    }
+
+    /// The percentage of their disks that a majority of the voters uses at least, as far as this leader knows.
+    pub fn disk_percent(&self) -> u8 {
+        self.inner.disk_space.percent_of_majority(&self.inner.view.borrow().voters)
     }
 
     /// A random number that tells this run of the node from all others.

@@ -306,6 +306,11 @@ impl Settling<'_> {
         let (at, entries) = self
             .entries(node, last.map(|last| last.index), true)
             .await?;
+        if at.map(|id| id.index) > last.map(|id| id.index) {
+            let other = self.place(node);
+            let text = format!("{other} has deleted messages that this node never got: make that one the master, and this one its slave");
+            return Err(std::io::Error::other(text));
+        }
         if at != last || entries.is_empty() {
             let text = format!(
                 "the log of {} is another one: {at:?} at {last:?}",
@@ -325,21 +330,34 @@ impl Settling<'_> {
     async fn rejoin(&self, leader: NodeId) -> std::io::Result<()> {
         let (mut same, mut other) = (None, self.log.appended().map_or(0, |last| last.index + 1));
         // Two logs that have one entry in common are the same up to it.
-        let mut low = self.log.purged().map_or(0, |purged| purged.index);
+        let purged = self.log.purged();
+        let their_first = self.entries(leader, Some(0), false).await?.0.map_or(0, |id| id.index);
+        let mut low = purged.map_or(0, |purged| purged.index).max(their_first);
         while low < other {
             let middle = low + (other - low) / 2;
             let own = self.log.read_entries(middle..middle + 1, 0).await?;
             let own = own.first().map(|record| record.id);
-            let own = own.filter(|own| own.index == middle);
+            let own = own.or(purged).filter(|own| own.index == middle);
             let (theirs, _) = self.entries(leader, Some(middle), false).await?;
             match own.is_some() && own == theirs {
                 true => (same, low) = (own, middle + 1),
                 false => other = middle,
             }
         }
-        let keep = same.map(|same| same.index);
+        // What the other node has purged cannot be compared, and its snapshot will replace it.
+        let keep = other.checked_sub(1);
+        if keep < purged.map(|purged| purged.index) {
+            let text = format!(
+                "{} became the master before the oldest message here: move this directory away, and start with an empty one",
+                self.place(leader)
+            );
+            return Err(std::io::Error::other(text));
+        }
         if keep == self.log.appended().map(|last| last.index) {
-            return Ok(());
+            return match same {
+                Some(_) => Ok(()),
+                None => self.log.mark_lost().await,
+            };
         }
         let copy = self.log.copy_tail(keep).await?;
         self.log.mark_lost().await?;

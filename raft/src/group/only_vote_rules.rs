@@ -140,7 +140,8 @@ mod tests {
             voted: Some(voted),
             last,
             leads: None,
-            accepts: None,
+            disk_percent: 0,
+accepts: None,
             config: ConfigChecksum::of(&BTreeMap::new(), &[]),
         })
     }

@@ -15,14 +15,15 @@ use super::gate::LastOpen;
 use super::handover::Handover;
 use super::inbound::{LeaderContact, RaftInbound};
 use super::inner::Inner;
+use super::install::Install;
 use super::lost_data::LostDataGuard;
 use super::proposal::Budget;
 use super::repair::{self, Starting};
 use super::watchdog::{self, OnFatal};
-use super::{bootstrap, only_vote, scrub, view};
+use super::{bootstrap, only_vote, purge, scrub, view};
 use crate::env::{Env, PeerListener, WriterMode, random};
 use crate::log::{Log, LogReader, OpenError, Options, Vote, lost_vote};
-use crate::peer::{self, ConfigChecksum, Identity, LaterEpoch, Links, Network};
+use crate::peer::{self, CatchUp, ConfigChecksum, Identity, LaterEpoch, Links, Network};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::{LogStore, Machine, RaftNode};
 use crate::types::{NodeName, PeerService, StateMachine};
@@ -52,6 +53,7 @@ pub(super) async fn start(
     if config.repairs {
         repairing.spawn(starting.repair_open(log.clone()));
     }
+    log.begin_at_snapshot().await.map_err(|source| OpenError::io(&config.dir, source))?;
     let tag = ConfigChecksum::of(&config.peers, &config.alike);
     if config.grows {
         only_vote::share(&config, &log, &us, &env).await?;
@@ -72,7 +74,9 @@ pub(super) async fn start(
     let lost_data = Arc::new(lost_data);
     let voted = log.clone();
     let later_epoch = LaterEpoch::default();
+    let catch_up = Arc::new(CatchUp::new(log.clone(), config.catch_up_rate));
     let network = Network {
+        catch_up: catch_up.clone(),
         later_epoch: config.is_alone().then(|| later_epoch.clone()),
         links: links.clone(),
         saved_term: Arc::new(move || voted.vote().map_or(0, |vote| vote.term)),
@@ -112,7 +116,9 @@ pub(super) async fn start(
     let handover = config
         .is_alone()
         .then(|| Handover::new(raft.clone(), later_epoch.clone()));
+    let install = Arc::new(Install::new(log.clone()));
     let inbound = Arc::new(RaftInbound {
+ install: install.clone(),
         raft: raft.clone(),
         service: service.clone(),
         leader_contact: Arc::new(LeaderContact::new(heard)),
@@ -137,6 +143,7 @@ pub(super) async fn start(
         heard_by.clone(),
         view,
     ));
+    tasks.spawn(purge::run(raft.clone(), catch_up));
     let asking = lost_data.clone();
     tasks.spawn(async move { asking.run().await });
     if !config.is_learner {
@@ -172,6 +179,7 @@ pub(super) async fn start(
         env,
         raft,
         log,
+        install,
         links,
         later_epoch,
         handover,

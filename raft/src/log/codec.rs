@@ -33,6 +33,12 @@ pub(crate) enum Kind {
     Membership,
 }
 
+/// The bytes of the entry that has this unchecked frame, unless both its kind and its length say that it is no membership.
+pub(crate) fn possible_membership(frame: &[u8]) -> Option<u64> {
+    let len = u32_at(frame, 8) as usize;
+    (frame[12] != Kind::Normal.code() || len <= 4096).then(|| framed(len))
+}
+
 impl Kind {
     fn code(self) -> u8 {
         match self {

@@ -25,6 +25,7 @@ mod scan;
 mod segment;
 mod segments_at_start;
 mod slots;
+pub(crate) mod snapshot;
 mod state;
 mod suspects;
 mod table;
@@ -201,6 +202,7 @@ pub(crate) struct Shared {
     writer: WriterMode,
     state: Mutex<State>,
     queue: Queue,
+    snapshots: snapshot::Snapshots,
     /// The directory was made empty, and what the node promised from an earlier one may be missing.
     needs_resync: AtomicBool,
     /// There was no space to make the next segment in advance.
@@ -350,22 +352,15 @@ impl Log {
         self.blocking(move || cut::copy(&shared, keep)).await
     }
 
-    /// The newest membership in the log. Each begins a segment.
+    /// The newest membership in the log, or in its snapshot. Each begins a segment.
     pub async fn last_members(&self) -> io::Result<Option<Members>> {
-        let firsts: Vec<u64> = {
-            let state = lock(&self.shared.state);
-            let segments = state.segments.iter().rev();
-            segments.map(|segment| segment.header.first_index).collect()
-        };
-        for first in firsts {
-            let entries = self.read_entries(first..first + 1, 0).await?;
-            if let Some(entry) = entries.first()
-                && entry.kind == codec::Kind::Membership
-            {
-                return Ok(codec::decode_members(&entry.payload));
-            }
-        }
-        Ok(None)
+        let reader = self.reader();
+        let found = self.blocking(move || {
+            let mut segments = reader.segments().into_iter().rev().filter(|(first, end)| first < end);
+            let found = segments.find_map(|(first, _)| reader.members_at(first).transpose());
+            found.transpose().map_err(io::Error::other)
+        });
+        Ok(found.await?.or(self.snapshot_mark().map(|mark| mark.members)))
     }
 
     /// Remembers what is committed. Recorded along with later writes, without waiting.
@@ -456,13 +451,15 @@ impl Log {
     /// Gives up every entry up to `upto`; whole segments are removed. `end`: where the log goes on when
     /// it holds nothing after `upto`. Durable when this returns.
     pub async fn purge(&self, upto: EntryId, end: Option<Position>) -> io::Result<()> {
-        self.wait(|done| {
-            let mut state = lock(&self.shared.state);
-            self.check(&state)?;
-            let job = state.purge(upto, end, done);
-            self.push(job)
-        })
-        .await
+        self.wait(|done| self.begin_purge(upto, end, done)).await
+    }
+
+    /// As [`Log::purge`], without waiting for the disk.
+    pub fn begin_purge(&self, upto: EntryId, end: Option<Position>, done: Done) -> io::Result<()> {
+        let mut state = lock(&self.shared.state);
+        self.check(&state)?;
+        let job = state.purge(upto, end, done);
+        self.push(job)
     }
 
     /// Writes and syncs what is queued, records it as durable, and stops the writer. The directory can be

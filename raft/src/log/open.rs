@@ -85,6 +85,7 @@ pub(crate) fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
         writer: env.writer,
         state: Mutex::new(state),
         queue: Queue::default(),
+        snapshots: Default::default(),
         needs_resync: AtomicBool::new(unfilled),
         next_segment_missing: AtomicBool::new(false),
         suspects: Default::default(),

@@ -14,7 +14,7 @@ const MAGIC: u32 = 0x514c_5031;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Purged {
     pub id: EntryId,
-    /// Position at which the log goes on when it holds no entry after `id`.
+    /// Position at which the first segment that is kept begins, or will.
     pub end: Position,
 }
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::codec::{Expected, FRAME_BYTES, Kind};
+use super::codec::{Expected, FRAME_BYTES, Kind, decode_members, possible_membership};
 use super::recovery::beginning;
 use super::scan::{Scanner, Step};
 use super::segment::Segment;
 use super::{ReadError, Shared, lock};
 use crate::env::{LogFile, WriterMode};
-use crate::types::{EntryId, Position};
+use crate::types::{Checkpoint, EntryId, Members, Position};
 
 /// Positioned reads, shared and cheap to clone. Reads never block the log writer.
 #[derive(Clone)]
@@ -28,6 +28,8 @@ pub struct ScannedEntry {
     pub position: Position,
     pub payload_position: Position,
     pub payload: Bytes,
+    /// Of a membership entry.
+    pub members: Option<Members>,
 }
 
 /// Where bytes are.
@@ -271,6 +273,25 @@ impl LogReader {
         self.shared.suspects.repairs.load(Ordering::Relaxed)
     }
 
+    /// The membership that a segment begins with, if it does.
+    pub(super) fn members_at(&self, segment: Position) -> Result<Option<Members>, ReadError> {
+        let mut members = None;
+        if let Some(len) = possible_membership(&self.read(segment, FRAME_BYTES)?) {
+            self.scan(segment, segment + len, &mut |entry| members = entry.members)?;
+        }
+        Ok(members)
+    }
+
+    /// The checkpoint that stands for the entries that were purged; `None` while none were. Waits for the disk.
+    pub fn snapshot(&self) -> std::io::Result<Option<Checkpoint>> {
+        self.shared.snapshot()
+    }
+
+    /// The state machine needs no entry up to this checkpoint any more, which is at the end of a segment. They go soon.
+    pub fn purge_before(&self, checkpoint: Checkpoint) {
+        self.shared.snapshots.wanted.send_replace(Some(checkpoint));
+    }
+
     /// The directory that holds the segment files, for files that live beside them.
     pub fn dir(&self) -> PathBuf {
         self.shared.log_dir.clone()
@@ -281,6 +302,7 @@ fn scanned(record: &super::codec::Record) -> ScannedEntry {
     ScannedEntry {
         id: record.id,
         position: record.position,
+        members: (record.kind == Kind::Membership).then(|| decode_members(&record.payload)).flatten(),
         payload_position: record.position + FRAME_BYTES as u64,
         payload: match record.kind {
             Kind::Normal => Bytes::clone(&record.payload),

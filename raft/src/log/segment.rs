@@ -113,6 +113,16 @@ pub(crate) fn install(files: &dyn Files, dir: &Path, segment: &Segment) -> io::R
     Ok(())
 }
 
+/// Removes a segment's file and its entry table, as far as they are there. Not synced.
+pub(crate) fn remove(files: &dyn Files, path: &Path) -> io::Result<()> {
+    for path in [&path.with_extension("entries"), path] {
+        if files.exists(path)? {
+            files.remove(path)?;
+        }
+    }
+    Ok(())
+}
+
 /// Gives back the space behind `end` of a segment that was sealed early. Not synced: the file is right with either length.
 pub(crate) fn release_unused(
     files: &dyn Files,

@@ -52,6 +52,12 @@ pub(crate) fn find(
         .iter()
         .filter_map(|name| segment::parse_name(name))
         .collect();
+    // Purged segments are removed in the background, and a power cut may leave any of them.
+    let kept = purged.and_then(|purged| firsts.binary_search(&purged.end).ok());
+    for first in firsts.drain(..kept.unwrap_or(0)) {
+        let path = dir.join(segment::file_name(first));
+        segment::remove(files, &path).map_err(|source| OpenError::io(&path, source))?;
+    }
     // First of all: the one before it is then the last, and looked at as such.
     let unused = match firsts.last() {
         Some(last) if Some(*last) > newest && is_unused(files, dir, *last)? => firsts.pop(),
@@ -288,10 +294,7 @@ pub(crate) fn drop_purged(
     }
     for segment in found.all.drain(..count) {
         let io = |source| OpenError::io(&segment.path, source);
-        files.remove(&segment.path).map_err(io)?;
-        if files.exists(&segment.table_path()).map_err(io)? {
-            files.remove(&segment.table_path()).map_err(io)?;
-        }
+        segment::remove(files, &segment.path).map_err(io)?;
     }
     if count > 0 {
         files

@@ -6,6 +6,7 @@
 mod active;
 mod background;
 mod mend;
+mod purge;
 mod roll;
 mod truncate;
 
@@ -52,6 +53,8 @@ pub(crate) struct Writer {
     pending: Pending,
     /// A file for the next segment, being made.
     prepared: Option<JoinHandle<io::Result<Arc<dyn LogFile>>>>,
+    /// Purged segments being removed.
+    removing: Option<JoinHandle<()>>,
     /// Last entry and end of what is in the active file.
     written: (Option<EntryId>, Position),
     written_generation: u64,
@@ -96,6 +99,7 @@ impl Writer {
             active,
             pending: Pending::default(),
             prepared: None,
+            removing: None,
             written: (start.last, start.end),
             written_generation: 0,
             durable: (start.last, start.end),
@@ -173,20 +177,7 @@ impl Writer {
                 generation,
                 done,
             } => {
-                let path = self.shared.options.dir.join(super::PURGED);
-                let files = self.shared.files.clone();
-                let result = self
-                    .flush()
-                    .and_then(|()| self.purged.save(files.as_ref(), &path, purged))
-                    .and_then(|()| {
-                        if all {
-                            self.finish_sync()?;
-                            self.vote.save_newest(None)?;
-                            self.active = None;
-                            self.moved_to(Some(purged.id), purged.end, generation);
-                        }
-                        self.unlink(dropped.iter())
-                    });
+                let result = self.purge(purged, dropped, all.then_some(generation));
                 answer(done, result)
             }
             Job::Mend { what, done } => answer(done, self.mend(*what)),
@@ -334,11 +325,7 @@ impl Writer {
         let mut any = false;
         for segment in segments {
             any = true;
-            files.remove(&segment.path)?;
-            let table = segment.table_path();
-            if files.exists(&table)? {
-                files.remove(&table)?;
-            }
+            super::segment::remove(files, &segment.path)?;
         }
         if any {
             files.sync_dir(&self.shared.log_dir)?;
@@ -416,6 +403,7 @@ impl Drop for Writer {
             let _ = wait(prepared);
         }
         let _ = self.finish_sync();
+        let _ = self.removing.take().map(JoinHandle::join);
     }
 }
 

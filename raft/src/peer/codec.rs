@@ -467,6 +467,36 @@ pub(crate) fn decode_copies(payload: &[u8]) -> Result<u64, CodecError> {
     decode("a request for copies", payload)
 }
 
+/// Says which part of which snapshot follows it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct SnapshotPart {
+    /// Of the leader that sends it.
+    pub term: u64,
+    /// The last entry that the snapshot covers.
+    pub id: EntryId,
+    /// Bytes of the whole snapshot.
+    pub total: u64,
+    pub offset: u64,
+}
+
+pub(crate) fn encode_snapshot(part: &SnapshotPart, bytes: &[u8]) -> Vec<u8> {
+    [&encode(part), bytes].concat()
+}
+
+pub(crate) fn decode_snapshot(payload: &Bytes) -> Result<(SnapshotPart, Bytes), CodecError> {
+    let (part, used) = decode_prefix("a part of a snapshot", payload)?;
+    Ok((part, payload.slice(used..)))
+}
+
+/// The answer says how many bytes of the snapshot are there.
+pub(crate) fn encode_snapshot_answer(received: u64) -> Vec<u8> {
+    encode(&received)
+}
+
+pub(crate) fn decode_snapshot_answer(payload: &[u8]) -> Result<u64, CodecError> {
+    decode("an answer to a snapshot", payload)
+}
+
 pub(crate) fn encode_status(status: &PeerStatus) -> Vec<u8> {
     encode(status)
 }

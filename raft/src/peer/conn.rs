@@ -259,6 +259,7 @@ async fn read_answers(
             | Kind::CallAnswer
             | Kind::EntriesAnswer
             | Kind::CopiesAnswer
+            | Kind::SnapshotAnswer
             | Kind::Refused
             | Kind::Failed => {
                 // Nobody waits any more when the request was given up.

@@ -59,6 +59,8 @@ pub(crate) enum Kind {
     EntriesAnswer = 35,
     Copies = 36,
     CopiesAnswer = 37,
+    Snapshot = 40,
+    SnapshotAnswer = 41,
     /// The request was understood but not carried out; nothing happened. The payload says why.
     Refused = 48,
     /// The request may have been carried out, but there is no result. The payload says why.
@@ -66,7 +68,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Kind; 24] = [
+    const ALL: [Kind; 26] = [
         Kind::Hello,
         Kind::Welcome,
         Kind::Reject,
@@ -89,6 +91,8 @@ impl Kind {
         Kind::EntriesAnswer,
         Kind::Copies,
         Kind::CopiesAnswer,
+        Kind::Snapshot,
+        Kind::SnapshotAnswer,
         Kind::Refused,
         Kind::Failed,
     ];

@@ -8,6 +8,7 @@
 //! `peer_status` what a node says of itself, `lease_grant` and `matched` what its answers are worth to its leader.
 
 mod append_stream;
+mod catch_up;
 mod codec;
 mod conn;
 mod frame;
@@ -23,6 +24,8 @@ mod peer_status;
 mod session;
 mod writer;
 
+pub(crate) use catch_up::CatchUp;
+pub(crate) use codec::SnapshotPart;
 pub(crate) use conn::RequestError;
 pub use frame::CALL_BYTES_MAX;
 pub(crate) use handshake::Identity;

@@ -17,19 +17,22 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::append_stream;
+use super::catch_up::CatchUp;
 use super::codec::{self, CodecError};
 use super::conn::unreachable;
 use super::frame::Kind;
 use super::link::Link;
 use super::links::Links;
 use crate::storage::SnapshotData;
-use crate::storage::entry::TypeConfig;
+use crate::storage::entry::{RaftLogId, TypeConfig, raft_log_id};
+use crate::env::DEAD_AFTER;
 use crate::types::{NodeId, NodeName, Peer, epoch_of};
 
 /// Makes openraft's clients. All clients of a node share its link.
 pub(crate) struct Network {
     pub links: Links,
     pub saved_term: SavedTerm,
+    pub catch_up: Arc<CatchUp>,
     /// `None` in a group of several voters.
     pub later_epoch: Option<LaterEpoch>,
 }
@@ -53,6 +56,7 @@ pub(crate) struct Client {
     target: NodeId,
     links: Links,
     purpose: Purpose,
+    catch_up: Arc<CatchUp>,
     saved_term: SavedTerm,
     later_epoch: Option<LaterEpoch>,
 }
@@ -67,6 +71,7 @@ impl Network {
             target,
             links: self.links.clone(),
             purpose,
+            catch_up: self.catch_up.clone(),
             saved_term: self.saved_term.clone(),
             later_epoch: self.later_epoch.clone(),
         }
@@ -135,6 +140,34 @@ impl Client {
         self.checked(answer)
     }
 
+    /// An answer in a stream of entries; an error ends the stream, and openraft purges what it had kept for it.
+    fn streamed(&self, answer: StreamAppendResult<TypeConfig>) -> RpcResult<StreamAppendResult<TypeConfig>> {
+        match &answer {
+            Ok(Some(matched)) if !self.catch_up.serves(matched.index()) => Err(unreachable("too slow for the retention")),
+            _ => self.checked(answer),
+        }
+    }
+
+    /// Asks whether the other node has the snapshot's last entry, and sends the snapshot if not. The node then starts again, and
+    /// says yes when openraft next tries.
+    async fn offer(&self, vote: VoteOf<TypeConfig>, last: Option<RaftLogId>) -> RpcResult<VoteOf<TypeConfig>> {
+        let leader_commit = self.catch_up.log.committed().map(raft_log_id);
+        // After the commit index was read, which must not be of a later term.
+        if vote.leader_id.term < (self.saved_term)() {
+            return Err(unreachable("this node leads no more"));
+        }
+        let request = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit };
+        match self.append(&request, DEAD_AFTER).await? {
+            Ok(_) => Ok(vote),
+            Err(StreamAppendError::HigherVote(higher)) => Ok(higher),
+            Err(StreamAppendError::Conflict(_)) => {
+                let link = self.link()?;
+                self.catch_up.send_snapshot(&link, vote.leader_id.term).await.map_err(unreachable)?;
+                Err(unreachable("it starts again with the snapshot"))
+            }
+        }
+    }
+
     /// An answer, unless it names a later epoch: with the only vote this node would elect itself above it.
     fn checked(
         &self,
@@ -180,13 +213,13 @@ impl RaftNetworkV2<TypeConfig> for Client {
                 // openraft reads the commit index after it has looked whether this node still leads. A pause between the
                 // two can join an old vote to the commit index of a later term, by which the other node would apply
                 // entries that are to be replaced.
-                let current = input.take_while(move |request| {
+                let current = self.catch_up.clone().limited(input).take_while(move |request| {
                     std::future::ready(request.vote.leader_id.term >= saved_term())
                 });
                 let client: &'s Client = self;
                 let answers = append_stream::open(link, current);
                 let answers: BoxStream<'s, _> =
-                    Box::pin(answers.map(|answer| client.checked(answer?)));
+                    Box::pin(answers.map(|answer| client.streamed(answer?)));
                 return Ok(answers);
             }
             let client: &'s Client = self;
@@ -235,15 +268,19 @@ impl RaftNetworkV2<TypeConfig> for Client {
 
     async fn full_snapshot(
         &mut self,
-        _vote: VoteOf<TypeConfig>,
-        _snapshot: SnapshotOf<TypeConfig, SnapshotData>,
-        _cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        vote: VoteOf<TypeConfig>,
+        snapshot: SnapshotOf<TypeConfig, SnapshotData>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        // Every node keeps its whole log, so no node ever needs one.
-        Err(StreamingError::Unreachable(Unreachable::from_string(
-            "checkpoints are not sent between nodes",
-        )))
+        tokio::select! {
+            biased;
+            closed = cancel => Err(closed.into()),
+            vote = self.offer(vote, snapshot.meta.last_log_id) => match vote {
+                Ok(vote) => Ok(SnapshotResponse::new(vote)),
+                Err(error) => Err(Unreachable::new(&error).into()),
+            },
+        }
     }
 
     async fn transfer_leader(

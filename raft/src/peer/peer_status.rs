@@ -21,6 +21,8 @@ pub(crate) struct PeerStatus {
     pub leads: Option<u64>,
     /// The heaviest entries that its disk has room for.
     pub accepts: Option<Weight>,
+    /// How much of its disk is used.
+    pub disk_percent: u8,
     pub config: ConfigChecksum,
 }
 

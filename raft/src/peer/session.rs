@@ -185,6 +185,13 @@ impl Session {
                 let copies = self.inbound.copies(codec::decode_copies(&payload)?);
                 self.answer(id, Kind::CopiesAnswer, copies)?;
             }
+            Kind::Snapshot => {
+                let (part, bytes) = codec::decode_snapshot(&payload)?;
+                let received = self.inbound.snapshot(self.from, part, bytes);
+                self.answer(id, Kind::SnapshotAnswer, async move {
+                    Ok(codec::encode_snapshot_answer(received.await?))
+                })?;
+            }
             Kind::StreamAppend => {
                 let (request, stream) = codec::decode_append(&payload, self.from)?;
                 self.feed(stream, id, request)?;

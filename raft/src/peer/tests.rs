@@ -149,7 +149,8 @@ impl Inbound for Shared {
             voted: Some((3, 1)),
             last: None,
             leads: None,
-            accepts: Some(Weight::Messages),
+            disk_percent: 0,
+accepts: Some(Weight::Messages),
             config: ConfigChecksum::of(&BTreeMap::new(), &[]),
         })
     }

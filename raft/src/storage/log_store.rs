@@ -119,7 +119,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<LogEntry>, io::Error> {
-        self.read(start..end, READ_BYTES).await
+        let mut entries = self.read(start..end, READ_BYTES).await?;
+        // The first ones were purged meanwhile: the others would be sent behind a wrong entry.
+        if entries.first().is_some_and(|first| first.id.index() != start) {
+            entries.clear();
+        }
+        Ok(entries)
     }
 
     /// For apply: reads on as the stream is consumed, so that a long replay needs little memory.
@@ -254,6 +259,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: RaftLogId) -> Result<(), io::Error> {
-        self.log.purge(entry_id(&log_id), None).await
+        // The core does not wait for the disk: the snapshot is durable, and a start purges up to it.
+        self.log.begin_purge(entry_id(&log_id), None, Box::new(|_| {}))
     }
 }

@@ -1,8 +1,7 @@
 //! The state machine as openraft sees it: hands committed entries to the caller's machine, in order, and
 //! remembers how far it came.
 //!
-//! Snapshots carry an applied mark and the machine's own checkpoint. A machine without checkpoints has no
-//! snapshots; that is enough as long as nothing is purged.
+//! To openraft a snapshot is only its mark. Its bytes are the log's, and none is installed while a core runs.
 
 use std::io;
 use std::sync::Mutex;
@@ -24,7 +23,7 @@ use crate::log::Log;
 use crate::log::codec::{FRAME_BYTES, encode_members, framed};
 use crate::sabotage::{self, Sabotage};
 use crate::types::{
-    AppliedMark, Checkpoint, Committed, EntryId, NodeId, Peer, Position, StateMachine,
+    AppliedMark, Committed, EntryId, NodeId, Peer, Position, StateMachine,
 };
 
 /// How far this node has applied.
@@ -36,9 +35,9 @@ pub(crate) struct AppliedAt {
     pub position: Position,
 }
 
-/// A checkpoint on its way between nodes; `None` is that of a machine to which nothing was applied.
+/// Where a snapshot ends; `None`: nothing was applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SnapshotData(pub Option<Checkpoint>);
+pub(crate) struct SnapshotData(pub Option<AppliedMark>);
 
 type Meta = SnapshotMeta<TermId, NodeId, Peer>;
 type MachineSnapshot = Snapshot<TermId, NodeId, Peer, SnapshotData>;
@@ -49,23 +48,23 @@ pub(crate) struct Machine {
     /// Only for `Sync`: never locked, as openraft calls with an exclusive reference.
     inner: Mutex<Box<dyn StateMachine>>,
     /// `None` until something was applied.
-    mark: Option<AppliedMark>,
+    pub(super) mark: Option<AppliedMark>,
     /// openraft's form of the mark's members.
     stored: StoredMembership<TermId, NodeId, Peer>,
     /// First position of the segment that holds what was applied last.
     segment: Position,
-    current: Option<Checkpoint>,
     applied: watch::Sender<AppliedAt>,
-}
-
-fn unsupported(text: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::Unsupported, text)
 }
 
 impl Machine {
     /// Takes the machine over where its own checkpoint left it.
     pub fn new(log: Log, machine: Box<dyn StateMachine>) -> io::Result<Machine> {
         let mark = machine.restored();
+        let (restored, purged) = (mark.as_ref().map(|mark| mark.id.index), log.purged().map(|id| id.index));
+        if restored < purged {
+            let text = format!("the state reaches entry {restored:?}, and the log is purged up to {purged:?}");
+            return Err(io::Error::other(text));
+        }
         let (applied, _) = watch::channel(AppliedAt::default());
         let mut this = Machine {
             log,
@@ -73,7 +72,6 @@ impl Machine {
             mark: None,
             stored: StoredMembership::default(),
             segment: 0,
-            current: None,
             applied,
         };
         if let Some(mark) = mark {
@@ -87,7 +85,7 @@ impl Machine {
         self.applied.subscribe()
     }
 
-    fn take_over(&mut self, mark: AppliedMark) -> io::Result<()> {
+    pub(super) fn take_over(&mut self, mark: AppliedMark) -> io::Result<()> {
         self.stored = stored(&mark)?;
         self.mark = Some(mark);
         self.publish();
@@ -180,44 +178,30 @@ fn stored(mark: &AppliedMark) -> io::Result<StoredMembership<TermId, NodeId, Pee
     ))
 }
 
-fn snapshot(checkpoint: Option<&Checkpoint>) -> io::Result<MachineSnapshot> {
-    let meta = match checkpoint {
-        None => SnapshotMeta::default(),
-        Some(checkpoint) => SnapshotMeta {
-            last_log_id: Some(raft_log_id(checkpoint.mark.id)),
-            last_membership: stored(&checkpoint.mark)?,
-        },
-    };
-    Ok(Snapshot {
-        meta,
-        snapshot: SnapshotData(checkpoint.cloned()),
-    })
+impl SnapshotData {
+    pub(super) fn with_meta(self) -> io::Result<MachineSnapshot> {
+        let meta = match &self.0 {
+            None => SnapshotMeta::default(),
+            Some(mark) => SnapshotMeta {
+                last_log_id: Some(raft_log_id(mark.id)),
+                last_membership: stored(mark)?,
+            },
+        };
+        Ok(Snapshot { meta, snapshot: self })
+    }
 }
 
-/// Hands out what the machine's checkpoint was when the builder was asked for.
-pub(crate) enum Builder {
-    /// Nothing was applied: an empty snapshot is the whole truth.
-    Nothing,
-    Checkpoint(Checkpoint),
-    /// The machine makes no checkpoints.
-    Unsupported,
-}
-
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotData {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<MachineSnapshot, io::Error> {
-        match self {
-            Builder::Nothing => snapshot(None),
-            Builder::Checkpoint(checkpoint) => snapshot(Some(checkpoint)),
-            Builder::Unsupported => Err(unsupported("the state machine makes no checkpoints")),
-        }
+        self.clone().with_meta()
     }
 }
 
 impl RaftStateMachine<TypeConfig> for Machine {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotData;
 
     async fn applied_state(
         &mut self,
@@ -258,47 +242,16 @@ impl RaftStateMachine<TypeConfig> for Machine {
         result
     }
 
-    /// Nothing asks for snapshots by policy. When openraft needs one, it gets the machine's checkpoint.
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
-        if !force {
-            return None;
-        }
-        Some(self.get_snapshot_builder().await)
+    async fn get_snapshot_builder(&mut self) -> SnapshotData {
+        SnapshotData(self.log.snapshot_mark())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        if self.mark.is_none() {
-            return Builder::Nothing;
-        }
-        if let Some(made) = self.inner().checkpoint() {
-            self.current = Some(made);
-        }
-        match &self.current {
-            Some(checkpoint) => Builder::Checkpoint(checkpoint.clone()),
-            None => Builder::Unsupported,
-        }
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        _: &Meta,
-        snapshot: SnapshotData,
-    ) -> Result<(), io::Error> {
-        let Some(checkpoint) = snapshot.0 else {
-            return Err(unsupported("an empty snapshot brings nothing"));
-        };
-        if !self.inner().install(&checkpoint) {
-            return Err(unsupported("the state machine cannot install a checkpoint"));
-        }
-        self.take_over(checkpoint.mark.clone())?;
-        self.current = Some(checkpoint);
-        Ok(())
+    async fn install_snapshot(&mut self, _: &Meta, _: SnapshotData) -> Result<(), io::Error> {
+        Err(io::Error::other("a snapshot is installed by a start only"))
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<MachineSnapshot>, io::Error> {
-        self.current
-            .as_ref()
-            .map(|current| snapshot(Some(current)))
-            .transpose()
+        let mark = self.log.snapshot_mark();
+        mark.map(|mark| SnapshotData(Some(mark)).with_meta()).transpose()
     }
 }

@@ -8,50 +8,32 @@ use openraft::{OptionalSend, StorageError, StoredMembership};
 use std::io;
 
 use super::entry::{RaftLogId, TermId, TypeConfig};
-use super::machine::Builder;
 use super::{LogStore, Machine, SnapshotData};
 use crate::env::Env;
 use crate::log::{FlushMode, Log, Options};
-use crate::types::{AppliedMark, Checkpoint, Committed, NodeId, Peer, Position, StateMachine};
+use crate::types::{AppliedMark, Committed, NodeId, Peer, StateMachine};
 
-/// A machine whose whole state is its mark.
-#[derive(Default)]
-struct MarkOnly(Option<AppliedMark>);
+struct Stateless;
 
-impl StateMachine for MarkOnly {
+impl StateMachine for Stateless {
     fn restored(&self) -> Option<AppliedMark> {
         None
     }
 
     fn apply(&mut self, entry: &Committed) -> Bytes {
-        self.advance(entry);
         entry.payload.clone()
     }
 
-    fn advance(&mut self, entry: &Committed) {
-        self.0 = Some(entry.mark.clone());
-    }
-
-    fn checkpoint(&mut self) -> Option<Checkpoint> {
-        self.0.clone().map(|mark| Checkpoint {
-            mark,
-            bytes: Bytes::new(),
-        })
-    }
-
-    fn install(&mut self, checkpoint: &Checkpoint) -> bool {
-        self.0 = Some(checkpoint.mark.clone());
-        true
-    }
+    fn advance(&mut self, _: &Committed) {}
 }
 
-/// The suite applies entries that were never in a log, hence have no position: give each the one that it
-/// would have.
-struct Positioned(Machine, Position);
+/// The suite applies entries that were never in a log: each gets the position that it would have. It also takes and installs
+/// snapshots at any time, which no node does: that is done here, and the real way is tested in `tests/snapshots.rs`.
+struct Positioned(Machine, Option<SnapshotData>);
 
 impl RaftStateMachine<TypeConfig> for Positioned {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotData;
 
     async fn applied_state(
         &mut self,
@@ -71,30 +53,26 @@ impl RaftStateMachine<TypeConfig> for Positioned {
             });
             self.0.apply(futures_util::stream::iter([item])).await?;
         }
-        self.1 = self.0.applied().borrow().position;
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
-        self.0.try_create_snapshot_builder(force).await
-    }
-
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        self.0.get_snapshot_builder().await
+    async fn get_snapshot_builder(&mut self) -> SnapshotData {
+        self.1.insert(SnapshotData(self.0.mark.clone())).clone()
     }
 
     async fn install_snapshot(
         &mut self,
-        meta: &openraft::SnapshotMeta<TermId, NodeId, Peer>,
+        _: &openraft::SnapshotMeta<TermId, NodeId, Peer>,
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
-        self.0.install_snapshot(meta, snapshot).await
+        self.1 = Some(snapshot.clone());
+        self.0.take_over(snapshot.0.unwrap())
     }
 
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<openraft::Snapshot<TermId, NodeId, Peer, SnapshotData>>, io::Error> {
-        self.0.get_current_snapshot().await
+        self.1.clone().map(SnapshotData::with_meta).transpose()
     }
 }
 
@@ -118,10 +96,10 @@ impl StoreBuilder<TypeConfig, LogStore, Positioned, tempfile::TempDir> for Fresh
             flush: FlushMode::Sync,
         };
         let log = Log::open(options, &Env::real()).expect("a fresh directory opens");
-        let machine = Machine::new(log.clone(), Box::new(MarkOnly::default()))
+        let machine = Machine::new(log.clone(), Box::new(Stateless))
             .expect("an empty machine is taken over");
         let store = LogStore::new(log, machine.applied(), None);
-        Ok((dir, store, Positioned(machine, 0)))
+        Ok((dir, store, Positioned(machine, None)))
     }
 }
 

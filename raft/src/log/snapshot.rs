@@ -1,0 +1,174 @@
+//! The snapshot: the state machine's checkpoint at the log's beginning, which stands for all entries that were purged.
+//!
+//! Nothing can make it again, so it is kept twice and each copy mends the other. One that a leader has sent lies beside them
+//! until the next start. When a snapshot is taken is `group::purge`'s to say.
+
+use std::io;
+use std::path::Path;
+use std::sync::Mutex;
+
+use bincode::Options;
+use bytes::{Bytes, BytesMut};
+use tokio::sync::watch;
+
+use super::{Log, Shared, lock};
+use crate::env::Files;
+use crate::types::{AppliedMark, Checkpoint, EntryId};
+
+const MAGIC: &[u8; 8] = b"QLSNAP1\n";
+const COPIES: [&str; 2] = ["snapshot.0", "snapshot.1"];
+const RECEIVED: &str = "snapshot.received";
+
+#[derive(Default)]
+pub(super) struct Snapshots {
+    /// Held while the copies are read or written.
+    copies: Mutex<()>,
+    /// Of the one that is durable.
+    mark: Mutex<Option<AppliedMark>>,
+    /// What the state machine wants to be the next one.
+    pub wanted: watch::Sender<Option<Checkpoint>>,
+}
+
+/// A snapshot as it is in a file and on the wire: magic, mark, the machine's bytes, CRC32C of all that.
+pub(crate) fn encode(snapshot: &Checkpoint) -> Bytes {
+    let mark = bincode::DefaultOptions::new().serialize(&snapshot.mark);
+    let mark = mark.expect("plain data always encodes into memory");
+    let mut bytes = [&MAGIC[..], &mark, &snapshot.bytes].concat();
+    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    bytes.into()
+}
+
+pub(crate) fn decode(bytes: &Bytes) -> Option<Checkpoint> {
+    let (checked, crc) = bytes.split_last_chunk()?;
+    if crc32c::crc32c(checked) != u32::from_le_bytes(*crc) {
+        return None;
+    }
+    let mut rest = checked.strip_prefix(MAGIC)?;
+    let options = bincode::DefaultOptions::new().with_limit(rest.len() as u64);
+    let mark = options.deserialize_from(&mut rest).ok()?;
+    let bytes = bytes.slice_ref(rest);
+    Some(Checkpoint { mark, bytes })
+}
+
+/// `None`: missing or damaged.
+fn read(files: &dyn Files, path: &Path) -> io::Result<Option<Checkpoint>> {
+    if !files.exists(path)? {
+        return Ok(None);
+    }
+    let (file, mut bytes) = (files.open(path, false)?, BytesMut::new());
+    file.read_at(&mut bytes, file.len()? as usize, 0)?;
+    Ok(decode(&bytes.freeze()))
+}
+
+impl Shared {
+    /// Each file is the old one or whole, and durable when this returns.
+    fn write_snapshot(&self, names: &[&str], snapshot: &Checkpoint) -> io::Result<()> {
+        let (dir, bytes) = (&self.options.dir, encode(snapshot));
+        for name in names {
+            let temporary = dir.join(format!("{name}.tmp"));
+            let file = self.files.open(&temporary, true)?;
+            file.set_len(0)?;
+            file.write_all_at(&[&bytes], 0)?;
+            file.sync_data()?;
+            self.files.rename(&temporary, &dir.join(name))?;
+        }
+        self.files.sync_dir(dir)
+    }
+
+    /// The newer of the whole copies; the other one is made like it. Waits for the disk.
+    pub(super) fn snapshot(&self) -> io::Result<Option<Checkpoint>> {
+        let _copies = lock(&self.snapshots.copies);
+        let found = COPIES.map(|name| read(self.files.as_ref(), &self.options.dir.join(name)));
+        let whole = found.iter().flatten().flatten();
+        let Some(newest) = whole.max_by_key(|copy| copy.mark.id.index).cloned() else {
+            let [first, second] = found;
+            return first.and(second);
+        };
+        for (name, copy) in COPIES.into_iter().zip(found) {
+            if copy.ok().flatten().is_none_or(|copy| copy.mark != newest.mark) {
+                match self.write_snapshot(&[name], &newest) {
+                    Ok(()) => tracing::warn!("{name} was made again from the other copy"),
+                    Err(error) => tracing::warn!(%error, "{name} cannot be made again"),
+                }
+            }
+        }
+        Ok(Some(newest))
+    }
+}
+
+impl Log {
+    /// Up to where the durable snapshot reaches.
+    pub fn snapshot_mark(&self) -> Option<AppliedMark> {
+        lock(&self.shared.snapshots.mark).clone()
+    }
+
+    /// The checkpoints that the state machine gives to [`super::LogReader::purge_before`].
+    pub fn wanted_snapshots(&self) -> watch::Receiver<Option<Checkpoint>> {
+        self.shared.snapshots.wanted.subscribe()
+    }
+
+    pub async fn snapshot(&self) -> io::Result<Option<Checkpoint>> {
+        let shared = self.shared.clone();
+        self.blocking(move || shared.snapshot()).await
+    }
+
+    /// The entries that it covers may be purged when this returns.
+    pub async fn save_snapshot(&self, snapshot: Checkpoint) -> io::Result<()> {
+        let shared = self.shared.clone();
+        self.blocking(move || {
+            let _copies = lock(&shared.snapshots.copies);
+            shared.write_snapshot(&COPIES, &snapshot)?;
+            *lock(&shared.snapshots.mark) = Some(snapshot.mark);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Keeps a leader's snapshot for the next start.
+    pub async fn save_received(&self, snapshot: Checkpoint) -> io::Result<()> {
+        let shared = self.shared.clone();
+        self.blocking(move || shared.write_snapshot(&[RECEIVED], &snapshot)).await
+    }
+
+    /// Makes the log begin behind its snapshot, or behind one that was received. For a start, before Raft runs; a crash at any
+    /// step leaves what the next start finishes.
+    pub async fn begin_at_snapshot(&self) -> io::Result<()> {
+        let (files, path) = (self.shared.files.clone(), self.shared.options.dir.join(RECEIVED));
+        // Another leader may have sent the entries themselves meanwhile.
+        if let Some(received) = read(files.as_ref(), &path)?
+            && !self.reaches(received.mark.id).await?
+        {
+            tracing::info!(position = received.mark.end, "the log begins anew, at the leader's snapshot");
+            self.save_snapshot(received).await?;
+        }
+        let mark = self.snapshot().await?.map(|snapshot| snapshot.mark);
+        if mark.as_ref().map(|mark| mark.id.index) < self.purged().map(|id| id.index) {
+            return Err(io::Error::other(
+                "both snapshot.0 and snapshot.1 are damaged or missing, and the entries that they stand for are deleted: empty \
+                 the data directory while all other nodes are up, and let the node be filled again",
+            ));
+        }
+        if let Some(mark) = &mark {
+            // The snapshot's entry is committed: another one at its index, and what follows that, never will be.
+            if !self.reaches(mark.id).await? {
+                self.truncate_after(mark.id.index.checked_sub(1)).await?;
+            }
+            self.purge(mark.id, Some(mark.end)).await?;
+        }
+        *lock(&self.shared.snapshots.mark) = mark;
+        match files.exists(&path)? {
+            true => files.remove(&path),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether this log has a committed entry, or has purged it.
+    async fn reaches(&self, id: EntryId) -> io::Result<bool> {
+        if self.purged().is_some_and(|purged| purged.index >= id.index) {
+            return Ok(true);
+        }
+        let log = self.clone();
+        let found = self.blocking(move || log.last_of_terms(id.index, id.index));
+        Ok(found.await? == [id])
+    }
+}
