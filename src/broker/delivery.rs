@@ -50,7 +50,7 @@ impl<'a> Delivery<'a> {
             queue: 0,
             properties: Vec::with_capacity(256),
             sys_flag: record.sys_flag(),
-            prepared_transaction_offset: record.prepared_transaction_offset(),
+            prepared_transaction_offset: 0,
         };
         for (name, value) in record.properties().iter() {
             match name {
@@ -120,6 +120,33 @@ impl<'a> Delivery<'a> {
 /// The delivery of a delayed message or a timer message.
 pub fn when_due(node: &Node, message: &Bytes) -> Write {
     Delivery::of(&Record::stored(message)).write(node, message)
+}
+
+/// The queue offset that the sender of a waiting message knows. One that was moved has it, plus 1, in a field that is else 0.
+pub fn first_offset(record: &Record<'_>) -> i64 {
+    match record.prepared_transaction_offset() {
+        0 => record.queue_offset(),
+        moved => moved - 1,
+    }
+}
+
+/// Lets a message wait on at the end of its queue, as it is.
+pub fn to_end_of_queue(message: &Bytes) -> Write {
+    let record = Record::stored(message);
+    let properties = record.properties().0.to_vec();
+    let mut copy = Messages::copy_of(
+        message,
+        record.topic(),
+        record.queue_id(),
+        properties,
+        record.store_ms(),
+    );
+    copy.common.prepared_transaction_offset = first_offset(&record) + 1;
+    Change::Delivery(
+        Waiting::of(&record).expect("only what waits is moved"),
+        copy,
+    )
+    .into()
 }
 
 /// Proposes deliveries in their order, and waits for them. A message whose topic has changed meanwhile goes on waiting.

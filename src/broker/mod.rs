@@ -31,6 +31,7 @@ mod pull_rules;
 mod relay;
 mod replicas;
 mod reset;
+mod retention;
 mod runtime;
 mod send;
 mod send_back;
@@ -68,6 +69,7 @@ pub fn routes() -> Routes<Node> {
         send_back::ROUTES,
         transactions::ROUTES,
         timers::ROUTES,
+        retention::ROUTES,
         assignment::ROUTES,
         pop::ROUTES,
         pop_acks::ROUTES,
@@ -101,6 +103,7 @@ pub fn start(
     tokio::spawn(housekeeping::run(node.clone()));
     tokio::spawn(node.traffic.clone().run(node.store.clone()));
     tokio::spawn(delay::run(node.clone()));
+    tokio::spawn(retention::run(node.clone()));
     tokio::spawn(timers::run(node.clone()));
     tokio::spawn(transactions::run(node.clone()));
     tokio::spawn(heartbeat::expire_clients(node.clone()));

@@ -19,7 +19,7 @@ use crate::protocol::frame::Reply;
 use crate::protocol::message::{Record, property};
 use crate::protocol::names::TIMER_TOPIC;
 use crate::protocol::recall::RecallHandle;
-use crate::store::{Command, CommandOutcome, Waiting, WriteOutcome};
+use crate::store::{Command, CommandOutcome, KeyKind, KeyQuery, Waiting, WriteOutcome};
 
 pub const ROUTES: &[Route<Node>] = &[Route::read_then_write(
     code::RECALL_MESSAGE,
@@ -97,7 +97,12 @@ async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         return Err(failed(response::TOPIC_NOT_EXIST, &why));
     }
     let handle = handle_of(request)?;
-    let found = delivery::read(node, TIMER_TOPIC, vec![handle.offset]).await?;
+    let waited = node.store.is_waiting(Waiting::Timer(handle.offset));
+    let offset = match waited {
+        true => handle.offset,
+        false => moved_to(node, &handle).await?.unwrap_or(handle.offset),
+    };
+    let found = delivery::read(node, TIMER_TOPIC, vec![offset]).await?;
     let record = found
         .first()
         .map(|message| Record::stored(message))
@@ -110,8 +115,8 @@ async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         let why = "recallHandle names no timer message of this topic and broker";
         return Err(failed(response::ILLEGAL_OPERATION, why));
     };
-    if node.store.is_waiting(Waiting::Timer(handle.offset)) {
-        return Ok(Command::Recall(handle.offset).into());
+    if waited || offset != handle.offset {
+        return Ok(Command::Recall(offset).into());
     }
     // What waits no more well before its time was recalled.
     let due_ms: Option<i64> = record.properties().number(property::TIMER_OUT_MS);
@@ -119,6 +124,25 @@ async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         true => Ok(success(&handle).into()),
         false => Err(too_late()),
     }
+}
+
+/// The offset at which the message waits now, if retention has moved it.
+async fn moved_to(node: &Node, handle: &RecallHandle) -> Result<Option<i64>, Refusal> {
+    let query = KeyQuery {
+        topic: Some(handle.topic.clone()),
+        kind: KeyKind::Key,
+        key: handle.unique_key.clone(),
+        stored_ms: 0..=i64::MAX,
+        limits: PIPELINE,
+    };
+    let host = node.address();
+    let found = node.blocking(move |store| store.messages_by_key(&query, host));
+    let found = found.await?.map_err(unreadable)?;
+    let mut records = found.iter().map(|message| Record::stored(message));
+    let moved = records.find(|record| {
+        record.topic() == TIMER_TOPIC && delivery::first_offset(record) == handle.offset
+    });
+    Ok(moved.map(|record| record.queue_offset()))
 }
 
 fn recalled(

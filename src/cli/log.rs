@@ -185,6 +185,9 @@ fn command_text(command: &Command) -> String {
             format!("change invisible time {} {}", receipt.group, receipt.topic)
         }
         Command::SetRequestMode { group, topic, .. } => format!("request mode {group} {topic}"),
+        Command::Trim { position, mins } => {
+            format!("trim before position {position}, {} queues", mins.len())
+        }
         Command::RenewLocks => "renew all locks".to_string(),
         Command::Lock { group, queues, .. } => format!("lock {} queues for {group}", queues.len()),
         Command::Unlock { group, queues, .. } => {

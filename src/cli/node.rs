@@ -127,6 +127,8 @@ fn group_config(config: &Config) -> GroupConfig {
             election_max: config.election_max,
         },
         disk_reserve: config.disk_reserve,
+        disk_percent_max: config.retention.refused_percent,
+        catch_up_rate: config.retention.catch_up_rate,
         alike: vec![
             ("brokerName", config.broker_name.clone()),
             ("brokerClusterName", config.cluster.clone()),

@@ -24,11 +24,13 @@ pub enum Refusal {
     NotLeader { leader: Option<NodeId> },
     /// In no log, never will be: this node's disk is nearly full. An operator must make room.
     #[error(
-        "the disk has only {free} bytes left, {reserve} are kept in reserve (diskReserveBytes)"
+        "the disk has only {free} bytes left, {reserve} are kept in reserve (diskReserveBytes, diskSpaceWarningLevelRatio)"
     )]
     DiskFull { free: u64, reserve: u64 },
     /// As `DiskFull`, of so many other nodes that no majority can take the write.
-    #[error("the disks of other nodes are nearly full (diskReserveBytes): no majority can take it")]
+    #[error(
+        "the disks of other nodes are nearly full (diskReserveBytes, diskSpaceWarningLevelRatio): no majority can take it"
+    )]
     ReplicasFull,
     /// In no log, never will be: it is larger than an entry may be. Trying again cannot help.
     #[error("it takes {bytes} bytes in the log, of at most {limit}")]
@@ -176,12 +178,12 @@ mod tests {
                 }
                 .into(),
                 14,
-                "[REFUSED] service not available now: the disk has only 1 bytes left, 2 are kept in reserve (diskReserveBytes)",
+                "[REFUSED] service not available now: the disk has only 1 bytes left, 2 are kept in reserve (diskReserveBytes, diskSpaceWarningLevelRatio)",
             ),
             (
                 LogRefusal::ReplicasFull.into(),
                 14,
-                "[REFUSED] service not available now: the disks of other nodes are nearly full (diskReserveBytes): no majority can take it",
+                "[REFUSED] service not available now: the disks of other nodes are nearly full (diskReserveBytes, diskSpaceWarningLevelRatio): no majority can take it",
             ),
             (
                 LogRefusal::TooLarge { bytes: 9, limit: 8 }.into(),

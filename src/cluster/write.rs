@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 use quorumlog_raft::Weight;
 
 use crate::protocol::message::{NewRecord, Record};
+use crate::protocol::names;
 use crate::store::{Command, EntryBuilder, SendId, Waiting};
 
 /// A write as a handler makes it. Kept until its outcome is known: the reply is made from both.
@@ -67,6 +68,8 @@ impl From<Command> for Write {
 impl Change {
     pub fn weight(&self) -> Weight {
         match self {
+            // It is moved so that a segment can go: a full disk needs that most.
+            Change::Delivery(_, copy) if names::is_waiting_topic(&copy.topic) => Weight::State,
             Change::Messages(_) | Change::Delivery(..) => Weight::Messages,
             Change::Command(_) => Weight::State,
         }

@@ -27,6 +27,15 @@ pub(super) const READ: &[&str] = &[
     "raftElectionTimeoutMin",
     "raftElectionTimeoutMax",
     "diskReserveBytes",
+    "fileReservedTime",
+    "fileReservedBytes",
+    "deleteWhen",
+    "diskMaxUsedSpaceRatio",
+    "diskSpaceCleanForciblyRatio",
+    "cleanFileForciblyEnable",
+    "diskSpaceWarningLevelRatio",
+    "cleanResourceInterval",
+    "catchUpBytesPerSecond",
     "writeFronts",
     "writeHoldTimeout",
     "brokerDeduplication",
@@ -76,7 +85,7 @@ pub(super) const PROMISES: &[&str] = &[
 const THREADS: &str =
     "there are no thread pools: requests run on one runtime with a thread for every two cores";
 const QUEUE_INDEX: &str = "queue indexes are kept in memory and beside each sealed segment";
-const RETENTION: &str = "not built yet: nothing is deleted, watch the free space";
+const RETENTION: &str = "old segments are removed in the background, and no reader holds them";
 const NO_MMAP: &str =
     "the log is written and read with plain positioned I/O, not through mapped files";
 const HA_PORT: &str =
@@ -172,13 +181,6 @@ pub(super) const NO_EFFECT: &[(&str, &str)] = &[
     ("maxHashSlotNum", QUEUE_INDEX),
     ("messageIndexEnable", QUEUE_INDEX),
     ("messageIndexSafe", QUEUE_INDEX),
-    ("deleteWhen", RETENTION),
-    ("fileReservedTime", RETENTION),
-    (
-        "diskMaxUsedSpaceRatio",
-        "use diskReserveBytes, the free bytes below which writes are refused",
-    ),
-    ("cleanFileForciblyEnable", RETENTION),
     ("deleteCommitLogFilesInterval", RETENTION),
     ("deleteConsumeQueueFilesInterval", RETENTION),
     ("destroyMapedFileIntervalForcibly", RETENTION),

@@ -12,6 +12,7 @@ mod pair;
 mod promises;
 mod properties;
 mod read;
+mod retention;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use self::retention::RetentionKeys;
 pub use acks::{AckPolicy, Copies, ReplicaKeys};
 pub use controller::{KEPT as CONTROLLERS_FILE, OwnerOf, voters as controller_voters};
 pub use group::check_address;
@@ -98,6 +100,7 @@ pub struct Config {
     pub delay_levels: Vec<Duration>,
     pub transactions: TransactionKeys,
     pub timers: TimerKeys,
+    pub retention: RetentionKeys,
     /// `defaultMessageRequestMode`, `defaultPopShareQueueNum`.
     pub request_mode: RequestMode,
     /// Keys that decide what may be lost, with their values: `-` where the file does not say.
@@ -273,6 +276,7 @@ impl Config {
             delay_levels: delay_levels(&source)?,
             transactions: kinds::transactions(&source)?,
             timers: kinds::timers(&source)?,
+            retention: retention::read(&source)?,
             request_mode: kinds::request_mode(&source)?,
             promises: promises::values(&source),
             warnings,

@@ -50,6 +50,7 @@ pub mod request {
     pub const SEND_REPLY_MESSAGE_V2: i32 = 325;
     pub const PUSH_REPLY_MESSAGE_TO_CLIENT: i32 = 326;
     pub const GET_SUBSCRIPTIONGROUP_CONFIG: i32 = 352;
+    pub const DELETE_EXPIRED_COMMITLOG: i32 = 329;
     pub const RECALL_MESSAGE: i32 = 370;
     pub const QUERY_ASSIGNMENT: i32 = 400;
     pub const SET_MESSAGE_REQUEST_MODE: i32 = 401;

@@ -77,6 +77,7 @@ fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
                 body(""),
             )
         }
+        329 => (Vec::new(), body("")),
         370 => (vec![("topic", "t"), ("recallHandle", "")], body("")),
         400 | 401 => {
             let text = r#"{"topic":"t","consumerGroup":"g","clientId":"c1","messageModel":"CLUSTERING","strategyName":"AVG"}"#;

@@ -48,6 +48,7 @@ impl State {
         context: &mut EntryContext<'_>,
     ) -> Result<Bytes, UnitError> {
         let units = Units::new(payload)?;
+        self.small.running_ms = self.small.running_ms_at(units.time_ms);
         self.small.now_ms = match sabotage::on(Sabotage::ClockFollows) {
             true => units.time_ms, // I-14: what has expired or is due must stay so.
             false => self.small.now_ms.max(units.time_ms),
@@ -106,7 +107,7 @@ impl State {
                     .number(property::TIMER_OUT_MS)
                     .unwrap_or(0);
                 self.small.timers.insert(offset);
-                self.timer_index.active.insert(TimerItem { due_ms, offset });
+                self.timers.insert(TimerItem { due_ms, offset });
             }
             TRANSACTION_HALF_TOPIC => self.small.halves.insert(offset, record),
             _ => {}
@@ -179,7 +180,7 @@ impl State {
         let queue = topic.queues.entry(queue_id);
         let queue = queue.or_insert_with(|| Queue::beginning_at(begin));
         let queue_offset = queue.next();
-        queue.active.extend(items);
+        items.into_iter().for_each(|item| queue.push(item));
         context.grew(&topic.name, queue_id, queue);
         self.begin_waiting(&first.record, queue_offset);
         if let Some(key) = key {

@@ -101,6 +101,7 @@ impl State {
                     .insert(group, mode);
                 CommandOutcome::Done
             }
+            Command::Trim { position, mins } => self.trim(position, &mins),
             Command::RenewLocks => {
                 let locks = self.small.locks.values_mut();
                 for lock in locks.flat_map(BTreeMap::values_mut) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::popped::{Pop, Receipt, Take};
+use super::queue_item::QueueKey;
 pub use crate::protocol::pop::RequestMode;
 
 /// A topic. `perm` bits: 4 read, 2 write, 1 inherit (RocketMQ).
@@ -186,6 +187,11 @@ pub enum Command {
         queue: QueueId,
         offset: i64,
         arrived: bool,
+    },
+    /// Forgets the messages before `position`. `mins`: where each queue ended there, sorted.
+    Trim {
+        position: u64,
+        mins: Vec<(QueueKey, i64)>,
     },
 }
 

@@ -1,6 +1,7 @@
 //! Small helpers over the environment's files: whole-file reads and atomic replacement.
 
 use std::io;
+use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
@@ -36,14 +37,22 @@ pub fn replace_file(files: &dyn Files, path: &Path, parts: &[&[u8]]) -> io::Resu
     files.rename(&beside, path)
 }
 
-/// Removes what an earlier run left unfinished in a directory; the other names, sorted.
-pub(super) fn list_finished(files: &dyn Files, dir: &Path) -> io::Result<Vec<String>> {
-    let mut names = files.list(dir)?;
-    for name in names.iter().filter(|name| name.ends_with(UNFINISHED)) {
-        files.remove(&dir.join(name))?;
+/// Removes the files of an ending that are unfinished, or named after a position outside of `kept`.
+pub(super) fn keep_only(
+    files: &dyn Files,
+    dir: &Path,
+    ending: &str,
+    kept: impl RangeBounds<u64>,
+) -> io::Result<()> {
+    for name in files.list(dir)? {
+        if let Some((position, rest)) = name.split_once(ending)
+            && let Ok(position) = position.parse()
+            && (rest == UNFINISHED || (rest.is_empty() && !kept.contains(&position)))
+        {
+            files.remove(&dir.join(name))?;
+        }
     }
-    names.retain(|name| !name.ends_with(UNFINISHED));
-    Ok(names)
+    Ok(())
 }
 
 fn unfinished(path: &Path) -> PathBuf {
@@ -66,23 +75,11 @@ impl<'a> Fields<'a> {
         self.take(N)?.try_into().ok()
     }
 
-    pub(super) fn u16(&mut self) -> Option<u16> {
-        self.array().map(u16::from_le_bytes)
-    }
-
     pub(super) fn u32(&mut self) -> Option<u32> {
         self.array().map(u32::from_le_bytes)
     }
 
-    pub(super) fn i32(&mut self) -> Option<i32> {
-        self.array().map(i32::from_le_bytes)
-    }
-
     pub(super) fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_le_bytes)
-    }
-
-    pub(super) fn i64(&mut self) -> Option<i64> {
-        self.array().map(i64::from_le_bytes)
     }
 }

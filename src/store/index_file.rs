@@ -1,384 +1,413 @@
-//! The immutable index file beside each sealed segment: the places of its messages, by queue and by key.
+//! The immutable index beside each sealed segment: the places of its messages by queue, by key and by due time.
 //!
-//! Layout (numbers little endian): header of 52 bytes; the directory, a row per queue; the items of each
-//! row in blocks of up to 1,024, each with a CRC32C behind it; the keys, sorted by hash, and the timers, sorted
-//! by due time, in blocks alike; a CRC32C of
-//! everything before as the last four bytes. The directory stays in memory, blocks are read when needed. A file can
-//! always be made again from the log.
+//! A header, then four tables (docs/format.md), each in blocks with a CRC32C. Nothing of it stays in memory, and a look-up reads
+//! a few blocks. Every queue that holds messages has a row, also one with none in this segment: so the segment of a queue offset
+//! is found by bisection. Until the file is written, its bytes are read in memory.
 
 use std::io;
+use std::marker::PhantomData;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorumlog_raft::Position;
-use quorumlog_raft::env::{Files, LogFile};
+use quorumlog_raft::env::LogFile;
 
-use super::files::{Fields, read_file, replace_file};
 use super::key_item::{KeyItem, WantedKeys};
-use super::queue_item::{Item, TimerItem};
+use super::queue_item::{Item, QueueKey, Run, TimerItem};
 
+pub(super) const ENDING: &str = ".index";
 const MAGIC: [u8; 8] = *b"QLINDEX\n";
-/// 2: with the keys; 3: and the timers.
-const VERSION: u32 = 3;
-/// Magic, version, rows, directory bytes (u64), first and end position of the segment, keys, timers, CRC.
-const HEADER_BYTES: usize = 52;
-const HEADER_CHECKED_BYTES: usize = 48;
-/// Of a message's place, of a key, and of a timer.
-const ITEM_BYTES: usize = 16;
+const VERSION: u32 = 4;
+const HEADER_BYTES: usize = 72;
 const CRC_BYTES: usize = 4;
-/// Items of a block: 16 KiB are read at once.
-pub(super) const BLOCK_ITEMS: usize = 1024;
-const BLOCK_BYTES: usize = BLOCK_ITEMS * ITEM_BYTES + CRC_BYTES;
-
-/// The items of one queue in a segment that was just sealed.
-#[derive(Clone)]
-pub(super) struct SealedRun {
-    pub topic: Arc<str>,
-    pub incarnation: u64,
-    pub queue: i32,
-    /// Queue offset of the first item.
-    pub first: i64,
-    /// At least one.
-    pub items: Arc<Vec<Item>>,
-}
+/// Values of a block.
+const BLOCK: usize = 256;
 
 /// What the index of a segment that was just sealed is made of.
 pub(super) struct SealedContent {
-    /// Sorted by topic and queue.
-    pub runs: Vec<SealedRun>,
-    /// In the order of the log.
+    /// By the state's running time.
+    pub sealed_ms: i64,
+    /// Each queue, the offset of its first item or else its end, and its items.
+    pub queues: Vec<(QueueKey, i64, Vec<Item>)>,
     pub keys: Vec<Arc<Vec<KeyItem>>>,
     /// Sorted.
-    pub timers: Arc<Vec<TimerItem>>,
+    pub timers: Vec<TimerItem>,
 }
 
-/// Where the items of one queue are in the file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// One queue in a segment.
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Row {
-    pub topic: Arc<str>,
-    pub incarnation: u64,
-    pub queue: i32,
+    pub queue: QueueKey,
+    /// Queue offset of its first item.
     pub first: i64,
-    pub count: usize,
-    /// Position of the first item.
-    pub first_position: Position,
-    /// Of the row's first block, in the file.
-    offset: u64,
+    count: u32,
+    /// Of that item among those of all queues.
+    place: u32,
 }
 
-/// Why an index file is of no use. Making it again from the log helps.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum IndexError {
-    #[error("{path}: {source}")]
-    Io { path: PathBuf, source: io::Error },
-    #[error("{path}: {what}")]
-    Damaged { path: PathBuf, what: &'static str },
+impl Row {
+    /// Where the queue ended when the segment did.
+    pub(super) fn end(&self) -> i64 {
+        self.first + i64::from(self.count)
+    }
 }
 
-/// An index file whose directory is in memory.
-#[derive(Debug)]
-pub(super) struct IndexFile {
-    path: PathBuf,
-    /// First position of the segment.
-    pub segment: Position,
-    /// Sorted by topic and queue.
-    pub rows: Vec<Row>,
-    keys: KeyRows,
-    /// How many follow the keys.
-    pub timers: usize,
+/// What a table holds.
+trait Value: Copy {
+    const BYTES: usize = 16;
+    fn put(&self, to: &mut Vec<u8>);
+    fn get(from: &[u8]) -> Self;
 }
 
-/// Where the keys are in the file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct KeyRows {
+impl Value for Row {
+    const BYTES: usize = 28;
+
+    fn put(&self, to: &mut Vec<u8>) {
+        to.put_u64_le(self.queue.0);
+        to.put_i32_le(self.queue.1);
+        to.put_i64_le(self.first);
+        to.put_u32_le(self.count);
+        to.put_u32_le(self.place);
+    }
+
+    fn get(mut from: &[u8]) -> Row {
+        Row {
+            queue: (from.get_u64_le(), from.get_i32_le()),
+            first: from.get_i64_le(),
+            count: from.get_u32_le(),
+            place: from.get_u32_le(),
+        }
+    }
+}
+
+impl Value for Item {
+    fn put(&self, to: &mut Vec<u8>) {
+        to.put_u64_le(self.position);
+        to.put_u32_le(self.length);
+        to.put_i32_le(self.tags);
+    }
+
+    fn get(mut from: &[u8]) -> Item {
+        Item {
+            position: from.get_u64_le(),
+            length: from.get_u32_le(),
+            tags: from.get_i32_le(),
+        }
+    }
+}
+
+impl Value for KeyItem {
+    fn put(&self, to: &mut Vec<u8>) {
+        to.put_u64_le(self.hash);
+        to.put_u32_le(self.position);
+        to.put_u32_le(self.stored_s);
+    }
+
+    fn get(mut from: &[u8]) -> KeyItem {
+        KeyItem {
+            hash: from.get_u64_le(),
+            position: from.get_u32_le(),
+            stored_s: from.get_u32_le(),
+        }
+    }
+}
+
+impl Value for TimerItem {
+    fn put(&self, to: &mut Vec<u8>) {
+        to.put_i64_le(self.due_ms);
+        to.put_i64_le(self.offset);
+    }
+
+    fn get(mut from: &[u8]) -> TimerItem {
+        TimerItem {
+            due_ms: from.get_i64_le(),
+            offset: from.get_i64_le(),
+        }
+    }
+}
+
+/// Where a table is in the file.
+#[derive(Clone, Copy)]
+struct Table<T> {
+    offset: usize,
     count: usize,
-    offset: u64,
-    first_hash: u64,
-    /// When the first and the last of their messages were stored.
-    stored_s: RangeInclusive<u32>,
+    of: PhantomData<T>,
 }
 
-pub(super) fn index_path(dir: &Path, segment: Position) -> PathBuf {
-    dir.join(format!("{segment:020}.index"))
+impl<T: Value> Table<T> {
+    fn new(offset: usize, count: usize) -> Table<T> {
+        Table {
+            offset,
+            count,
+            of: PhantomData,
+        }
+    }
+
+    fn blocks(self) -> usize {
+        self.count.div_ceil(BLOCK)
+    }
+
+    fn end(self) -> usize {
+        self.offset + self.count * T::BYTES + self.blocks() * CRC_BYTES
+    }
 }
 
-/// Writes the index of a sealed segment. The new name need not be durable: a missing file is made again.
-pub(super) fn write(
-    files: &dyn Files,
-    dir: &Path,
-    segment: Position,
-    end: Position,
-    content: &SealedContent,
-) -> Result<IndexFile, IndexError> {
-    let path = index_path(dir, segment);
-    let (bytes, rows, keys) = encode(segment, end, content);
-    replace_file(files, &path, &[&bytes]).map_err(|source| IndexError::Io {
-        path: path.clone(),
-        source,
-    })?;
-    Ok(IndexFile {
-        path,
-        segment,
-        rows,
-        keys,
-        timers: content.timers.len(),
-    })
+pub(super) fn path(dir: &Path, segment: Position) -> PathBuf {
+    dir.join(format!("{segment:020}{ENDING}"))
 }
 
 /// The bytes of an index file: the same for the same content.
-fn encode(
-    segment: Position,
-    end: Position,
-    content: &SealedContent,
-) -> (Vec<u8>, Vec<Row>, KeyRows) {
-    let SealedContent { runs, keys, timers } = content;
-    let mut keys: Vec<KeyItem> = keys
-        .iter()
-        .flat_map(|chunk| chunk.iter().copied())
-        .collect();
+pub(super) fn encode(segment: Position, end: Position, content: SealedContent) -> Bytes {
+    let SealedContent {
+        sealed_ms,
+        mut queues,
+        keys: chunks,
+        timers,
+    } = content;
+    let mut keys = Vec::with_capacity(chunks.iter().map(|chunk| chunk.len()).sum());
+    chunks
+        .into_iter()
+        .for_each(|chunk| keys.extend_from_slice(&chunk));
     keys.sort_unstable_by_key(|key| (key.hash, key.position_in(segment)));
-    const ROW_FIXED_BYTES: usize = 2 + 8 + 4 + 8 + 4 + 8 + 8;
-    let directory_bytes: usize = runs
-        .iter()
-        .map(|run| ROW_FIXED_BYTES + run.topic.len())
-        .sum();
-    let mut offset = (HEADER_BYTES + directory_bytes) as u64;
-    let mut bytes = Vec::with_capacity(offset as usize);
+    queues.sort_unstable_by_key(|(queue, ..)| *queue);
+    let items = queues.iter().map(|(.., items)| items.len()).sum();
+    let counts = [queues.len(), items, keys.len(), timers.len()];
+    let mut bytes = Vec::with_capacity(
+        2 * HEADER_BYTES + 12 * queues.len() + 17 * counts.iter().sum::<usize>(),
+    );
     bytes.put_slice(&MAGIC);
     bytes.put_u32_le(VERSION);
-    bytes.put_u32_le(runs.len() as u32);
-    bytes.put_u64_le(directory_bytes as u64);
     bytes.put_u64_le(segment);
     bytes.put_u64_le(end);
-    bytes.put_u32_le(u32::try_from(keys.len()).expect("a segment holds fewer keys"));
-    bytes.put_u32_le(u32::try_from(timers.len()).expect("a segment holds fewer timers"));
-    bytes.put_u32_le(crc32c::crc32c(&bytes));
-    let mut rows = Vec::with_capacity(runs.len());
-    for run in runs {
-        let row = Row {
-            topic: run.topic.clone(),
-            incarnation: run.incarnation,
-            queue: run.queue,
-            first: run.first,
-            count: run.items.len(),
-            first_position: run.items[0].position,
-            offset,
-        };
-        bytes.put_u16_le(u16::try_from(row.topic.len()).expect("a topic in a record is shorter"));
-        bytes.put_slice(row.topic.as_bytes());
-        bytes.put_u64_le(row.incarnation);
-        bytes.put_i32_le(row.queue);
-        bytes.put_i64_le(row.first);
-        bytes.put_u32_le(u32::try_from(row.count).expect("a segment holds fewer messages"));
-        bytes.put_u64_le(row.first_position);
-        bytes.put_u64_le(row.offset);
-        offset += row_bytes(row.count);
-        rows.push(row);
+    for count in counts {
+        bytes.put_u32_le(u32::try_from(count).expect("a segment holds fewer"));
     }
-    for run in runs {
-        put_blocks(&mut bytes, &run.items, |bytes, item| {
-            bytes.put_u64_le(item.position);
-            bytes.put_u32_le(item.length);
-            bytes.put_i32_le(item.tags);
-        });
-    }
-    put_blocks(&mut bytes, &keys, |bytes, key| {
-        bytes.put_u64_le(key.hash);
-        bytes.put_u32_le(key.position);
-        bytes.put_u32_le(key.stored_s);
-    });
-    put_blocks(&mut bytes, timers, |bytes, timer| {
-        bytes.put_i64_le(timer.due_ms);
-        bytes.put_i64_le(timer.offset);
-    });
+    bytes.put_i64_le(sealed_ms);
+    bytes.put_u64_le(keys.first().map_or(u64::MAX, |key| key.hash));
+    let stored_s = keys.iter().map(|key| key.stored_s);
+    bytes.put_u32_le(stored_s.clone().min().unwrap_or(u32::MAX));
+    bytes.put_u32_le(stored_s.max().unwrap_or(0));
     bytes.put_u32_le(crc32c::crc32c(&bytes));
-    let keys = KeyRows::of(&keys, offset);
-    (bytes, rows, keys)
+    let rows = queues.iter().scan(0, |next, &(queue, first, ref items)| {
+        let (count, place) = (items.len() as u32, *next);
+        *next += count;
+        Some(Row {
+            queue,
+            first,
+            count,
+            place,
+        })
+    });
+    put_table(&mut bytes, rows);
+    put_table(&mut bytes, queues.into_iter().flat_map(|(.., items)| items));
+    put_table(&mut bytes, keys.into_iter());
+    put_table(&mut bytes, timers.into_iter());
+    bytes.into()
 }
 
-fn put_blocks<T>(bytes: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
-    for block in items.chunks(BLOCK_ITEMS) {
+fn put_table(bytes: &mut Vec<u8>, values: impl Iterator<Item = impl Value>) {
+    let mut values = values.peekable();
+    while values.peek().is_some() {
         let start = bytes.len();
-        for item in block {
-            put(bytes, item);
-        }
-        bytes.put_u32_le(crc32c::crc32c(&bytes[start..]));
+        values
+            .by_ref()
+            .take(BLOCK)
+            .for_each(|value| value.put(bytes));
+        bytes.put_u32_le(block_crc(start, &bytes[start..]));
     }
 }
 
-impl KeyRows {
-    fn of(keys: &[KeyItem], offset: u64) -> KeyRows {
-        let none = (u32::MAX, 0);
-        let (first, last) = keys.iter().fold(none, |(first, last), key| {
-            (first.min(key.stored_s), last.max(key.stored_s))
-        });
-        KeyRows {
-            count: keys.len(),
-            offset,
-            first_hash: keys.first().map_or(u64::MAX, |key| key.hash),
-            stored_s: first..=last,
+/// Begins with the block's offset, so that a block at another place is damaged.
+fn block_crc(offset: usize, block: &[u8]) -> u32 {
+    crc32c::crc32c_append(offset as u32, block)
+}
+
+/// Where the bytes of an index are.
+pub(super) enum Source {
+    Memory(Bytes),
+    File(Arc<dyn LogFile>),
+}
+
+fn damaged(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what)
+}
+
+impl Source {
+    /// `len` bytes, checked by the CRC that follows them.
+    fn read(&self, offset: usize, len: usize) -> io::Result<Bytes> {
+        let bytes = match self {
+            Source::Memory(bytes) => bytes.slice(offset..offset + len + CRC_BYTES),
+            Source::File(file) => {
+                let mut bytes = BytesMut::with_capacity(len + CRC_BYTES);
+                file.read_at(&mut bytes, len + CRC_BYTES, offset as u64)?;
+                bytes.freeze()
+            }
+        };
+        match bytes.split_at_checked(len) {
+            Some((block, crc)) if crc == block_crc(offset, block).to_le_bytes() => {
+                Ok(bytes.slice(..len))
+            }
+            _ => Err(damaged(&format!("the block at byte {offset} is damaged"))),
         }
     }
 }
 
-/// Bytes of the blocks of a row.
-fn row_bytes(count: usize) -> u64 {
-    (count * ITEM_BYTES + count.div_ceil(BLOCK_ITEMS) * CRC_BYTES) as u64
-}
-
-/// Removes the index files of segments from `first` on: they are not sealed, or not there, and what will be sealed may have
-/// other messages at the same places.
-pub(super) fn remove_from(files: &dyn Files, dir: &Path, first: Position) -> std::io::Result<()> {
-    for name in files.list(dir)? {
-        let segment = name
-            .strip_suffix(".index")
-            .and_then(|name| name.parse().ok());
-        if segment.is_some_and(|segment: Position| segment >= first) {
-            files.remove(&dir.join(name))?;
-        }
-    }
-    Ok(())
-}
-
-/// Opens the index of a sealed segment with these bounds, checking the whole file.
-pub(super) fn load(
-    files: &dyn Files,
-    dir: &Path,
+/// An index whose header was read. All its methods may wait for the disk.
+pub(super) struct IndexFile {
+    source: Source,
     segment: Position,
-    end: Position,
-) -> Result<IndexFile, IndexError> {
-    let path = index_path(dir, segment);
-    let bytes = read_file(files, &path).map_err(|source| IndexError::Io {
-        path: path.clone(),
-        source,
-    })?;
-    match parse(&bytes, segment, end) {
-        Ok((rows, keys, timers)) => Ok(IndexFile {
-            path,
-            segment,
-            rows,
-            keys,
-            timers,
-        }),
-        Err(what) => Err(IndexError::Damaged { path, what }),
-    }
-}
-
-fn parse(
-    bytes: &[u8],
-    segment: Position,
-    end: Position,
-) -> Result<(Vec<Row>, KeyRows, usize), &'static str> {
-    const SHORT: &str = "cut short";
-    let (checked, crc) = bytes.split_last_chunk::<CRC_BYTES>().ok_or(SHORT)?;
-    let mut header = Fields(checked);
-    if header.array() != Some(MAGIC) {
-        return Err("not an index file");
-    }
-    if header.u32() != Some(VERSION) {
-        return Err("a version that this program does not know");
-    }
-    if crc32c::crc32c(checked) != u32::from_le_bytes(*crc) {
-        return Err("the CRC of the file is wrong");
-    }
-    let count = header.u32().ok_or(SHORT)?;
-    let directory_bytes = header.u64().ok_or(SHORT)?;
-    if (header.u64(), header.u64()) != (Some(segment), Some(end)) {
-        return Err("made for another segment");
-    }
-    let key_count = header.u32().ok_or(SHORT)? as usize;
-    let timers = header.u32().ok_or(SHORT)? as usize;
-    let header_crc = header.u32().ok_or(SHORT)?;
-    if header_crc != crc32c::crc32c(&checked[..HEADER_CHECKED_BYTES]) {
-        return Err("the CRC of the header is wrong");
-    }
-    let mut offset = HEADER_BYTES as u64 + directory_bytes;
-    let mut rows = Vec::new();
-    for _ in 0..count {
-        let row = parse_row(&mut header).ok_or("a row of the directory is cut short")?;
-        if row.count == 0 || row.offset != offset {
-            return Err("a row of the directory is out of place");
-        }
-        offset += row_bytes(row.count);
-        rows.push(row);
-    }
-    let keys_end = offset + row_bytes(key_count);
-    if keys_end + row_bytes(timers) != checked.len() as u64 {
-        return Err("the directory does not fit the file");
-    }
-    let mut keys = Vec::with_capacity(key_count);
-    for block in checked[offset as usize..keys_end as usize].chunks(BLOCK_BYTES) {
-        let count = (key_count - keys.len()).min(BLOCK_ITEMS);
-        keys.extend(parse_block(block, count, parse_key).ok_or("a block of keys is damaged")?);
-    }
-    Ok((rows, KeyRows::of(&keys, offset), timers))
-}
-
-fn parse_row(fields: &mut Fields<'_>) -> Option<Row> {
-    let name = fields.u16()? as usize;
-    Some(Row {
-        topic: Arc::from(std::str::from_utf8(fields.take(name)?).ok()?),
-        incarnation: fields.u64()?,
-        queue: fields.i32()?,
-        first: fields.i64()?,
-        count: fields.u32()? as usize,
-        first_position: fields.u64()?,
-        offset: fields.u64()?,
-    })
+    pub sealed_ms: i64,
+    rows: Table<Row>,
+    items: Table<Item>,
+    keys: Table<KeyItem>,
+    timers: Table<TimerItem>,
+    first_hash: u64,
+    /// When the first and the last message with a key were stored.
+    stored_s: RangeInclusive<u32>,
 }
 
 impl IndexFile {
-    /// Reads a block of a row. May wait for the disk.
-    pub(super) fn read_block(
-        &self,
-        files: &dyn Files,
-        row: usize,
-        block: usize,
-    ) -> Result<Vec<Item>, IndexError> {
-        let row = &self.rows[row];
-        let file = self.open(files)?;
-        self.read(&*file, (row.offset, row.count), block, parse_item)
-    }
-
-    /// Reads a block of the timers; nothing behind the last one. May wait for the disk.
-    pub(super) fn read_timers(
-        &self,
-        files: &dyn Files,
-        block: usize,
-    ) -> Result<Vec<TimerItem>, IndexError> {
-        if block * BLOCK_ITEMS >= self.timers {
-            return Ok(Vec::new());
+    pub(super) fn open(source: Source, segment: Position, end: Position) -> io::Result<IndexFile> {
+        let mut header = source.read(0, HEADER_BYTES - CRC_BYTES)?;
+        if header.split_to(MAGIC.len()) != MAGIC[..] || header.get_u32_le() != VERSION {
+            return Err(damaged("no index of this version"));
         }
-        let place = (self.keys.offset + row_bytes(self.keys.count), self.timers);
-        self.read(&*self.open(files)?, place, block, |fields| {
-            Some(TimerItem {
-                due_ms: fields.i64()?,
-                offset: fields.i64()?,
-            })
+        if (header.get_u64_le(), header.get_u64_le()) != (segment, end) {
+            return Err(damaged("made for another segment"));
+        }
+        let rows = Table::<Row>::new(HEADER_BYTES, header.get_u32_le() as usize);
+        let items = Table::<Item>::new(rows.end(), header.get_u32_le() as usize);
+        let keys = Table::<KeyItem>::new(items.end(), header.get_u32_le() as usize);
+        let timers = Table::new(keys.end(), header.get_u32_le() as usize);
+        Ok(IndexFile {
+            source,
+            segment,
+            rows,
+            items,
+            keys,
+            timers,
+            sealed_ms: header.get_i64_le(),
+            first_hash: header.get_u64_le(),
+            stored_s: header.get_u32_le()..=header.get_u32_le(),
         })
     }
 
-    /// The wanted keys, `limit` at most: the newest ones of a hash. May wait for the disk.
+    fn block_bytes<T: Value>(&self, table: Table<T>, block: usize) -> io::Result<Bytes> {
+        match table.count.saturating_sub(block * BLOCK).min(BLOCK) {
+            0 => Ok(Bytes::new()),
+            count => self.source.read(
+                table.offset + block * (BLOCK * T::BYTES + CRC_BYTES),
+                count * T::BYTES,
+            ),
+        }
+    }
+
+    /// Empty behind the last one.
+    fn block<T: Value>(&self, table: Table<T>, block: usize) -> io::Result<Vec<T>> {
+        Ok(self
+            .block_bytes(table, block)?
+            .chunks(T::BYTES)
+            .map(T::get)
+            .collect())
+    }
+
+    /// The last block whose first value is `before`.
+    fn last_block<T: Value>(
+        &self,
+        table: Table<T>,
+        guess: usize,
+        before: impl Fn(T) -> bool,
+    ) -> io::Result<Option<usize>> {
+        let begins_before = |block| {
+            self.block_bytes(table, block)
+                .map(|bytes| before(T::get(&bytes)))
+        };
+        Ok(partition_point(table.blocks(), guess, begins_before)?.checked_sub(1))
+    }
+
+    /// Reads all of it; its bytes.
+    pub(super) fn check(&self) -> io::Result<usize> {
+        self.check_table(self.rows)?;
+        self.check_table(self.items)?;
+        self.check_table(self.keys)?;
+        self.check_table(self.timers)?;
+        Ok(self.timers.end())
+    }
+
+    fn check_table<T: Value>(&self, table: Table<T>) -> io::Result<()> {
+        (0..table.blocks()).try_for_each(|block| self.block_bytes(table, block).map(drop))
+    }
+
+    /// All rows, sorted by queue.
+    pub(super) fn rows(&self) -> io::Result<Vec<Row>> {
+        let blocks = (0..self.rows.blocks()).map(|block| self.block(self.rows, block));
+        Ok(blocks.collect::<io::Result<Vec<_>>>()?.concat())
+    }
+
+    /// `None`: the queue held no message then. `block`: where the row was in another segment, and then where it is in this one.
+    pub(super) fn row(&self, queue: QueueKey, block: &mut usize) -> io::Result<Option<Row>> {
+        let find = |block| -> io::Result<_> {
+            let rows = self.block_bytes(self.rows, block)?;
+            let (rows, _) = rows.as_chunks::<{ Row::BYTES }>();
+            let found = rows.binary_search_by_key(&queue, |row| Row::get(row).queue);
+            Ok(found.ok().map(|at| Row::get(&rows[at])))
+        };
+        if let Some(row) = find(*block)? {
+            return Ok(Some(row));
+        }
+        *block = self
+            .last_block(self.rows, *block, |row| row.queue <= queue)?
+            .unwrap_or(0);
+        find(*block)
+    }
+
+    /// The row's items in the block of the one at `offset`, or of the first behind it.
+    pub(super) fn run(&self, row: &Row, offset: i64) -> io::Result<Run> {
+        let (place, count) = (row.place as usize, row.count as usize);
+        let block = (place + (offset - row.first).max(0) as usize) / BLOCK;
+        let (start, end) = (place.max(block * BLOCK), place + count);
+        let items = self.block_bytes(self.items, block)?;
+        let items = items
+            .chunks(Item::BYTES)
+            .skip(start % BLOCK)
+            .take(end - start);
+        Ok(Run {
+            segment: self.segment,
+            first: row.first + (start - place) as i64,
+            items: items.map(Item::get).collect(),
+        })
+    }
+
+    /// A block of the timers; nothing behind the last one.
+    pub(super) fn timers(&self, block: usize) -> io::Result<Vec<TimerItem>> {
+        self.block(self.timers, block)
+    }
+
+    /// The wanted keys, `limit` at most: the newest ones of a hash.
     pub(super) fn newest_keys(
         &self,
-        files: &dyn Files,
         wanted: &WantedKeys,
         limit: usize,
-    ) -> Result<Vec<KeyItem>, IndexError> {
-        let (times, wanted_times) = (&self.keys.stored_s, &wanted.stored_s);
+    ) -> io::Result<Vec<KeyItem>> {
+        let (times, wanted_times) = (&self.stored_s, &wanted.stored_s);
         let mut found = Vec::new();
         if times.end() < wanted_times.start() || wanted_times.end() < times.start() {
             return Ok(found);
         }
-        let file = self.open(files)?;
         // Further keys have the smallest hashes; few segments have any.
-        let hashes = wanted.hashes.iter();
-        for hashes in hashes.filter(|hashes| *hashes.end() >= self.keys.first_hash) {
-            let mut next = self.last_block_up_to(&*file, *hashes.end())?;
+        for hashes in wanted
+            .hashes
+            .iter()
+            .filter(|hashes| *hashes.end() >= self.first_hash)
+        {
+            // Hashes are spread evenly.
+            let guess = (u128::from(*hashes.end()) * self.keys.blocks() as u128) >> u64::BITS;
+            let mut next =
+                self.last_block(self.keys, guess as usize, |key| key.hash <= *hashes.end())?;
             while let Some(block) = next {
-                let keys = self.read_keys(&*file, block)?;
+                let keys = self.block(self.keys, block)?;
                 let fitting = keys.iter().rev().filter(|key| {
                     hashes.contains(&key.hash) && wanted_times.contains(&key.stored_s)
                 });
@@ -389,96 +418,26 @@ impl IndexFile {
         }
         Ok(found)
     }
+}
 
-    /// The last block of keys that begins with no larger hash. Hashes are spread evenly, so it is most often near the
-    /// place where it would be if they were so exactly.
-    fn last_block_up_to(&self, file: &dyn LogFile, hash: u64) -> Result<Option<usize>, IndexError> {
-        /// After that many guesses somebody has chosen the keys.
-        const GUESSES: usize = 4;
-        let blocks = self.keys.count.div_ceil(BLOCK_ITEMS);
-        let mut guess = ((u128::from(hash) * blocks as u128) >> u64::BITS) as usize;
-        // The first block that begins with a larger hash is in this range.
-        let (mut start, mut end) = (0, blocks);
-        for tries in 0.. {
-            if start == end {
-                break;
-            }
-            let at = match tries < GUESSES {
-                true => guess.clamp(start, end - 1),
-                false => start + (end - start) / 2,
-            };
-            if self.read_keys(file, at)?[0].hash <= hash {
-                start = at + 1;
-                guess = start;
-            } else {
-                end = at;
-                guess = at.saturating_sub(1);
-            }
+/// The first of `0..len` that is not `before`. Looks around `guess` first, then bisects.
+pub(super) fn partition_point<E>(
+    len: usize,
+    mut guess: usize,
+    mut before: impl FnMut(usize) -> Result<bool, E>,
+) -> Result<usize, E> {
+    const GUESSES: usize = 3;
+    let (mut start, mut end, mut tries) = (0, len, 0);
+    while start < end {
+        guess = match tries < GUESSES {
+            true => guess.clamp(start, end - 1),
+            false => start.midpoint(end),
+        };
+        match before(guess)? {
+            true => start = guess + 1,
+            false => end = guess,
         }
-        Ok(start.checked_sub(1))
+        tries += 1;
     }
-
-    fn read_keys(&self, file: &dyn LogFile, block: usize) -> Result<Vec<KeyItem>, IndexError> {
-        let place = (self.keys.offset, self.keys.count);
-        self.read(file, place, block, parse_key)
-    }
-
-    fn open(&self, files: &dyn Files) -> Result<Arc<dyn LogFile>, IndexError> {
-        let file = files.open(&self.path, false);
-        file.map_err(|source| self.unreadable(source))
-    }
-
-    fn unreadable(&self, source: io::Error) -> IndexError {
-        let path = self.path.clone();
-        IndexError::Io { path, source }
-    }
-
-    /// Reads a block of so many items that begin at an offset.
-    fn read<T>(
-        &self,
-        file: &dyn LogFile,
-        (offset, count): (u64, usize),
-        block: usize,
-        item: fn(&mut Fields<'_>) -> Option<T>,
-    ) -> Result<Vec<T>, IndexError> {
-        let count = count.saturating_sub(block * BLOCK_ITEMS).min(BLOCK_ITEMS);
-        let offset = offset + (block * BLOCK_BYTES) as u64;
-        let length = count * ITEM_BYTES + CRC_BYTES;
-        let mut bytes = BytesMut::with_capacity(length);
-        let read = file.read_at(&mut bytes, length, offset);
-        read.map_err(|source| self.unreadable(source))?;
-        parse_block(&bytes, count, item).ok_or_else(|| IndexError::Damaged {
-            path: self.path.clone(),
-            what: "the CRC of a block is wrong",
-        })
-    }
-}
-
-fn parse_block<T>(
-    bytes: &[u8],
-    count: usize,
-    item: fn(&mut Fields<'_>) -> Option<T>,
-) -> Option<Vec<T>> {
-    let (content, crc) = bytes.split_last_chunk::<CRC_BYTES>()?;
-    if content.len() != count * ITEM_BYTES || crc32c::crc32c(content) != u32::from_le_bytes(*crc) {
-        return None;
-    }
-    let mut fields = Fields(content);
-    (0..count).map(|_| item(&mut fields)).collect()
-}
-
-fn parse_item(fields: &mut Fields<'_>) -> Option<Item> {
-    Some(Item {
-        position: fields.u64()?,
-        length: fields.u32()?,
-        tags: fields.i32()?,
-    })
-}
-
-fn parse_key(fields: &mut Fields<'_>) -> Option<KeyItem> {
-    Some(KeyItem {
-        hash: fields.u64()?,
-        position: fields.u32()?,
-        stored_s: fields.u32()?,
-    })
+    Ok(start)
 }

@@ -1,207 +1,217 @@
-//! Writes index files, checkpoints and tables beside the apply path, on a thread of its own.
+//! The store's files, kept beside the apply path on a thread of its own: it writes indexes, checkpoints and tables, checks them
+//! slowly, and lets the log purge what is forgotten.
 //!
-//! Nothing waits for it: until a segment's index file is there its items stay in memory, and a checkpoint
-//! that was overtaken by a newer one is never written. In a simulation it works inline, in one order.
+//! Nothing waits for it: until an index is in its file it stays in memory. In a simulation it works inline, in one order.
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use quorumlog_raft::Position;
 use quorumlog_raft::env::WriterMode;
 
-use super::checkpoint::{self, Capture};
-use super::index_file::{self, SealedContent};
+use super::files::keep_only;
+use super::index_file::{self, IndexFile};
+use super::sealed::Sealed;
 use super::shared::Shared;
 use super::tables::Tables;
+use super::{StoreError, checkpoint};
 
-/// Between two looks at what the tables should know, and between two tries at a file that failed.
+/// Between two looks at what the tables should know, two steps of the check, and two tries at a file that failed.
 const PAUSE: Duration = Duration::from_secs(3);
+/// Bytes that one step of the check reads, about.
+const CHECKED_BYTES: usize = 1 << 20;
+/// Checkpoints that may wait for the disk; older ones are made again when they are needed.
+const WAITING_MAX: usize = 4;
 
-/// A segment was sealed: its index is to be written, then the checkpoint at its end.
-pub(super) struct Sealed {
-    pub segment: Position,
-    pub end: Position,
-    pub content: SealedContent,
-    /// `None` when a newer one overtook it.
-    pub checkpoint: Option<Capture>,
-}
-
-/// Directories the keeper writes to.
-#[derive(Clone, Debug)]
-pub(super) struct Places {
-    pub checkpoints: PathBuf,
-    /// Where the log's segments are.
-    pub index: PathBuf,
+pub(super) enum Job {
+    /// With the checkpoint at its end.
+    Sealed(Arc<Sealed>, Bytes),
+    Trimmed,
 }
 
 /// The apply path's end of the keeper. Dropping it lets the keeper finish what waits.
 pub(super) enum Keeper {
-    Thread(Arc<Inbox>, Option<JoinHandle<()>>),
+    Thread(Option<(Sender<Job>, JoinHandle<()>)>),
     Inline(Box<Worker>),
-}
-
-#[derive(Default)]
-pub(super) struct Inbox {
-    waiting: Mutex<Waiting>,
-    woken: Condvar,
-}
-
-#[derive(Default)]
-struct Waiting {
-    sealed: VecDeque<Sealed>,
-    stopping: bool,
-}
-
-impl Inbox {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Keeper {
     pub(super) fn start(
         shared: Arc<Shared>,
-        places: Places,
         tables: Option<Tables>,
         mode: WriterMode,
     ) -> io::Result<Keeper> {
+        let first = shared.log.first_position();
         let mut worker = Worker {
             shared,
-            places,
             tables,
-            sealed: VecDeque::new(),
+            waiting: VecDeque::new(),
+            purged: first,
+            removed: first,
+            checked: first,
             failing: false,
         };
-        match mode {
-            WriterMode::Task => Ok(Keeper::Inline(Box::new(worker))),
-            WriterMode::Thread => {
-                let inbox = Arc::new(Inbox::default());
-                let theirs = inbox.clone();
-                let thread = std::thread::Builder::new()
-                    .name("store-keeper".to_string())
-                    .spawn(move || worker.run(&theirs))?;
-                Ok(Keeper::Thread(inbox, Some(thread)))
-            }
+        if mode == WriterMode::Task {
+            return Ok(Keeper::Inline(Box::new(worker)));
         }
+        let (sender, jobs) = mpsc::channel();
+        let thread = std::thread::Builder::new().name("store-keeper".to_string());
+        Ok(Keeper::Thread(Some((
+            sender,
+            thread.spawn(move || worker.run(&jobs))?,
+        ))))
     }
 
-    /// Hands over a sealed segment. Returns at once.
-    pub(super) fn sealed(&mut self, sealed: Sealed) {
+    /// Returns at once, except in a simulation. The state must not be locked.
+    pub(super) fn hand_over(&mut self, job: Job) {
         match self {
-            Keeper::Thread(inbox, _) => {
-                let mut waiting = inbox.lock();
-                push(&mut waiting.sealed, sealed);
-                inbox.woken.notify_one();
-            }
-            Keeper::Inline(worker) => push(&mut worker.sealed, sealed),
-        }
-    }
-
-    /// In a simulation, does the work that was handed over. The state must not be locked.
-    pub(super) fn work(&mut self) {
-        if let Keeper::Inline(worker) = self
-            && !worker.sealed.is_empty()
-        {
-            worker.write_sealed();
+            // A panic of the thread ends the process.
+            Keeper::Thread(running) => drop(running.as_ref().map(|(jobs, _)| jobs.send(job))),
+            Keeper::Inline(worker) => worker.work([job].into_iter()),
         }
     }
 }
 
 impl Drop for Keeper {
     fn drop(&mut self) {
-        if let Keeper::Thread(inbox, thread) = self {
-            inbox.lock().stopping = true;
-            inbox.woken.notify_one();
-            if let Some(thread) = thread.take()
-                && thread.join().is_err()
-            {
+        if let Keeper::Thread(running) = self
+            && let Some((jobs, thread)) = running.take()
+        {
+            drop(jobs);
+            if thread.join().is_err() {
                 tracing::error!("the thread that writes checkpoints had panicked");
             }
         }
     }
 }
 
-/// Adds a segment; checkpoints that still wait are overtaken by its own.
-fn push(queue: &mut VecDeque<Sealed>, sealed: Sealed) {
-    if sealed.checkpoint.is_some() {
-        for overtaken in queue.iter_mut() {
-            overtaken.checkpoint = None;
-        }
-    }
-    queue.push_back(sealed);
-}
-
 pub(super) struct Worker {
     shared: Arc<Shared>,
-    places: Places,
     tables: Option<Tables>,
-    /// Oldest first. A checkpoint is written only when all index files before it are there.
-    sealed: VecDeque<Sealed>,
+    /// Segments whose files are not written, oldest first.
+    waiting: VecDeque<(Arc<Sealed>, Option<Bytes>)>,
+    /// Up to where the log was told to purge, this store's files were removed, and the check has come.
+    purged: Position,
+    removed: Position,
+    checked: Position,
     /// The last try failed; said once.
     failing: bool,
 }
 
 impl Worker {
-    fn run(&mut self, inbox: &Inbox) {
+    fn run(&mut self, jobs: &Receiver<Job>) {
+        let mut checked = Instant::now();
         loop {
-            let mut waiting = inbox.lock();
-            if waiting.sealed.is_empty() && !waiting.stopping {
-                waiting = inbox
-                    .woken
-                    .wait_timeout(waiting, PAUSE)
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .0;
-            }
-            let stopping = waiting.stopping;
-            for sealed in std::mem::take(&mut waiting.sealed) {
-                push(&mut self.sealed, sealed);
-            }
-            drop(waiting);
-            self.write_sealed();
+            let job = jobs.recv_timeout(PAUSE);
+            let stops = matches!(job, Err(RecvTimeoutError::Disconnected));
+            self.work(job.into_iter().chain(jobs.try_iter()));
             self.write_tables();
-            if stopping {
+            if stops {
                 return;
             }
-        }
-    }
-
-    fn write_sealed(&mut self) {
-        let mut checkpoint = None;
-        while let Some(sealed) = self.sealed.front_mut() {
-            let written = index_file::write(
-                &*self.shared.files,
-                &self.places.index,
-                sealed.segment,
-                sealed.end,
-                &sealed.content,
-            );
-            match written {
-                Ok(file) => self.shared.install_index(Arc::new(file)),
-                Err(error) => return self.complain(&error.to_string()),
-            }
-            checkpoint = sealed.checkpoint.take().or(checkpoint);
-            self.sealed.pop_front();
-        }
-        let Some(capture) = checkpoint else { return };
-        match checkpoint::write(&*self.shared.files, &self.places.checkpoints, &capture) {
-            Ok(()) => self.failing = false,
-            Err(error) => {
-                let place = self.places.checkpoints.display();
-                self.complain(&format!("{place}: {error}"));
+            if checked.elapsed() >= PAUSE && !self.failing {
+                if let Err(error) = self.check_some() {
+                    tracing::warn!("a damaged file cannot be made again yet: {error}");
+                }
+                checked = Instant::now();
             }
         }
     }
 
-    fn complain(&mut self, what: &str) {
-        if !std::mem::replace(&mut self.failing, true) {
+    fn work(&mut self, jobs: impl Iterator<Item = Job>) {
+        for job in jobs {
+            if let Job::Sealed(sealed, checkpoint) = job {
+                self.waiting.push_back((sealed, Some(checkpoint)));
+            }
+            if let Some((_, overtaken)) = self.waiting.iter_mut().nth_back(WAITING_MAX) {
+                *overtaken = None;
+            }
+        }
+        let written = self
+            .write_waiting()
+            .map_err(StoreError::io(&self.shared.checkpoints));
+        let done = self.purge().and(written);
+        if let Err(error) = &done
+            && !self.failing
+        {
             tracing::warn!(
-                "cannot write checkpoint or index: {what}. The next start will take longer"
+                "cannot write checkpoint or index: {error}. The next start will take longer"
             );
         }
+        self.failing = done.is_err();
+    }
+
+    fn write_waiting(&mut self) -> io::Result<()> {
+        let writing = self.shared.writing();
+        while let Some((sealed, checkpoint)) = self.waiting.front() {
+            self.shared.write_index(sealed, &writing)?;
+            if let Some(checkpoint) = checkpoint {
+                self.shared
+                    .write_checkpoint(sealed.end, checkpoint, &writing)?;
+            }
+            self.waiting.pop_front();
+        }
+        Ok(())
+    }
+
+    /// Gives up the segments of which all is forgotten, and removes the files of those that the log has purged.
+    fn purge(&mut self) -> Result<(), StoreError> {
+        let shared = &self.shared;
+        let needed = {
+            let state = shared.read();
+            state
+                .sealed
+                .first()
+                .map_or(state.segment, |sealed| sealed.first)
+        };
+        if needed > self.purged {
+            shared.log.purge_before(shared.checkpoint_at(needed)?);
+            self.purged = needed;
+        }
+        let first = shared.log.first_position();
+        if first > self.removed {
+            let (_writing, dir) = (shared.writing(), shared.log.dir());
+            keep_only(&*shared.files, &dir, index_file::ENDING, first..)
+                .and_then(|()| {
+                    keep_only(
+                        &*shared.files,
+                        &shared.checkpoints,
+                        checkpoint::ENDING,
+                        first + 1..,
+                    )
+                })
+                .map_err(StoreError::io(&dir))?;
+            self.removed = first;
+        }
+        Ok(())
+    }
+
+    /// Reads the files of the next few segments, and after the last one the snapshot: reading mends what is damaged.
+    fn check_some(&mut self) -> Result<(), StoreError> {
+        let sealed = self.shared.read().sealed.clone();
+        let (shared, mut bytes) = (&self.shared, 0);
+        for segment in &sealed[sealed.partition_point(|segment| segment.first < self.checked)..] {
+            if bytes >= CHECKED_BYTES {
+                return Ok(());
+            }
+            self.checked = segment.end;
+            if segment.unwritten().is_none()
+                && let Some(index) = shared.with_index(segment, IndexFile::check)?
+            {
+                bytes += index + shared.checkpoint_at(segment.end)?.bytes.len();
+            }
+        }
+        self.checked = 0;
+        shared
+            .log
+            .snapshot()
+            .map(drop)
+            .map_err(StoreError::io(&shared.log.dir()))
     }
 
     fn write_tables(&mut self) {

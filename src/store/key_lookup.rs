@@ -1,5 +1,6 @@
 //! Finding messages by a key.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 use std::ops::RangeInclusive;
 
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use super::key_item::{KeyKind, WantedKeys};
 use super::shared::Shared;
 use super::waiting::Waiting;
-use super::{ReadLimits, StoreError};
+use super::{ReadLimits, StoreError, keys};
 use crate::protocol::message::Record;
 
 /// Places that one look-up follows: others may have the same hash.
@@ -70,9 +71,13 @@ impl Shared {
     ) -> Result<Vec<Bytes>, StoreError> {
         let topic = query.topic.as_deref();
         let wanted = WantedKeys::new(topic, query.kind, &query.key, &query.stored_ms);
-        let (active, sealed) = {
+        let (active, chunks, sealed) = {
             let state = self.read();
-            state.keys.places(&wanted, state.segment)
+            (
+                state.segment,
+                state.keys.chunks(&wanted),
+                state.sealed.clone(),
+            )
         };
         let ReadLimits {
             messages_max,
@@ -80,10 +85,20 @@ impl Shared {
         } = query.limits;
         let mut found: Vec<Bytes> = Vec::new();
         let (mut bytes, mut left) = (0, EXAMINED_MAX);
-        'segments: for segment in std::iter::once(&active).chain(sealed.iter().rev()) {
-            let (positions, all) = segment.newest(&*self.files, &wanted, left)?;
+        'segments: for segment in sealed.iter().map(Some).chain([None]).rev() {
+            let keys = match segment {
+                None => keys::newest(&chunks, &wanted, left),
+                Some(sealed) => self
+                    .with_index(sealed, |index| index.newest_keys(&wanted, left))?
+                    .unwrap_or_default(),
+            };
+            let (first, all) = (
+                segment.map_or(active, |sealed| sealed.first),
+                keys.len() < left,
+            );
+            let positions: BTreeSet<_> = keys.iter().map(|key| key.position_in(first)).collect();
             left -= positions.len();
-            for position in positions {
+            for position in positions.into_iter().rev() {
                 if found.len() >= messages_max {
                     break 'segments;
                 }

@@ -1,11 +1,9 @@
-//! Where messages are by their keys: those of the active segment here, those of a sealed one in its index file.
+//! The keys of the messages in the active segment. Those of a sealed one are in its index.
 
 use std::sync::Arc;
 
 use quorumlog_raft::Position;
-use quorumlog_raft::env::Files;
 
-use super::index_file::{IndexError, IndexFile};
 use super::key_item::{FURTHER_KEYS, KeyItem, KeyKind, TopicBits, WantedKeys, hash};
 use crate::protocol::message::{HotProperties, Record};
 
@@ -17,55 +15,19 @@ const CHUNK_KEYS: usize = 16 * 1024;
 /// In the order of the log.
 type Chunks = Vec<Arc<Vec<KeyItem>>>;
 
-/// The keys of one segment.
-#[derive(Clone)]
-pub(super) enum SegmentKeys {
-    /// The index file is not written yet.
-    Memory(Position, Chunks),
-    File(Arc<IndexFile>),
-}
-
-impl SegmentKeys {
-    pub(super) fn segment(&self) -> Position {
-        match self {
-            SegmentKeys::Memory(segment, _) => *segment,
-            SegmentKeys::File(file) => file.segment,
-        }
-    }
-
-    /// The places of the newest wanted keys, newest first, and whether that are all: no more than `limit` keys are
-    /// looked at. May wait for the disk.
-    pub(super) fn newest(
-        &self,
-        files: &dyn Files,
-        wanted: &WantedKeys,
-        limit: usize,
-    ) -> Result<(Vec<Position>, bool), IndexError> {
-        let segment = self.segment();
-        let items: Vec<KeyItem> = match self {
-            SegmentKeys::Memory(_, chunks) => {
-                let newest_first = chunks.iter().rev().flat_map(|chunk| chunk.iter().rev());
-                let hashes = wanted.hashes.iter();
-                let found = hashes.flat_map(|hashes| {
-                    let in_time = newest_first.clone().filter(|item| wanted.include(item));
-                    in_time.filter(|item| hashes.contains(&item.hash)).copied()
-                });
-                found.take(limit).collect()
-            }
-            SegmentKeys::File(file) => file.newest_keys(files, wanted, limit)?,
-        };
-        let mut positions: Vec<_> = items.iter().map(|item| item.position_in(segment)).collect();
-        positions.sort_unstable_by(|a, b| b.cmp(a));
-        positions.dedup();
-        Ok((positions, items.len() < limit))
-    }
+/// The wanted keys, `limit` at most: the newest ones of a hash.
+pub(super) fn newest(chunks: &Chunks, wanted: &WantedKeys, limit: usize) -> Vec<KeyItem> {
+    let newest_first = chunks.iter().rev().flat_map(|chunk| chunk.iter().rev());
+    let found = wanted.hashes.iter().flat_map(|hashes| {
+        let in_time = newest_first.clone().filter(|item| wanted.include(item));
+        in_time.filter(|item| hashes.contains(&item.hash)).copied()
+    });
+    found.take(limit).collect()
 }
 
 #[derive(Default)]
 pub(super) struct Keys {
-    /// Of sealed segments, oldest first. Shared with look-ups: there may be thousands.
-    sealed: Arc<Vec<SegmentKeys>>,
-    /// Of the active segment: full chunks, and the one that grows.
+    /// Full chunks, and the one that grows.
     full: Chunks,
     last: Vec<KeyItem>,
     /// Keys in `last` before the newest unit.
@@ -111,39 +73,17 @@ impl Keys {
             .push(Arc::new(std::mem::replace(&mut self.last, next)));
     }
 
-    /// Closes the active segment, which starts at `segment`; its keys.
-    pub(super) fn seal(&mut self, segment: Position) -> Chunks {
+    /// Closes the active segment; its keys.
+    pub(super) fn seal(&mut self) -> Chunks {
         self.close_chunk();
-        let chunks = std::mem::take(&mut self.full);
-        let keys = SegmentKeys::Memory(segment, chunks.clone());
-        Arc::make_mut(&mut self.sealed).push(keys);
-        chunks
+        std::mem::take(&mut self.full)
     }
 
-    /// The keys of a sealed segment are in its file.
-    pub(super) fn install(&mut self, file: &Arc<IndexFile>) {
-        let keys = SegmentKeys::File(file.clone());
-        let sealed = Arc::make_mut(&mut self.sealed);
-        match sealed.binary_search_by_key(&file.segment, SegmentKeys::segment) {
-            Ok(at) => sealed[at] = keys,
-            Err(at) => sealed.insert(at, keys),
-        }
-    }
-
-    pub(super) fn forget_sealed(&mut self) {
-        self.sealed = Arc::default();
-    }
-
-    /// Where to look: the active segment, which starts at `active`, and the sealed ones, oldest first. Of the chunk that
-    /// still grows only what is wanted.
-    pub(super) fn places(
-        &self,
-        wanted: &WantedKeys,
-        active: Position,
-    ) -> (SegmentKeys, Arc<Vec<SegmentKeys>>) {
+    /// Where to look. Of the chunk that still grows only what is wanted.
+    pub(super) fn chunks(&self, wanted: &WantedKeys) -> Chunks {
         let growing = self.last.iter().filter(|item| wanted.include(item));
         let mut chunks = self.full.clone();
         chunks.push(Arc::new(growing.copied().collect()));
-        (SegmentKeys::Memory(active, chunks), self.sealed.clone())
+        chunks
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use quorumlog_raft::log::{ReadError, ScannedEntry};
-use quorumlog_raft::{LogReader, Position};
+use quorumlog_raft::{Checkpoint, LogReader, Position};
 
 /// As the methods of the same names of [`LogReader`].
 pub(super) trait LogBytes: Send + Sync + 'static {
@@ -21,6 +21,9 @@ pub(super) trait LogBytes: Send + Sync + 'static {
     ) -> Result<(), ReadError>;
     fn dir(&self) -> PathBuf;
     fn suspect(&self, _position: Position) {}
+    fn first_position(&self) -> Position;
+    fn snapshot(&self) -> std::io::Result<Option<Checkpoint>>;
+    fn purge_before(&self, checkpoint: Checkpoint);
 }
 
 impl LogBytes for LogReader {
@@ -47,6 +50,18 @@ impl LogBytes for LogReader {
         visit: &mut dyn FnMut(ScannedEntry),
     ) -> Result<(), ReadError> {
         LogReader::scan(self, segment, until, visit)
+    }
+
+    fn first_position(&self) -> Position {
+        LogReader::first_position(self)
+    }
+
+    fn snapshot(&self) -> std::io::Result<Option<Checkpoint>> {
+        LogReader::snapshot(self)
+    }
+
+    fn purge_before(&self, checkpoint: Checkpoint) {
+        LogReader::purge_before(self, checkpoint);
     }
 
     fn dir(&self) -> PathBuf {

@@ -115,7 +115,10 @@ impl Shared {
         while start < end {
             let middle = start + (end - start) / 2;
             let Some(time) = self.store_time(topic, queue, middle)? else {
-                end = middle; // Behind the last message, or the topic was deleted meanwhile.
+                match self.read().queue(topic, queue) {
+                    Some(trimmed) if middle < trimmed.min => start = trimmed.min,
+                    _ => end = middle, // Behind the last message, or the topic was deleted meanwhile.
+                }
                 continue;
             };
             let before = time < timestamp_ms || (upper && time == timestamp_ms);

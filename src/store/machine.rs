@@ -9,8 +9,8 @@ use quorumlog_raft::{AppliedMark, Committed, StateMachine};
 
 use super::Machine;
 use super::apply::{EntryContext, Grown};
-use super::checkpoint::Capture;
-use super::keeper::{Keeper, Sealed};
+use super::checkpoint;
+use super::keeper::{Job, Keeper};
 use super::shared::Shared;
 use super::state::State;
 
@@ -40,7 +40,7 @@ impl StateMachine for Machine {
         let counts = self.shared.counts.get().is_some_and(|counts| counts());
         let mut state = self.shared.write();
         state.counts = counts;
-        begin(&mut self.keeper, &mut state, entry);
+        let (sealed, trimmed) = (begin(&mut state, entry), state.small.trimmed);
         let mut context = EntryContext {
             payload_position: entry.payload_position,
             grown: &mut self.grown,
@@ -58,8 +58,11 @@ impl StateMachine for Machine {
         self.shared
             .now_ms
             .store(state.small.now_ms, Ordering::Release);
+        let trimmed = (state.small.trimmed > trimmed).then_some(Job::Trimmed);
         drop(state);
-        self.keeper.work();
+        if let Some(job) = sealed.or(trimmed) {
+            self.keeper.hand_over(job);
+        }
         if let Some(listener) = self.shared.arrivals.get() {
             for Grown { topic, queue, end } in self.grown.drain(..) {
                 listener.arrived(&topic, queue, end);
@@ -70,18 +73,20 @@ impl StateMachine for Machine {
 
     fn advance(&mut self, entry: &Committed) {
         let mut state = self.shared.write();
-        begin(&mut self.keeper, &mut state, entry);
+        let sealed = begin(&mut state, entry);
         finish(&mut state, entry);
         drop(state);
-        self.keeper.work();
+        if let Some(job) = sealed {
+            self.keeper.hand_over(job);
+        }
     }
 }
 
 /// When the entry is the first of its segment, everything before belongs to sealed ones.
-fn begin(keeper: &mut Keeper, state: &mut State, entry: &Committed) {
+fn begin(state: &mut State, entry: &Committed) -> Option<Job> {
     if state.mark.is_none() {
         state.segment = entry.segment;
-        return;
+        return None;
     }
     assert!(
         entry.segment >= state.segment,
@@ -91,23 +96,17 @@ fn begin(keeper: &mut Keeper, state: &mut State, entry: &Committed) {
         state.segment
     );
     if entry.segment == state.segment {
-        return;
+        return None;
     }
-    let segment = state.segment;
-    let end = state.applied_end();
-    let content = state.seal(entry.segment);
+    let sealed = Arc::new(state.seal(entry.segment));
+    Arc::make_mut(&mut state.sealed).push(sealed.clone());
     // I-20: with a stamp that is not of its content no checkpoint can be gone on from.
     if sabotage::on(Sabotage::CheckpointLate)
         && let Some(mark) = &mut state.mark
     {
         mark.id = entry.id;
     }
-    keeper.sealed(Sealed {
-        segment,
-        end,
-        content,
-        checkpoint: Capture::of(state),
-    });
+    Some(Job::Sealed(sealed, checkpoint::encode(state)))
 }
 
 fn finish(state: &mut State, entry: &Committed) {

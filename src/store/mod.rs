@@ -7,7 +7,6 @@
 mod apply;
 mod apply_command;
 mod arriving;
-mod block_cache;
 mod changes;
 mod checkpoint;
 mod codec;
@@ -24,6 +23,7 @@ mod keeper;
 mod key_item;
 mod key_lookup;
 mod keys;
+mod locate;
 mod log_bytes;
 mod lookup;
 mod machine;
@@ -33,20 +33,23 @@ mod queue;
 mod queue_item;
 mod read;
 mod read_waiting;
+mod rebuild;
 mod resets;
 mod restore;
+mod run_cache;
+mod sealed;
 mod send_id;
 mod sessions;
 mod shared;
 mod state;
 mod tables;
-mod timer_index;
+mod trim;
 mod unit;
 mod waiting;
 
 use std::fmt;
 use std::net::SocketAddrV4;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -56,7 +59,7 @@ use quorumlog_raft::{AppliedMark, LogReader, Position};
 
 use crate::protocol::filter::Filter;
 use apply::Grown;
-use keeper::{Keeper, Places};
+use keeper::Keeper;
 use log_bytes::LogBytes;
 use shared::Shared;
 use tables::{Tables, Warm};
@@ -72,6 +75,8 @@ pub use key_item::KeyKind;
 pub use key_lookup::KeyQuery;
 pub use send_id::SendId;
 pub use sessions::OPEN_NUMBERS_MAX;
+pub use state::RUNNING_STEP_MS;
+pub use trim::WaitingQueue;
 pub use waiting::{Half, Waiting};
 
 /// Where and how the state is kept.
@@ -106,18 +111,18 @@ pub enum StoreError {
     /// The bytes in the log are not what was written: an operator must look.
     #[error("the record at position {position} is damaged: {what}")]
     Damaged { position: Position, what: String },
-    /// Nothing usable covers the part of the log that was given up: the node must be filled by the others.
-    #[error(
-        "no usable checkpoint, and the log begins only at position {first}: empty the data directory \
-         while all other nodes are up, and let the node be filled again"
-    )]
-    Beginning { first: Position },
     /// Nothing was found among the newest places that the key's hash leads to, and there are more.
     #[error("too many messages share the hash of this key: ask for a shorter time")]
     TooManyKeys,
-    /// A restart makes the file again from the log.
-    #[error("the index file {path} is damaged: {what}; restart the node to have it made again")]
-    Index { path: PathBuf, what: &'static str },
+}
+
+impl StoreError {
+    fn io(path: &Path) -> impl FnOnce(std::io::Error) -> StoreError {
+        |source| StoreError::Io {
+            path: path.to_path_buf(),
+            source,
+        }
+    }
 }
 
 /// May a read wait for the disk?
@@ -175,8 +180,7 @@ pub struct Machine {
 }
 
 impl Store {
-    /// Restores the newest usable checkpoint and the index files of sealed segments (rebuilding those that
-    /// are missing or damaged from `log`), and makes the state machine that goes on from there.
+    /// Restores the newest usable checkpoint, and makes the state machine that goes on from there.
     pub fn open(options: StoreOptions, log: LogReader) -> Result<(Store, Machine), StoreError> {
         Store::open_over(options, Arc::new(log))
     }
@@ -186,11 +190,9 @@ impl Store {
         log: Arc<dyn LogBytes>,
     ) -> Result<(Store, Machine), StoreError> {
         let StoreOptions { dir, env } = options;
-        let places = Places {
-            checkpoints: dir.join("checkpoint"),
-            index: log.dir(),
-        };
-        let mut state = restore::restore(&*env.files, &*log, &places)?;
+        let checkpoints = dir.join("checkpoint");
+        let mut state =
+            restore::restore(&*env.files, &*log, &checkpoints).map_err(StoreError::io(&dir))?;
         let (tables, warm) = match env.writer {
             WriterMode::Thread => Tables::open(&dir),
             WriterMode::Task => (None, Warm::default()),
@@ -198,9 +200,15 @@ impl Store {
         if tables.is_some() && state.mark.is_some() {
             state.changes = changes::Changes::all();
         }
-        let shared = Arc::new(Shared::new(state, log, env.files.clone(), warm));
-        let keeper = Keeper::start(shared.clone(), places, tables, env.writer)
-            .map_err(|source| StoreError::Io { path: dir, source })?;
+        let shared = Arc::new(Shared::new(
+            state,
+            log,
+            env.files.clone(),
+            checkpoints,
+            warm,
+        ));
+        let keeper =
+            Keeper::start(shared.clone(), tables, env.writer).map_err(StoreError::io(&dir))?;
         let machine = Machine::new(shared.clone(), keeper);
         Ok((Store { shared }, machine))
     }
@@ -435,11 +443,9 @@ impl Store {
     }
 
     /// Bytes of log between the message at `offset` and the newest applied one: how far back it is. Of a
-    /// message whose place is only in an index file up to one segment too many; never waits for the disk.
+    /// message in a sealed segment that nobody has read lately it is an estimate; never waits for the disk.
     pub fn bytes_behind(&self, topic: &str, queue: i32, offset: i64) -> Option<u64> {
-        let state = self.shared.read();
-        let position = state.queue(topic, queue)?.position_at_or_before(offset)?;
-        Some(state.applied_end().saturating_sub(position))
+        self.shared.bytes_behind(topic, queue, offset)
     }
 
     /// The topics as this node last knew them before it stopped, for naming until the log has

@@ -218,6 +218,14 @@ impl Popped {
         true
     }
 
+    /// Retention has taken the messages below `min`.
+    pub(super) fn trim(&mut self, min: i64) {
+        self.next = self.next.max(min);
+        while self.committed() < min {
+            self.remove(self.committed());
+        }
+    }
+
     fn put(&mut self, offset: i64, message: Unacknowledged) {
         self.remove(offset);
         self.by_time.insert((message.invisible_until_ms, offset));

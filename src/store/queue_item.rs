@@ -1,5 +1,7 @@
 //! Where one message of a queue is.
 
+use std::sync::Arc;
+
 use quorumlog_raft::Position;
 
 /// Place of one message.
@@ -23,4 +25,29 @@ impl Item {
 pub(super) struct TimerItem {
     pub due_ms: i64,
     pub offset: i64,
+}
+
+/// A queue for good: the incarnation of its topic, and its number.
+pub type QueueKey = (u64, i32);
+
+/// Items of one queue that follow each other, all in one segment.
+#[derive(Clone, Debug)]
+pub(super) struct Run {
+    /// First position of the segment.
+    pub segment: Position,
+    /// Queue offset of the first item.
+    pub first: i64,
+    pub items: Arc<[Item]>,
+}
+
+impl Run {
+    pub(super) fn end(&self) -> i64 {
+        self.first + self.items.len() as i64
+    }
+
+    /// The items from a queue offset on, with their offsets.
+    pub(super) fn from(&self, offset: i64) -> impl Iterator<Item = (i64, &Item)> {
+        let first = offset.clamp(self.first, self.end());
+        (first..).zip(&self.items[(first - self.first) as usize..])
+    }
 }

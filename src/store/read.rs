@@ -5,15 +5,13 @@
 
 use std::net::SocketAddrV4;
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use quorumlog_raft::Position;
 use quorumlog_raft::sabotage::{self, Sabotage};
 
 use super::entry::RECORD_PREFIX_BYTES;
-use super::index_file::BLOCK_ITEMS;
-use super::queue::{Chunk, Located};
+use super::locate::Located;
 use super::queue_item::Item;
 use super::shared::Shared;
 use super::{ReadLimits, ReadOutcome, StoreError, Wait};
@@ -27,8 +25,6 @@ const EXAMINED_MAX: usize = 4096;
 const EXAMINED_BYTES_MAX: usize = 1024 * 1024;
 /// So many comparisons take about as long as reading their message.
 const COMPARISONS_PER_READ: usize = 16;
-/// Items copied out of the active segment at once.
-const CHUNK_ITEMS_MAX: usize = 512;
 /// Bytes read at once from the log, when several records are.
 const SPAN_BYTES_MAX: u64 = 256 * 1024;
 /// Foreign bytes between two records that are cheaper to read along than a read more.
@@ -41,9 +37,6 @@ struct Pick {
     item: Item,
     segment: Position,
 }
-
-/// Items, and which of them are meant.
-type ItemSlice = (Arc<Vec<Item>>, Range<usize>);
 
 /// What to read of which queue.
 pub(super) struct Request<'a> {
@@ -68,6 +61,17 @@ struct Bounds {
 
 impl Shared {
     pub(super) fn read_queue(&self, request: &Request<'_>) -> Result<ReadOutcome, StoreError> {
+        let outcome = self.read_within_bounds(request);
+        // Retention may have taken the messages from under the read.
+        match self.bounds(request.topic, request.queue) {
+            Some(Bounds { min, max, .. }) if request.from < min => {
+                Ok(ReadOutcome::OutOfRange { min, max })
+            }
+            _ => outcome,
+        }
+    }
+
+    fn read_within_bounds(&self, request: &Request<'_>) -> Result<ReadOutcome, StoreError> {
         let Some(bounds) = self.bounds(request.topic, request.queue) else {
             return Ok(ReadOutcome::Empty);
         };
@@ -188,22 +192,19 @@ impl Shared {
     ) -> Result<Option<(Vec<Pick>, i64)>, StoreError> {
         let limits = request.limits;
         let messages_max = limits.messages_max.max(1);
-        let chunk_items = messages_max.clamp(32, CHUNK_ITEMS_MAX);
+        let key = (bounds.incarnation, request.queue);
         let mut picks: Vec<Pick> = Vec::with_capacity(messages_max.min(64));
         let mut bytes = 0;
         let mut next = request.from;
         while next < bounds.max && next - request.from < EXAMINED_MAX as i64 {
-            let Some((first, located)) =
-                self.locate(request.topic, request.queue, next, chunk_items, &bounds)
-            else {
-                break; // The topic was deleted meanwhile.
+            let run = match self.locate(request.topic, key, next, request.wait)? {
+                Located::Run(run) => run,
+                Located::Nothing => break,
+                Located::WouldBlock => return Ok(None),
             };
-            next = first;
-            let segment = located.segment;
-            let Some((items, range)) = self.items(located.chunk, request.wait)? else {
-                return Ok(None);
-            };
-            for item in &items[range] {
+            let segment = run.segment;
+            next = next.max(run.first);
+            for (_, item) in run.from(next) {
                 if request.filter.matches(item.tags_code()) {
                     let length = item.length as usize;
                     let full = picks.len() == messages_max
@@ -222,44 +223,6 @@ impl Shared {
             }
         }
         Ok(Some((picks, next)))
-    }
-
-    /// Items of a queue from `offset` on, and the offset of the first; `None` when the queue is not what it was or ends
-    /// before.
-    fn locate(
-        &self,
-        topic: &str,
-        queue: i32,
-        offset: i64,
-        count: usize,
-        bounds: &Bounds,
-    ) -> Option<(i64, Located)> {
-        let state = self.read();
-        let topic = state.topics.by_name(topic)?;
-        if topic.incarnation != bounds.incarnation {
-            return None;
-        }
-        let queue = topic.queues.get(&queue)?;
-        let offset = queue.skip_gap(offset);
-        let known = queue.min <= offset && offset < queue.next();
-        known.then(|| (offset, queue.locate(offset, count, state.segment)))
-    }
-
-    /// The items of a chunk; of one in a file as many as the block of the first one has.
-    fn items(&self, chunk: Chunk, wait: Wait) -> Result<Option<ItemSlice>, StoreError> {
-        let (file, row, range) = match chunk {
-            Chunk::Memory(items, range) => return Ok(Some((items, range))),
-            Chunk::File(file, row, range) => (file, row, range),
-        };
-        let block = range.start / BLOCK_ITEMS;
-        let start = block * BLOCK_ITEMS;
-        let block = self
-            .blocks
-            .block(&*self.files, &file, row, block, wait == Wait::Yes)?;
-        Ok(block.map(|items| {
-            let end = (range.end - start).min(items.len());
-            (items, range.start - start..end)
-        }))
     }
 
     /// Copies the records into one buffer, checked and filled in. `None`: the disk would have to be waited
@@ -313,7 +276,22 @@ impl Shared {
         let Some(pick) = self.pick(topic, queue, offset)? else {
             return Ok(None);
         };
-        self.fetch(topic, queue, &[pick], store_host, Wait::Yes)
+        match self.fetch(topic, queue, &[pick], store_host, Wait::Yes) {
+            Err(_) if pick.item.position < self.read().small.trimmed => Ok(None),
+            fetched => fetched,
+        }
+    }
+
+    /// Where the message at a queue offset is. Waits for the disk.
+    pub(super) fn position_of(
+        &self,
+        topic: &str,
+        queue: i32,
+        offset: i64,
+    ) -> Result<Option<Position>, StoreError> {
+        Ok(self
+            .pick(topic, queue, offset)?
+            .map(|pick| pick.item.position))
     }
 
     /// The index's item at a queue offset; `None` when it is not there. Waits for the disk.
@@ -321,15 +299,16 @@ impl Shared {
         let Some(bounds) = self.bounds(topic, queue) else {
             return Ok(None);
         };
-        let Some((offset, located)) = self.locate(topic, queue, offset, 1, &bounds) else {
+        let Located::Run(run) =
+            self.locate(topic, (bounds.incarnation, queue), offset, Wait::Yes)?
+        else {
             return Ok(None);
         };
-        let items = self.items(located.chunk, Wait::Yes)?;
-        let item = items.and_then(|(items, range)| items.get(range.start).copied());
-        Ok(item.map(|item| Pick {
+        let segment = run.segment;
+        Ok(run.from(offset).next().map(|(offset, &item)| Pick {
             offset,
             item,
-            segment: located.segment,
+            segment,
         }))
     }
 
@@ -341,14 +320,7 @@ impl Shared {
         segment: Position,
         position: Position,
     ) -> Result<Option<(i64, Item)>, StoreError> {
-        let range = {
-            let state = self.read();
-            let queue = state.queue(topic, queue);
-            queue.and_then(|queue| queue.offsets_in_segment(segment, state.segment))
-        };
-        let Some(Range { mut start, mut end }) = range else {
-            return Ok(None);
-        };
+        let Range { mut start, mut end } = self.offsets_in_segment(topic, queue, segment)?;
         while start < end {
             let middle = start + (end - start) / 2;
             let Some(pick) = self.pick(topic, queue, middle)? else {

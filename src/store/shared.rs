@@ -1,15 +1,14 @@
 //! What the state machine and the readers share.
 
+use std::path::PathBuf;
 use std::sync::atomic::AtomicI64;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorumlog_raft::env::Files;
 
 use super::arriving::MessageArrivingListener;
-use super::block_cache::BlockCache;
-use super::index_file::IndexFile;
 use super::log_bytes::LogBytes;
-use super::queue::RunPlace;
+use super::run_cache::RunCache;
 use super::state::State;
 use super::tables::Warm;
 
@@ -18,7 +17,11 @@ pub(super) struct Shared {
     state: RwLock<State>,
     pub log: Arc<dyn LogBytes>,
     pub files: Arc<dyn Files>,
-    pub blocks: BlockCache,
+    /// The directory of the checkpoints; index files lie beside the segments.
+    pub checkpoints: PathBuf,
+    /// Held while an index or a checkpoint is written.
+    pub writing: Mutex<()>,
+    pub runs: RunCache,
     pub arrivals: OnceLock<Arc<dyn MessageArrivingListener>>,
     pub warm: Warm,
     /// Says whether what is stored now is counted.
@@ -32,6 +35,7 @@ impl Shared {
         state: State,
         log: Arc<dyn LogBytes>,
         files: Arc<dyn Files>,
+        checkpoints: PathBuf,
         warm: Warm,
     ) -> Shared {
         Shared {
@@ -39,7 +43,9 @@ impl Shared {
             state: RwLock::new(state),
             log,
             files,
-            blocks: BlockCache::default(),
+            checkpoints,
+            writing: Mutex::default(),
+            runs: RunCache::default(),
             arrivals: OnceLock::new(),
             warm,
             counts: OnceLock::new(),
@@ -52,29 +58,5 @@ impl Shared {
 
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, State> {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The index of a sealed segment is in its file: the items in memory can go.
-    pub(super) fn install_index(&self, file: Arc<IndexFile>) {
-        let mut state = self.write();
-        state.keys.install(&file);
-        state.timer_index.install(&file);
-        for (number, row) in file.rows.iter().enumerate() {
-            let Some(topic) = state.topics.by_name_mut(&row.topic) else {
-                continue;
-            };
-            if topic.incarnation != row.incarnation {
-                continue;
-            }
-            let Some(queue) = topic.queues.get_mut(&row.queue) else {
-                continue;
-            };
-            if let Ok(run) = queue
-                .runs
-                .binary_search_by_key(&file.segment, |run| run.segment)
-            {
-                queue.runs[run].place = RunPlace::File(file.clone(), number);
-            }
-        }
     }
 }

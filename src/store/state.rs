@@ -2,7 +2,7 @@
 //!
 //! Plain data behind one lock. Changing it is the work of `apply`; keeping it, of `checkpoint`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
@@ -14,12 +14,13 @@ use super::changes::Changes;
 use super::command::{GroupConfig, NodeInfo, QueueId, RequestMode, TopicConfig};
 use super::counts::Stored;
 use super::dedup::Window;
-use super::index_file::{SealedContent, SealedRun};
+use super::index_file::SealedContent;
 use super::keys::Keys;
 use super::popped::Popped;
 use super::queue::Queue;
+use super::queue_item::{QueueKey, TimerItem};
+use super::sealed::Sealed;
 use super::sessions::Sessions;
-use super::timer_index::TimerIndex;
 use super::waiting::{Halves, Waiting, WaitingTimers};
 use crate::protocol::names::{self, SCHEDULE_TOPIC};
 
@@ -160,6 +161,10 @@ pub(super) struct Small {
     pub request_modes: BTreeMap<String, BTreeMap<String, RequestMode>>,
     /// The state's clock, ms since the epoch: the latest time that an entry told. Never runs backwards.
     pub now_ms: i64,
+    /// How long the group has been running: that clock without its jumps. Retention goes by it.
+    pub running_ms: i64,
+    /// The messages before this position are forgotten.
+    pub trimmed: Position,
     /// When the expired locks of all groups went last.
     pub locks_swept_ms: i64,
     pub sessions: Sessions,
@@ -177,10 +182,13 @@ pub(super) struct Small {
 /// In each epoch queue offsets begin at a multiple of this: beyond all that the master before can have given out unseen.
 pub(super) const EPOCH_OFFSETS: i64 = 1 << 40;
 
+/// The most that the time between two entries counts for retention, be it a jump of the clock or an outage.
+pub const RUNNING_STEP_MS: i64 = 15 * 60_000;
+
 impl Small {
-    /// Whether an epoch's queue offsets begin here.
-    pub(super) fn begins_epoch(&self, offset: i64) -> bool {
-        offset > 0 && offset % EPOCH_OFFSETS == 0 && offset <= self.first_offset
+    /// The running time when the state's clock shows `now_ms`.
+    pub(super) fn running_ms_at(&self, now_ms: i64) -> i64 {
+        self.running_ms + now_ms.saturating_sub(self.now_ms).clamp(0, RUNNING_STEP_MS)
     }
 }
 
@@ -204,7 +212,10 @@ pub(super) struct State {
     pub small: Small,
     pub window: Window,
     pub keys: Keys,
-    pub timer_index: TimerIndex,
+    /// Of the active segment.
+    pub timers: BTreeSet<TimerItem>,
+    /// The segments with messages that are not forgotten, oldest first. Shared with readers: there may be thousands.
+    pub sealed: Arc<Vec<Arc<Sealed>>>,
     /// How far the state has come.
     pub mark: Option<AppliedMark>,
     /// First position of the active segment: where the active items of all queues are.
@@ -247,7 +258,13 @@ impl State {
             }
             Waiting::Timer(offset) => {
                 self.small.timers.remove(offset);
-                self.timer_index.trim(&self.small.timers);
+                while self
+                    .timers
+                    .first()
+                    .is_some_and(|first| !self.small.timers.contains(first.offset))
+                {
+                    self.timers.pop_first();
+                }
             }
             Waiting::Half(offset) => self.small.halves.remove(offset),
         }
@@ -257,40 +274,35 @@ impl State {
         self.topics.by_name(topic)?.queues.get(&queue)
     }
 
-    /// Forgets where the messages of sealed segments are: a state that only replays does not need it, and it grows with
-    /// the log.
-    pub(super) fn forget_places(&mut self) {
-        for topic in self.topics.iter_mut() {
-            for queue in topic.queues.values_mut() {
-                queue.runs = Vec::new();
-            }
-        }
-        self.keys.forget_sealed();
-        self.timer_index.sealed.clear();
+    pub(super) fn keyed_queue(&self, topic: &str, queue: i32) -> Option<(QueueKey, &Queue)> {
+        let topic = self.topics.by_name(topic)?;
+        Some(((topic.incarnation, queue), topic.queues.get(&queue)?))
     }
 
-    /// Closes the active segment, of which everything has been applied: what its index is made of.
-    pub(super) fn seal(&mut self, next_segment: Position) -> SealedContent {
-        let segment = std::mem::replace(&mut self.segment, next_segment);
-        let mut runs = Vec::new();
+    /// Closes the active segment, of which everything up to `end` has been applied.
+    pub(super) fn seal(&mut self, end: Position) -> Sealed {
+        let mut queues = Vec::new();
         for topic in self.topics.iter_mut() {
-            for (&queue, content) in &mut topic.queues {
-                if let Some((first, items)) = content.seal(segment) {
-                    runs.push(SealedRun {
-                        topic: topic.name.clone(),
-                        incarnation: topic.incarnation,
-                        queue,
-                        first,
-                        items,
-                    });
+            for (&id, queue) in &mut topic.queues {
+                let (first, items) = (queue.active_first(), std::mem::take(&mut queue.active));
+                if queue.min < queue.next() {
+                    queues.push(((topic.incarnation, id), first, items));
                 }
             }
         }
-        runs.sort_unstable_by(|a, b| (&a.topic, a.queue).cmp(&(&b.topic, b.queue)));
-        SealedContent {
-            runs,
-            keys: self.keys.seal(segment),
-            timers: self.timer_index.seal(segment, &self.small.timers),
-        }
+        let timers = std::mem::take(&mut self.timers).into_iter();
+        let content = SealedContent {
+            sealed_ms: self.small.running_ms,
+            queues,
+            keys: self.keys.seal(),
+            timers: timers
+                .filter(|timer| self.small.timers.contains(timer.offset))
+                .collect(),
+        };
+        Sealed::new(
+            std::mem::replace(&mut self.segment, end),
+            end,
+            Some(content),
+        )
     }
 }

@@ -52,6 +52,10 @@ impl WaitingTimers {
         self.0.contains(offset as u64)
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = i64> {
+        self.0.iter().map(|offset| offset as i64)
+    }
+
     pub(super) fn len(&self) -> u64 {
         self.0.len()
     }

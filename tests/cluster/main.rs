@@ -26,6 +26,7 @@ mod one_left;
 mod output;
 mod pairs;
 mod relay;
+mod retention;
 mod retry;
 mod routes;
 mod semantics;

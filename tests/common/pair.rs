@@ -109,10 +109,12 @@ impl Pair {
     /// Starts one more broker.
     pub async fn add(&mut self, text: &str) {
         let (at, port) = (self.brokers.len(), free_port());
-        let text = text
-            .replace("LISTEN", &port.to_string())
-            .replace("HA", &(port + 1).to_string())
-            .replace("STORE", &self.store(at).to_string_lossy());
+        // Whatever else fills this machine's disk.
+        let text =
+            format!("{text}\ncleanFileForciblyEnable=false\ndiskSpaceWarningLevelRatio=100\n")
+                .replace("LISTEN", &port.to_string())
+                .replace("HA", &(port + 1).to_string())
+                .replace("STORE", &self.store(at).to_string_lossy());
         let file = self.dir.path().join(format!("broker{at}.conf"));
         std::fs::write(&file, text).expect("a file");
         self.brokers.push(Broker {

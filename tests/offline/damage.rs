@@ -195,16 +195,13 @@ fn indexes(good: &Path, whole: &NodeFiles) {
     // Whole by every checksum, but the second item of the first row is not where the message is.
     let wrong = changed(good, "wrong-index", |dir| {
         edit(&of_kind(dir, "index")[0], |bytes| {
-            let directory = u64::from_le_bytes(bytes[16..24].try_into().expect("eight bytes"));
-            let block = 52 + directory as usize;
-            let items = whole.indexes[0].rows[0].items.len().min(1024);
+            let count =
+                |at: usize| u32::from_le_bytes(bytes[at..][..4].try_into().unwrap()) as usize;
+            let (block, items) = (72 + 28 * count(28) + 4, count(32).min(256));
             assert!(items > 1);
             bytes[block + 16] ^= 1;
-            let crc = crc32c::crc32c(&bytes[block..block + items * 16]);
+            let crc = crc32c::crc32c_append(block as u32, &bytes[block..block + items * 16]);
             bytes[block + items * 16..][..4].copy_from_slice(&crc.to_le_bytes());
-            let end = bytes.len() - 4;
-            let crc = crc32c::crc32c(&bytes[..end]);
-            bytes[end..].copy_from_slice(&crc.to_le_bytes());
         });
     });
     assert_eq!(wrong.bad_indexes, []);

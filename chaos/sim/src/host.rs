@@ -11,9 +11,7 @@ use quorumlog_chaos::workload;
 use quorumlog_raft::env::faulty::FaultyFiles;
 use quorumlog_raft::env::{Clock, Env, WriterMode};
 use quorumlog_raft::group::Timers;
-use quorumlog_raft::{
-    AppliedMark, Checkpoint, Committed, EntryId, GroupConfig, Position, Role, StateMachine,
-};
+use quorumlog_raft::{AppliedMark, Committed, EntryId, GroupConfig, Position, Role, StateMachine};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use turmoil::Sim;
@@ -293,13 +291,5 @@ impl<M: StateMachine> StateMachine for Witnessed<M> {
     fn advance(&mut self, entry: &Committed) {
         self.machine.advance(entry);
         self.note(entry);
-    }
-
-    fn checkpoint(&mut self) -> Option<Checkpoint> {
-        self.machine.checkpoint()
-    }
-
-    fn install(&mut self, checkpoint: &Checkpoint) -> bool {
-        self.machine.install(checkpoint)
     }
 }

@@ -208,6 +208,9 @@ fn configuration(site: &Site, at: usize, store: &Path, setup: &Setup) -> BTreeMa
         ("slaveReadEnable", "true".to_owned()),
         // The checker then holds every key to one place.
         ("brokerDeduplication", "true".to_owned()),
+        // Whatever else fills this machine's disk.
+        ("cleanFileForciblyEnable", "false".to_owned()),
+        ("diskSpaceWarningLevelRatio", "100".to_owned()),
     ];
     let usual = usual.map(|(key, value)| (key.to_owned(), value));
     usual.into_iter().chain(setup.overrides.clone()).collect()

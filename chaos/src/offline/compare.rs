@@ -99,16 +99,15 @@ fn queues_are_what_the_log_says(node: &NodeFiles, found: &mut Vec<Violation>) {
 }
 
 fn rows<'a>(stored: impl Iterator<Item = &'a Stored>) -> Vec<Row> {
-    let mut rows: BTreeMap<(&str, i32), Row> = BTreeMap::new();
+    let mut rows: BTreeMap<(u64, i32), Row> = BTreeMap::new();
     for stored in stored {
         let item: Item = (
             u64::try_from(stored.got.pos).unwrap_or(0),
             stored.len,
             stored.tag_hash,
         );
-        rows.entry((&stored.topic, stored.queue))
+        rows.entry((stored.incarnation, stored.queue))
             .or_insert_with(|| Row {
-                topic: stored.topic.to_string(),
                 incarnation: stored.incarnation,
                 queue: stored.queue,
                 first: stored.got.off,
@@ -126,7 +125,7 @@ fn difference(node: &NodeFiles, index: &IndexFile, rebuilt: &[Row]) -> String {
         rows.map(|row| {
             format!(
                 "{}/{} {}+{}",
-                row.topic,
+                row.incarnation,
                 row.queue,
                 row.first,
                 row.items.len()

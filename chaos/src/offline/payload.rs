@@ -71,6 +71,7 @@ pub enum Command {
     SetRequestMode(String, String, u64, i64),
     ResetOffsets(String, String, Vec<(i64, i64)>, bool),
     FollowReset(String, (String, i64), i64, bool),
+    Trim(u64, Vec<(u64, i64, i64)>),
 }
 
 type Group = (String, bool, bool, u64, i64, bool, [u64; 2], GroupExtras);

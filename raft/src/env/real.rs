@@ -214,7 +214,10 @@ impl Files for RealFiles {
 
     fn used_bytes(&self, path: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(path)?;
-        Ok(stat.f_blocks.saturating_sub(stat.f_bfree).saturating_mul(stat.f_frsize))
+        Ok(stat
+            .f_blocks
+            .saturating_sub(stat.f_bfree)
+            .saturating_mul(stat.f_frsize))
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {

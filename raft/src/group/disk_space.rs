@@ -203,7 +203,8 @@ impl DiskSpace {
         let reserve = self.config.disk_reserve;
         let last = *self.disk.borrow();
         let used = env.files.used_bytes(&self.config.dir).unwrap_or(0);
-        self.size.store(used.saturating_add(free), Ordering::Relaxed);
+        self.size
+            .store(used.saturating_add(free), Ordering::Relaxed);
         let mut now = last.look(free, reserve);
         let reserve = reserve.max(self.kept_free());
         now.refuse_messages = last.look(free, reserve).refuse_messages;
@@ -283,7 +284,7 @@ impl DiskSpace {
             replicas.retain(|replica| {
                 let said = others.get(&replica.node);
                 said.is_some_and(|(at, status)| {
- status.accepts >= Some(weight) && at.elapsed() <= ANSWER_BOUND
+                    status.accepts >= Some(weight) && at.elapsed() <= ANSWER_BOUND
                 })
             });
         }
@@ -319,7 +320,13 @@ mod tests {
 
     #[test]
     fn full_disks_of_a_minority_delete_nothing() {
-        let rows: [(&[u8], u8); 5] = [(&[90], 90), (&[99, 10], 10), (&[10, 99, 20], 20), (&[86, 0, 99], 86), (&[], 0)];
+        let rows: [(&[u8], u8); 5] = [
+            (&[90], 90),
+            (&[99, 10], 10),
+            (&[10, 99, 20], 20),
+            (&[86, 0, 99], 86),
+            (&[], 0),
+        ];
         for (percents, expected) in rows {
             assert_eq!(reached_by_majority(percents.to_vec()), expected);
         }

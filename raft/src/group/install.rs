@@ -30,7 +30,10 @@ impl Partial {
     /// Takes the part if it is the next one; the bytes that are here.
     fn add(&mut self, part: &SnapshotPart, bytes: &[u8]) -> u64 {
         if self.of != (part.id, part.total) {
-            *self = Partial { of: (part.id, part.total), bytes: Vec::new() };
+            *self = Partial {
+                of: (part.id, part.total),
+                bytes: Vec::new(),
+            };
         }
         if part.offset == self.bytes.len() as u64 {
             self.bytes.extend_from_slice(bytes);
@@ -41,12 +44,25 @@ impl Partial {
 
 impl Install {
     pub fn new(log: Log) -> Install {
-        Install { log, partial: Mutex::default(), saved: watch::Sender::default() }
+        Install {
+            log,
+            partial: Mutex::default(),
+            saved: watch::Sender::default(),
+        }
     }
 
     /// See [`crate::peer::Inbound::snapshot`].
-    pub async fn receive(&self, from: NodeId, part: SnapshotPart, bytes: Bytes) -> Result<u64, String> {
-        let leader = Vote { term: part.term, voted_for: from, committed: true };
+    pub async fn receive(
+        &self,
+        from: NodeId,
+        part: SnapshotPart,
+        bytes: Bytes,
+    ) -> Result<u64, String> {
+        let leader = Vote {
+            term: part.term,
+            voted_for: from,
+            committed: true,
+        };
         if self.log.vote() != Some(leader) || part.id.term > part.term {
             return Err(format!("this node does not follow {}", NodeName(from)));
         }
@@ -59,7 +75,9 @@ impl Install {
             return Ok(received);
         }
         let whole = snapshot::decode(&std::mem::take(&mut partial.bytes).into());
-        let whole = whole.filter(|whole| whole.mark.id == part.id).ok_or("the snapshot is damaged")?;
+        let whole = whole
+            .filter(|whole| whole.mark.id == part.id)
+            .ok_or("the snapshot is damaged")?;
         if let Err(error) = self.log.save_received(whole).await {
             tracing::warn!(%error, "the leader's snapshot cannot be saved");
             return Err(error.to_string());
@@ -77,8 +95,21 @@ mod tests {
     fn a_transfer_goes_on_where_it_was_broken_off() {
         let mut partial = Partial::default();
         // Snapshot, offset of four bytes: what is there afterwards.
-        for (index, offset, received) in [(7, 0, 4), (7, 4, 8), (7, 0, 8), (7, 12, 8), (7, 8, 12), (9, 12, 0), (9, 0, 4)] {
-            let part = SnapshotPart { term: 1, id: EntryId { term: 1, index }, total: 16, offset };
+        for (index, offset, received) in [
+            (7, 0, 4),
+            (7, 4, 8),
+            (7, 0, 8),
+            (7, 12, 8),
+            (7, 8, 12),
+            (9, 12, 0),
+            (9, 0, 4),
+        ] {
+            let part = SnapshotPart {
+                term: 1,
+                id: EntryId { term: 1, index },
+                total: 16,
+                offset,
+            };
             assert_eq!(partial.add(&part, b"part"), received, "{part:?}");
         }
     }

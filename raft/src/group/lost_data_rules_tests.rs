@@ -23,7 +23,7 @@ fn full(voted: Option<(u64, NodeId)>, last: Option<EntryId>) -> Option<PeerStatu
         last,
         leads: None,
         disk_percent: 0,
-accepts: Some(Weight::Messages),
+        accepts: Some(Weight::Messages),
         config: peers(3),
     })
 }

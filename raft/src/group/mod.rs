@@ -163,7 +163,9 @@ impl Group {
 
     /// The percentage of their disks that a majority of the voters uses at least, as far as this leader knows.
     pub fn disk_percent(&self) -> u8 {
-        self.inner.disk_space.percent_of_majority(&self.inner.view.borrow().voters)
+        self.inner
+            .disk_space
+            .percent_of_majority(&self.inner.view.borrow().voters)
     }
 
     /// A random number that tells this run of the node from all others.

@@ -308,7 +308,9 @@ impl Settling<'_> {
             .await?;
         if at.map(|id| id.index) > last.map(|id| id.index) {
             let other = self.place(node);
-            let text = format!("{other} has deleted messages that this node never got: make that one the master, and this one its slave");
+            let text = format!(
+                "{other} has deleted messages that this node never got: make that one the master, and this one its slave"
+            );
             return Err(std::io::Error::other(text));
         }
         if at != last || entries.is_empty() {
@@ -331,7 +333,11 @@ impl Settling<'_> {
         let (mut same, mut other) = (None, self.log.appended().map_or(0, |last| last.index + 1));
         // Two logs that have one entry in common are the same up to it.
         let purged = self.log.purged();
-        let their_first = self.entries(leader, Some(0), false).await?.0.map_or(0, |id| id.index);
+        let their_first = self
+            .entries(leader, Some(0), false)
+            .await?
+            .0
+            .map_or(0, |id| id.index);
         let mut low = purged.map_or(0, |purged| purged.index).max(their_first);
         while low < other {
             let middle = low + (other - low) / 2;

@@ -141,7 +141,7 @@ mod tests {
             last,
             leads: None,
             disk_percent: 0,
-accepts: None,
+            accepts: None,
             config: ConfigChecksum::of(&BTreeMap::new(), &[]),
         })
     }

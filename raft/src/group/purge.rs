@@ -49,7 +49,10 @@ async fn purge(raft: &RaftNode, catch_up: &CatchUp, index: u64) {
     let is_purged = || catch_up.log.purged().map(|id| id.index) >= Some(index);
     // openraft takes a purge that it has put off up again only as a leader; the next one covers it.
     let leads = || metrics.borrow_watched().state.is_leader();
-    if timeout(HOLD_MAX, until(|| is_purged() || !leads())).await.is_err() {
+    if timeout(HOLD_MAX, until(|| is_purged() || !leads()))
+        .await
+        .is_err()
+    {
         tracing::warn!("a replica is too slow for the retention: it will get a snapshot");
         catch_up.serve_from(index);
     }

@@ -118,7 +118,7 @@ pub(super) async fn start(
         .then(|| Handover::new(raft.clone(), later_epoch.clone()));
     let install = Arc::new(Install::new(log.clone()));
     let inbound = Arc::new(RaftInbound {
- install: install.clone(),
+        install: install.clone(),
         raft: raft.clone(),
         service: service.clone(),
         leader_contact: Arc::new(LeaderContact::new(heard)),

@@ -48,7 +48,9 @@ mod repair_tests;
 #[cfg(test)]
 mod segments_at_start_tests;
 #[cfg(test)]
-mod testing;
+mod snapshot_tests;
+#[cfg(test)]
+pub(crate) mod testing;
 #[cfg(test)]
 mod thread_tests;
 
@@ -356,11 +358,17 @@ impl Log {
     pub async fn last_members(&self) -> io::Result<Option<Members>> {
         let reader = self.reader();
         let found = self.blocking(move || {
-            let mut segments = reader.segments().into_iter().rev().filter(|(first, end)| first < end);
+            let mut segments = reader
+                .segments()
+                .into_iter()
+                .rev()
+                .filter(|(first, end)| first < end);
             let found = segments.find_map(|(first, _)| reader.members_at(first).transpose());
             found.transpose().map_err(io::Error::other)
         });
-        Ok(found.await?.or(self.snapshot_mark().map(|mark| mark.members)))
+        Ok(found
+            .await?
+            .or(self.snapshot_mark().map(|mark| mark.members)))
     }
 
     /// Remembers what is committed. Recorded along with later writes, without waiting.

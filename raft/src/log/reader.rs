@@ -302,7 +302,9 @@ fn scanned(record: &super::codec::Record) -> ScannedEntry {
     ScannedEntry {
         id: record.id,
         position: record.position,
-        members: (record.kind == Kind::Membership).then(|| decode_members(&record.payload)).flatten(),
+        members: (record.kind == Kind::Membership)
+            .then(|| decode_members(&record.payload))
+            .flatten(),
         payload_position: record.position + FRAME_BYTES as u64,
         payload: match record.kind {
             Kind::Normal => Bytes::clone(&record.payload),

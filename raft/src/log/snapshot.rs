@@ -85,7 +85,11 @@ impl Shared {
             return first.and(second);
         };
         for (name, copy) in COPIES.into_iter().zip(found) {
-            if copy.ok().flatten().is_none_or(|copy| copy.mark != newest.mark) {
+            if copy
+                .ok()
+                .flatten()
+                .is_none_or(|copy| copy.mark != newest.mark)
+            {
                 match self.write_snapshot(&[name], &newest) {
                     Ok(()) => tracing::warn!("{name} was made again from the other copy"),
                     Err(error) => tracing::warn!(%error, "{name} cannot be made again"),
@@ -127,18 +131,25 @@ impl Log {
     /// Keeps a leader's snapshot for the next start.
     pub async fn save_received(&self, snapshot: Checkpoint) -> io::Result<()> {
         let shared = self.shared.clone();
-        self.blocking(move || shared.write_snapshot(&[RECEIVED], &snapshot)).await
+        self.blocking(move || shared.write_snapshot(&[RECEIVED], &snapshot))
+            .await
     }
 
     /// Makes the log begin behind its snapshot, or behind one that was received. For a start, before Raft runs; a crash at any
     /// step leaves what the next start finishes.
     pub async fn begin_at_snapshot(&self) -> io::Result<()> {
-        let (files, path) = (self.shared.files.clone(), self.shared.options.dir.join(RECEIVED));
+        let (files, path) = (
+            self.shared.files.clone(),
+            self.shared.options.dir.join(RECEIVED),
+        );
         // Another leader may have sent the entries themselves meanwhile.
         if let Some(received) = read(files.as_ref(), &path)?
             && !self.reaches(received.mark.id).await?
         {
-            tracing::info!(position = received.mark.end, "the log begins anew, at the leader's snapshot");
+            tracing::info!(
+                position = received.mark.end,
+                "the log begins anew, at the leader's snapshot"
+            );
             self.save_snapshot(received).await?;
         }
         let mark = self.snapshot().await?.map(|snapshot| snapshot.mark);

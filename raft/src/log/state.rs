@@ -315,7 +315,10 @@ impl State {
         self.open_files.close(&dropped);
         let purged = Purged {
             id: upto,
-            end: self.segments.first().map_or(self.end, |first| first.header.first),
+            end: self
+                .segments
+                .first()
+                .map_or(self.end, |first| first.header.first),
         };
         self.purged = Some(purged);
         Job::Purge {

@@ -38,7 +38,12 @@ pub(crate) struct CatchUp {
 
 impl CatchUp {
     pub fn new(log: Log, bytes_per_second: u64) -> CatchUp {
-        CatchUp { log, bytes_per_second, sent: Mutex::default(), first_served: AtomicU64::default() }
+        CatchUp {
+            log,
+            bytes_per_second,
+            sent: Mutex::default(),
+            first_served: AtomicU64::default(),
+        }
     }
 
     /// Whether a replica is about to ask for the entries behind the snapshot.
@@ -57,46 +62,67 @@ impl CatchUp {
 
     /// Sends the snapshot as the leader of `term`, from where the other node says that it stands.
     pub(super) async fn send_snapshot(&self, link: &Link, term: u64) -> Result<(), String> {
-        let snapshot = self.log.snapshot().await.map_err(|error| error.to_string())?;
+        let snapshot = self
+            .log
+            .snapshot()
+            .await
+            .map_err(|error| error.to_string())?;
         let snapshot = snapshot.ok_or("both copies of the snapshot are damaged")?;
         let (id, bytes) = (snapshot.mark.id, snapshot::encode(&snapshot));
-        let mut part = SnapshotPart { term, id, total: bytes.len() as u64, offset: 0 };
+        let mut part = SnapshotPart {
+            term,
+            id,
+            total: bytes.len() as u64,
+            offset: 0,
+        };
         while part.offset < part.total {
             let rest = &bytes[part.offset as usize..];
             let request = codec::encode_snapshot(&part, &rest[..rest.len().min(PART_BYTES)]);
             let answer = timeout(DEAD_AFTER, link.ask(Kind::Snapshot, &request)).await;
-            let answer = answer.map_err(|late| late.to_string())?.map_err(|error| error.to_string())?;
-            part.offset = codec::decode_snapshot_answer(&answer).map_err(|error| error.to_string())?;
+            let answer = answer
+                .map_err(|late| late.to_string())?
+                .map_err(|error| error.to_string())?;
+            part.offset =
+                codec::decode_snapshot_answer(&answer).map_err(|error| error.to_string())?;
             *self.sent.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-            sleep(Duration::from_secs_f64(request.len() as f64 / self.bytes_per_second as f64)).await;
+            sleep(Duration::from_secs_f64(
+                request.len() as f64 / self.bytes_per_second as f64,
+            ))
+            .await;
         }
         Ok(())
     }
 
     /// The same requests, no faster than a replica may gain on this leader.
-    pub(super) fn limited<S>(self: Arc<CatchUp>, requests: S) -> impl Stream<Item = S::Item> + Send + Unpin
+    pub(super) fn limited<S>(
+        self: Arc<CatchUp>,
+        requests: S,
+    ) -> impl Stream<Item = S::Item> + Send + Unpin
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
     {
         let limit = RateLimit::new(self.bytes_per_second, Instant::now());
-        Box::pin(stream::unfold((self, requests, limit), |(this, mut requests, mut limit)| async move {
-            let request = requests.next().await?;
-            if let Some(last) = request.entries.last() {
-                let lag = || this.log.end_position().saturating_sub(last.end());
-                while !limit.allows(lag(), this.log.committed(), Instant::now()) {
-                    sleep(Duration::from_millis(5)).await;
+        Box::pin(stream::unfold(
+            (self, requests, limit),
+            |(this, mut requests, mut limit)| async move {
+                let request = requests.next().await?;
+                if let Some(last) = request.entries.last() {
+                    let lag = || this.log.end_position().saturating_sub(last.end());
+                    while !limit.allows(lag(), this.log.committed(), Instant::now()) {
+                        sleep(Duration::from_millis(5)).await;
+                    }
                 }
-            }
-            Some((request, (this, requests, limit)))
-        }))
+                Some((request, (this, requests, limit)))
+            },
+        ))
     }
 }
 
 /// Limits how fast a lag shrinks, and not the bytes that are sent: so a replica arrives at any rate of writes.
 struct RateLimit {
     bytes_per_second: f64,
-    /// The smallest lag that was allowed at the last look.
-    allowed: f64,
+    /// The smallest lag that was allowed at the last look; `None`: any. It never rises: lost ground is made up at full speed.
+    allowed: Option<f64>,
     looked: Instant,
     /// The newest commit, and when it was first seen.
     commit: (Option<EntryId>, Instant),
@@ -104,7 +130,12 @@ struct RateLimit {
 
 impl RateLimit {
     fn new(bytes_per_second: u64, now: Instant) -> RateLimit {
-        RateLimit { bytes_per_second: bytes_per_second as f64, allowed: 0.0, looked: now, commit: (None, now) }
+        RateLimit {
+            bytes_per_second: bytes_per_second as f64,
+            allowed: None,
+            looked: now,
+            commit: (None, now),
+        }
     }
 
     /// Whether a request may go that leaves the replica with this lag.
@@ -113,12 +144,12 @@ impl RateLimit {
             self.commit = (committed, now);
         }
         let is_free = lag < NEAR_BYTES || now - self.commit.1 > COMMITS_STAND_AFTER;
-        let gained = (now - std::mem::replace(&mut self.looked, now)).as_secs_f64() * self.bytes_per_second;
-        self.allowed = match is_free {
-            true => 0.0,
-            false => (self.allowed - gained).max(lag as f64 - BURST_BYTES),
-        };
-        lag as f64 >= self.allowed
+        let gained =
+            (now - std::mem::replace(&mut self.looked, now)).as_secs_f64() * self.bytes_per_second;
+        let least = lag as f64 - BURST_BYTES;
+        let before = self.allowed.unwrap_or(least);
+        self.allowed = (!is_free).then(|| least.clamp(before - gained, before));
+        self.allowed.is_none_or(|allowed| lag as f64 >= allowed)
     }
 }
 
@@ -134,7 +165,10 @@ mod tests {
             let (mut limit, mut lag, mut step) = (RateLimit::new(10 << 20, start), 132, 0);
             while lag > 0 {
                 (step, lag) = (step + 1, lag + written);
-                let committed = commits.then_some(EntryId { term: 1, index: step });
+                let committed = commits.then_some(EntryId {
+                    term: 1,
+                    index: step,
+                });
                 let now = start + Duration::from_millis(10 * step);
                 while lag > 0 && limit.allows((lag - 1) << 20, committed, now) {
                     lag -= 1;

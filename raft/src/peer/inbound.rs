@@ -48,7 +48,12 @@ pub(crate) trait Inbound: Send + Sync + 'static {
     /// Whole entries from a position on, as they stand in this node's files.
     fn copies(&self, from: Position) -> BoxFuture<'static, Result<Vec<u8>, String>>;
     /// Takes a part of its leader's snapshot; how many bytes of it are here.
-    fn snapshot(&self, _from: NodeId, _: SnapshotPart, _: Bytes) -> BoxFuture<'static, Result<u64, String>> {
+    fn snapshot(
+        &self,
+        _from: NodeId,
+        _: SnapshotPart,
+        _: Bytes,
+    ) -> BoxFuture<'static, Result<u64, String>> {
         Box::pin(async { Err("this node follows no leader yet".to_string()) })
     }
 

@@ -23,9 +23,9 @@ use super::conn::unreachable;
 use super::frame::Kind;
 use super::link::Link;
 use super::links::Links;
+use crate::env::DEAD_AFTER;
 use crate::storage::SnapshotData;
 use crate::storage::entry::{RaftLogId, TypeConfig, raft_log_id};
-use crate::env::DEAD_AFTER;
 use crate::types::{NodeId, NodeName, Peer, epoch_of};
 
 /// Makes openraft's clients. All clients of a node share its link.
@@ -141,28 +141,45 @@ impl Client {
     }
 
     /// An answer in a stream of entries; an error ends the stream, and openraft purges what it had kept for it.
-    fn streamed(&self, answer: StreamAppendResult<TypeConfig>) -> RpcResult<StreamAppendResult<TypeConfig>> {
+    fn streamed(
+        &self,
+        answer: StreamAppendResult<TypeConfig>,
+    ) -> RpcResult<StreamAppendResult<TypeConfig>> {
         match &answer {
-            Ok(Some(matched)) if !self.catch_up.serves(matched.index()) => Err(unreachable("too slow for the retention")),
+            Ok(Some(matched)) if !self.catch_up.serves(matched.index()) => {
+                Err(unreachable("too slow for the retention"))
+            }
             _ => self.checked(answer),
         }
     }
 
     /// Asks whether the other node has the snapshot's last entry, and sends the snapshot if not. The node then starts again, and
     /// says yes when openraft next tries.
-    async fn offer(&self, vote: VoteOf<TypeConfig>, last: Option<RaftLogId>) -> RpcResult<VoteOf<TypeConfig>> {
+    async fn offer(
+        &self,
+        vote: VoteOf<TypeConfig>,
+        last: Option<RaftLogId>,
+    ) -> RpcResult<VoteOf<TypeConfig>> {
         let leader_commit = self.catch_up.log.committed().map(raft_log_id);
         // After the commit index was read, which must not be of a later term.
         if vote.leader_id.term < (self.saved_term)() {
             return Err(unreachable("this node leads no more"));
         }
-        let request = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit };
+        let request = AppendEntriesRequest {
+            vote,
+            prev_log_id: last,
+            entries: Vec::new(),
+            leader_commit,
+        };
         match self.append(&request, DEAD_AFTER).await? {
             Ok(_) => Ok(vote),
             Err(StreamAppendError::HigherVote(higher)) => Ok(higher),
             Err(StreamAppendError::Conflict(_)) => {
                 let link = self.link()?;
-                self.catch_up.send_snapshot(&link, vote.leader_id.term).await.map_err(unreachable)?;
+                self.catch_up
+                    .send_snapshot(&link, vote.leader_id.term)
+                    .await
+                    .map_err(unreachable)?;
                 Err(unreachable("it starts again with the snapshot"))
             }
         }
@@ -213,9 +230,13 @@ impl RaftNetworkV2<TypeConfig> for Client {
                 // openraft reads the commit index after it has looked whether this node still leads. A pause between the
                 // two can join an old vote to the commit index of a later term, by which the other node would apply
                 // entries that are to be replaced.
-                let current = self.catch_up.clone().limited(input).take_while(move |request| {
-                    std::future::ready(request.vote.leader_id.term >= saved_term())
-                });
+                let current = self
+                    .catch_up
+                    .clone()
+                    .limited(input)
+                    .take_while(move |request| {
+                        std::future::ready(request.vote.leader_id.term >= saved_term())
+                    });
                 let client: &'s Client = self;
                 let answers = append_stream::open(link, current);
                 let answers: BoxStream<'s, _> =

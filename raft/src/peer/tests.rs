@@ -150,7 +150,7 @@ impl Inbound for Shared {
             last: None,
             leads: None,
             disk_percent: 0,
-accepts: Some(Weight::Messages),
+            accepts: Some(Weight::Messages),
             config: ConfigChecksum::of(&BTreeMap::new(), &[]),
         })
     }
@@ -213,12 +213,14 @@ async fn pair() -> Pair {
     let server = tokio::spawn(serve(listener, identity(2), links(2), inbound));
     let links = links(1);
     links.get(2).unwrap().connected().await.unwrap();
+    let log = crate::log::testing::open(&crate::env::faulty::FaultyFiles::new(1), 1000).unwrap();
     let saved_term = Arc::new(AtomicU64::new(1));
     let term = saved_term.clone();
     Pair {
         made,
         gate,
         network: Network {
+            catch_up: Arc::new(super::CatchUp::new(log, 1 << 20)),
             links,
             later_epoch: None,
             saved_term: Arc::new(move || term.load(Ordering::SeqCst)),

@@ -121,7 +121,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
     ) -> Result<Vec<LogEntry>, io::Error> {
         let mut entries = self.read(start..end, READ_BYTES).await?;
         // The first ones were purged meanwhile: the others would be sent behind a wrong entry.
-        if entries.first().is_some_and(|first| first.id.index() != start) {
+        if entries
+            .first()
+            .is_some_and(|first| first.id.index() != start)
+        {
             entries.clear();
         }
         Ok(entries)
@@ -260,6 +263,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, log_id: RaftLogId) -> Result<(), io::Error> {
         // The core does not wait for the disk: the snapshot is durable, and a start purges up to it.
-        self.log.begin_purge(entry_id(&log_id), None, Box::new(|_| {}))
+        self.log
+            .begin_purge(entry_id(&log_id), None, Box::new(|_| {}))
     }
 }

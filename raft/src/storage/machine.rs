@@ -22,9 +22,7 @@ use super::entry::{
 use crate::log::Log;
 use crate::log::codec::{FRAME_BYTES, encode_members, framed};
 use crate::sabotage::{self, Sabotage};
-use crate::types::{
-    AppliedMark, Committed, EntryId, NodeId, Peer, Position, StateMachine,
-};
+use crate::types::{AppliedMark, Committed, EntryId, NodeId, Peer, Position, StateMachine};
 
 /// How far this node has applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,9 +58,14 @@ impl Machine {
     /// Takes the machine over where its own checkpoint left it.
     pub fn new(log: Log, machine: Box<dyn StateMachine>) -> io::Result<Machine> {
         let mark = machine.restored();
-        let (restored, purged) = (mark.as_ref().map(|mark| mark.id.index), log.purged().map(|id| id.index));
+        let (restored, purged) = (
+            mark.as_ref().map(|mark| mark.id.index),
+            log.purged().map(|id| id.index),
+        );
         if restored < purged {
-            let text = format!("the state reaches entry {restored:?}, and the log is purged up to {purged:?}");
+            let text = format!(
+                "the state reaches entry {restored:?}, and the log is purged up to {purged:?}"
+            );
             return Err(io::Error::other(text));
         }
         let (applied, _) = watch::channel(AppliedAt::default());
@@ -187,7 +190,10 @@ impl SnapshotData {
                 last_membership: stored(mark)?,
             },
         };
-        Ok(Snapshot { meta, snapshot: self })
+        Ok(Snapshot {
+            meta,
+            snapshot: self,
+        })
     }
 }
 
@@ -252,6 +258,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     async fn get_current_snapshot(&mut self) -> Result<Option<MachineSnapshot>, io::Error> {
         let mark = self.log.snapshot_mark();
-        mark.map(|mark| SnapshotData(Some(mark)).with_meta()).transpose()
+        mark.map(|mark| SnapshotData(Some(mark)).with_meta())
+            .transpose()
     }
 }

@@ -28,7 +28,7 @@ impl StateMachine for Stateless {
 }
 
 /// The suite applies entries that were never in a log: each gets the position that it would have. It also takes and installs
-/// snapshots at any time, which no node does: that is done here, and the real way is tested in `tests/snapshots.rs`.
+/// snapshots at any time, which no node does: that is done here, and the real way is tested by the scenarios of retention.
 struct Positioned(Machine, Option<SnapshotData>);
 
 impl RaftStateMachine<TypeConfig> for Positioned {
@@ -96,8 +96,8 @@ impl StoreBuilder<TypeConfig, LogStore, Positioned, tempfile::TempDir> for Fresh
             flush: FlushMode::Sync,
         };
         let log = Log::open(options, &Env::real()).expect("a fresh directory opens");
-        let machine = Machine::new(log.clone(), Box::new(Stateless))
-            .expect("an empty machine is taken over");
+        let machine =
+            Machine::new(log.clone(), Box::new(Stateless)).expect("an empty machine is taken over");
         let store = LogStore::new(log, machine.applied(), None);
         Ok((dir, store, Positioned(machine, None)))
     }

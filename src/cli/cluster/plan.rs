@@ -115,7 +115,10 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
          dLegerGroup={GROUP}\n\
          dLegerPeers={}\n\
          dLegerSelfId={}\n\
-         slaveReadEnable=true\n",
+         slaveReadEnable=true\n\
+         # This disk is not the group's alone: only diskReserveBytes counts.\n\
+         cleanFileForciblyEnable=false\n\
+         diskSpaceWarningLevelRatio=100\n",
         node.client_port,
         node.namesrv_port,
         escaped(&node.dir.join("store")),

@@ -402,7 +402,8 @@ impl<'a> Brokers<'a> {
     fn write_file(&self, at: usize, is_master: bool) -> Result<(), CliError> {
         let port = self.ports[at];
         let place = format!(
-            "brokerName={BROKER}\nbrokerIP1=127.0.0.1\nlistenPort={port}\nstorePathRootDir={}\n{GAP}{}",
+            "brokerName={BROKER}\nbrokerIP1=127.0.0.1\nlistenPort={port}\nstorePathRootDir={}\n\
+             cleanFileForciblyEnable=false\ndiskSpaceWarningLevelRatio=100\n{GAP}{}",
             self.dir.join(format!("store{at}")).display(),
             self.lines
         );

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use quorumlog_raft::log::{ReadError, ScannedEntry};
-use quorumlog_raft::{AppliedMark, Committed, EntryId, Members, Position};
+use quorumlog_raft::{AppliedMark, Checkpoint, Committed, EntryId, Members, Position};
 
 use crate::store::log_bytes::LogBytes;
 
@@ -21,6 +21,7 @@ struct LogState {
     entries: Vec<(Position, usize, u64)>,
     /// Changes of leader so far.
     elections: u64,
+    snapshot: Option<Checkpoint>,
 }
 
 /// A log of segments in memory.
@@ -117,7 +118,16 @@ impl LogState {
     fn segments(&self) -> Vec<(Position, Position)> {
         let ends = self.segments.iter().skip(1).copied();
         let ends = ends.chain([self.bytes.len() as u64]);
-        self.segments.iter().copied().zip(ends).collect()
+        let purged = self
+            .snapshot
+            .as_ref()
+            .map_or(0, |snapshot| snapshot.mark.end);
+        self.segments
+            .iter()
+            .copied()
+            .zip(ends)
+            .filter(|segment| segment.0 >= purged)
+            .collect()
     }
 }
 
@@ -165,10 +175,23 @@ impl LogBytes for FakeLog {
                     position: entry.payload_position - FRAME_BYTES,
                     payload_position: entry.payload_position,
                     payload: entry.payload,
+                    members: None,
                 });
             }
         }
         Ok(())
+    }
+
+    fn first_position(&self) -> Position {
+        self.segments().first().map_or(0, |first| first.0)
+    }
+
+    fn snapshot(&self) -> std::io::Result<Option<Checkpoint>> {
+        Ok(self.state.lock().unwrap().snapshot.clone())
+    }
+
+    fn purge_before(&self, checkpoint: Checkpoint) {
+        self.state.lock().unwrap().snapshot = Some(checkpoint);
     }
 
     fn dir(&self) -> PathBuf {

@@ -11,5 +11,6 @@ mod restart_tests;
 mod same_state_tests;
 mod tables_tests;
 mod thread_tests;
+mod trim_tests;
 mod waiting_tests;
 mod world;

@@ -8,7 +8,7 @@ use quorumlog_raft::StateMachine;
 use quorumlog_raft::env::Files;
 
 use super::world::{HOST, Message, Node, stored, topic};
-use crate::protocol::filter::Filter;
+use crate::store::index_file::{IndexFile, Source};
 use crate::store::log_bytes::LogBytes;
 use crate::store::*;
 
@@ -52,6 +52,10 @@ fn restart(node: Node) -> (Node, Option<u64>) {
     (node, restored)
 }
 
+fn sealed(node: &Node) -> Vec<std::sync::Arc<sealed::Sealed>> {
+    node.store.shared.read().sealed.to_vec()
+}
+
 fn boundaries(node: &Node) -> Vec<u64> {
     let segments = node.log.segments();
     segments.iter().skip(1).map(|segment| segment.0).collect()
@@ -60,8 +64,8 @@ fn boundaries(node: &Node) -> Vec<u64> {
 #[test]
 fn a_restart_goes_on_from_the_last_segment_boundary() {
     let node = node();
-    assert_eq!(node.files.names(".ckpt").len(), 3);
     let boundaries = boundaries(&node);
+    assert_eq!(node.files.names(".ckpt").len(), boundaries.len());
     assert_eq!(node.files.names(".index").len(), boundaries.len());
     let (mut node, restored) = restart(node);
     assert_eq!(restored, boundaries.last().copied());
@@ -75,24 +79,15 @@ fn a_restart_goes_on_from_the_last_segment_boundary() {
 fn a_damaged_checkpoint_falls_back_to_an_older_one_then_to_the_beginning() {
     let node = node();
     let boundaries = boundaries(&node);
-    let mut checkpoints = node.files.names(".ckpt");
     let mut node = node;
-    for expected in [
-        boundaries.len().checked_sub(2),
-        boundaries.len().checked_sub(3),
-        None,
-    ] {
-        let newest = checkpoints.pop().unwrap();
-        node.files.flip(&newest, 1_000);
-        // Replaying makes the checkpoints again: damage those anew.
+    for whole in (0..boundaries.len()).rev() {
+        // Replaying makes them again each time.
+        for path in &node.files.names(".ckpt")[whole..] {
+            node.files.flip(path, 50);
+        }
         let restored;
         (node, restored) = restart(node);
-        assert_eq!(restored, expected.map(|number| boundaries[number]));
-        for path in node.files.names(".ckpt") {
-            if !checkpoints.contains(&path) {
-                node.files.flip(&path, 50);
-            }
-        }
+        assert_eq!(restored.as_ref(), boundaries[..whole].last());
     }
 }
 
@@ -109,7 +104,7 @@ fn any_byte_of_a_checkpoint_counts() {
         .parse()
         .unwrap();
     let dir = Path::new("/node/checkpoint");
-    let load = || checkpoint::load(&*node.files, dir, end);
+    let load = || checkpoint::read(&*node.files, dir, end);
     assert!(load().is_ok());
     for byte in 0..whole.len() {
         node.files.flip(&newest, byte);
@@ -147,6 +142,12 @@ fn missing_and_damaged_index_files_are_made_again_as_they_were() {
         assert_eq!(restored, boundaries(&node).last().copied());
         assert!(node.state_bytes() == state);
         assert_eq!(everything(&node), messages);
+        for sealed in sealed(&node) {
+            node.store
+                .shared
+                .with_index(&sealed, IndexFile::check)
+                .unwrap();
+        }
         for (path, content) in indexes.iter().zip(&contents) {
             assert!(node.files.bytes(path) == *content, "{}", path.display());
         }
@@ -158,10 +159,9 @@ fn any_byte_of_an_index_file_counts() {
     let node = node();
     let path = node.files.names(".index").swap_remove(1);
     let (first, end) = node.log.segments()[1];
-    let dir = Path::new("/node/log");
-    let load = || index_file::load(&*node.files, dir, first, end);
-    assert!(load().is_ok());
-    assert!(index_file::load(&*node.files, dir, first, end + 1).is_err());
+    let open = |end| IndexFile::open(Source::File(node.files.open(&path, false)?), first, end);
+    let load = || open(end)?.check();
+    assert!(load().is_ok() && open(end + 1).is_err());
     let length = node.files.bytes(&path).len();
     for byte in 0..length {
         node.files.flip(&path, byte);
@@ -175,44 +175,31 @@ fn any_byte_of_an_index_file_counts() {
 }
 
 #[test]
-fn damage_of_an_index_file_while_running_is_an_error_until_the_restart() {
+fn files_that_are_damaged_while_running_are_made_again_by_whoever_reads_them() {
+    let (expected, node) = (everything(&node()), node());
+    let paths = node.files.names("");
+    let contents = || Vec::from_iter(paths.iter().map(|path| node.files.bytes(path)));
+    let whole = contents();
+    paths.iter().for_each(|path| node.files.flip(path, 80));
+    assert_eq!(everything(&node), expected);
+    for end in boundaries(&node) {
+        node.store.shared.checkpoint_at(end).unwrap();
+    }
+    assert!(contents() == whole);
+}
+
+#[test]
+fn a_start_reads_no_index() {
     let node = node();
-    let path = node.files.names(".index").swap_remove(0);
-    let bytes = node.files.bytes(&path);
-    let keys = u32::from_le_bytes(*bytes[40..].first_chunk().unwrap()) as usize;
-    let first_key = bytes.len() - 8 - 16 * keys;
-    // The last row of the file is that of queue 2; the keys are behind it.
-    node.files.flip(&path, first_key - 10);
-    let read = |queue| {
-        let limits = ReadLimits {
-            messages_max: 5,
-            bytes_max: 1 << 20,
-        };
-        node.store
-            .read("orders", queue, 0, limits, &Filter::All, HOST, Wait::Yes)
-    };
-    assert!(read(0).is_ok());
-    assert!(matches!(read(2), Err(StoreError::Index { .. })));
-    assert!(read(1).is_ok());
-    let find = |node: &Node| {
-        let query = KeyQuery {
-            topic: Some("orders".to_string()),
-            kind: KeyKind::Key,
-            key: "message 0".to_string(),
-            stored_ms: 0..=i64::MAX,
-            limits: ReadLimits {
-                messages_max: 5,
-                bytes_max: 1 << 20,
-            },
-        };
-        node.store.messages_by_key(&query, HOST)
-    };
-    assert_eq!(find(&node).unwrap().len(), 1);
-    node.files.flip(&path, first_key);
-    assert!(matches!(find(&node), Err(StoreError::Index { .. })));
+    for path in node.files.names(".index") {
+        node.files.remove(&path).unwrap();
+    }
     let node = node.restart();
-    assert_eq!(node.read_all("orders", 2).len(), 33);
-    assert_eq!(find(&node).unwrap().len(), 1);
+    assert_eq!(node.files.names(".index").len(), 0);
+    assert_eq!(
+        node.machine.restored().map(|mark| mark.end),
+        boundaries(&node).pop()
+    );
 }
 
 #[test]
@@ -271,21 +258,6 @@ fn a_checkpoint_of_another_log_is_not_used() {
     let other = Node::open(super::fake_log::FakeLog::new(100), files);
     assert_eq!(other.machine.restored(), None);
     assert!(other.store.topics().is_empty());
-}
-
-/// Else a replay that is cut short again and again would never get anywhere.
-#[test]
-fn a_checkpoint_that_cannot_be_used_pushes_no_new_one_out() {
-    let node = node();
-    let dir = Path::new("/node/checkpoint");
-    for beyond in 1..=3 {
-        let path = dir.join(format!("{:020}.ckpt", 1_000_000_000 + beyond));
-        node.files.open(&path, true).unwrap();
-    }
-    let capture = checkpoint::Capture::of(&node.store.shared.read()).unwrap();
-    checkpoint::write(&*node.files, dir, &capture).unwrap();
-    let ends = checkpoint::ends(&*node.files, dir).unwrap();
-    assert_eq!(ends.last(), Some(&capture.end), "{ends:?}");
 }
 
 #[test]

@@ -130,7 +130,7 @@ impl Node {
     /// Everything the small state holds, as a checkpoint would.
     pub fn state_bytes(&self) -> Vec<u8> {
         let state = self.store.shared.read();
-        checkpoint::Capture::of(&state).map_or(Vec::new(), |capture| capture.bytes())
+        checkpoint::encode(&state).into()
     }
 }
 

@@ -9,6 +9,7 @@ pub mod full;
 pub mod power;
 mod readback;
 pub mod rot;
+pub mod retention;
 pub mod slow;
 pub mod tail;
 pub mod trial;

@@ -12,16 +12,24 @@ use crate::log::segment::{self, Segment};
 
 impl Writer {
     /// `emptied`: no segment is left, and the log goes on in this generation.
-    pub(super) fn purge(&mut self, purged: Purged, dropped: Vec<Arc<Segment>>, emptied: Option<u64>) -> io::Result<()> {
+    pub(super) fn purge(
+        &mut self,
+        purged: Purged,
+        dropped: Vec<Arc<Segment>>,
+        emptied: Option<u64>,
+    ) -> io::Result<()> {
         self.flush()?;
         let path = self.shared.options.dir.join(PURGED);
-        self.purged.save(self.shared.files.as_ref(), &path, purged)?;
+        self.purged
+            .save(self.shared.files.as_ref(), &path, purged)?;
         if let Some(generation) = emptied {
             self.finish_sync()?;
             self.vote.save_newest(None)?;
             self.active = None;
             self.moved_to(Some(purged.id), purged.end, generation);
-        } else if self.shared.writer == WriterMode::Thread && self.remove_beside(dropped.clone()).is_ok() {
+        } else if self.shared.writer == WriterMode::Thread
+            && self.remove_beside(dropped.clone()).is_ok()
+        {
             return Ok(());
         }
         self.unlink(dropped.iter())
@@ -38,7 +46,11 @@ impl Writer {
                 }
             }
         };
-        self.removing = Some(Builder::new().name("log-remove".to_string()).spawn(remove)?);
+        self.removing = Some(
+            Builder::new()
+                .name("log-remove".to_string())
+                .spawn(remove)?,
+        );
         Ok(())
     }
 }

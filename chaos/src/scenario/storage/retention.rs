@@ -1,0 +1,251 @@
+//! Logs whose beginning is deleted all the time (O3 to O6): nodes that need the snapshot, crashes on the way, full disks.
+
+use super::super::prelude::*;
+use super::{kill_one, small_segments, wait_segments, wipe};
+
+/// What a node logs when it has got a snapshot.
+const RECEIVED: &str = "starts again from the leader's snapshot";
+
+async fn start_with(run: &mut Run, setup: Setup) -> Result {
+    run.options.retention = true;
+    run.start(setup.with("cleanResourceInterval", "100"))
+        .await?;
+    run.begin_load_of(|load| (load.connections, load.body) = (4, (4_096, 16_384)));
+    wait_segments(run, 0, 3).await
+}
+
+async fn start(run: &mut Run) -> Result {
+    start_with(
+        run,
+        small_segments(run).with("fileReservedBytes", "4194304"),
+    )
+    .await
+}
+
+/// Where the first and the last segment of a node begin.
+fn bounds(run: &Run, at: usize) -> Result<(u64, u64)> {
+    let files = damage::files_ending(&run.cluster[at].store.join("log"), ".seg")?;
+    let firsts = files
+        .iter()
+        .filter_map(|path| path.file_stem()?.to_str()?.parse().ok());
+    Ok((firsts.clone().min().unwrap_or(0), firsts.max().unwrap_or(0)))
+}
+
+/// Waits until the others have purged all that a node has which takes no entries.
+async fn leave_behind(run: &mut Run, at: usize) -> Result {
+    // A node that stands still finds some more in its sockets.
+    let end = bounds(run, at)?.1 + (8 << 20);
+    let purged = |other: usize| bounds(run, other % 3).is_ok_and(|(first, _)| first > end);
+    wait_until(2 * PATIENCE, async || {
+        (purged(at + 1) && purged(at + 2))
+            .then_some(())
+            .ok_or("old segments stay")
+    })
+    .await
+}
+
+async fn gets_snapshot(run: &Run, at: usize) -> Result {
+    wait_until(PATIENCE, async || match run.cluster[at].log_text() {
+        Ok(log) if log.contains(RECEIVED) => Ok(()),
+        _ => Err(format!("n{at} got no snapshot")),
+    })
+    .await
+}
+
+/// The node becomes a replica like the others, and keeps nothing of the transfer.
+async fn is_back(run: &Run, at: usize) -> Result {
+    run.catches_up(at, PATIENCE).await?;
+    let names = ["unfilled", "snapshot.received", "snapshot.received.tmp"];
+    let is_left = |name: &&str| run.cluster[at].store.join(name).exists();
+    wait_until(PATIENCE, async || {
+        names.into_iter().find(is_left).map_or(Ok(()), Err)
+    })
+    .await
+}
+
+pub async fn emptied(run: &mut Run) -> Result {
+    start(run).await?;
+    for victim in ["nobody", "the new node", "the leader"] {
+        let at = run.some_follower().await?;
+        kill_one(run, at).await?;
+        leave_behind(run, at).await?;
+        wipe(run, at)?;
+        let (leader, begun) = (run.cluster.leader().await?, Instant::now());
+        run.cluster.spawn(at)?;
+        gets_snapshot(run, at).await?;
+        let killed = run.fault("kill-in-transfer", victim);
+        match victim {
+            "the new node" => run.cluster.kill(&[at])?,
+            "the leader" => run.cluster.kill(&[leader])?,
+            _ => {}
+        }
+        run.end(killed).await?;
+        is_back(run, at).await?;
+        run.figure_ms("an emptied node is back", begun.elapsed());
+    }
+    Ok(())
+}
+
+pub async fn outdated(run: &mut Run) -> Result {
+    start(run).await?;
+    // A leader may have entries that were never committed.
+    for fault in [Fault::Pause, Fault::Kill] {
+        let at = run.cluster.leader().await?;
+        let away = run.inject(fault(vec![at])).await?;
+        leave_behind(run, at).await?;
+        run.end(away).await?;
+        gets_snapshot(run, at).await?;
+        is_back(run, at).await?;
+    }
+    Ok(())
+}
+
+/// Calls by which a snapshot is received and installed, and their files. A purge makes those in the middle, too.
+const STEPS: [(&str, &str); 10] = [
+    ("fdatasync", "snapshot.received.tmp"),
+    ("rename", "snapshot.received.tmp"),
+    ("ftruncate", "snapshot.0.tmp"),
+    ("fdatasync", "snapshot.0.tmp"),
+    ("rename", "snapshot.0.tmp"),
+    ("fdatasync", "snapshot.1.tmp"),
+    ("rename", "snapshot.1.tmp"),
+    ("pwritev,pwrite64", "purged"),
+    ("fdatasync", "purged"),
+    ("unlink", "snapshot.received"),
+];
+
+pub async fn crashes(run: &mut Run) -> Result {
+    run.disks = Disks::create(3, Kind::Xfs, Disk::create)?;
+    start(run).await?;
+    let steps = STEPS[2..9]
+        .iter()
+        .map(|step| (step, false))
+        .chain(STEPS.iter().map(|step| (step, true)));
+    for (&(call, file), installs) in steps {
+        let at = run.some_follower().await?;
+        let kill = SyscallFault::new(call, Effect::Kill).on(&run.cluster[at].store.join(file));
+        let crash = run.fault("crash", format!("{call} {file}, installing: {installs}"));
+        let mut traced = None;
+        if installs {
+            kill_one(run, at).await?;
+            leave_behind(run, at).await?;
+            run.cluster[at].launch = kill.launch();
+            run.cluster.spawn(at)?;
+            run.cluster[at].launch = Launch::default();
+        } else {
+            traced = Some(kill.inject(run.cluster[at].pid()?)?);
+        }
+        run.cluster.wait_end(at, PATIENCE).await?;
+        drop(traced);
+        run.disks[at].cut()?;
+        run.disks[at].power_on()?;
+        run.end(crash).await?;
+        is_back(run, at).await?;
+    }
+    Ok(())
+}
+
+pub async fn idle(run: &mut Run) -> Result {
+    start_with(
+        run,
+        small_segments(run)
+            .with("fileReservedTime", "0")
+            .with("diskMaxUsedSpaceRatio", "100")
+            .with("deleteWhen", &other_hour()?),
+    )
+    .await?;
+    run.wait_acknowledged(400).await?;
+    run.stop_load().await;
+    if let Some(committing) = run.committing.take() {
+        committing.stop().await;
+    }
+    let at = run.some_follower().await?;
+    let delete_expired = Frame::request(329);
+    run.cluster
+        .connect(at)
+        .await?
+        .call(delete_expired)
+        .await
+        .map_err(violated)?;
+    let has_one = |at| bounds(run, at).is_ok_and(|(first, last)| first == last);
+    wait_until(PATIENCE, async || {
+        (0..3).all(has_one).then_some(()).ok_or("old segments stay")
+    })
+    .await?;
+    kill_one(run, at).await?;
+    wipe(run, at)?;
+    run.cluster.spawn(at)?;
+    gets_snapshot(run, at).await?;
+    is_back(run, at).await
+}
+
+/// An hour of the day that this run does not reach.
+fn other_hour() -> Result<String> {
+    Ok(crate::cluster::tool("date", "-d 12hours +%H")
+        .output()?
+        .trim()
+        .to_owned())
+}
+
+pub async fn damaged(run: &mut Run) -> Result {
+    start(run).await?;
+    let at = run.some_follower().await?;
+    wait_until(PATIENCE, async || {
+        bounds(run, at)
+            .ok()
+            .filter(|bounds| bounds.0 > 0)
+            .ok_or("nothing is purged")
+    })
+    .await?;
+    run.stop_load().await;
+    sleep(secs(1)).await;
+    for copy in ["snapshot.0", "snapshot.1"] {
+        let down = run.inject(Fault::Kill(vec![at])).await?;
+        let store = &run.cluster[at].store;
+        let indexes = damage::files_ending(&store.join("log"), ".index")?;
+        let checkpoints = damage::files_ending(&store.join("checkpoint"), ".ckpt")?;
+        for path in [indexes, checkpoints, vec![store.join(copy)]].concat() {
+            damage::flip_bit(&path, 20, 1)?;
+        }
+        run.end(down).await?;
+        super::readback::read_all(run, at, "after the damage").await?;
+    }
+    Ok(())
+}
+
+pub async fn disk_ratios(run: &mut Run) -> Result {
+    run.disks = Disks::create(3, Kind::Xfs, Disk::create)?;
+    let setup = small_segments(run).with("diskReserveBytes", "4194304");
+    start_with(
+        run,
+        setup
+            .with("cleanFileForciblyEnable", "true")
+            .with("diskSpaceWarningLevelRatio", "90"),
+    )
+    .await?;
+    let leader = run.cluster.leader().await?;
+    let stat = rustix::fs::statvfs(run.disks[0].path()).map_err(invalid)?;
+    let percent = stat.f_blocks * stat.f_frsize / 100;
+    let fill = |run: &Run, at: usize, used: u64| {
+        run.disks[at]
+            .empty()
+            .and_then(|()| run.disks[at].fill((100 - used) * percent))
+    };
+    let one = run.fault_of_few("fill", "the leader's disk to 87 %");
+    fill(run, leader, 87)?;
+    sleep(secs(2)).await;
+    let first = bounds(run, leader)?.0;
+    run.require(first == 0, || {
+        format!("one full disk has deleted the log up to {first}")
+    });
+    drop(one);
+    let _all = run.fault("fill", "all disks to 87 %, then to 96 %");
+    (0..3).try_for_each(|at| fill(run, at, 87))?;
+    // More than the disks have left.
+    run.wait_acknowledged(15 * percent / 10_000).await?;
+    while run.acknowledged_in(secs(1)).await > 0 {
+        (0..3).try_for_each(|at| fill(run, at, 96))?;
+        sleep(secs(1)).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! Retention as clients see it, and with a master and its slave. Groups under faults are the scenarios' (rows O3 to O6).
+
+use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, Topic, decode_records};
+
+use crate::common::pair::{Pair, until};
+use crate::common::requests::min_offset;
+use crate::common::{Cluster, Setup};
+
+const KEYS: [(&str, &str); 3] = [
+    ("mappedFileSizeCommitLog", "1048576"),
+    ("fileReservedBytes", "1048576"),
+    ("cleanResourceInterval", "50"),
+];
+
+async fn send(to: &Connection, message: Message) -> Frame {
+    to.request(SendOptions::default().request(&message))
+        .await
+        .unwrap()
+}
+
+/// Sends until all that was there before is deleted.
+async fn displace(to: &Connection) {
+    until("the topic is there", async || {
+        to.create_topic(&Topic::new("bulk", 1)).await.is_ok()
+    })
+    .await;
+    let end = to.max_offset("bulk", 0).await.unwrap();
+    until("old messages are deleted", async || {
+        send(to, Message::new("bulk", 0, "k", vec![7; 300_000])).await;
+        min_offset(to, "bulk", 0).await.unwrap() > end + 4
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_that_wait_outlive_their_segments() {
+    let more = [
+        ("recallMessageEnable", "true"),
+        ("transactionTimeOut", "1"),
+        ("messageDelayLevel", "1h"),
+    ];
+    let setup = KEYS
+        .iter()
+        .chain(&more)
+        .fold(Setup::default(), |setup, (key, value)| {
+            setup.with(key, value)
+        });
+    let mut cluster = Cluster::start_with(Setup { nodes: 1, ..setup }).await;
+    cluster.create_topic("t", 1).await;
+    let to = cluster.connect_leader().await;
+    let message = |key| Message::new("t", 0, key, "body");
+    send(&to, message("plain")).await;
+    send(&to, message("half").half("producers")).await;
+    send(&to, message("delayed").with_property("DELAY", "1")).await;
+    let timer = send(
+        &to,
+        message("timer").with_property("TIMER_DELAY_SEC", "600"),
+    )
+    .await;
+    displace(&to).await;
+    displace(&to).await;
+    cluster.restart_with(0, "messageDelayLevel=1s").await;
+    let to = cluster.connect_leader().await;
+
+    let moved = to.pull(&Pull::new("g", "t", 0, 0)).await.unwrap();
+    assert_eq!((moved.code, moved.next, moved.min), (21, 1, 1));
+    let found = async |key| to.query_messages("t", key).await.unwrap().len();
+    assert_eq!((found("plain").await, found("timer").await), (0, 1));
+    to.call(timer.recall("t")).await.unwrap();
+    assert_eq!(found("timer").await, 0);
+    until("the delayed message comes", async || {
+        to.max_offset("t", 0).await == Ok(2)
+    })
+    .await;
+    to.heartbeat("client", &["producers"], &[]).await.unwrap();
+    let check = to
+        .server_request(std::time::Duration::from_secs(30))
+        .await
+        .unwrap();
+    assert_eq!(decode_records(check.body).unwrap()[0].key(), Some("half"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_master_that_was_away_for_longer_than_the_retention_follows_its_former_slave() {
+    let lines = KEYS.map(|(key, value)| format!("{key}={value}\n")).concat();
+    let mut pair = Pair::start(1, &lines).await;
+    pair.restart_with(1, &lines);
+    pair.until_filled(1).await;
+    displace(&pair.connect(0).await).await;
+    pair.kill(0);
+    pair.promote(1).await;
+    let master = pair.connect(1).await;
+    displace(&master).await;
+    displace(&master).await;
+    pair.spawn(0);
+    pair.until_said(0, "the log begins anew").await;
+    pair.until_filled(0).await;
+    let message = Message::new("bulk", 0, "k", "on both");
+    until("the slave confirms", async || {
+        send(&master, message.clone()).await.code == 0
+    })
+    .await;
+}
