@@ -18,6 +18,8 @@ pub struct Counts {
     pub stranded: u64,
     /// Times that no node could have a majority any more.
     pub majority_losses: u64,
+    /// Nodes that started again from a leader's snapshot.
+    pub snapshots: u64,
     pub entries: u64,
     pub pulled: u64,
     pub simulated_ms: u64,

@@ -59,6 +59,20 @@ pub fn is_done(running: &Running) -> bool {
 /// Compares what was sent with what a node has at the end.
 pub fn judge(running: &Running, signals: &Signals) -> Verdict {
     let invariant = "I-1 what is delayed comes once, and not before its time";
+    // Of what retention has deleted only the number is left.
+    if running.queue_bounds(WAITING.0, WAITING.1).0 > 0 {
+        let count = (0..QUEUES)
+            .map(|queue| running.queue_bounds(TOPIC, queue).1 as usize)
+            .sum();
+        let (most, least) = signals
+            .delayed()
+            .values()
+            .fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+        return match (least..=most).contains(&count) {
+            true => Ok(()),
+            false => broken(invariant, format!("{count} came of {least} to {most}")),
+        };
+    }
     let waited = stored(running, WAITING.0, WAITING.1)?;
     let mut delivered: BTreeMap<String, Vec<i64>> = BTreeMap::new();
     for queue in 0..QUEUES {

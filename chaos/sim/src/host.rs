@@ -180,7 +180,12 @@ fn config(plan: &Plan, node: Node, ips: &BTreeMap<Node, String>) -> Config {
         plan.election.1.as_millis(),
         plan.deduplication,
     );
-    broker::parse_config(&text)
+    let mut config = broker::parse_config(&text);
+    config.retention.bytes = plan.kept_bytes;
+    config.retention.interval /= 5;
+    // They go by the machine's time zone.
+    config.retention.delete_hours.clear();
+    config
 }
 
 fn group_config(plan: &Plan, config: &Config) -> GroupConfig {
@@ -227,6 +232,10 @@ pub async fn run(seat: Arc<Seat>) -> turmoil::Result {
                 () = seat.stop.notified() => {
                     group.shutdown().await;
                     seat.ended("told to stop".to_string(), true);
+                }
+                why = group.must_restart() => {
+                    group.shutdown().await;
+                    seat.ended(why.to_string(), true);
                 }
                 served = serve(broker) => seat.ended(format!("the client port: {served:?}"), false),
             }

@@ -37,6 +37,7 @@ pub fn judge(plan: &Plan, seats: &[Arc<Seat>], trace: &Trace, counts: &mut Count
     }
     let options = Options {
         deduplication: plan.deduplication,
+        retention: plan.kept_bytes.is_some(),
         // What was begun with a majority may be answered at any time: links hold answers, disks take their time.
         lease: Duration::MAX,
         ..Options::default()

@@ -28,6 +28,8 @@ pub struct Plan {
     /// Faults begin and end before this.
     pub safety_ms: u64,
     pub segment_bytes: u64,
+    /// Bytes of the log that retention keeps; `None`: all.
+    pub kept_bytes: Option<u64>,
     pub cache_bytes: usize,
     /// Of a message on the network, from and to.
     pub latency: (Duration, Duration),
@@ -105,11 +107,13 @@ impl Plan {
         let pace_to = *pick(&[1, 3, 10, 30], &mut rng);
         let heartbeat = *pick(&[30, 50], &mut rng);
         let body_to = *pick(&[120, 400, 3000], &mut rng);
+        let kept_bytes = seed.is_multiple_of(4).then_some(16 << 10);
         let mut plan = Plan {
             seed,
             nodes,
             safety_ms,
-            segment_bytes: *pick(&[16 << 10, 64 << 10, 256 << 10], &mut rng),
+            segment_bytes: kept_bytes.unwrap_or(*pick(&[16 << 10, 64 << 10, 256 << 10], &mut rng)),
+            kept_bytes,
             cache_bytes: *pick(&[4 << 10, 64 << 10, 1 << 20], &mut rng),
             latency: (Duration::ZERO, Duration::from_millis(latency_to)),
             disk_pace: (Duration::ZERO, Duration::from_millis(pace_to)),

@@ -45,7 +45,7 @@ pub fn repeat(seed: u64, seconds: u64) -> String {
 }
 
 /// What a hundred seeds must have seen to mean anything, by the names of [`Counts`]; far below what they see on average.
-const FLOORS: [(&str, u64); 16] = [
+const FLOORS: [(&str, u64); 17] = [
     ("crashes", 50),
     ("power_losses", 100),
     ("stops", 10),
@@ -55,6 +55,7 @@ const FLOORS: [(&str, u64); 16] = [
     ("ended_by_disk", 10),
     ("clock_jumps", 10),
     ("stranded", 30),
+    ("snapshots", 5),
     ("majority_losses", 50),
     ("leader_changes", 100),
     ("truncations", 5),

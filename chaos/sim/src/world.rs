@@ -285,7 +285,13 @@ impl World<'_> {
                 }
                 Process::Up | Process::Stopping => match ended {
                     None => {}
-                    Some((_, true)) => self.process_goes(&seat),
+                    Some((_, true)) => {
+                        if self.up(node) {
+                            self.counts.snapshots += 1;
+                            self.at(self.now_ms + RESTART_AFTER_MS, Due::Restart(node));
+                        }
+                        self.process_goes(&seat);
+                    }
                     Some((why, false)) if seat.disk.failed() > 0 => {
                         self.counts.ended_by_disk += 1;
                         self.trace

@@ -220,5 +220,4 @@ fn coverage(records: &[Record]) {
         sum(|c| c.refused),
         sum(|c| c.unknown)
     );
-    println!("          0 snapshots installed: nodes send none, they are filled from the log");
 }

@@ -343,7 +343,12 @@ impl Inbound for RaftInbound {
         })
     }
 
-    fn snapshot(&self, from: NodeId, part: SnapshotPart, bytes: Bytes) -> BoxFuture<'static, Result<u64, String>> {
+    fn snapshot(
+        &self,
+        from: NodeId,
+        part: SnapshotPart,
+        bytes: Bytes,
+    ) -> BoxFuture<'static, Result<u64, String>> {
         let install = self.install.clone();
         Box::pin(async move { install.receive(from, part, bytes).await })
     }

@@ -47,13 +47,15 @@ pub(super) async fn start(
     let us = identity(&config);
     let starting = Starting::new(&config, &us, &env);
     let log = open_repaired(&config, &env, &starting).await?;
-    check_vote(&config, &log).await?;
-    accept_empty_directory(&config, &log).await?;
     let mut repairing = JoinSet::new();
     if config.repairs {
         repairing.spawn(starting.repair_open(log.clone()));
     }
-    log.begin_at_snapshot().await.map_err(|source| OpenError::io(&config.dir, source))?;
+    log.begin_at_snapshot()
+        .await
+        .map_err(|source| OpenError::io(&config.dir, source))?;
+    check_vote(&config, &log).await?;
+    accept_empty_directory(&config, &log).await?;
     let tag = ConfigChecksum::of(&config.peers, &config.alike);
     if config.grows {
         only_vote::share(&config, &log, &us, &env).await?;

@@ -33,12 +33,6 @@ pub(crate) enum Kind {
     Membership,
 }
 
-/// The bytes of the entry that has this unchecked frame, unless both its kind and its length say that it is no membership.
-pub(crate) fn possible_membership(frame: &[u8]) -> Option<u64> {
-    let len = u32_at(frame, 8) as usize;
-    (frame[12] != Kind::Normal.code() || len <= 4096).then(|| framed(len))
-}
-
 impl Kind {
     fn code(self) -> u8 {
         match self {
@@ -85,6 +79,10 @@ impl Record {
 /// Framed length of a payload of `len` bytes.
 pub(crate) fn framed(len: usize) -> u64 {
     (FRAME_BYTES + len) as u64
+}
+
+pub(crate) fn unchecked_kind(frame: &[u8]) -> Option<Kind> {
+    Kind::of(frame[12])
 }
 
 /// The frame that goes in front of `record`'s payload. `group` is [`group_tag`].

@@ -356,19 +356,21 @@ impl Log {
 
     /// The newest membership in the log, or in its snapshot. Each begins a segment.
     pub async fn last_members(&self) -> io::Result<Option<Members>> {
-        let reader = self.reader();
-        let found = self.blocking(move || {
-            let mut segments = reader
-                .segments()
-                .into_iter()
-                .rev()
-                .filter(|(first, end)| first < end);
-            let found = segments.find_map(|(first, _)| reader.members_at(first).transpose());
-            found.transpose().map_err(io::Error::other)
+        let (reader, mut segments) = (self.reader(), lock(&self.shared.state).segments.clone());
+        let possible = self.blocking(move || {
+            segments.retain(|segment| !reader.begins_plainly(segment.header.first));
+            Ok(segments)
         });
-        Ok(found
-            .await?
-            .or(self.snapshot_mark().map(|mark| mark.members)))
+        for segment in possible.await?.iter().rev() {
+            let first = segment.header.first_index;
+            let entries = self.read_entries(first..first + 1, 0).await?;
+            if let Some(entry) = entries.first()
+                && entry.kind == codec::Kind::Membership
+            {
+                return Ok(codec::decode_members(&entry.payload));
+            }
+        }
+        Ok(self.snapshot_mark().map(|mark| mark.members))
     }
 
     /// Remembers what is committed. Recorded along with later writes, without waiting.

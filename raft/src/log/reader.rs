@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::codec::{Expected, FRAME_BYTES, Kind, decode_members, possible_membership};
+use super::codec::{self, Expected, FRAME_BYTES, Kind, decode_members};
 use super::recovery::beginning;
 use super::scan::{Scanner, Step};
 use super::segment::Segment;
@@ -273,13 +273,20 @@ impl LogReader {
         self.shared.suspects.repairs.load(Ordering::Relaxed)
     }
 
-    /// The membership that a segment begins with, if it does.
-    pub(super) fn members_at(&self, segment: Position) -> Result<Option<Members>, ReadError> {
-        let mut members = None;
-        if let Some(len) = possible_membership(&self.read(segment, FRAME_BYTES)?) {
-            self.scan(segment, segment + len, &mut |entry| members = entry.members)?;
-        }
-        Ok(members)
+    /// Whether a segment certainly begins with no membership. Reads a few KiB.
+    pub(super) fn begins_plainly(&self, segment: Position) -> bool {
+        const MEMBERSHIP_BYTES_MAX: u64 = 16 << 10;
+        let plain = || {
+            let frame = self.read(segment, FRAME_BYTES).ok()?;
+            let len = codec::decode_head(&frame, u64::MAX).ok()?.framed();
+            // Unchecked, but length and kind would both have to be wrong.
+            if len > MEMBERSHIP_BYTES_MAX {
+                return Some(codec::unchecked_kind(&frame)? == Kind::Normal);
+            }
+            let entry = codec::decode(&self.read(segment, len as usize).ok()?, self.shared.group);
+            Some(entry.ok()?.kind != Kind::Membership)
+        };
+        plain().unwrap_or(false)
     }
 
     /// The checkpoint that stands for the entries that were purged; `None` while none were. Waits for the disk.

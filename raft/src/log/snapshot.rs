@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::{Log, Shared, lock};
 use crate::env::Files;
-use crate::types::{AppliedMark, Checkpoint, EntryId};
+use crate::types::{AppliedMark, Checkpoint, EntryId, Members};
 
 const MAGIC: &[u8; 8] = b"QLSNAP1\n";
 const COPIES: [&str; 2] = ["snapshot.0", "snapshot.1"];
@@ -58,6 +58,14 @@ fn read(files: &dyn Files, path: &Path) -> io::Result<Option<Checkpoint>> {
     let (file, mut bytes) = (files.open(path, false)?, BytesMut::new());
     file.read_at(&mut bytes, file.len()? as usize, 0)?;
     Ok(decode(&bytes.freeze()))
+}
+
+/// The members by the snapshot of a log that need not be open.
+pub(super) fn members(files: &dyn Files, dir: &Path) -> Option<Members> {
+    let whole = COPIES
+        .iter()
+        .find_map(|name| read(files, &dir.join(name)).ok()?);
+    whole.map(|snapshot| snapshot.mark.members)
 }
 
 impl Shared {
@@ -179,7 +187,7 @@ impl Log {
             return Ok(true);
         }
         let log = self.clone();
-        let found = self.blocking(move || log.last_of_terms(id.index, id.index));
+        let found = self.read_repaired(move || log.last_of_terms(id.index, id.index));
         Ok(found.await? == [id])
     }
 }

@@ -92,7 +92,7 @@ impl Directory {
                 return Ok(codec::decode_members(&entry.payload));
             }
         }
-        Ok(None)
+        Ok(super::snapshot::members(&*self.files, &self.dir))
     }
 
     /// Takes the directory's lock to repair a segment. `None`: the file is none, or nothing says what was durable in it.

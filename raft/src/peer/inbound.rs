@@ -57,7 +57,6 @@ pub(crate) trait Inbound: Send + Sync + 'static {
         Box::pin(async { Err("this node follows no leader yet".to_string()) })
     }
 
-
     /// The entry at an index as the one before the others, which follow if they are wanted.
     fn entries(
         &self,

@@ -17,7 +17,7 @@ async fn start_with(run: &mut Run, setup: Setup) -> Result {
 async fn start(run: &mut Run) -> Result {
     start_with(
         run,
-        small_segments(run).with("fileReservedBytes", "4194304"),
+        small_segments(run).with("fileReservedBytes", "2097152"),
     )
     .await
 }
@@ -34,12 +34,25 @@ fn bounds(run: &Run, at: usize) -> Result<(u64, u64)> {
 /// Waits until the others have purged all that a node has which takes no entries.
 async fn leave_behind(run: &mut Run, at: usize) -> Result {
     // A node that stands still finds some more in its sockets.
-    let end = bounds(run, at)?.1 + (8 << 20);
+    let end = bounds(run, at)?.1
+        + if run.cluster[at].is_paused {
+            8 << 20
+        } else {
+            1 << 20
+        };
     let purged = |other: usize| bounds(run, other % 3).is_ok_and(|(first, _)| first > end);
     wait_until(2 * PATIENCE, async || {
         (purged(at + 1) && purged(at + 2))
             .then_some(())
             .ok_or("old segments stay")
+    })
+    .await
+}
+
+async fn is_purged(run: &Run, at: usize) -> Result {
+    wait_until(PATIENCE, async || match bounds(run, at) {
+        Ok((1.., _)) => Ok(()),
+        _ => Err("nothing is purged"),
     })
     .await
 }
@@ -190,13 +203,7 @@ fn other_hour() -> Result<String> {
 pub async fn damaged(run: &mut Run) -> Result {
     start(run).await?;
     let at = run.some_follower().await?;
-    wait_until(PATIENCE, async || {
-        bounds(run, at)
-            .ok()
-            .filter(|bounds| bounds.0 > 0)
-            .ok_or("nothing is purged")
-    })
-    .await?;
+    is_purged(run, at).await?;
     run.stop_load().await;
     sleep(secs(1)).await;
     for copy in ["snapshot.0", "snapshot.1"] {
@@ -241,8 +248,8 @@ pub async fn disk_ratios(run: &mut Run) -> Result {
     drop(one);
     let _all = run.fault("fill", "all disks to 87 %, then to 96 %");
     (0..3).try_for_each(|at| fill(run, at, 87))?;
-    // More than the disks have left.
-    run.wait_acknowledged(15 * percent / 10_000).await?;
+    is_purged(run, leader).await?;
+    run.wait_acknowledged(200).await?;
     while run.acknowledged_in(secs(1)).await > 0 {
         (0..3).try_for_each(|at| fill(run, at, 96))?;
         sleep(secs(1)).await;
