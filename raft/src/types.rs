@@ -238,6 +238,12 @@ pub struct Status {
     pub end_position: Position,
     /// Position after the last applied entry.
     pub applied_position: Position,
+    /// Position after the last durable entry.
+    pub durable_position: Position,
+    /// Bytes, as last looked at.
+    pub disk_free: u64,
+    /// The disk has no room for messages.
+    pub disk_full: bool,
     /// On a leader: time since a majority last answered.
     pub since_quorum: Option<Duration>,
     pub lease: Duration,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorumlog_raft::{ReplicaStatus, Role, Status, Weight};
 
 use super::node::Node;
+use super::report;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::route::{Audience, Need, Route};
 use crate::protocol::body::runtime_info;
@@ -19,7 +20,10 @@ pub const ROUTES: &[Route<Node>] = &[Route::read(
     "GET_BROKER_RUNTIME_INFO",
     Need::ThisNode,
     Audience::Admin,
-    |node, _| Box::pin(runtime_info_of(node)),
+    |node, request| match request.frame.header.ext.text(report::FIELD) {
+        Some(of) => Box::pin(report::answer(node, of)),
+        None => Box::pin(runtime_info_of(node)),
+    },
 )];
 
 async fn runtime_info_of(node: &Node) -> Result<Reply, Refusal> {

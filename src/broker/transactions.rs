@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::delivery::{self, Delivery, PIPELINE};
 use super::node::Node;
 use crate::cluster::client::Client;
+use crate::cluster::metrics::Event;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::route::{Audience, Prepared, Route};
@@ -44,6 +45,13 @@ const UNASKED_MAX_MS: i64 = 72 * 3_600_000;
 const PRODUCERS_BACK_WITHIN: Duration = Duration::from_secs(600);
 const IMMUNITY_MAX: Duration = Duration::from_millis(UNASKED_MAX_MS as u64);
 
+/// What is counted when the end of a transaction has been written.
+struct Ending {
+    event: Event,
+    topic: String,
+    begun_ms: i64,
+}
+
 async fn end(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let ext = &request.frame.header.ext;
     let commits = match ext.required_i32("commitOrRollback")? {
@@ -63,14 +71,28 @@ async fn end(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         .store
         .half(record.queue_offset())
         .ok_or_else(has_ended)?;
+    let ending = |event, write| {
+        let ending = Ending {
+            event,
+            topic: record.real_topic().to_string(),
+            begun_ms: record.store_ms(),
+        };
+        Ok(Prepared::Write(Write {
+            until_done: Some(Box::new(ending)),
+            ..write
+        }))
+    };
     if !commits {
-        return Ok(Command::RollBack(record.queue_offset()).into());
+        return ending(
+            Event::Rollback,
+            Command::RollBack(record.queue_offset()).into(),
+        );
     }
     let mut delivery = Delivery::of(&record);
     delivery.sys_flag |= SYS_FLAG_COMMIT;
     delivery.prepared_transaction_offset = record.physical_offset();
     push_checks(&mut delivery.properties, half.checks);
-    Ok(Prepared::Write(delivery.write(node, &message)))
+    ending(Event::Commit, delivery.write(node, &message))
 }
 
 /// The half message that all fields of the request agree on.
@@ -95,9 +117,21 @@ async fn half_message(node: &Node, request: &Request) -> Result<Bytes, Refusal> 
     Ok(message)
 }
 
-fn ended(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Result<Reply, Refusal> {
+fn ended(node: &Node, _: &Request, write: &Write, outcome: WriteOutcome) -> Result<Reply, Refusal> {
     match outcome {
         WriteOutcome::Stored { .. } | WriteOutcome::Command(CommandOutcome::Done) => {
+            let ending = write
+                .until_done
+                .as_ref()
+                .and_then(|kept| kept.downcast_ref::<Ending>());
+            if let Some((metrics, ending)) = node.cluster.figures.metrics.get().zip(ending) {
+                metrics.count(
+                    ending.event,
+                    &ending.topic,
+                    "",
+                    node.now_ms() - ending.begun_ms,
+                );
+            }
             Ok(Reply::new(response::SUCCESS))
         }
         WriteOutcome::NoSuchTopic | WriteOutcome::NoSuchQueue => Err(Refusal::Busy(

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, WireError, first_answer, resolve};
+use quorumlog_chaos::wire::{Connection, Frame, WireError, code, first_answer, resolve};
 
 use super::CliError;
+use crate::broker::health::GroupReport;
+use crate::broker::report;
 
 /// Where `quorumlog cluster` has the first node's name server.
 pub(super) const NAMESRV: &str = "127.0.0.1:9876";
@@ -74,6 +76,16 @@ pub(super) fn ask<T>(
     runtime
         .block_on(first_answer(&addresses, timeout, question))
         .map_err(failed)
+}
+
+/// The group as a node sees it.
+pub(super) fn group_report(address: &str, timeout: Duration) -> Result<GroupReport, AskError> {
+    ask(address, timeout, async |node| {
+        let reply = node
+            .call(Frame::request(code::RUNTIME_INFO).with(report::FIELD, "group"))
+            .await?;
+        serde_json::from_slice(&reply.body).map_err(|error| WireError::Malformed(error.to_string()))
+    })
 }
 
 /// Addresses of all nodes that a name server of the list knows, sorted.

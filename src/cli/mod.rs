@@ -3,11 +3,15 @@
 //! A command returns its exit code, or one sentence for the operator that says what is wrong and what helps.
 
 mod bench;
+mod bundle;
 mod client;
 mod cluster;
 mod config;
+mod doctor;
 mod drill;
 mod log;
+mod logging;
+mod manual;
 mod namesrv;
 mod node;
 mod promote;
@@ -20,7 +24,7 @@ mod table;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use tokio::runtime::{Builder, Runtime};
 
 /// What ends a command early: a sentence for the operator.
@@ -96,6 +100,18 @@ enum Command {
     /// Look into a node's files; only reads
     #[command(subcommand)]
     Log(LogCommand),
+    /// Check a node's configuration, disk, clock, limits, ports and peers, before its start or while it runs
+    Doctor(doctor::DoctorArgs),
+    /// Put a node's configuration (without secrets), logs, metrics and status into one archive, for whoever helps
+    Bundle(bundle::BundleArgs),
+    /// Print the manual page
+    Man {
+        /// Write a page for each command there instead, such as /usr/local/share/man/man1
+        #[arg(long)]
+        dir: Option<PathBuf>,
+    },
+    /// Print the script with which a shell completes commands and options
+    Completions { shell: clap_complete::Shell },
 }
 
 #[derive(Subcommand, Debug)]
@@ -143,6 +159,10 @@ impl Cli {
             Command::Query(args) => Ok(query::run(&args)),
             Command::Bench(command) => bench::run(command),
             Command::Drill(command) => drill::run(command),
+            Command::Doctor(args) => Ok(doctor::run(&args)),
+            Command::Bundle(args) => bundle::run(&args),
+            Command::Man { dir } => manual::man(Cli::command(), dir.as_deref()),
+            Command::Completions { shell } => manual::completions(Cli::command(), shell),
             Command::Log(LogCommand::Dump { place, messages }) => {
                 log::dump(&place.dir, place.force, messages)
             }

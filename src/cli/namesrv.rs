@@ -18,7 +18,7 @@ pub(super) struct NamesrvArgs {
 }
 
 pub(super) fn run(args: &NamesrvArgs) -> CliResult {
-    serve::start_logging();
+    super::logging::start(&Default::default())?;
     let mut warnings = Vec::new();
     let port = name_server_port(args.config.as_deref(), &mut warnings);
     let port = port.map_err(|error| CliError::new(error.to_string()))?;

@@ -1,6 +1,6 @@
 //! `quorumlog serve`: one node, from its configuration file to the last reply.
 
-use std::io::{IsTerminal, Read, Write};
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -16,14 +16,14 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 
 use super::node::{self, StartArgs};
-use super::{CliError, CliResult, runtime};
+use super::{CliError, CliResult, logging, runtime};
 use crate::broker::naming::BrokerName;
 use crate::broker::node::Node;
 use crate::cluster::request::Listener;
 use crate::cluster::router::Router;
 use crate::config::{CONTROLLERS_FILE, Config};
 use crate::server::listener::{self, BoundPort};
-use crate::server::registration;
+use crate::server::{registration, web};
 use crate::store::replace_file;
 
 #[derive(clap::Args, Debug)]
@@ -54,9 +54,7 @@ pub(super) const START_AGAIN: Signal = Signal::USR1;
 const CLIENTS_GO_WITHIN: Duration = Duration::from_millis(1500);
 
 pub(super) fn run(args: &ServeArgs) -> CliResult {
-    start_logging();
     abort_on_panic();
-    raise_descriptor_limit();
     let owner_of = |dir: &Path| identity_of(dir).map(|identity| identity.node);
     let name_servers = args.name_servers.iter();
     let more: String = name_servers
@@ -64,6 +62,8 @@ pub(super) fn run(args: &ServeArgs) -> CliResult {
         .collect();
     let config =
         Config::load(&args.config, &more, &owner_of).map_err(|e| CliError::new(e.to_string()))?;
+    logging::start(&config.log)?;
+    raise_descriptor_limit();
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
@@ -106,6 +106,10 @@ async fn serve(config: Config, args: &ServeArgs) -> Result<Ended, CliError> {
     let mut stop = Stop::new(args.with_parent)?;
     let mut again = receive(SignalKind::from_raw(START_AGAIN.as_raw()))?;
     let ports = bind(&config)?;
+    let site = match &config.web {
+        Some(keys) => web::open(keys).await.map_err(CliError::new)?,
+        None => None,
+    };
     let router = tokio::select! {
         started = node::start(config, &args.start) => started?,
         // A long log takes its time.
@@ -115,6 +119,9 @@ async fn serve(config: Config, args: &ServeArgs) -> Result<Ended, CliError> {
         }
         _ = again.recv() => return Ok(Ended::Again),
     };
+    if let Some(site) = site {
+        site.show(&router.node);
+    }
     let mut listeners = JoinSet::new();
     for (port, listener) in ports {
         let socket = match port.listen() {
@@ -198,9 +205,8 @@ fn serving_line(config: &Config) -> String {
     )
 }
 
-/// Binds all ports before anything is started, so that one that is open already changes nothing. They open when the
-/// node can answer.
-fn bind(config: &Config) -> Result<Vec<(BoundPort, Listener)>, CliError> {
+/// The ports for clients, with their keys.
+pub(super) fn ports(config: &Config) -> Vec<(&'static str, u16, Listener)> {
     let mut ports = vec![("listenPort", config.listen_port, Listener::Broker)];
     if config.write_fronts {
         ports.push(("writeFrontPort", config.front_port, Listener::WriteFront));
@@ -212,8 +218,14 @@ fn bind(config: &Config) -> Result<Vec<(BoundPort, Listener)>, CliError> {
             Listener::NameServer,
         ));
     }
+    ports
+}
+
+/// Binds all ports before anything is started, so that one that is open already changes nothing. They open when the
+/// node can answer.
+fn bind(config: &Config) -> Result<Vec<(BoundPort, Listener)>, CliError> {
     let mut bound = Vec::new();
-    for (key, port, listener) in ports {
+    for (key, port, listener) in ports(config) {
         let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
         bound.push((
             listener::bind(address, key).map_err(CliError::new)?,
@@ -263,7 +275,7 @@ fn keep_controllers(config: &Config) -> Result<(), CliError> {
 }
 
 /// Whether RocketMQ keeps its messages here. A directory that has a `node.id` is a node's of ours.
-fn holds_rocketmq(dir: &Path) -> bool {
+pub(super) fn holds_rocketmq(dir: &Path) -> bool {
     // One that is missing is made, and one that cannot be read fails where it is written.
     let Ok(mut entries) = std::fs::read_dir(dir) else {
         return false;
@@ -336,23 +348,6 @@ fn watch_parent(gone: tokio::sync::oneshot::Sender<()>) {
 pub(super) fn say(mut to: impl Write, line: &str) {
     let written = writeln!(to, "{line}");
     drop(written);
-}
-
-/// Logs go to standard error; `RUST_LOG` decides how much. openraft is silent unless asked for: what an
-/// operator must know of it, a dead core above all, is said by our own lines.
-pub(super) fn start_logging() {
-    let filter = tracing_subscriber::EnvFilter::try_from_default_env()
-        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info,openraft=off"));
-    let started = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_target(false)
-        .with_ansi(std::io::stderr().is_terminal())
-        .with_writer(std::io::stderr)
-        // Would be told to the same standard error, with a panic where that fails.
-        .log_internal_errors(false)
-        .try_init();
-    // Only a second subscriber in one process can fail, and then the first one logs.
-    drop(started);
 }
 
 /// A panic anywhere ends the process: a node that lost a task must not look alive.

@@ -88,12 +88,24 @@ pub(super) fn run(args: &StatusArgs) -> CliResult {
             .map_err(|e| CliError::new(format!("the status cannot be written as JSON: {e}")))?;
         println!("{text}");
     } else {
-        print!("{}", render(&nodes));
+        print!("{}\n\n{}", sentence(&nodes), render(&nodes));
     }
     Ok(match leader(&nodes).is_some_and(has_majority) {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
     })
+}
+
+/// The group's health in the words of its leader, or else of any node.
+fn sentence(nodes: &[NodeStatus]) -> String {
+    let answering = nodes.iter().filter(|node| node.figures.is_some());
+    let Some(node) = answering.min_by_key(|node| node.figures.as_ref() != leader(nodes)) else {
+        return "unavailable: no node answers. Start them, or check the addresses.".to_string();
+    };
+    match client::group_report(&node.address, TIMEOUT) {
+        Ok(group) => group.health.to_string(),
+        Err(error) => format!("unknown: {error}. Ask again."),
+    }
 }
 
 /// Nodes that others know of and that were not asked, sorted.

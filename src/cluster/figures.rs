@@ -1,12 +1,18 @@
 //! What operators watch all the time: how long nobody could write, and what senders were told.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use quorumlog_raft::View;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, sleep};
 
+use super::metrics::{Call, Metrics};
+use super::refusal::Refusal;
+use super::request::{NO_CLIENT, Request};
 use crate::protocol::codes::response;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -20,11 +26,37 @@ const CODES: [i32; 5] = [
     response::RPC_TIME_OUT,
 ];
 
+/// The one reason that is no refusal: such a send may appear.
+pub const UNKNOWN: &str = "unknown";
+const REASONS: [&str; 5] = [
+    "in_sync_replicas_not_enough",
+    "disk_full",
+    "busy",
+    "invalid",
+    UNKNOWN,
+];
+const WHY_CHARS_MAX: usize = 300;
+
+/// The sends that failed for one reason.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Refused {
+    pub reason: String,
+    pub count: u64,
+    /// Of the last one: what its sender was told, and how long ago.
+    pub why: Option<String>,
+    pub age_ms: Option<u64>,
+}
+
 /// Since this process began.
 #[derive(Default)]
 pub struct Figures {
     unwritable_ms: AtomicU64,
     results: [AtomicU64; CODES.len() + 1],
+    refused: [AtomicU64; REASONS.len()],
+    last_refused: [Mutex<Option<(Instant, String)>>; REASONS.len()],
+    leader_changes: AtomicU64,
+    /// Set where somebody can ask for them.
+    pub metrics: OnceLock<Metrics>,
 }
 
 impl Figures {
@@ -33,6 +65,61 @@ impl Figures {
         let at = CODES.iter().position(|known| *known == code);
         let count = &self.results[at.unwrap_or(CODES.len())];
         count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// This node has served a request. `hold`: how long its client lets it be held.
+    pub(super) fn answered(&self, request: &Request, hold: fn(&Request) -> Duration, code: i32) {
+        if let Some(metrics) = self.metrics.get()
+            && request.client_address != NO_CLIENT
+        {
+            let header = &request.frame.header;
+            let call = Call {
+                request: header.code,
+                response: code,
+                long_polling: !hold(request).is_zero(),
+                one_way: header.is_oneway(),
+            };
+            metrics.answered(call, request.arrived);
+        }
+    }
+
+    /// A send has failed at this node.
+    pub(super) fn refused(&self, refusal: &Refusal) {
+        let at = match refusal {
+            Refusal::NoQuorum(_) | Refusal::NotLeader { .. } => 0,
+            Refusal::DiskFull { .. } | Refusal::ReplicasFull => 1,
+            Refusal::Busy(_) => 2,
+            Refusal::Invalid { .. } | Refusal::NotHere(_) | Refusal::TooLarge { .. } => 3,
+            Refusal::Unknown(_) => 4,
+        };
+        self.refused[at].fetch_add(1, Ordering::Relaxed);
+        // Nobody waits for it: one example is as good as another.
+        if let Ok(mut last) = self.last_refused[at].try_lock() {
+            *last = Some((
+                Instant::now(),
+                refusal.to_string().chars().take(WHY_CHARS_MAX).collect(),
+            ));
+        }
+    }
+
+    pub fn refusals(&self) -> Vec<Refused> {
+        let of = |at: usize| {
+            let last = self.last_refused[at]
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            let (when, why) = last.clone().unzip();
+            Refused {
+                reason: REASONS[at].to_string(),
+                count: self.refused[at].load(Ordering::Relaxed),
+                why,
+                age_ms: when.map(|when| when.elapsed().as_millis() as u64),
+            }
+        };
+        (0..REASONS.len()).map(of).collect()
+    }
+
+    pub fn leader_changes(&self) -> u64 {
+        self.leader_changes.load(Ordering::Relaxed)
     }
 
     /// For how long the group took no messages, as far as this node could tell.
@@ -58,9 +145,14 @@ impl Figures {
     }
 }
 
-/// Counts the time without writes. Runs until the process ends.
-pub(super) async fn watch(figures: Arc<Figures>, can_write: impl Fn() -> bool) {
+/// Counts the time without writes, and the changes of the leader. Runs until the process ends.
+pub(super) async fn watch(
+    figures: Arc<Figures>,
+    view: Receiver<View>,
+    can_write: impl Fn() -> bool,
+) {
     let mut last = Instant::now();
+    let mut led = None;
     loop {
         sleep(LOOK_EVERY).await;
         let now = Instant::now();
@@ -69,5 +161,9 @@ pub(super) async fn watch(figures: Arc<Figures>, can_write: impl Fn() -> bool) {
             figures.unwritable_ms.fetch_add(ms, Ordering::Relaxed);
         }
         last = now;
+        let leader = view.borrow().last_leader;
+        if std::mem::replace(&mut led, leader).is_some_and(|before| Some(before) != leader) {
+            figures.leader_changes.fetch_add(1, Ordering::Relaxed);
+        }
     }
 }

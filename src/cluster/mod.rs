@@ -11,6 +11,7 @@ mod decision;
 pub mod figures;
 mod forwarding;
 pub mod joining;
+pub mod metrics;
 pub mod peer_slot;
 pub mod proposer;
 pub mod refusal;
@@ -112,7 +113,11 @@ impl Cluster {
         tokio::spawn(watch_freshness(cluster.clone(), outdated));
         let watched = cluster.clone();
         let can_write = move || watched.can_write();
-        tokio::spawn(figures::watch(cluster.figures.clone(), can_write));
+        tokio::spawn(figures::watch(
+            cluster.figures.clone(),
+            cluster.group.view(),
+            can_write,
+        ));
         cluster
     }
 
@@ -125,13 +130,17 @@ impl Cluster {
         self.gate(weight).is_ok()
     }
 
+    /// Why this node takes no ordinary send now.
+    pub fn takes_sends(&self) -> Result<(), Refusal> {
+        self.gate(Weight::Messages)?;
+        self.acks.check().map_err(|(refusal, _)| refusal)
+    }
+
     /// Whether somebody takes messages now, as far as this node knows.
-    fn can_write(&self) -> bool {
+    pub fn can_write(&self) -> bool {
         let leader = self.group.view().borrow().leader;
         match leader {
-            Some(leader) if leader == self.node() => {
-                self.takes(Weight::Messages) && self.acks.check().is_ok()
-            }
+            Some(leader) if leader == self.node() => self.takes_sends().is_ok(),
             Some(leader) => !self.group.silent(Duration::from_nanos(1)).contains(&leader),
             None => false,
         }

@@ -4,10 +4,11 @@
 //! gathers, bounded in bytes, writes and entries in flight.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use prometheus::Histogram;
 use quorumlog_raft::group::MAX_PAYLOAD_BYTES;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{Done, Group, ProposeError, Weight};
@@ -85,6 +86,7 @@ struct Shared {
     queue: Mutex<Queue>,
     /// Wakes the driver: a batch began, or a place in flight is free.
     driver: Notify,
+    commits: OnceLock<Histogram>,
     /// The next entry finds that another node leads.
     #[cfg(test)]
     loses_lead: std::sync::atomic::AtomicBool,
@@ -181,11 +183,17 @@ impl Proposer {
             acks,
             queue: Mutex::new(Queue::default()),
             driver: Notify::new(),
+            commits: OnceLock::new(),
             #[cfg(test)]
             loses_lead: Default::default(),
         });
         tokio::spawn(drive(shared.clone()));
         Proposer { shared }
+    }
+
+    /// From now on the seconds from each entry's proposal to its result go there.
+    pub fn time_commits(&self, seconds: &Histogram) {
+        self.shared.commits.get_or_init(|| seconds.clone());
     }
 
     /// Puts a write into the gathering entry, and calls `done` exactly once: with the outcome, or with why there is none. A
@@ -361,7 +369,8 @@ async fn drive(shared: Arc<Shared>) {
             continue;
         }
         let (deadline, weight) = (batch.first_deadline(), batch.weight());
-        let proposed = match deadline <= Instant::now() {
+        let begun = Instant::now();
+        let proposed = match deadline <= begun {
             true => None,
             false => timeout_at(deadline, shared.log.propose(batch.payload, weight))
                 .await
@@ -369,7 +378,7 @@ async fn drive(shared: Arc<Shared>) {
         };
         match proposed {
             Some(Ok(outcome)) => {
-                tokio::spawn(settle(shared.clone(), outcome, batch.writes));
+                tokio::spawn(settle(shared.clone(), outcome, batch.writes, begun));
             }
             Some(Err(error)) => {
                 shared.lock().in_flight -= 1;
@@ -411,7 +420,7 @@ fn fail(writes: Vec<Queued>, error: &Refusal) {
 
 /// Waits for the result of one entry and hands out the outcomes of its writes. A write whose deadline passes
 /// before is told that its outcome is unknown; the entry keeps its place in flight until it is settled.
-async fn settle(shared: Arc<Shared>, mut outcome: Outcome, writes: Vec<Queued>) {
+async fn settle(shared: Arc<Shared>, mut outcome: Outcome, writes: Vec<Queued>, begun: Instant) {
     let mut writes: Vec<Option<Queued>> = writes.into_iter().map(Some).collect();
     let result = loop {
         let deadline = writes.iter().flatten().map(|write| write.deadline).min();
@@ -440,6 +449,9 @@ async fn settle(shared: Arc<Shared>, mut outcome: Outcome, writes: Vec<Queued>) 
         Ok(done) => done,
         Err(error) => return fail(writes.into_iter().flatten().collect(), &error.into()),
     };
+    if let Some(commits) = shared.commits.get() {
+        commits.observe(begun.elapsed().as_secs_f64());
+    }
     let Some(acks) = &shared.acks else {
         return deliver(&done.result, writes, Acknowledged::Fully);
     };

@@ -1,6 +1,6 @@
 //! A request on its way through the node, and where its reply goes.
 
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,9 @@ use crate::store::SendId;
 pub const REPLY_WITHIN: Duration = Duration::from_millis(2600);
 /// Longest time that a request is held, whatever it asks for: clients give up after 30 s.
 pub const HOLD_MAX: Duration = Duration::from_secs(30);
+
+/// The client's address of what nodes ask of one another for themselves.
+pub const NO_CLIENT: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
 
 /// The port that a request came in at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -525,6 +525,9 @@ impl<N: Send + Sync> Pending<N> {
             }) => {
                 // What was applied is certain, whoever took the write before.
                 self.request.is_retry = false;
+                if let Some(metrics) = self.router.cluster.figures.metrics.get() {
+                    metrics.written(write, &outcome);
+                }
                 let reply = match outcome {
                     WriteOutcome::TooLate => Err(no_leader()),
                     WriteOutcome::Settled => Err(Refusal::Unknown("its session has ended".into())),
@@ -647,6 +650,10 @@ impl<N: Send + Sync> Pending<N> {
             true if refusal.is_definite() => Refusal::Unknown(refusal.to_string()),
             _ => refusal,
         });
+        let figures = &self.router.cluster.figures;
+        if let (Need::Write(Weight::Messages), Err(refusal)) = (self.route.need, &reply) {
+            figures.refused(refusal);
+        }
         let reply = match reply {
             Ok(reply) => Some(reply),
             // The node that the client talks to looks for the next leader, and words a refusal for this client.
@@ -658,10 +665,11 @@ impl<N: Send + Sync> Pending<N> {
             Err(refusal) => (self.route.refuse)(&self.router.node, &self.request, refusal),
         };
         if let (Need::Write(Weight::Messages), Some(reply)) = (self.route.need, &reply) {
-            self.router.cluster.figures.told(reply.code);
+            figures.told(reply.code);
         }
         match reply {
             Some(reply) => {
+                figures.answered(&self.request, self.route.hold, reply.code);
                 let opaque = self.request.frame.header.opaque;
                 self.reply_to.send(reply.answering(opaque));
             }

@@ -47,6 +47,17 @@ pub(super) const READ: &[&str] = &[
     "accessMessageInMemoryMaxRatio",
     "autoCreateTopicEnable",
     "autoCreateSubscriptionGroup",
+    "metricsExporterType",
+    "metricsPromExporterHost",
+    "metricsPromExporterPort",
+    "metricsLabel",
+    "metricsTopicsMax",
+    "webHostNames",
+    "drillReportDir",
+    "logFile",
+    "logFileMaxBytes",
+    "logFileCount",
+    "logFormat",
     "rejectTransactionMessage",
     "transactionTimeOut",
     "transactionCheckInterval",
@@ -97,6 +108,7 @@ const FAST_FAILURE: &str =
     "writes are refused before they are proposed when there is no lease; queues are bounded";
 const NAMING: &str = "the node registers every 30 s, and at once when something changes";
 const POP: &str = "what is popped is part of the replicated state: there are no revive queues";
+const SCRAPED: &str = "metrics are not pushed: scrape /metrics";
 const TIMER: &str = "there is no timer wheel: each timer message is delivered at its own time";
 
 /// RocketMQ's keys that have no effect here, with the reason an operator gets to read.
@@ -313,14 +325,9 @@ pub(super) const NO_EFFECT: &[(&str, &str)] = &[
         "maxTransferBytesOnMessageInMemory",
         "pulls are bounded in bytes by the server",
     ),
-    (
-        "metricsExporterType",
-        "metrics are not exported yet; see `quorumlog status`",
-    ),
-    (
-        "metricsPromExporterPort",
-        "metrics are not exported yet; see `quorumlog status`",
-    ),
+    ("metricsGrpcExporterTarget", SCRAPED),
+    ("metricsGrpcExporterHeader", SCRAPED),
+    ("metricsInDelta", SCRAPED),
 ];
 
 /// Why RocketMQ's key `key` has no effect here, if it is one of those.
@@ -329,6 +336,21 @@ pub(super) fn no_effect(key: &str) -> Option<&'static str> {
         .iter()
         .find(|(name, _)| *name == key)
         .map(|(_, reason)| *reason)
+}
+
+/// Whether its value may be a password or the like.
+pub(super) fn is_secret(key: &str) -> bool {
+    let key = key.to_ascii_lowercase();
+    let words = [
+        "passw",
+        "secret",
+        "token",
+        "credential",
+        "accesskey",
+        "header",
+        "user",
+    ];
+    words.iter().any(|word| key.contains(word))
 }
 
 /// The key that was probably meant by an unknown one: the nearest of all names, if it is near.

@@ -8,6 +8,7 @@ mod controller;
 mod group;
 mod keys;
 mod kinds;
+mod operations;
 mod pair;
 mod promises;
 mod properties;
@@ -26,6 +27,7 @@ pub use acks::{AckPolicy, Copies, ReplicaKeys};
 pub use controller::{KEPT as CONTROLLERS_FILE, OwnerOf, voters as controller_voters};
 pub use group::check_address;
 pub use kinds::{TimerKeys, TransactionKeys};
+pub use operations::{LogKeys, WebKeys, without_secrets};
 pub use pair::Part;
 use promises::Shape;
 use read::Source;
@@ -98,6 +100,9 @@ pub struct Config {
     pub message_bytes_max: usize,
     /// `messageDelayLevel`, default RocketMQ's 18 levels.
     pub delay_levels: Vec<Duration>,
+    /// `None` with `metricsExporterType=DISABLE`.
+    pub web: Option<WebKeys>,
+    pub log: LogKeys,
     pub transactions: TransactionKeys,
     pub timers: TimerKeys,
     pub retention: RetentionKeys,
@@ -274,6 +279,8 @@ impl Config {
                 .unwrap_or(8) as u32,
             message_bytes_max: message_bytes_max as usize,
             delay_levels: delay_levels(&source)?,
+            web: operations::web(&source, &mut warnings)?,
+            log: operations::log(&source)?,
             transactions: kinds::transactions(&source)?,
             timers: kinds::timers(&source)?,
             retention: retention::read(&source)?,

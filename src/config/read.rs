@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::ConfigError;
+use super::keys::is_secret;
 use super::properties::{self, Property};
 
 /// The properties of one file, the last of each name.
@@ -68,6 +69,7 @@ impl<'a> Source<'a> {
     /// A warning about a key that is in the file.
     pub fn warn(&self, key: &str, text: &str) -> String {
         match self.values.get(key) {
+            Some(p) if is_secret(key) => format!("{}:{}: {key} {text}", self.file, p.line),
             Some(p) => format!("{}:{}: {key}={} {text}", self.file, p.line, p.value),
             None => format!("{}: {key} {text}", self.file),
         }

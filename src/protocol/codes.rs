@@ -100,4 +100,18 @@ pub mod response {
     pub const CONSUME_MSG_TIMEOUT: i32 = 207;
     pub const CONTROLLER_INVALID_CLEAN_BROKER_METADATA: i32 = 2009;
     pub const CONTROLLER_ELECT_MASTER_FAILED: i32 = 2012;
+
+    /// RocketMQ's name of a code that producers and consumers get.
+    pub fn name(code: i32) -> Option<&'static str> {
+        macro_rules! among {
+            ($($name:ident)*) => { match code { $($name => Some(stringify!($name)),)* _ => None } };
+        }
+        among! {
+            RPC_TIME_OUT SUCCESS SYSTEM_ERROR SYSTEM_BUSY SLAVE_NOT_AVAILABLE FLUSH_SLAVE_TIMEOUT MESSAGE_ILLEGAL
+            SERVICE_NOT_AVAILABLE NO_PERMISSION TOPIC_NOT_EXIST PULL_NOT_FOUND PULL_RETRY_IMMEDIATELY
+            PULL_OFFSET_MOVED QUERY_NOT_FOUND SUBSCRIPTION_PARSE_FAILED SUBSCRIPTION_NOT_EXIST
+            SUBSCRIPTION_NOT_LATEST SUBSCRIPTION_GROUP_NOT_EXIST INVALID_PARAMETER NO_MESSAGE POLLING_FULL
+            POLLING_TIMEOUT ILLEGAL_OPERATION
+        }
+    }
 }

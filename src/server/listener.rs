@@ -45,7 +45,7 @@ pub(super) const LIMITS: Limits = Limits {
 };
 
 const BACKLOG: u32 = 1024;
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Of the files that this process may have open, clients leave a quarter, or this many, to the node itself: a
 /// log that cannot open its next segment ends the node.
 const RESERVED_DESCRIPTORS_MAX: u64 = 256;
@@ -165,7 +165,7 @@ pub(super) async fn serve_with(listener: TcpListener, handler: Arc<dyn Handler>,
                 continue;
             }
         };
-        if !may_keep(stream.as_fd().as_raw_fd(), descriptor_limit()) {
+        if !leaves_descriptors(&stream) {
             if let Some(more) = ACCEPT_LINES.line() {
                 tracing::warn!(%peer, more, "rejecting connection: the limit of open files (ulimit -n) is reached, the rest is reserved for the log");
             }
@@ -195,6 +195,11 @@ pub(super) async fn serve_with(listener: TcpListener, handler: Arc<dyn Handler>,
     drop(listener);
     let all = u32::try_from(limits.connections_max).unwrap_or(u32::MAX);
     let _ = places.acquire_many(all).await;
+}
+
+/// Whether the node has enough descriptors for itself although this connection stays.
+pub(super) fn leaves_descriptors(stream: &impl AsFd) -> bool {
+    may_keep(stream.as_fd().as_raw_fd(), descriptor_limit())
 }
 
 /// How many files this process may have open; `None`: any number.

@@ -13,6 +13,7 @@ pub mod name_server;
 mod partial_frames;
 mod read;
 pub mod registration;
+pub mod web;
 mod write;
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use super::codec;
 use super::command::Command;
+use super::counts::Kind;
 use super::dedup::{Key, KeyOf, StoredAt};
 use super::entry::{OutcomeWriter, WriteOutcome};
 use super::keys::Keys;
@@ -89,9 +90,25 @@ impl State {
         if !is_next {
             return Ok(WriteOutcome::NotNext);
         }
+        let (topic, length) = (record.record.topic(), record.record.len() as u32);
         let outcome = self.send(false, std::iter::once(Ok(record)), context)?;
         // Where topic or queue is gone the message goes on waiting: the leader finds another place for it.
         let is_stored = matches!(outcome, WriteOutcome::Stored { .. });
+        if is_stored
+            && self.counts
+            && let Some(topic) = self.topics.by_name_mut(topic)
+        {
+            let kind = match waiting {
+                Waiting::Delayed { .. } => Kind::Delayed,
+                Waiting::Timer(_) => Kind::Timer,
+                Waiting::Half(_) => Kind::Transaction,
+            };
+            topic
+                .delivered
+                .entry(kind)
+                .or_default()
+                .add(std::iter::once(length));
+        }
         if is_stored || sabotage::on(Sabotage::DueDropped) {
             self.end_waiting(waiting);
         }

@@ -43,7 +43,23 @@ pub struct Stored {
     pub sizes: [u64; SIZE_BOUNDS.len() + 1],
 }
 
+/// How a message came into its topic: at once, or after it had waited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    Plain,
+    Delayed,
+    Timer,
+    Transaction,
+}
+
 impl Stored {
+    pub(super) fn without(self, part: &Stored) -> Stored {
+        Stored {
+            count: self.count.since(part.count),
+            sizes: std::array::from_fn(|at| self.sizes[at] - part.sizes[at]),
+        }
+    }
+
     /// Counts the records of one send.
     pub(super) fn add(&mut self, lengths: impl Iterator<Item = u32>) {
         self.count.times += 1;

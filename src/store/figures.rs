@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Store;
-use super::counts::Stored;
+use super::counts::{Kind, Stored};
 use super::queue::Queue;
 use super::state::{State, Topic};
+use crate::protocol::names::is_waiting_topic;
 
 /// Where a consumer group stands in one queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +85,41 @@ impl Store {
         drop(state);
         stored.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         stored
+    }
+
+    /// Each message once: one that waits counts when it is delivered.
+    pub fn stored_by_kind(&self) -> Vec<(Arc<str>, Kind, Stored)> {
+        let mut all = Vec::new();
+        for topic in self
+            .shared
+            .read()
+            .topics
+            .iter()
+            .filter(|topic| !is_waiting_topic(&topic.name))
+        {
+            let plain = topic.delivered.values().fold(topic.stored, Stored::without);
+            let kinds = topic.delivered.iter().chain([(&Kind::Plain, &plain)]);
+            let kinds = kinds.filter(|(_, stored)| stored.count.messages > 0);
+            all.extend(kinds.map(|(kind, stored)| (topic.name.clone(), *kind, *stored)));
+        }
+        all
+    }
+
+    /// All topics, with how many messages each keeps.
+    pub fn topic_sizes(&self) -> Vec<(Arc<str>, i64)> {
+        let size = |topic: &Topic| {
+            let kept = topic
+                .queues
+                .values()
+                .map(|queue| queue.count_from(queue.min));
+            (topic.name.clone(), kept.sum())
+        };
+        self.shared.read().topics.iter().map(size).collect()
+    }
+
+    pub fn topic_and_group_count(&self) -> (usize, usize) {
+        let state = self.shared.read();
+        (state.topics.iter().count(), state.small.groups.len())
     }
 
     pub fn stored_in(&self, topic: &str) -> Stored {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::changes::Changes;
 use super::command::{GroupConfig, NodeInfo, QueueId, RequestMode, TopicConfig};
-use super::counts::Stored;
+use super::counts::{Kind, Stored};
 use super::dedup::Window;
 use super::index_file::SealedContent;
 use super::keys::Keys;
@@ -35,6 +35,8 @@ pub(super) struct Topic {
     /// Queues that hold a message or did.
     pub queues: BTreeMap<i32, Queue>,
     pub stored: Stored,
+    /// The parts of `stored` that had waited.
+    pub delivered: BTreeMap<Kind, Stored>,
 }
 
 impl Topic {
@@ -49,6 +51,7 @@ impl Topic {
             incarnation,
             queues: BTreeMap::new(),
             stored: Stored::default(),
+            delivered: BTreeMap::new(),
         }
     }
 

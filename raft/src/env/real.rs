@@ -6,8 +6,8 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
@@ -22,6 +22,13 @@ use super::{
 
 /// Buffers of one `pwritev`; the kernel's own bound (`IOV_MAX`).
 const MAX_BUFFERS: usize = 1024;
+
+static SYNC_TIMES: OnceLock<Box<dyn Fn(Duration) + Send + Sync>> = OnceLock::new();
+
+/// From now on `tell` hears how long each sync of a file took, in this whole process. Only the first one counts.
+pub fn time_syncs(tell: impl Fn(Duration) + Send + Sync + 'static) {
+    SYNC_TIMES.get_or_init(|| Box::new(tell));
+}
 
 pub(super) fn env() -> Env {
     Env {
@@ -122,7 +129,12 @@ impl LogFile for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        let begun = Instant::now();
+        self.0.sync_data()?;
+        if let Some(tell) = SYNC_TIMES.get() {
+            tell(begun.elapsed());
+        }
+        Ok(())
     }
 
     fn forget_cached(&self) -> io::Result<()> {

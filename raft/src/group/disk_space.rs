@@ -115,6 +115,10 @@ impl DiskSpace {
         term <= self.transfer_term.load(Ordering::Acquire)
     }
 
+    pub fn free(&self) -> u64 {
+        self.disk.borrow().free
+    }
+
     /// The heaviest entries that this node has room for.
     pub fn accepts(&self) -> Option<Weight> {
         // Without a next segment: others may have more under way for this one.

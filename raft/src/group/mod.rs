@@ -403,6 +403,9 @@ impl Group {
             first_position: inner.log.reader().first_position(),
             end_position: inner.log.end_position(),
             applied_position: applied.position,
+            durable_position: inner.log.durable_position(),
+            disk_free: inner.disk_space.free(),
+            disk_full: inner.disk_space.accepts() < Some(Weight::Messages),
             since_quorum: match (role_state.role, role_state.voters.len()) {
                 (Role::Leader, 1) => Some(Duration::ZERO),
                 (Role::Leader, _) => {

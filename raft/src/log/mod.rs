@@ -263,6 +263,10 @@ impl Log {
         lock(&self.shared.state).last
     }
 
+    pub fn durable_position(&self) -> Position {
+        lock(&self.shared.state).durable_end
+    }
+
     /// The last entry that is durable here.
     pub fn durable(&self) -> Option<EntryId> {
         lock(&self.shared.state).durable

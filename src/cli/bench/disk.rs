@@ -72,6 +72,14 @@ fn text(report: &DiskReport) -> String {
     )
 }
 
+/// Of small synced appends to a file.
+pub fn sync_p99(file: &File, limit: Duration) -> std::io::Result<Duration> {
+    let appended = synced_writes(file, APPEND_BYTES, limit)?;
+    Ok(Duration::from_micros(
+        appended.micros.value_at_quantile(0.99),
+    ))
+}
+
 struct Measured {
     micros: Histogram<u64>,
     seconds: f64,

@@ -30,6 +30,7 @@ pub(super) struct Plan {
     pub in_flight: usize,
     pub born_ms: i64,
     pub timers: bool,
+    pub topics_each: Option<u32>,
     pub measure_from: Instant,
     pub measure_until: Instant,
 }
@@ -121,10 +122,14 @@ async fn one_connection(
 ) -> std::io::Result<()> {
     let stream = TcpStream::connect(&target.address).await?;
     stream.set_nodelay(true)?;
-    let templates: Vec<Template> = (0..target.queues.max(1))
-        .map(|queue| {
+    let templates: Vec<Template> = (0..plan.topics_each.unwrap_or(target.queues.max(1)))
+        .map(|at| {
+            let (topic, queue) = match plan.topics_each {
+                Some(each) => (format!("{}-{}", plan.topic, number as u32 * each + at), 0),
+                None => (plan.topic.clone(), at),
+            };
             let shape = Shape {
-                topic: &plan.topic,
+                topic: &topic,
                 queue,
                 queues: target.queues,
                 size: plan.size,

@@ -18,6 +18,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 
+pub(super) use self::disk::sync_p99;
 use super::CliResult;
 
 #[derive(Subcommand, Debug)]
@@ -76,6 +77,9 @@ pub(super) struct ProduceArgs {
     /// Send timer messages, due at times spread from an hour to three days ahead
     #[arg(long, conflicts_with = "batch")]
     timers: bool,
+    /// Let each connection send to so many topics of its own, TOPIC-0, TOPIC-1, ...; the broker must make them by itself
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    topics_each: Option<u32>,
     /// Seconds that are measured
     #[arg(long, short = 'd', default_value_t = 10.0, value_parser = seconds)]
     duration: f64,

@@ -32,6 +32,7 @@ pub(super) fn run(args: &ProduceArgs) -> CliResult {
         size: args.size as usize,
         batch: args.batch as usize,
         timers: args.timers,
+        topics_each: args.topics_each,
         in_flight: args.in_flight as usize,
         born_ms: wall.as_millis() as i64,
         measure_from,

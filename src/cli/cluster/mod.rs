@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::check::{Checked, check};
 use self::nodes::Nodes;
 use self::plan::Node;
-use super::{CliError, CliResult, runtime, table};
+use super::{CliError, CliResult, client, runtime, table};
 
 /// How often the nodes are looked after.
 const LOOK_AFTER: Duration = Duration::from_millis(200);
@@ -95,6 +95,10 @@ async fn attend(group: &mut Nodes, interrupted: &mut Interrupted, check_only: bo
     if check_only {
         return Ok(ExitCode::SUCCESS);
     }
+    let first = nodes[0].address();
+    if let Ok(Some(pages)) = tokio::task::spawn_blocking(move || web_pages(&first)).await {
+        println!("\nweb page of each node, with /metrics:  {pages}");
+    }
     println!("\n{}", how_to_connect(&group.nodes));
     loop {
         tokio::select! {
@@ -161,6 +165,15 @@ fn render(nodes: &[Node], checked: &Checked) -> String {
         "SENT / READ BACK",
     ];
     table::render(&heading, &rows)
+}
+
+/// Each node has taken the next free port.
+fn web_pages(address: &str) -> Option<String> {
+    let group = client::group_report(address, Duration::from_secs(2)).ok()?;
+    let pages = group
+        .reports()
+        .filter_map(|node| Some(format!("{} http://{}/", node.name, node.web.as_ref()?)));
+    pages.reduce(|all, page| format!("{all}  {page}"))
 }
 
 /// How clients of the usual kinds are pointed at the group.

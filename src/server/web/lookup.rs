@@ -1,0 +1,97 @@
+//! The page's look-up of messages, in what this node has applied. It writes nothing, so its "not found" is not final.
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use crate::broker::node::Node;
+use crate::protocol::message::{
+    Record, SYS_FLAG_COMPRESSED, offset_message_id, parse_offset_message_id,
+};
+use crate::store::{KeyKind, KeyQuery, ReadLimits, StoreError, Waiting};
+
+const LIMITS: ReadLimits = ReadLimits {
+    messages_max: 20,
+    bytes_max: 16 << 20,
+};
+const BODY_BYTES_SHOWN: usize = 1024;
+const GROUPS_SHOWN: usize = 20;
+
+/// By key, unique id or message id; the newest first. May block.
+pub(super) fn messages(node: &Node, asked: &str) -> Result<Value, StoreError> {
+    let found = match by_id(node, asked)? {
+        Some(message) => where_now(node, message)?,
+        None => by_key(node, asked)?,
+    };
+    let rows = found
+        .iter()
+        .rev()
+        .map(|message| describe(node, &Record::stored(message)));
+    Ok(json!({"rows": Value::from_iter(rows), "rows_max": LIMITS.messages_max}))
+}
+
+fn by_id(node: &Node, id: &str) -> Result<Option<Bytes>, StoreError> {
+    let nodes = node.store.nodes();
+    match parse_offset_message_id(id) {
+        // Another group has other messages at its positions.
+        Some((host, position))
+            if host == node.address()
+                || nodes.iter().any(|node| node.address == host.to_string()) =>
+        {
+            node.store.message_at(position, host)
+        }
+        _ => Ok(None),
+    }
+}
+
+fn by_key(node: &Node, key: &str) -> Result<Vec<Bytes>, StoreError> {
+    let query = KeyQuery {
+        topic: None,
+        kind: KeyKind::Key,
+        key: key.to_string(),
+        stored_ms: 0..=i64::MAX,
+        limits: LIMITS,
+    };
+    node.store.messages_by_key(&query, node.address())
+}
+
+/// The id of a message that had to wait stays that of its place in a system topic.
+fn where_now(node: &Node, message: Bytes) -> Result<Vec<Bytes>, StoreError> {
+    let record = Record::stored(&message);
+    let now = match (Waiting::of(&record), record.properties().hot().unique_key) {
+        (Some(_), Some(key)) => by_key(node, key)?,
+        _ => Vec::new(),
+    };
+    Ok(if now.is_empty() { vec![message] } else { now })
+}
+
+fn describe(node: &Node, record: &Record<'_>) -> Value {
+    let held = Waiting::of(record).map(|waiting| match waiting {
+        _ if !node.store.is_waiting(waiting) => "recalled, rolled back or given up",
+        Waiting::Half(_) => "waits for the outcome of its transaction",
+        _ => "waits for its time",
+    });
+    let groups = node.store.groups().into_iter().filter_map(|group| {
+        let offset = node
+            .store
+            .consumer_offset(&group.name, record.topic(), record.queue_id())?;
+        Some(json!({"name": group.name, "passed": offset > record.queue_offset()}))
+    });
+    let (body, hot) = (record.body(), record.properties().hot());
+    let is_plain = record.sys_flag() & SYS_FLAG_COMPRESSED == 0;
+    json!({
+        "topic": record.real_topic(),
+        "queue": record.queue_id(),
+        "offset": record.queue_offset().to_string(),
+        "held": held,
+        "stored_ms": record.store_ms(),
+        "sender": record.born_host(),
+        "id": offset_message_id(record.store_host(), record.physical_offset() as u64),
+        "unique_id": hot.unique_key,
+        "keys": hot.keys,
+        "tag": hot.tags,
+        "groups": Value::from_iter(groups.take(GROUPS_SHOWN)),
+        "body_bytes": body.len(),
+        "body": is_plain.then(|| String::from_utf8_lossy(&body[..body.len().min(BODY_BYTES_SHOWN)])),
+        "is_cut": body.len() > BODY_BYTES_SHOWN,
+    })
+}

@@ -1,0 +1,102 @@
+//! The HTTP port: metrics, health and the web page. It only shows. Here are its socket and its limits.
+
+mod bounded;
+mod history;
+mod lookup;
+mod paths;
+mod scrape;
+mod series;
+mod tables;
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+pub use self::paths::Site;
+use super::listener::{ACCEPT_PAUSE, leaves_descriptors};
+use crate::config::WebKeys;
+
+/// One more closes the oldest: clients that say nothing keep nobody out.
+const CONNECTIONS_MAX: usize = 64;
+const REQUEST_WITHIN: Duration = Duration::from_secs(5);
+/// A connection carries one request, and ends after this long at the latest.
+const DONE_WITHIN: Duration = Duration::from_secs(20);
+const REQUEST_BYTES_MAX: usize = 32 * 1024;
+
+/// Opens the port, which says "starting" until it is given the node. Only a port that the operator has named must be free.
+pub async fn open(keys: &WebKeys) -> Result<Option<Arc<Site>>, String> {
+    match bind(keys).await {
+        Ok((socket, address)) => {
+            let site = Arc::new(Site::new(keys.clone(), address));
+            tokio::spawn(accept(socket, site.clone()));
+            tracing::info!("web page and /metrics at http://{address}/");
+            Ok(Some(site))
+        }
+        Err(error) => {
+            let (host, port) = (&keys.host, *keys.ports().start());
+            let why = format!(
+                "cannot listen on {host}:{port} for the web page and /metrics: {error}. Change metricsPromExporterPort or metricsPromExporterHost"
+            );
+            if keys.port.is_some() {
+                return Err(why);
+            }
+            tracing::warn!("{why}; this node goes on without them");
+            Ok(None)
+        }
+    }
+}
+
+async fn bind(keys: &WebKeys) -> io::Result<(TcpListener, SocketAddr)> {
+    for port in keys.ports() {
+        match TcpListener::bind((keys.host.as_str(), port)).await {
+            Ok(socket) => return socket.local_addr().map(|address| (socket, address)),
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Err(io::ErrorKind::AddrInUse.into())
+}
+
+async fn accept(socket: TcpListener, site: Arc<Site>) {
+    let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
+    loop {
+        let Ok((stream, _)) = socket.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        open.retain(|task| !task.is_finished());
+        if open.len() == CONNECTIONS_MAX
+            && let Some(oldest) = open.pop_front()
+        {
+            oldest.abort();
+        }
+        if leaves_descriptors(&stream) {
+            open.push_back(tokio::spawn(serve(stream, site.clone())));
+        }
+    }
+}
+
+async fn serve(stream: TcpStream, site: Arc<Site>) {
+    let answer = service_fn(|request: hyper::Request<_>| {
+        let site = site.clone();
+        async move { Ok::<_, Infallible>(site.answer(request.map(drop)).await) }
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(REQUEST_WITHIN)
+        .max_buf_size(REQUEST_BYTES_MAX)
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), answer);
+    // A client that is gone, slow or speaks no HTTP is nothing to tell of.
+    let _ = timeout(DONE_WITHIN, connection).await;
+}

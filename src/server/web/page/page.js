@@ -1,0 +1,173 @@
+// Asks the node again and again, and fills the page.
+
+import { byId, bytes, count, date, facts, h, meter, note, number, prose, show, span, table, time } from "./parts.js";
+import * as pictures from "./pictures.js";
+
+const STATES = { healthy: "✓ Healthy", degraded: "▲ Degraded", unavailable: "✕ Unavailable" };
+const REASONS = {
+  in_sync_replicas_not_enough: "Refused: too few replicas",
+  disk_full: "Refused: disk full",
+  busy: "Refused: overloaded",
+  invalid: "Refused: not valid or not allowed",
+  unknown: "Unknown: may still appear",
+};
+const RECENT_MS = 60e3;
+
+// The last answer about the group, and about the drill.
+let last, lastDrill;
+
+// Makes a function that asks and draws. Of answers that overtake each other, that to the last question counts.
+function asker(path, question, draw, failed) {
+  let turns = 0;
+  return async () => {
+    const [turn, asked] = [++turns, question()];
+    try {
+      const reply = await fetch(`page/${path}?${new URLSearchParams({ q: asked })}`, { signal: AbortSignal.timeout(path === "now" ? 4000 : 20000) });
+      if (!reply.ok) throw new Error((await reply.text()).trim(), { cause: "told" });
+      const answer = await reply.json();
+      if (turn === turns) draw(answer, asked);
+    } catch (error) {
+      if (turn === turns) failed(error);
+    }
+  };
+}
+
+async function every(ms, ask) {
+  for (;;) {
+    await ask();
+    await new Promise(done => setTimeout(done, document.hidden ? 10 * ms : ms));
+  }
+}
+
+const banner = (tone, word, first, ...more) => h(`div.banner.${tone}`, h("strong", word), h("div", h("p", first), h("p", more)));
+
+function drawNow(now) {
+  last = now;
+  const { group, health, cluster, seen_from, members } = now.group;
+  document.body.classList.remove("stale");
+  document.title = `${STATES[health.state]} · ${group}`;
+  show("title", h("h1", group), note(`${cluster} · as ${seen_from} sees it at ${time(now.now_ms)}`));
+  show("health", banner(health.state, STATES[health.state], health.summary.replace(/^w/, "W"), prose(health.advice)));
+  show("nodes", pictures.nodes(now.group));
+  show("refusals", refusals(members, health));
+  show("rates", pictures.rates(now.rates));
+  const when = ms => (now.now_ms - ms > 86400e3 ? `${span(now.now_ms - ms)} ago` : time(ms));
+  show("changes", h("ol", now.changes.map(({ at_ms, health }) => h("li", h("small", when(at_ms)), h(`i.dot.${health.state}`), health.summary))));
+}
+
+// Where another node's page is, if this browser may reach it.
+function pageOf({ name, address, report }) {
+  if (!report?.web || !address || name === last.group.seen_from) return null;
+  const [page, { hostname }] = [new URL(`http://${report.web}/`), new URL(`http://${address}/`)];
+  if (["0.0.0.0", "[::]"].includes(page.hostname)) page.hostname = hostname;
+  return page.hostname.startsWith("127.") && !hostname.startsWith("127.") ? null : h("a", { href: page }, name);
+}
+
+function drawSilence(error) {
+  document.body.classList.add("stale");
+  document.title = `No answer · ${last?.group.group ?? "quorumlog"}`;
+  const what = error.cause ? error.message : `${last?.group.seen_from ?? "The node"}, which serves this page, does not answer`;
+  const more = last && [`What you see is from ${time(last.now_ms)}. The group may be well: open the page of another node.`, last.group.members.map(pageOf)];
+  show("health", banner("warn", "? No answer", what, more));
+}
+
+function refusals(members, health) {
+  const all = members.flatMap(member => member.report?.refused ?? []).filter(refused => refused.count > 0).sort((a, b) => a.age_ms - b.age_ms);
+  if (!all.length) return note(health.state === "unavailable" ? "None yet: no sender has tried a node that answers." : "None since the nodes started.");
+  return [...new Set(all.map(refused => refused.reason))].map(reason => {
+    const same = all.filter(refused => refused.reason === reason);
+    const { age_ms, why } = same[0];
+    return h(`div.refusal.${age_ms < RECENT_MS ? "bad" : "plain"}`,
+      h("div.head", h("b.toned", REASONS[reason] ?? reason), h("b", number(same.reduce((sum, refused) => sum + refused.count, 0)))),
+      h("p.note", `The last one ${span(age_ms)} ago: ${why}`));
+  });
+}
+
+function groupRow({ name, lag, topic, topics, age_ms, dead_letters }, _, [first]) {
+  const reads = topic ? `reads ${topic}${topics > 1 ? ` and ${number(topics - 1)} more` : ""}` : "has read nothing yet";
+  return [
+    [name, h("small", reads, dead_letters > 0 && [" · ", h("span.bad.toned", count(dead_letters, "dead letter"))])],
+    lag > 0 ? [h("b", number(lag)), meter(lag / first.lag, "warn")] : topic ? "0" : "–",
+    lag > 0 && age_ms != null ? span(age_ms) : "–",
+  ];
+}
+
+const topicRow = ({ name, queues, messages, age_ms }) => [name, queues, number(messages), age_ms == null ? "–" : `${span(age_ms)} ago`];
+
+function list(id, thing, heads, row, empty) {
+  const filter = byId(`${id}-filter`);
+  const draw = (answer, asked) => {
+    const shown = answer.rows.length;
+    show(id, shown ? table(heads, answer.rows.map(row)) : note(asked ? `No ${thing} has that in its name.` : empty));
+    show(`${id}-count`, shown > 0 && count(answer.count, thing), answer.count > shown && `; the first ${shown} are shown, the filter finds the others`);
+  };
+  const ask = asker(id, () => filter.value.trim(), draw, error => show(`${id}-count`, `Not up to date: ${error.message}`));
+  filter.addEventListener("input", ask);
+  every(3000, ask);
+}
+
+function message(found) {
+  const groups = passed => found.groups.filter(group => group.passed === passed).map(group => group.name).join(", ");
+  return h("div.message",
+    h("h3", `Topic ${found.topic}`, found.held ? `: ${found.held}` : `, queue ${found.queue}, offset ${found.offset}`),
+    facts({
+      stored: `${date(found.stored_ms)}, from ${found.sender}`,
+      "groups past it": groups(true),
+      "groups not yet there": groups(false),
+      keys: found.keys,
+      tag: found.tag,
+      "unique id": found.unique_id,
+      "message id": found.id,
+      [`body, ${bytes(found.body_bytes)}`]: found.body == null ? "compressed by its sender" : h("pre", found.body, found.is_cut && " …"),
+    }));
+}
+
+const showFound = (title, ...content) => show("found", byId("key").value.trim() !== "" && h("section", h("h2", title), content));
+
+function drawFound({ rows, rows_max }, asked) {
+  const none = `It must be a whole key, unique id or message id. This is what ${last?.group.seen_from ?? "this node"} has now; \`quorumlog query\` gives the final answer.`;
+  if (!rows.length) return showFound(`No message for “${asked}”`, note(none));
+  showFound(`${rows.length === rows_max ? "The newest " : ""}${count(rows.length, "message")} for “${asked}”`, rows.map(message));
+}
+
+function search() {
+  const key = byId("key");
+  const ask = asker("messages", () => key.value.trim(), drawFound, error => showFound("The look-up failed", note(error.message)));
+  const find = () => {
+    const asked = key.value.trim();
+    history.replaceState(null, "", asked ? `?${new URLSearchParams({ key: asked })}` : location.pathname);
+    showFound("Looking …");
+    if (asked) ask();
+  };
+  byId("find").addEventListener("submit", event => {
+    event.preventDefault();
+    find();
+  });
+  key.addEventListener("input", () => key.value || find());
+  document.addEventListener("keydown", event => {
+    if (event.key !== "/" || event.target.matches("input")) return;
+    event.preventDefault();
+    key.focus();
+    key.select();
+  });
+  key.value = new URLSearchParams(location.search).get("key") ?? "";
+  find();
+}
+
+function drawDrill(answer) {
+  if (answer.report || !answer.stamp) lastDrill = answer;
+  const { report, dir, problem } = lastDrill;
+  const drills = report?.drills ?? [];
+  show("drills", drills.map(drill => h("option", `${drill.name}: ${drill.verdict}`)));
+  byId("drills").hidden = drills.length < 2;
+  const none = problem ? `The report in ${dir} cannot be read: ${problem}`
+    : `None yet. \`quorumlog drill leader-kill --out ${dir}\` kills the leader of a throw-away group; its timeline appears here.`;
+  show("drill", drills.length ? pictures.drill(report, drills[byId("drills").selectedIndex]) : note(none));
+}
+
+every(1000, asker("now", () => "", drawNow, drawSilence));
+every(5000, asker("drill", () => lastDrill?.stamp ?? "", drawDrill, error => show("drill", note(`It cannot be shown: ${error.message}`))));
+byId("drills").addEventListener("change", () => drawDrill(lastDrill));
+list("groups", "group", ["Group", "Lag, messages", "Oldest waits"], groupRow, "No consumer group yet. One appears when its first consumer connects.");
+list("topics", "topic", ["Topic", "Queues", "Messages", "Newest"], topicRow, "No topic yet. `quorumlog bench produce` makes one and sends to it.");
+search();

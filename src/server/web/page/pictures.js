@@ -1,0 +1,107 @@
+// The three pictures: the nodes, the rates, a drill's timeline.
+
+import { bytes, date, facts, h, meter, note, number, span, time } from "./parts.js";
+
+export function nodes(group) {
+  const leader = group.members.find(member => member.name === group.leader);
+  const others = group.members.filter(member => member !== leader);
+  if (!leader || !others.length) return h("div.apart", group.members.map(member => node(member, group)));
+  const branch = member => h("div.branch", edge(member, leader.report), node(member, group));
+  return h("div.tree", node(leader, group), h("div.trunk"), h("div", others.map(branch)));
+}
+
+function node({ name, address, report }, group) {
+  const card = (tone, role, ...more) =>
+    h(`div.node.${tone}`, { id: name }, h("div.head", h("h3", name), h("span.chip", role)), note(address ?? "address not known yet"), more);
+  if (!report) return card("bad", "no answer", note(`It is down, or ${group.seen_from} cannot reach it.`));
+  const leads = name === group.leader;
+  const used = 1 - report.disk_free / report.disk_bytes;
+  const [tone, role] =
+    leads ? (report.lease_left_ms > 0 ? ["leader", "leader"] : ["warn", "leader, no majority"])
+    : report.role === "leader" ? ["warn", "former leader"]
+    : [group.leader ? "plain" : "warn", report.role];
+  return card(tone, role, facts({
+    term: `${report.term}${group.leader ? "" : ", without a leader"}`,
+    log: bytes(report.end_position - report.first_position),
+    "up for": span(report.now_ms - report.started_ms),
+    disk: [report.disk_full && h("b.bad.toned", "full: "), `${bytes(report.disk_free)} free`, report.disk_bytes > 0 && ` of ${bytes(report.disk_bytes)}`],
+  }), report.disk_bytes > 0 && meter(used, report.disk_full ? "bad" : "plain"));
+}
+
+function edge(member, leader) {
+  const replica = leader.replicas.find(replica => replica.name === member.name) ?? {};
+  const tone = replica.in_sync ? "ok" : member.report ? "warn" : "bad";
+  const seconds = replica.lag_seconds >= 1 ? `, ${span(1000 * replica.lag_seconds)}` : "";
+  const lag = replica.lag_bytes == null ? "lag not known" : `${bytes(replica.lag_bytes)}${seconds} behind`;
+  return h(`div.edge.${tone}`, h("b", replica.in_sync ? "in sync" : "not in sync"), h("i"), h("small", lag));
+}
+
+const canvas = (kind, label, ...shapes) =>
+  h(`svg.${kind}`, { viewBox: "0 0 1 1", preserveAspectRatio: "none", role: "img", "aria-label": label }, shapes);
+const block = (kind, from, to, label) => h(`rect.${kind}`, { x: from, width: Math.max(0.001, to - from), height: 1 }, h("title", label));
+const axis = (...labels) => h("div.axis", labels.map(label => h("small", label)));
+
+// Points are [x, y], both from 0 to 1.
+function curve(points, tone) {
+  if (!points.length) return null;
+  const line = `M${points.map(([x, y]) => `${x.toFixed(4)},${(1 - y).toFixed(3)}`).join("L")}`;
+  return [h(`path.area.${tone}`, { d: `${line}V1H${points[0][0]}Z` }), h(`path.line.${tone}`, { d: line })];
+}
+
+export function rates(all) {
+  const end = all.at(-1)?.[0] ?? 0;
+  const minutes = Math.min(5, Math.max(1, Math.ceil((end - (all[0]?.[0] ?? 0)) / 60e3)));
+  const x = ms => 1 - (end - ms) / (minutes * 60e3);
+  const samples = all.filter(([ms]) => x(ms) >= 0 && x(ms) <= 1);
+  return [["Messages in", "ok"], ["Messages out", "leader"], ["Failed writes", "bad"]].map(([name, colour], at) => {
+    const values = samples.map(([, rates]) => rates[at]);
+    const peak = Math.max(0, ...values);
+    const tone = peak ? colour : "plain";
+    return h(`section.${tone}`,
+      h("div.head", h("h2", name), h("span", h("b", values.length ? number(values.at(-1)) : "–"), h("small", " /s"))),
+      canvas("chart", `${name}: at most ${number(peak)} a second`,
+        curve(samples.map(([ms], n) => [x(ms), values[n] / (peak || 1)]), tone),
+        samples.map(([ms], n) => block("spot", x(ms - 1000), x(ms + 1000), `${time(ms)}: ${number(values[n])} a second`))),
+      axis(`${minutes} min ago`, `peak ${number(peak)} /s`, "now"));
+  });
+}
+
+const VERDICTS = { held: "promises held", broken: "a promise was broken", unjudged: "not judged", skipped: "skipped" };
+
+export function drill(report, { name, what, verdict, reason, figures, timeline }) {
+  return [
+    h("p", h(`span.chip.${verdict}`, VERDICTS[verdict]), " ", h("b", name), ": ", what),
+    note(`${date(report.begun_ms)}, on ${report.target.what}`),
+    reason && note(reason),
+    figures.slice(0, 1).map(figure => note(`${figure.text}: median ${number(figure.p50_ms)} ms, at most ${number(figure.max_ms)} ms`)),
+    timeline.length_ms > 0 && lanes(timeline),
+  ];
+}
+
+// Means of neighbours, so that some 200 values are left.
+function coarse(values) {
+  const step = Math.ceil(values.length / 200);
+  const parts = Array.from({ length: Math.ceil(values.length / step) }, (_, at) => values.slice(at * step, (at + 1) * step));
+  return parts.map(part => part.reduce((sum, value) => sum + value) / part.length);
+}
+
+function lanes({ length_ms, acks, refusals, unknowns, faults, nodes }) {
+  const [good, failed] = [acks, refusals.map((refused, at) => refused + unknowns[at])].map(coarse);
+  const peak = Math.max(1, ...good, ...failed);
+  const points = values => values.map((value, at) => [(at + 0.5) / values.length, value / peak]);
+  const lane = (name, spans, kind, label) => [
+    h("small", name),
+    canvas("lane", `${name}: ${spans.map(label).join("; ")}`, spans.map(one => block(kind(one), one.from_ms / length_ms, one.to_ms / length_ms, label(one)))),
+  ];
+  const legend = { ok: "acknowledged", warn: "failed writes; candidate", bad: "fault", leader: "leader", follower: "follower", silent: "no answer" };
+  return [
+    h("div.lanes",
+      h("small", "writes"),
+      canvas("chart", "Writes during the drill", curve(points(good), "ok"), failed.some(Boolean) && curve(points(failed), "warn")),
+      lane("fault", faults, () => "bad", fault => fault.label),
+      nodes.map(({ name, roles }) => lane(name, roles, ({ role }) => role, ({ role, term }) => `${role}, term ${term}`)),
+      h("span"),
+      axis(...[0, 0.5, 1].map(part => `${number((part * length_ms) / 1000)} s`))),
+    h("div.legend", Object.entries(legend).map(([tone, text]) => h("small", h(`i.dot.${tone}`), ` ${text}`))),
+  ];
+}

@@ -1,0 +1,301 @@
+//! What each path of the HTTP port answers, and to whom.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::UNIX_EPOCH;
+
+use hyper::http::uri::Authority;
+use hyper::{Method, Request, Response, StatusCode, header};
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+
+use super::history::History;
+use super::scrape::Scraper;
+use super::{lookup, tables};
+use crate::broker::health::{GroupReport, State};
+use crate::broker::node::Node;
+use crate::broker::report;
+use crate::cluster::metrics::Metrics;
+use crate::config::WebKeys;
+
+const TEXT: &str = "text/plain; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+const FILES: [(&str, &str, &str); 6] = [
+    (
+        "/",
+        "text/html; charset=utf-8",
+        include_str!("page/index.html"),
+    ),
+    ("/page.css", "text/css", include_str!("page/page.css")),
+    ("/page.js", SCRIPT, include_str!("page/page.js")),
+    ("/parts.js", SCRIPT, include_str!("page/parts.js")),
+    ("/pictures.js", SCRIPT, include_str!("page/pictures.js")),
+    ("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
+];
+/// Nothing from elsewhere, and no text ever becomes markup.
+const POLICY: &str = "default-src 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+/// What monitoring asks for, under whatever name it has found the machine.
+const FOR_MONITORS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
+const DRILL_BYTES_MAX: u64 = 8 << 20;
+
+/// Content type and body, or why not.
+type Answer = Result<(&'static str, String), (StatusCode, String)>;
+
+pub struct Site {
+    keys: WebKeys,
+    address: SocketAddr,
+    node: OnceLock<Arc<Node>>,
+    history: Arc<History>,
+    scraper: Arc<Mutex<Scraper>>,
+    /// The page's tables and look-ups take turns.
+    reader: Arc<Mutex<()>>,
+}
+
+impl Site {
+    pub(super) fn new(keys: WebKeys, address: SocketAddr) -> Site {
+        Site {
+            scraper: Arc::new(Mutex::new(Scraper::new(&keys))),
+            keys,
+            address,
+            node: OnceLock::new(),
+            history: Arc::default(),
+            reader: Arc::default(),
+        }
+    }
+
+    /// The node has started: it counts from now on, and is shown.
+    pub fn show(&self, node: &Arc<Node>) {
+        let disk = rustix::fs::statvfs(&node.config.dir).ok();
+        let disk_bytes = disk.map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize));
+        let metrics = || Metrics::new(self.address, disk_bytes, self.keys.topics_max);
+        let metrics = node.cluster.figures.metrics.get_or_init(metrics);
+        node.cluster.proposer.time_commits(&metrics.commits);
+        let syncs = metrics.syncs.clone();
+        quorumlog_raft::env::real::time_syncs(move |took| syncs.observe(took.as_secs_f64()));
+        let node = self.node.get_or_init(|| node.clone());
+        tokio::spawn(self.history.clone().run(node.clone()));
+    }
+
+    pub(super) async fn answer(&self, request: Request<()>) -> Response<String> {
+        let (status, kind, body) = match self.route(&request).await {
+            Ok((kind, body)) => (StatusCode::OK, kind, body),
+            Err((status, why)) => (status, TEXT, why + "\n"),
+        };
+        Response::builder()
+            .status(status)
+            .header(header::CONTENT_TYPE, kind)
+            .header(header::ALLOW, "GET, HEAD")
+            .header(header::CACHE_CONTROL, "no-store")
+            .header(header::CONTENT_SECURITY_POLICY, POLICY)
+            .header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
+            .header("cross-origin-resource-policy", "same-origin")
+            .body(body)
+            .expect("the headers are constants")
+    }
+
+    fn admit(&self, request: &Request<()>) -> Result<(), (StatusCode, String)> {
+        if ![Method::GET, Method::HEAD].contains(request.method()) {
+            return Err((
+                StatusCode::METHOD_NOT_ALLOWED,
+                "this port only shows: use GET".into(),
+            ));
+        }
+        let is_open =
+            !self.address.ip().is_loopback() && FOR_MONITORS.contains(&request.uri().path());
+        // Browsers always name the host.
+        let host = request.headers().get(header::HOST);
+        if !is_open && host.is_some_and(|host| !is_own_name(host.as_bytes(), &self.keys)) {
+            let why = "this node is not known by that name: use its IP address, or add the name to webHostNames";
+            return Err((StatusCode::FORBIDDEN, why.into()));
+        }
+        Ok(())
+    }
+
+    async fn route(&self, request: &Request<()>) -> Answer {
+        self.admit(request)?;
+        let path = request.uri().path();
+        if let Some((_, kind, text)) = FILES.iter().find(|file| file.0 == path) {
+            return Ok((kind, text.to_string()));
+        }
+        if path == "/livez" {
+            return Ok((TEXT, "alive\n".into()));
+        }
+        let node = self.node.get().cloned();
+        let node = node.ok_or_else(|| {
+            unavailable("starting: this node reads its log, or waits for the others")
+        })?;
+        let query = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
+        let field = |name: &str| {
+            let found = query.into_iter().find(|(key, _)| key == name);
+            found.map_or_else(String::new, |(_, value)| value.trim().to_string())
+        };
+        let (asked, dir) = (field("q"), self.keys.drill_dir.clone());
+        match path {
+            "/metrics" => {
+                let report = report::of_node(&node).await;
+                let scrape = move |scraper: &mut Scraper| {
+                    Ok((
+                        "text/plain; version=0.0.4; charset=utf-8",
+                        scraper.text(&node, &report),
+                    ))
+                };
+                in_turn(&self.scraper, scrape).await
+            }
+            "/readyz" => ready(&*self.history.group(&node).await, &field("for")),
+            "/status.json" => as_json(&*self.history.group(&node).await),
+            "/page/now" => as_json(&self.history.with_group(&node).await),
+            "/page/topics" => {
+                self.read(move || as_json(&tables::topics(&node, &asked)))
+                    .await
+            }
+            "/page/groups" => {
+                self.read(move || as_json(&tables::groups(&node, &asked)))
+                    .await
+            }
+            "/page/messages" => {
+                self.read(move || as_json(&lookup::messages(&node, &asked).map_err(unavailable)?))
+                    .await
+            }
+            "/page/drill" => self.read(move || as_json(&drill(&dir, &asked))).await,
+            _ => Err((
+                StatusCode::NOT_FOUND,
+                "there are /, /metrics, /livez, /readyz?for=write|read and /status.json".into(),
+            )),
+        }
+    }
+
+    async fn read(&self, work: impl FnOnce() -> Answer + Send + 'static) -> Answer {
+        in_turn(&self.reader, |()| work()).await
+    }
+}
+
+/// Runs what takes long beside the clients' requests. It keeps its turn when its own client is gone.
+async fn in_turn<T: Send + 'static>(
+    turn: &Arc<Mutex<T>>,
+    work: impl FnOnce(&mut T) -> Answer + Send + 'static,
+) -> Answer {
+    let mut turn = turn.clone().lock_owned().await;
+    tokio::task::spawn_blocking(move || work(&mut turn))
+        .await
+        .map_err(unavailable)?
+}
+
+fn unavailable(why: impl ToString) -> (StatusCode, String) {
+    (StatusCode::SERVICE_UNAVAILABLE, why.to_string())
+}
+
+fn as_json(value: &impl Serialize) -> Answer {
+    Ok((
+        "application/json",
+        serde_json::to_string(value).map_err(unavailable)?,
+    ))
+}
+
+/// A stranger's page can point a name of its own at this port and then read it (DNS rebinding), but no address.
+fn is_own_name(host: &[u8], keys: &WebKeys) -> bool {
+    Authority::try_from(host).is_ok_and(|authority| {
+        let name = authority.host().to_ascii_lowercase();
+        name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || name == "localhost"
+            || name.eq_ignore_ascii_case(&keys.host)
+            || keys.host_names.contains(&name)
+    })
+}
+
+/// Would a request that comes to this node be served, here or by the leader?
+fn ready(group: &GroupReport, wanted: &str) -> Answer {
+    let reader = |name: &String| {
+        group
+            .reports()
+            .find(|report| report.name == *name && report.serves_reads)
+    };
+    let why = match wanted {
+        "" | "write" => {
+            (group.health.state != State::Unavailable).then(|| group.health.summary.clone())
+        }
+        "read" => [&group.seen_from]
+            .into_iter()
+            .chain(&group.leader)
+            .find_map(reader)
+            .map(|report| format!("{} serves reads", report.name)),
+        _ => {
+            return Err((
+                StatusCode::BAD_REQUEST,
+                "ask with for=write or for=read".into(),
+            ));
+        }
+    };
+    match why {
+        Some(why) => Ok((TEXT, format!("ready: {why}\n"))),
+        None if wanted == "read" => Err(unavailable(format!(
+            "not ready: neither this node nor a leader serves reads; {}",
+            group.health
+        ))),
+        None => Err(unavailable(&group.health)),
+    }
+}
+
+/// The last drill's report, unless the page has the one with this stamp.
+fn drill(dir: &Path, known: &str) -> Value {
+    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.into());
+    let path = dir.join("report.json");
+    let read = || -> std::io::Result<Value> {
+        let file = path.metadata()?;
+        let stamp = file
+            .modified()?
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_nanos()
+            .to_string();
+        let report: Value = match file.len() {
+            _ if stamp == known => Value::Null,
+            ..=DRILL_BYTES_MAX => serde_json::from_slice(&std::fs::read(&path)?)?,
+            _ => return Err(ErrorKind::FileTooLarge.into()),
+        };
+        Ok(json!({"dir": dir.to_string_lossy(), "stamp": stamp, "report": report}))
+    };
+    read().unwrap_or_else(|error| {
+        let problem = (error.kind() != ErrorKind::NotFound).then(|| error.to_string());
+        json!({"dir": dir.to_string_lossy(), "problem": problem})
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+
+    #[test]
+    fn a_strangers_name_gets_no_more_than_what_monitors_need_of_an_open_port() {
+        let keys = Config::parse("webHostNames=MQ.example", "f")
+            .unwrap()
+            .web
+            .unwrap();
+        for (listens, host, path, admitted) in [
+            ("127.0.0.1:1", "127.0.0.1:5557", "/", true),
+            ("127.0.0.1:1", "[::1]:5557", "/", true),
+            ("127.0.0.1:1", "LocalHost", "/", true),
+            ("127.0.0.1:1", "mq.example:80", "/", true),
+            ("127.0.0.1:1", "127.0.0.1.evil.example", "/", false),
+            ("127.0.0.1:1", "localhost@evil.example", "/", false),
+            ("127.0.0.1:1", "", "/", false),
+            ("127.0.0.1:1", "evil.example", "/metrics", false),
+            ("0.0.0.0:1", "evil.example", "/metrics", true),
+            ("0.0.0.0:1", "evil.example", "/page/messages?q=k", false),
+        ] {
+            let site = Site::new(keys.clone(), listens.parse().unwrap());
+            let request = Request::get(path)
+                .header(header::HOST, host)
+                .body(())
+                .unwrap();
+            assert_eq!(
+                site.admit(&request).is_ok(),
+                admitted,
+                "{listens} {host} {path}"
+            );
+        }
+    }
+}

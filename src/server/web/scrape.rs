@@ -1,0 +1,403 @@
+//! What `/metrics` shows: RocketMQ 5's names for what exists here, and ours for what RocketMQ cannot tell.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::bounded::Bounded;
+use super::series::{Labels, Series};
+use super::tables::{self, Lag};
+use crate::broker::health::NodeReport;
+use crate::broker::node::Node;
+use crate::cluster::figures::UNKNOWN;
+use crate::cluster::metrics::{Event, Metrics, OTHER};
+use crate::config::WebKeys;
+use crate::protocol::codes::{request, response};
+use crate::protocol::message::{Record, property};
+use crate::protocol::names;
+use crate::store::counts::{Kind, SIZE_BOUNDS, Stored};
+
+const STORAGE: Labels<'_> = &[("storage_medium", "disk"), ("storage_type", "local")];
+const DUE_TIMERS_MAX: usize = 10_000;
+/// Messages, bytes, those that were timer messages, and messages by size.
+const STORED_COUNTS: usize = 3 + SIZE_BOUNDS.len();
+
+/// Remembers between scrapes which topics have series of their own.
+pub(super) struct Scraper {
+    keys: WebKeys,
+    requests: BTreeMap<i32, String>,
+    stored: Bounded<(Arc<str>, Kind), STORED_COUNTS>,
+    served: Bounded<(Arc<str>, Arc<str>), 2>,
+}
+
+fn flag(is: bool) -> &'static str {
+    if is { "true" } else { "false" }
+}
+
+fn in_storage(topic: &str) -> [(&'static str, &str); 3] {
+    [STORAGE[0], STORAGE[1], ("topic", topic)]
+}
+
+fn is_system(group: &str, topic: &str) -> (&'static str, &'static str) {
+    (
+        "is_system",
+        flag(names::is_system_group(group) || names::is_system_topic(topic)),
+    )
+}
+
+fn consumed<'a>(group: &'a str, topic: &'a str) -> [(&'static str, &'a str); 4] {
+    let is_retry = flag(names::is_retry_topic(topic));
+    [
+        ("consumer_group", group),
+        ("topic", topic),
+        ("is_retry", is_retry),
+        is_system(group, topic),
+    ]
+}
+
+impl Scraper {
+    pub fn new(keys: &WebKeys) -> Scraper {
+        let routes = crate::broker::routes().all().into_iter();
+        Scraper {
+            keys: keys.clone(),
+            requests: routes
+                .map(|route| (route.code, route.name.to_lowercase()))
+                .collect(),
+            stored: Bounded::new(keys.topics_max),
+            served: Bounded::new(keys.topics_max),
+        }
+    }
+
+    /// May block.
+    pub fn text(&mut self, node: &Node, report: &NodeReport) -> String {
+        let mut out = Series::default();
+        raft(&mut out, node, report);
+        storage(&mut out, node, report);
+        self.messages_in(&mut out, node);
+        self.messages_out(&mut out, node);
+        // All nodes know these; one tells them, so that a sum over the nodes is right.
+        if report.role == "leader" {
+            replicas(&mut out, report);
+            lags(&mut out, node, self.keys.topics_max);
+            waiting(&mut out, node);
+        }
+        if let Some(metrics) = node.cluster.figures.metrics.get() {
+            self.times(&mut out, metrics);
+            events(&mut out, metrics);
+        }
+        let config = &node.config;
+        let mut common = BTreeMap::from([
+            ("cluster", &*config.cluster),
+            ("node_id", &config.broker_name),
+            ("node_type", "broker"),
+        ]);
+        common.extend(
+            self.keys
+                .labels
+                .iter()
+                .map(|(name, value)| (&**name, &**value)),
+        );
+        out.text(&common, &report.name)
+    }
+
+    fn messages_in(&mut self, out: &mut Series, node: &Node) {
+        let counts = |(topic, kind, stored): (_, Kind, Stored)| {
+            let mut counts = [0; STORED_COUNTS];
+            let timers = u64::from(kind == Kind::Timer) * stored.count.messages;
+            counts[..3].copy_from_slice(&[stored.count.messages, stored.count.bytes, timers]);
+            counts[3..].copy_from_slice(&stored.sizes[..SIZE_BOUNDS.len()]);
+            ((topic, kind), counts)
+        };
+        let all = node.store.stored_by_kind().into_iter().map(counts);
+        for (key, [messages, bytes, timers, sizes @ ..]) in self.stored.update(all, Instant::now())
+        {
+            let topic = key.map_or(OTHER, |(topic, _)| topic);
+            let is_fifo = || {
+                node.store.topic(topic).is_some_and(|topic| {
+                    topic.order || topic.attributes.contains("message.type=FIFO")
+                })
+            };
+            let kind = match key.map(|(_, kind)| kind) {
+                Some(Kind::Plain) if is_fifo() => "fifo",
+                Some(Kind::Plain) => "normal",
+                Some(Kind::Delayed | Kind::Timer) => "delay",
+                Some(Kind::Transaction) => "transaction",
+                None => "unspecified",
+            };
+            let labels = &[
+                ("topic", topic),
+                ("message_type", kind),
+                is_system("", topic),
+            ];
+            out.put("rocketmq_messages_in_total", labels, messages as f64);
+            out.put("rocketmq_throughput_in_total", labels, bytes as f64);
+            let buckets =
+                (0..sizes.len()).map(|at| (SIZE_BOUNDS[at].into(), sizes[..=at].iter().sum()));
+            out.put_buckets(
+                "rocketmq_message_size",
+                labels,
+                (messages, bytes as f64),
+                buckets,
+            );
+            if timers > 0 {
+                out.put(
+                    "rocketmq_timer_dequeue_total",
+                    &in_storage(topic),
+                    timers as f64,
+                );
+            }
+        }
+    }
+
+    fn messages_out(&mut self, out: &mut Series, node: &Node) {
+        let all = node
+            .traffic
+            .served()
+            .into_iter()
+            .map(|(key, count)| (key, [count.messages, count.bytes]));
+        for (key, [messages, bytes]) in self.served.update(all, Instant::now()) {
+            let labels = &key.map_or(consumed(OTHER, OTHER), |(group, topic)| {
+                consumed(group, topic)
+            });
+            out.put("rocketmq_messages_out_total", labels, messages as f64);
+            out.put("rocketmq_throughput_out_total", labels, bytes as f64);
+        }
+    }
+
+    fn times(&self, out: &mut Series, metrics: &Metrics) {
+        out.put_histogram("quorumlog_fsync_duration_seconds", &[], &metrics.syncs);
+        out.put_histogram("quorumlog_commit_duration_seconds", &[], &metrics.commits);
+        for (call, times) in metrics.calls.iter() {
+            let response = response::name(call.response)
+                .map_or_else(|| call.response.to_string(), str::to_lowercase);
+            let labels = [
+                ("protocol_type", "remoting"),
+                (
+                    "request_code",
+                    self.requests.get(&call.request).map_or(OTHER, |name| name),
+                ),
+                ("response_code", &response),
+                ("is_long_polling", flag(call.long_polling)),
+                ("result", if call.one_way { "oneway" } else { "success" }),
+            ];
+            out.put_histogram("rocketmq_rpc_latency_milliseconds", &labels, times);
+        }
+        for ((code, is_done), times) in metrics.creations.iter() {
+            let status = (
+                "invocation_status",
+                if *is_done { "success" } else { "failure" },
+            );
+            match *code {
+                request::UPDATE_AND_CREATE_TOPIC => {
+                    let labels = [status, ("is_system", "false")];
+                    out.put_histogram(
+                        "rocketmq_topic_create_execution_time_milliseconds",
+                        &labels,
+                        times,
+                    );
+                }
+                _ => out.put_histogram(
+                    "rocketmq_consumer_group_create_execution_time_milliseconds",
+                    &[status],
+                    times,
+                ),
+            }
+        }
+    }
+}
+
+fn raft(out: &mut Series, node: &Node, report: &NodeReport) {
+    out.put("quorumlog_build_info", &[("version", &report.version)], 1.0);
+    let leads = report.role == "leader";
+    let has_leader = report.lease_left_ms > Some(0) || (!leads && node.cluster.can_write());
+    for (name, value) in [
+        (
+            "quorumlog_start_time_seconds",
+            report.started_ms as f64 / 1000.0,
+        ),
+        ("quorumlog_has_leader", has_leader.into()),
+        ("quorumlog_is_leader", leads.into()),
+        ("quorumlog_term", report.term as f64),
+        (
+            "quorumlog_leader_changes_total",
+            node.cluster.figures.leader_changes() as f64,
+        ),
+        (
+            "quorumlog_unwritable_seconds_total",
+            report.seconds_without_writes,
+        ),
+    ] {
+        out.put(name, &[], value);
+    }
+    for refused in &report.refused {
+        match refused.reason.as_str() {
+            UNKNOWN => out.put("quorumlog_writes_unknown_total", &[], refused.count as f64),
+            reason => out.put(
+                "quorumlog_writes_refused_total",
+                &[("reason", reason)],
+                refused.count as f64,
+            ),
+        }
+    }
+}
+
+fn replicas(out: &mut Series, report: &NodeReport) {
+    let in_sync = report.replicas.iter().filter(|replica| replica.in_sync);
+    out.put(
+        "quorumlog_replicas",
+        &[],
+        (1 + report.replicas.len()) as f64,
+    );
+    out.put(
+        "quorumlog_replicas_in_sync",
+        &[],
+        (1 + in_sync.count()) as f64,
+    );
+    out.put(
+        "quorumlog_lease_left_seconds",
+        &[],
+        report.lease_left_ms.unwrap_or(0) as f64 / 1000.0,
+    );
+    for replica in &report.replicas {
+        let labels = &[("replica", replica.name.as_str())];
+        out.put("quorumlog_replica_in_sync", labels, replica.in_sync.into());
+        if let Some((bytes, seconds)) = replica.lag_bytes.zip(replica.lag_seconds) {
+            out.put("quorumlog_replica_lag_bytes", labels, bytes as f64);
+            out.put("quorumlog_replica_lag_seconds", labels, seconds);
+        }
+    }
+}
+
+fn storage(out: &mut Series, node: &Node, report: &NodeReport) {
+    let (topics, groups) = node.store.topic_and_group_count();
+    for (name, value) in [
+        ("rocketmq_broker_permission", 6),
+        ("rocketmq_topic_number", topics as u64),
+        ("rocketmq_consumer_group_number", groups as u64),
+        ("quorumlog_log_first_position_bytes", report.first_position),
+        ("quorumlog_log_end_position_bytes", report.end_position),
+        ("quorumlog_disk_free_bytes", report.disk_free),
+        ("quorumlog_disk_full", report.disk_full.into()),
+    ] {
+        out.put(name, &[], value as f64);
+    }
+    let behind = |position| report.end_position.saturating_sub(position) as f64;
+    out.put(
+        "rocketmq_storage_flush_behind_bytes",
+        STORAGE,
+        behind(report.durable_position),
+    );
+    out.put(
+        "rocketmq_storage_dispatch_behind_bytes",
+        STORAGE,
+        behind(report.applied_position),
+    );
+    if let Some(size) = report.disk_bytes {
+        out.put("quorumlog_disk_size_bytes", &[], size as f64);
+        out.put(
+            "rocketmq_storage_size_bytes",
+            STORAGE,
+            size.saturating_sub(report.disk_free) as f64,
+        );
+    }
+}
+
+/// The largest lags by name, the others as one sum.
+fn lags(out: &mut Series, node: &Node, named_max: usize) {
+    for (rank, lag) in tables::lags(node).iter().enumerate() {
+        let Lag {
+            messages,
+            in_flight,
+            ..
+        } = *lag;
+        let labels = &match rank < named_max {
+            true => consumed(&lag.group, &lag.topic),
+            false => consumed(OTHER, OTHER),
+        };
+        out.put("rocketmq_consumer_lag_messages", labels, messages as f64);
+        out.put(
+            "rocketmq_consumer_inflight_messages",
+            labels,
+            in_flight as f64,
+        );
+        out.put(
+            "rocketmq_consumer_ready_messages",
+            labels,
+            (messages - in_flight) as f64,
+        );
+        if rank < named_max
+            && let Some(unconsumed) = lag.age_ms(node, |queue| queue.next)
+            && let Some(unread) = lag.age_ms(node, |queue| queue.pulled)
+        {
+            out.put(
+                "rocketmq_consumer_lag_latency_milliseconds",
+                labels,
+                unconsumed as f64,
+            );
+            out.put(
+                "rocketmq_consumer_queueing_latency_milliseconds",
+                labels,
+                unread as f64,
+            );
+        }
+    }
+}
+
+/// The state does not know for which topics these messages wait.
+fn waiting(out: &mut Series, node: &Node) {
+    let (store, now_ms) = (&node.store, node.now_ms());
+    out.put(
+        "rocketmq_half_messages",
+        &[("topic", OTHER)],
+        store.open_transactions("").1 as f64,
+    );
+    out.put(
+        "rocketmq_timing_messages",
+        &in_storage(OTHER),
+        store.waiting_timers() as f64,
+    );
+    if let Ok(due) = store.due_timers(now_ms, DUE_TIMERS_MAX)
+        && let Ok(first) = store.messages_at_offsets(names::TIMER_TOPIC, 0, &due, 0, node.address())
+    {
+        let due_ms = first.first().and_then(|first| {
+            Record::stored(first)
+                .properties()
+                .number(property::TIMER_OUT_MS)
+        });
+        out.put("rocketmq_timer_dequeue_lag", STORAGE, due.len() as f64);
+        out.put(
+            "rocketmq_timer_dequeue_latency_milliseconds",
+            STORAGE,
+            (now_ms - due_ms.unwrap_or(now_ms)) as f64,
+        );
+    }
+}
+
+fn events(out: &mut Series, metrics: &Metrics) {
+    for ((event, topic, group), times) in metrics.events() {
+        let (count, of_topic) = (times.get_sample_count() as f64, ("topic", topic.as_str()));
+        match event {
+            Event::TimerSet => {
+                out.put("rocketmq_timer_enqueue_total", &in_storage(topic), count);
+                out.put_histogram(
+                    "rocketmq_delay_message_latency_seconds",
+                    &in_storage(topic),
+                    times,
+                );
+            }
+            Event::Commit => {
+                out.put("rocketmq_commit_messages_total", &[of_topic], count);
+                out.put_histogram(
+                    "rocketmq_finish_message_latency_milliseconds",
+                    &[of_topic],
+                    times,
+                );
+            }
+            Event::Rollback => out.put("rocketmq_rollback_messages_total", &[of_topic], count),
+            Event::DeadLetter => {
+                let labels = [of_topic, ("consumer_group", group), is_system(group, topic)];
+                out.put("rocketmq_send_to_dlq_messages_total", &labels, count);
+            }
+        }
+    }
+}

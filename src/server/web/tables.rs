@@ -1,0 +1,148 @@
+//! Topics and consumer groups as rows, the largest first, from what this node has applied. All of it may block.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use crate::broker::node::Node;
+use crate::protocol::names;
+use crate::store::QueueLag;
+
+/// Rows that the page gets; its filter finds the others.
+const ROWS_MAX: usize = 50;
+/// Queues of a topic in which the oldest message is looked for: those whose messages lie furthest back.
+const QUEUES_READ_MAX: usize = 16;
+
+/// Of one group in one topic.
+pub(super) struct Lag {
+    pub group: String,
+    pub topic: Arc<str>,
+    pub messages: i64,
+    pub in_flight: i64,
+    /// Those with a lag.
+    queues: Vec<QueueLag>,
+}
+
+impl Lag {
+    /// Of the oldest message at `offset` of its queue; 0 without one, `None` if none can be read.
+    pub fn age_ms(&self, node: &Node, offset: fn(&QueueLag) -> i64) -> Option<i64> {
+        let (store, topic) = (&node.store, &*self.topic);
+        let mut queues: Vec<_> = self
+            .queues
+            .iter()
+            .filter(|queue| offset(queue) < queue.end)
+            .collect();
+        if queues.is_empty() {
+            return Some(0);
+        }
+        queues.sort_by_cached_key(|queue| {
+            Reverse(store.bytes_behind(topic, queue.queue, offset(queue)))
+        });
+        let stored = |queue: &QueueLag| store.store_time(topic, queue.queue, offset(queue)).ok()?;
+        let oldest = queues
+            .into_iter()
+            .take(QUEUES_READ_MAX)
+            .filter_map(stored)
+            .min()?;
+        Some((node.now_ms() - oldest).max(0))
+    }
+}
+
+fn lags_of(node: &Node, group: &str) -> Vec<Lag> {
+    let lag = |queues: &[QueueLag]| Lag {
+        group: group.to_string(),
+        topic: queues[0].topic.clone(),
+        messages: queues.iter().map(|queue| queue.lag).sum(),
+        in_flight: queues.iter().map(|queue| queue.in_flight).sum(),
+        queues: queues
+            .iter()
+            .filter(|queue| queue.lag > 0)
+            .cloned()
+            .collect(),
+    };
+    let mut lags: Vec<Lag> = node
+        .lag_of(group)
+        .chunk_by(|a, b| a.topic == b.topic)
+        .map(lag)
+        .collect();
+    lags.sort_by_key(|lag| Reverse(lag.messages));
+    lags
+}
+
+pub(super) fn lags(node: &Node) -> Vec<Lag> {
+    let groups = node.store.groups();
+    let mut lags: Vec<Lag> = groups
+        .iter()
+        .flat_map(|group| lags_of(node, &group.name))
+        .collect();
+    lags.sort_by_key(|lag| Reverse(lag.messages));
+    lags
+}
+
+fn matches(name: &str, filter: &str) -> bool {
+    name.to_ascii_lowercase()
+        .contains(&filter.to_ascii_lowercase())
+}
+
+pub(super) fn groups(node: &Node, filter: &str) -> Value {
+    let total = |lags: &[Lag]| lags.iter().map(|lag| lag.messages).sum::<i64>();
+    let groups = node
+        .store
+        .groups()
+        .into_iter()
+        .filter(|group| matches(&group.name, filter));
+    let mut groups: Vec<_> = groups
+        .map(|group| (lags_of(node, &group.name), group.name))
+        .collect();
+    groups.retain(|(lags, name)| !lags.is_empty() || !names::is_system_group(name));
+    groups.sort_by_cached_key(|(lags, _)| Reverse(total(lags)));
+    let row = |(lags, name): &(Vec<Lag>, String)| {
+        let worst = lags
+            .iter()
+            .find(|lag| lag.messages > 0 || !names::is_retry_topic(&lag.topic));
+        json!({
+            "name": name,
+            "lag": total(lags),
+            "topic": worst.map(|lag| &*lag.topic),
+            "topics": lags.iter().filter(|lag| lag.messages > 0 || !names::is_retry_topic(&lag.topic)).count(),
+            "age_ms": worst.and_then(|lag| lag.age_ms(node, |queue| queue.next)),
+            "dead_letters": node.store.lag("", &names::dlq_topic(name)).iter().map(|queue| queue.lag).sum::<i64>(),
+        })
+    };
+    json!({"count": groups.len(), "rows": Value::from_iter(groups.iter().take(ROWS_MAX).map(row))})
+}
+
+pub(super) fn topics(node: &Node, filter: &str) -> Value {
+    let is_own = |name: &str| {
+        names::is_system_topic(name)
+            || names::group_of(name).is_some()
+            || name == names::reply_topic(&node.config.cluster)
+            || name == node.config.cluster
+            || name == node.config.broker_name
+    };
+    let mut topics = node.store.topic_sizes();
+    // The broker's own topics are of interest once they hold something.
+    topics.retain(|(name, messages)| {
+        matches(name, filter) && (*messages > 0 || !filter.is_empty() || !is_own(name))
+    });
+    topics.sort_unstable_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
+    let row = |(name, messages): &(Arc<str>, i64)| {
+        let queues = node.store.lag("", name);
+        let mut filled: Vec<_> = queues.iter().filter(|queue| queue.lag > 0).collect();
+        filled
+            .sort_by_cached_key(|queue| node.store.bytes_behind(name, queue.queue, queue.end - 1));
+        let stored = |queue: &QueueLag| {
+            node.store
+                .store_time(name, queue.queue, queue.end - 1)
+                .ok()?
+        };
+        let newest = filled
+            .into_iter()
+            .take(QUEUES_READ_MAX)
+            .filter_map(stored)
+            .max();
+        json!({"name": **name, "queues": queues.len(), "messages": messages, "age_ms": newest.map(|ms| (node.now_ms() - ms).max(0))})
+    };
+    json!({"count": topics.len(), "rows": Value::from_iter(topics.iter().take(ROWS_MAX).map(row))})
+}
