@@ -30,6 +30,8 @@ pub struct NodeReport {
     pub disk_free: u64,
     pub disk_bytes: Option<u64>,
     pub disk_full: bool,
+    /// Segments of the log that wait for their repair.
+    pub damaged_segments: u64,
     /// On a leader: why it takes no messages now.
     pub refuses: Option<String>,
     pub lease_left_ms: Option<u64>,
@@ -128,6 +130,11 @@ const SILENT: Trouble = (
     "Start {}, or mend the network.",
 );
 const FULL: Trouble = ("has a full disk", "have full disks", "Make room on {}.");
+const DAMAGED: Trouble = (
+    "has a damaged log",
+    "have damaged logs",
+    "The log of {} is repaired from any node that has the bytes; check the disk.",
+);
 const BEHIND: Trouble = (
     "is behind",
     "are behind",
@@ -140,6 +147,7 @@ fn trouble(member: &Member, leader: Option<&NodeReport>) -> Option<Trouble> {
     match &member.report {
         None => Some(SILENT),
         Some(report) if report.disk_full => Some(FULL),
+        Some(report) if report.damaged_segments > 0 => Some(DAMAGED),
         Some(_) => is_behind.then_some(BEHIND),
     }
 }
@@ -148,7 +156,7 @@ pub fn judge(members: &[Member]) -> Health {
     let leader = leader(members);
     let (state, first, otherwise) = writes(members, leader);
     let (mut summary, mut advice) = (vec![first], Vec::new());
-    for kind @ (of_one, of_several, to_do) in [SILENT, FULL, BEHIND] {
+    for kind @ (of_one, of_several, to_do) in [SILENT, FULL, DAMAGED, BEHIND] {
         let hit = members
             .iter()
             .filter(|member| trouble(member, leader) == Some(kind));
@@ -226,7 +234,7 @@ fn writes(
 mod tests {
     use super::*;
 
-    /// A letter a node: Leads, leads and Refuses, Old leader, follows, is behind, has a full disk, is a slave, `-` is silent.
+    /// A letter a node: Leads, leads and Refuses, Old leader, follows, is behind, has a full disk, is a slave; `x` is damaged, `-` is silent.
     fn group(letters: &str) -> Vec<Member> {
         let replica = |(at, letter)| Replica {
             name: format!("n{at}"),
@@ -247,6 +255,7 @@ mod tests {
                 .to_string(),
                 term: u64::from(letter != 'O'),
                 disk_full: letter == 'd',
+                damaged_segments: u64::from(letter == 'x'),
                 refuses: (letter == 'R').then(|| "it says so".to_string()),
                 replicas: letters
                     .char_indices()
@@ -267,6 +276,10 @@ mod tests {
         );
         for (letters, begins) in [
             ("L", "healthy: n0 leads, 1 of 1 in sync"),
+            (
+                "Lfx",
+                "degraded: n0 leads, 2 of 3 in sync; n2 has a damaged log.",
+            ),
             (
                 "Lf-",
                 "degraded: n0 leads, 2 of 3 in sync; n2 does not answer. Start n2, or",

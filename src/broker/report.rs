@@ -80,6 +80,7 @@ pub async fn of_node(node: &Node) -> NodeReport {
         disk_free: status.disk_free,
         disk_bytes: metrics.and_then(|metrics| metrics.disk_bytes),
         disk_full: status.disk_full,
+        damaged_segments: cluster.group.reader().damaged_segments() as u64,
         refuses: refusal.map(|refusal| match refusal {
             Refusal::NotLeader { .. } => "the leader is changing".to_string(),
             refusal => refusal.to_string(),

@@ -278,6 +278,11 @@ fn storage(out: &mut Series, node: &Node, report: &NodeReport) {
         ("quorumlog_log_end_position_bytes", report.end_position),
         ("quorumlog_disk_free_bytes", report.disk_free),
         ("quorumlog_disk_full", report.disk_full.into()),
+        ("quorumlog_log_damaged_segments", report.damaged_segments),
+        (
+            "quorumlog_log_repairs_total",
+            node.cluster.group.reader().repairs(),
+        ),
     ] {
         out.put(name, &[], value as f64);
     }

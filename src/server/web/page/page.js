@@ -51,8 +51,14 @@ function drawNow(now) {
   show("nodes", pictures.nodes(now.group));
   show("refusals", refusals(members, health));
   show("rates", pictures.rates(now.rates));
-  const when = ms => (now.now_ms - ms > 86400e3 ? `${span(now.now_ms - ms)} ago` : time(ms));
-  show("changes", h("ol", now.changes.map(({ at_ms, health }) => h("li", h("small", when(at_ms)), h(`i.dot.${health.state}`), health.summary))));
+  show("changes", changes(now));
+}
+
+function changes({ now_ms, changes, group }) {
+  const starts = group.members.filter(member => member.report).map(({ name, report }) => [report.started_ms, "plain", `${name} started`]);
+  const all = [...changes.map(({ at_ms, health }) => [at_ms, health.state, health.summary]), ...starts].sort(([a], [b]) => b - a);
+  const when = ms => (now_ms - ms > 86400e3 ? `${span(now_ms - ms)} ago` : time(ms));
+  return h("ol", all.map(([ms, tone, text]) => h("li", h("small", when(ms)), h(`i.dot.${tone}`), text)));
 }
 
 // Where another node's page is, if this browser may reach it.
@@ -79,7 +85,7 @@ function refusals(members, health) {
     const { age_ms, why } = same[0];
     return h(`div.refusal.${age_ms < RECENT_MS ? "bad" : "plain"}`,
       h("div.head", h("b.toned", REASONS[reason] ?? reason), h("b", number(same.reduce((sum, refused) => sum + refused.count, 0)))),
-      h("p.note", `The last one ${span(age_ms)} ago: ${why}`));
+      h("p.note", `${age_ms < 2000 ? "Just now" : `Last ${span(age_ms)} ago`}: ${why}`));
   });
 }
 

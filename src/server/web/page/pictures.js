@@ -93,7 +93,7 @@ function lanes({ length_ms, acks, refusals, unknowns, faults, nodes }) {
     h("small", name),
     canvas("lane", `${name}: ${spans.map(label).join("; ")}`, spans.map(one => block(kind(one), one.from_ms / length_ms, one.to_ms / length_ms, label(one)))),
   ];
-  const legend = { ok: "acknowledged", warn: "failed writes; candidate", bad: "fault", leader: "leader", follower: "follower", silent: "no answer" };
+  const legend = { ok: "acknowledged", warn: "failed or timed out", bad: "fault", leader: "leader", candidate: "candidate", follower: "follower", silent: "no answer" };
   return [
     h("div.lanes",
       h("small", "writes"),

@@ -1,0 +1,169 @@
+// A group of three real nodes, and just enough of a client to give it something to show.
+
+import { execFile, spawn } from "node:child_process";
+import { once } from "node:events";
+import fs from "node:fs";
+import net from "node:net";
+import path from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+
+export const ROOT = fileURLToPath(new URL("../..", import.meta.url));
+export const OUT = path.join(ROOT, "target/ops");
+export const PROGRAM = path.resolve(ROOT, process.env.QUORUMLOG ?? "target/debug/quorumlog");
+export const read = name => fs.readFileSync(path.resolve(ROOT, name), "utf8");
+
+const children = [];
+export const stopAll = () => children.forEach(child => child.kill("SIGKILL"));
+process.on("exit", stopAll);
+for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
+
+export function start(program, args, log) {
+  const output = fs.openSync(log, "a");
+  children.push(spawn(program, args, { stdio: ["pipe", output, output] }));
+  return children.at(-1);
+}
+
+// The exit status, and all that it printed.
+export const run = (program, args, input) => new Promise(done => {
+  const ended = (error, out, err) => done({ status: error ? error.code ?? error.signal : 0, text: out + err });
+  execFile(program, args, { maxBuffer: 1 << 28, timeout: 300e3 }, ended).stdin.end(input);
+});
+
+// Repeats `attempt` while it throws.
+export async function patiently(attempt) {
+  for (const deadline = Date.now() + 60e3; ; await sleep(100)) {
+    try {
+      return await attempt();
+    } catch (error) {
+      if (Date.now() > deadline) throw error;
+    }
+  }
+}
+
+// Below the ports that the system gives to outgoing connections.
+let lastPort = 10000 + Math.floor(Math.random() * 20000);
+export async function freePort() {
+  const port = (lastPort += 4);
+  const probe = net.createServer().listen(port);
+  return once(probe, "listening").then(() => once(probe.close(), "close").then(() => port), freePort);
+}
+
+export class Node {
+  start() {
+    this.process = start(PROGRAM, ["serve", "--with-parent", "-c", this.file], `${this.file}.log`);
+  }
+
+  async kill() {
+    if (this.process.kill("SIGKILL")) await once(this.process, "exit");
+  }
+
+  async get(where) {
+    const reply = await fetch(this.url + where);
+    return { status: reply.status, text: await reply.text() };
+  }
+
+  // One request; throws unless it succeeds.
+  async call(code, fields, body = "") {
+    const extFields = Object.fromEntries(Object.entries(fields).map(([name, value]) => [name, String(value)]));
+    const header = JSON.stringify({ code, language: "JAVA", version: 513, opaque: 1, extFields });
+    const frame = Buffer.from(" ".repeat(8) + header + body);
+    frame.writeUInt32BE(frame.length - 4);
+    frame.writeUInt32BE(Buffer.byteLength(header), 4);
+    const socket = net.connect(this.port, "127.0.0.1");
+    socket.write(frame);
+    let got = Buffer.alloc(0);
+    for await (const part of socket) {
+      got = Buffer.concat([got, part]);
+      if (got.length >= 8 && got.length >= 4 + got.readUInt32BE()) break;
+    }
+    const end = 8 + got.readUInt32BE(4);
+    const reply = JSON.parse(got.subarray(8, end));
+    if (reply.code !== 0) throw new Error(`request ${code}: code ${reply.code}: ${reply.remark}`);
+    return { ...reply.extFields, body: got.subarray(end) };
+  }
+
+  report = async () => JSON.parse((await this.call(28, { report: "group" })).body);
+
+  send(topic, body, properties = {}, sysFlag = 0) {
+    const i = Object.entries(properties).map(pair => `${pair.join("\x01")}\x02`).join("");
+    return this.call(310, { a: "shop", b: topic, c: "TBW102", d: 4, e: 0, f: sysFlag, g: Date.now(), h: 0, i }, body);
+  }
+
+  // Pulls from queue 0, and commits what it got.
+  async consume(consumerGroup, topic, queueOffset, maxMsgNums) {
+    const queue = { consumerGroup, topic, queueId: 0 };
+    const rest = { sysFlag: 4, subscription: "*", commitOffset: 0, suspendTimeoutMillis: 0, subVersion: 0 };
+    const { nextBeginOffset } = await this.call(11, { ...queue, queueOffset, maxMsgNums, ...rest });
+    await this.call(15, { ...queue, commitOffset: nextBeginOffset });
+    return nextBeginOffset;
+  }
+
+  bench = (...args) => run(PROGRAM, ["bench", "produce", "--broker", `127.0.0.1:${this.port}`, "--warm-up", 0, "--json", ...args]);
+
+  // A message into each of the topics device-0 to device-9999.
+  makeManyTopics(seconds = 0.5) {
+    return patiently(async () => {
+      await this.bench("--topic", "device", "--topics-each", 1000, "-c", 10, "-i", 1000, "-s", 16, "-d", (seconds *= 2));
+      const { count } = JSON.parse((await this.get("page/topics?q=device-")).text);
+      if (count !== 10000) throw new Error(`${count} topics`);
+    });
+  }
+}
+
+export class Group {
+  // Writes the nodes' files. A key without a value is left out.
+  static async prepare(name, more = () => ({})) {
+    const dir = path.join(OUT, name);
+    fs.rmSync(dir, { recursive: true, force: true });
+    fs.mkdirSync(dir, { recursive: true });
+    const [nodes, peers] = [[], []];
+    for (const name of ["n0", "n1", "n2"]) peers.push(`${name}-127.0.0.1:${await freePort()}`);
+    for (const name of ["n0", "n1", "n2"]) {
+      const [port, web, file] = [await freePort(), await freePort(), `${dir}/${name}.conf`];
+      const keys = {
+        brokerClusterName: "RaftCluster", brokerName: "RaftNode00", brokerIP1: "127.0.0.1", listenPort: port, namesrvListenPort: 0,
+        storePathRootDir: `${dir}/${name}`, enableDLegerCommitLog: true, dLegerGroup: "RaftNode00", dLegerPeers: peers.join(";"),
+        dLegerSelfId: name, metricsPromExporterPort: web, drillReportDir: `${dir}/drill`,
+        // A busy machine must not look like a dead leader.
+        raftHeartbeatInterval: 500, raftElectionTimeoutMin: 1500, raftElectionTimeoutMax: 3000,
+        ...more(`${dir}/${name}`),
+      };
+      fs.writeFileSync(file, Object.entries(keys).map(([key, value]) => (value == null ? "" : `${key}=${value}\n`)).join(""));
+      nodes.push(Object.assign(new Node(), { name, port, web, file, url: `http://127.0.0.1:${web}/` }));
+    }
+    return Object.assign(new Group(), { dir, nodes });
+  }
+
+  // Starts all nodes; gives them when all is well, the leader first.
+  start() {
+    this.nodes.forEach(node => node.start());
+    return this.healthy();
+  }
+
+  healthy = () => patiently(async () => {
+    const { health, leader, members } = await this.nodes[0].report();
+    if (health.state !== "healthy" || members.some(member => !member.address)) throw new Error(health.summary);
+    return [...this.nodes].sort((a, b) => (b.name === leader) - (a.name === leader));
+  });
+}
+
+// A shop's traffic through one node, until the function that it gives is called. The group `invoicing` reads one message only.
+export async function shop(node) {
+  let [runs, order] = [true, 1000];
+  const buy = topic => node.send(topic, JSON.stringify({ order: ++order, total: "49.90" }), { KEYS: `order-${order}`, TAGS: "paid" });
+  const readers = [["shipping", "orders", 0, 32], ["analytics", "orders", 0, 6], ["ledger", "payments", 0, 32]];
+  await buy("orders");
+  await node.consume("invoicing", "orders", 0, 1);
+  const done = (async () => {
+    while (runs) {
+      await Promise.allSettled([...Array(8).fill("orders"), "payments", "payments", "emails"].map(buy));
+      await Promise.allSettled(readers.map(async reader => (reader[2] = await node.consume(...reader))));
+      await sleep(200);
+    }
+  })();
+  return () => {
+    runs = false;
+    return done;
+  };
+}

@@ -1,0 +1,129 @@
+// /metrics against RocketMQ's own, and the board and the alerts against a real Prometheus.
+
+import assert from "node:assert/strict";
+import fs from "node:fs";
+import test from "node:test";
+import { Group, ROOT, freePort, patiently, read, run, shop, start, stopAll } from "./group.js";
+
+const GOLDEN = new Map([...read("tests/ops/metrics-5.5.0.txt").matchAll(/^(\w+) (\w+) (\S*)$(?:\n +le (.*))?/gm)]
+  .map(([, name, type, labels, buckets]) => [name, { type, labels, buckets }]));
+const ALERTS = [...read("conf/alerts.yml").matchAll(/expr: (.*)/g)].map(([, query]) => query);
+
+// The same of a scrape. Series of one name with different labels show as a list.
+function shapes(text) {
+  const distinct = values => [...new Set(values)].join(" ");
+  return new Map([...text.matchAll(/^# TYPE (\w+) (\w+)\n((?:\w.*\n)+)/gm)].map(([, name, type, lines]) => {
+    const labels = line => line.match(/\w+(?==")/g).filter(label => !["le", "zone"].includes(label)).sort().join();
+    return [name, { type, labels: distinct(lines.trim().split("\n").map(labels)), buckets: distinct(lines.match(/(?<=,le=")[^"]+/g)) || undefined }];
+  }));
+}
+
+async function prometheus({ dir, nodes }) {
+  const address = `127.0.0.1:${await freePort()}`;
+  fs.writeFileSync(`${dir}/prometheus.yml`, JSON.stringify({
+    global: { scrape_interval: "2s", evaluation_interval: "1s" },
+    rule_files: [`${ROOT}/conf/alerts.yml`],
+    scrape_configs: [{ job_name: "quorumlog", static_configs: [{ targets: nodes.map(node => `127.0.0.1:${node.web}`) }] }],
+  }));
+  start("prometheus", [`--config.file=${dir}/prometheus.yml`, `--storage.tsdb.path=${dir}/tsdb`, `--web.listen-address=${address}`], `${dir}/prometheus.log`);
+  // Waits until a query gives a number.
+  return query => patiently(async () => {
+    const answer = await (await fetch(`http://${address}/api/v1/query?${new URLSearchParams({ query })}`)).json();
+    assert.ok(answer.data?.result.some(({ value }) => value[1] !== "NaN"), `${query}: ${JSON.stringify(answer)}`);
+  });
+}
+
+async function everyKind(node) {
+  const position = sent => parseInt(sent.msgId.slice(16), 16);
+  await node.call(17, { topic: "kinds", defaultTopic: "TBW102", readQueueNums: 1, writeQueueNums: 1, perm: 6, topicFilterType: "SINGLE_TAG", order: false });
+  await node.call(200, {}, JSON.stringify({ groupName: "reader" }));
+  const sent = await node.send("kinds", "x".repeat(2000));
+  for (const later of [{ DELAY: 1 }, { TIMER_DELAY_SEC: 2 }, { TIMER_DELAY_SEC: 1000 }]) await node.send("kinds", "later", later);
+  for (const commitOrRollback of [8, 8, 12, 0]) {
+    const half = await node.send("kinds", "half", { TRAN_MSG: true, PGROUP: "shop" }, 4);
+    await node.call(37, { producerGroup: "shop", tranStateTableOffset: half.queueOffset, commitLogOffset: position(half), commitOrRollback });
+  }
+  await node.consume("reader", "kinds", 0, 2);
+  await node.call(36, { group: "reader", offset: position(sent), delayLevel: -1 });
+  await assert.rejects(node.send("no such name", "x"));
+}
+
+const TRUTHS = {
+  'up': 3,
+  'quorumlog_has_leader{zone="a\\"b"}': 3,
+  'quorumlog_is_leader': 1,
+  'quorumlog_replicas_in_sync': 3,
+  'quorumlog_writes_refused_total{reason="invalid"}': 1,
+  'rocketmq_messages_in_total{topic="kinds",message_type="normal"}': 1,
+  'rocketmq_messages_in_total{message_type="delay"}': 2,
+  'rocketmq_messages_in_total{message_type="transaction"}': 2,
+  'rocketmq_message_size_bucket{topic="kinds",le="1024.0"}': 4,
+  'rocketmq_message_size_bucket{topic="kinds",le="4096.0"}': 5,
+  'rocketmq_messages_out_total{consumer_group="reader"}': 2,
+  'rocketmq_consumer_lag_messages{consumer_group="reader"}': 3,
+  'rocketmq_consumer_lag_latency_milliseconds{consumer_group="reader"} > bool 2000': 1,
+  'rocketmq_send_to_dlq_messages_total{consumer_group="reader",topic="kinds"}': 1,
+  'rocketmq_commit_messages_total{topic="kinds"}': 2,
+  'rocketmq_rollback_messages_total{topic="kinds"}': 1,
+  'rocketmq_half_messages': 1,
+  'rocketmq_timer_enqueue_total{topic="kinds"}': 2,
+  'rocketmq_timer_dequeue_total{topic="kinds"}': 1,
+  'rocketmq_timing_messages': 1,
+  'rocketmq_delay_message_latency_seconds_bucket{le="600.0"}': 1,
+  'rocketmq_rpc_latency_milliseconds_count{request_code="end_transaction",response_code="success"}': 4,
+};
+
+test("Prometheus scrapes a group under load", async t => {
+  t.after(stopAll);
+  const group = await Group.prepare("metrics", () => ({ metricsLabel: 'zone:a"b' }));
+  const gives = await prometheus(group);
+  const [leader, follower, other] = await group.start();
+  await everyKind(follower);
+  t.after(await shop(leader));
+  assert.equal((await leader.bench("-c", 64, "-i", 16, "-d", 1)).status, 0);
+
+  await t.test("sums over the nodes are what was done", async () => {
+    for (const [series, value] of Object.entries(TRUTHS)) await gives(`sum(${series}) == ${value}`);
+  });
+
+  await t.test("names, types, labels and buckets are RocketMQ's, or docs/ says why a name is missing", async () => {
+    const ours = shapes((await leader.get("metrics")).text);
+    const [before, missing] = read("docs/operations.md").split("### RocketMQ's names that are missing");
+    const excused = [...missing.split("\n#")[0].matchAll(/^\| (`.*`) \| \w.* \|$/gm)].flatMap(([, names]) => names.match(/\w+/g));
+    assert.equal(GOLDEN.size, 43);
+    assert.deepEqual([...GOLDEN.keys()].filter(name => !ours.has(name)).sort(), excused.sort());
+    assert.deepEqual([...ours.keys()], read("src/server/web/metrics.txt").match(/^\w+/gm));
+    for (const [name, shape] of ours) {
+      if (name.startsWith("quorumlog_")) assert.ok(before.includes(`\`${name}\``), `docs/ lacks ${name}`);
+      else assert.deepEqual({ name, ...shape }, { name, ...GOLDEN.get(name) });
+    }
+  });
+
+  await t.test("promtool finds nothing but that RocketMQ's names say milliseconds", async () => {
+    for (const node of group.nodes) {
+      const { text } = await node.get("metrics");
+      const theirs = [...shapes(text).keys()].filter(name => GOLDEN.has(name) && name.endsWith("_milliseconds")).sort();
+      const remarks = theirs.map(name => `${name} use base unit "seconds" instead of "milliseconds"\n`);
+      assert.deepEqual(await run("promtool", ["check", "metrics"], text), { status: theirs.length ? 3 : 0, text: remarks.join("") });
+    }
+    assert.match((await run("promtool", ["check", "rules", `${ROOT}/conf/alerts.yml`])).text, new RegExp(`SUCCESS: ${ALERTS.length} rules`));
+  });
+
+  await t.test("every query of the board, and of the alerts without its threshold, returns data", async () => {
+    const board = JSON.parse(read("conf/grafana.json"));
+    const [, series, label] = board.templating.list[1].query.match(/^label_values\((\w+), (\w+)\)$/);
+    await gives(`${series}{${label}="RaftNode00"}`);
+    for (const { expr } of board.panels.flatMap(panel => panel.targets)) await gives(expr.replaceAll("$group", "RaftNode00").replace(/\$__\w+/g, "1m"));
+    for (const query of ALERTS) await gives(query.match(/^(.*) (==|<|>) [\d.]+$/)[1]);
+  });
+
+  await t.test("alerts notice a lost node and a lost majority", async () => {
+    const raised = name => gives(`ALERTS{alertname="Quorumlog${name}"}`);
+    await gives('absent(ALERTS{alertname=~"Quorumlog(NodeDown|ReplicaNotInSync|NoLeader)"})');
+    await other.kill();
+    await Promise.all(["NodeDown", "ReplicaNotInSync"].map(raised));
+    await gives(`quorumlog_replica_lag_seconds{replica="${other.name}"} > 0.5 and quorumlog_replica_lag_bytes > 1000`);
+    await follower.kill();
+    await Promise.all(["NoLeader", "WritesRefused"].map(raised));
+  });
+});
