@@ -14,12 +14,13 @@ use bytes::Bytes;
 use quorumlog_raft::Position;
 use quorumlog_raft::env::WriterMode;
 
+use super::checkpoint;
+use super::error::StoreError;
 use super::files::keep_only;
 use super::index_file::{self, IndexFile};
 use super::sealed::Sealed;
 use super::shared::Shared;
 use super::tables::Tables;
-use super::{StoreError, checkpoint};
 
 /// Between two looks at what the tables should know, two steps of the check, and two tries at a file that failed.
 const PAUSE: Duration = Duration::from_secs(3);

@@ -15,6 +15,7 @@ pub mod counts;
 mod dedup;
 pub mod describe;
 pub mod entry;
+mod error;
 mod figures;
 mod files;
 mod hash;
@@ -49,7 +50,7 @@ mod waiting;
 
 use std::fmt;
 use std::net::SocketAddrV4;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -69,6 +70,7 @@ use crate::protocol::message::Record;
 pub use arriving::MessageArrivingListener;
 pub use command::{Command, CommandOutcome, GroupConfig, NodeInfo, TopicConfig};
 pub use entry::{EntryBuilder, WriteOutcome};
+pub use error::StoreError;
 pub use figures::QueueLag;
 pub use files::replace_file;
 pub use key_item::KeyKind;
@@ -94,34 +96,6 @@ impl fmt::Debug for StoreOptions {
         f.debug_struct("StoreOptions")
             .field("dir", &self.dir)
             .finish_non_exhaustive()
-    }
-}
-
-/// Why the state could not be opened or read. Says whether a retry can help.
-#[derive(Debug, thiserror::Error)]
-pub enum StoreError {
-    #[error("{path}: {source}")]
-    Io {
-        path: PathBuf,
-        source: std::io::Error,
-    },
-    /// The log no longer or not yet holds what was asked for; a retry with other bounds may.
-    #[error("{0}")]
-    Log(#[from] quorumlog_raft::log::ReadError),
-    /// The bytes in the log are not what was written: an operator must look.
-    #[error("the record at position {position} is damaged: {what}")]
-    Damaged { position: Position, what: String },
-    /// Nothing was found among the newest places that the key's hash leads to, and there are more.
-    #[error("too many messages share the hash of this key: ask for a shorter time")]
-    TooManyKeys,
-}
-
-impl StoreError {
-    fn io(path: &Path) -> impl FnOnce(std::io::Error) -> StoreError {
-        |source| StoreError::Io {
-            path: path.to_path_buf(),
-            source,
-        }
     }
 }
 

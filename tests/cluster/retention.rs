@@ -35,6 +35,7 @@ async fn displace(to: &Connection) {
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_that_wait_outlive_their_segments() {
     let more = [
+        ("brokerDeduplication", "false"),
         ("recallMessageEnable", "true"),
         ("transactionTimeOut", "1"),
         ("messageDelayLevel", "1h"),
