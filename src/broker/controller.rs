@@ -1,16 +1,18 @@
 //! What a controller of RocketMQ answers: here the group is its own. Who leads (1005) and who is in sync (1006), the terms of the log
-//! (1007); another leader (1002), and a slave forgotten (1011).
+//! (1007); another leader (1002), and a slave forgotten (1011). Beyond RocketMQ: a voter added or removed (30001).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorumlog_raft::NodeId;
+use quorumlog_raft::group::VoterError;
+use quorumlog_raft::{NodeId, NodeName};
 
 use super::node::Node;
 use super::replicas::addresses;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Need, Route};
+use crate::config::node_id;
 use crate::protocol::body::json;
 use crate::protocol::body::replicas::{
     Epoch, EpochCache, MemberGroup, Replica, SyncState, SyncStates,
@@ -19,6 +21,13 @@ use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 
 pub const ROUTES: &[Route<Node>] = &[
+    Route::read(
+        code::SET_VOTER,
+        "SET_VOTER",
+        Need::FreshRead,
+        Audience::Admin,
+        |node, request| Box::pin(set_voter(node, request)),
+    ),
     Route::read(
         code::CONTROLLER_ELECT_MASTER,
         "CONTROLLER_ELECT_MASTER",
@@ -99,6 +108,31 @@ async fn elect(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         .with("masterEpoch", term)
         .with("syncStateSetEpoch", term)
         .with_body(json(&body)))
+}
+
+/// One step towards a voter more or less. SYSTEM_BUSY: to be asked again.
+async fn set_voter(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let ext = &request.frame.header.ext;
+    let invalid = |why: &str| refuse(response::INVALID_PARAMETER, why);
+    let (Some(id), Ok(Some(votes))) = (ext.text("node").and_then(node_id), ext.bool("votes"))
+    else {
+        return Err(invalid(
+            "node must be a dLegerSelfId, as n3, and votes true or false",
+        ));
+    };
+    if node.config.controllers.is_some() || node.config.part.is_some() {
+        return Err(invalid(
+            "voters can be changed only with the DLedger keys (docs/modes.md, Growing)",
+        ));
+    }
+    match node.cluster.group.set_voter(id, votes).await {
+        Ok(voters) => {
+            let names = Vec::from_iter(voters.into_iter().map(|id| NodeName(id).to_string()));
+            Ok(Reply::new(response::SUCCESS).with_remark(format!("voters: {}", names.join(" "))))
+        }
+        Err(VoterError::NotYet(why)) => Err(refuse(response::SYSTEM_BUSY, why)),
+        Err(VoterError::Refused(why)) => Err(invalid(&why)),
+    }
 }
 
 /// The terms of this broker's log.

@@ -20,6 +20,7 @@ mod serve;
 mod slave;
 mod status;
 mod table;
+mod voter;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -76,6 +77,8 @@ enum Command {
     Namesrv(namesrv::NamesrvArgs),
     /// Make a slave the master, after the master is gone
     Promote(promote::PromoteArgs),
+    /// Add a voter to a running group, or remove one
+    Voter(voter::VoterArgs),
     /// Not needed: brokers with enableControllerMode=true elect their leader themselves
     #[command(hide = true, disable_help_flag = true)]
     Controller {
@@ -147,6 +150,7 @@ impl Cli {
             Command::Serve(args) => serve::run(&args),
             Command::Namesrv(args) => namesrv::run(&args),
             Command::Promote(args) => promote::run(&args),
+            Command::Voter(args) => voter::run(&args),
             Command::Controller { .. } => {
                 println!(
                     "no controller is needed: brokers with enableControllerMode=true elect their leader themselves (docs/modes.md)"

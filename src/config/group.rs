@@ -166,7 +166,7 @@ fn members(source: &Source<'_>, text: &str) -> Result<Members, ConfigError> {
 }
 
 /// `n0` is 1, `n1` is 2.
-fn node_id(name: &str) -> Option<u64> {
+pub fn node_id(name: &str) -> Option<u64> {
     let mut chars = name.chars();
     if !chars.next()?.is_ascii_alphabetic() {
         return None;

@@ -25,7 +25,7 @@ use std::time::Duration;
 pub use self::retention::RetentionKeys;
 pub use acks::{AckPolicy, Copies, ReplicaKeys};
 pub use controller::{KEPT as CONTROLLERS_FILE, OwnerOf, voters as controller_voters};
-pub use group::check_address;
+pub use group::{check_address, node_id};
 pub use kinds::{TimerKeys, TransactionKeys};
 pub use operations::{LogKeys, WebKeys, without_secrets};
 pub use pair::Part;

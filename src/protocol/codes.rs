@@ -67,6 +67,8 @@ pub mod request {
     pub const CHANGE_MESSAGE_INVISIBLETIME: i32 = 200053;
     pub const NOTIFICATION: i32 = 200054;
     pub const BATCH_ACK_MESSAGE: i32 = 200151;
+    /// quorumlog's own.
+    pub const SET_VOTER: i32 = 30001;
 }
 
 /// Response codes.

@@ -135,6 +135,7 @@ fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
         200 => (Vec::new(), body("{\"groupName\":\"g\"}")),
         201 => (vec![("groupSeq", "0"), ("maxGroupNum", "5")], body("")),
         352 => (vec![("group", "g")], body("")),
+        30001 => (vec![("node", "n0"), ("votes", "true")], body("")),
         1002 => (vec![("brokerId", "1")], body("")),
         1011 => (vec![("brokerControllerIdsToClean", ";")], body("")),
         1006 => (Vec::new(), body("[\"broker-a\"]")),

@@ -179,6 +179,7 @@ pub async fn perform(name: &str, run: &mut Run) -> Result {
         "malicious-commands" => clients::admin::malicious_commands(run).await,
         "retry-after-unknown" => clients::retries::retry_after_unknown(run).await,
         "first-commits" => clients::offsets::first_commits(run).await,
+        "voters-changed" => operator::voters(run).await,
         "hand-overs" => operator::hand_overs(run).await,
         "newer-version" => storage::damage::newer_version(run).await,
         "topics-in-failover" => operator::topics(run).await,
@@ -245,7 +246,7 @@ mod tests {
         };
         let mut wanted: BTreeSet<String> = families.into_iter().flat_map(numbered).collect();
         wanted.remove("C3");
-        wanted.extend(["O2", "O8", "O9", "O10"].map(String::from));
+        wanted.extend(["O1", "O2", "O8", "O9", "O10"].map(String::from));
         assert_eq!(rows, wanted);
     }
 }

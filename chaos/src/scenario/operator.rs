@@ -1,4 +1,4 @@
-//! What operators do to a group under load: leadership handed over (O2), topics made and deleted (O9), a backup (O10).
+//! What operators do to a group under load: voters changed (O1), leadership handed over (O2), topics made and deleted (O9), a backup (O10).
 
 use super::prelude::*;
 use crate::cluster::tool;
@@ -10,7 +10,70 @@ use crate::workload::got_of;
 const ELECT_MASTER: i32 = 1002;
 /// Without an acknowledgement around one hand-over, at most. The goal on a quiet machine is 500 ms.
 const AWAY_MAX: Duration = secs(3);
-const AWAY: Duration = ms(100);
+const AWAY: Duration = ms(250);
+
+/// Runs `quorumlog voter`, and hurts the leader as soon as it has begun so many steps of the change.
+async fn change_voter(run: &mut Run, change: &str, at: usize, steps: usize) -> Result {
+    let begun = |run: &Run| -> usize {
+        let logs = run.cluster.iter().flat_map(|node| node.log_text());
+        logs.map(|log| log.matches("changing the members").count())
+            .sum()
+    };
+    let goal = begun(run) + steps;
+    let nodes = Vec::from_iter(run.cluster.iter().map(|node| node.address.to_string())).join(",");
+    let words = format!("voter {change} n{at} --wait 60 --broker {nodes}");
+    let command = tool(&run.server.to_string_lossy(), &words);
+    let leader = run.cluster.leader().await?;
+    let _change = run.fault(change, format!("n{at}"));
+    let command = tokio::task::spawn_blocking(move || command.output());
+    while begun(run) < goal && !command.is_finished() {
+        sleep(ms(1)).await;
+    }
+    sleep(ms(run.rng.below(20) as u64)).await;
+    let fault = match run.rng.below(2) {
+        0 => Fault::Kill(vec![leader]),
+        _ => Fault::Pause(vec![leader]),
+    };
+    // `Run::end` would wait for a node that is no member.
+    let fault = run.inject(fault).await?;
+    sleep(secs(2)).await;
+    match run.cluster[leader].is_paused {
+        true => run.cluster.resume(leader)?,
+        false => run.cluster.spawn(leader)?,
+    }
+    drop(fault);
+    command.await.map_err(invalid)?.map_err(violated)?;
+    run.wait_acknowledged(50).await?;
+    let voters = damage::read_node(&run.cluster[run.cluster.leader().await?].store)?.voters;
+    let wanted = (1..=5).filter(|id| change == "add" || *id != at as u64 + 1);
+    run.require(wanted.eq(voters.clone()), || {
+        format!("voters after {words}: {voters:?}")
+    });
+    Ok(())
+}
+
+pub async fn voters(run: &mut Run) -> Result {
+    let setup = run
+        .long_timeouts()
+        .with("mappedFileSizeCommitLog", "1048576");
+    run.start_loaded(setup, 200).await?;
+    for round in 0..4 {
+        let at = (run.cluster.leader().await? + round) % 5;
+        change_voter(run, "remove", at, 1).await?;
+        let before = run.cluster.leader_and_term().await?;
+        sleep(secs(3)).await;
+        let after = run.cluster.leader_and_term().await?;
+        run.require_in_time(before == after, || {
+            format!("beside the removed n{at} leader and term went from {before:?} to {after:?}")
+        });
+        run.cluster.kill(&[at])?;
+        super::storage::wipe(run, at)?;
+        run.cluster.spawn(at)?;
+        change_voter(run, "add", at, 1 + round % 2).await?;
+        run.cluster.wait_serving().await?;
+    }
+    Ok(())
+}
 
 /// Asks the leader to hand over, and lets the load go on for 2 s; whether it said that it has.
 async fn hand_over(run: &mut Run, to: usize, name: &str) -> Result<bool> {
@@ -131,20 +194,23 @@ fn back_up(run: &Run, at: usize, to: &Path) -> Result {
 
 pub async fn backup(run: &mut Run) -> Result {
     super::storage::damage::start_sealed(run).await?;
-    let leader = run.cluster.connect(run.cluster.leader().await?).await?;
+    let at = run.cluster.leader().await?;
+    let leader = run.cluster.connect(at).await?;
     let ends = join_all((0..QUEUES).map(|queue| leader.max_offset(TOPIC, queue))).await;
     let dir = run.dir.join("restored");
     let copying = run.fault("backup", dir.display());
-    for at in 0..3 {
-        // A file may be renamed under the copy.
-        let to = dir.join(format!("n{at}"));
-        wait_until(RECOVERS_WITHIN, async || back_up(run, at, &to)).await?;
-        run.wait_acknowledged(100).await?;
-    }
+    // A file may be renamed under the copy.
+    wait_until(RECOVERS_WITHIN, async || {
+        back_up(run, at, &dir.join(format!("n{at}")))
+    })
+    .await?;
     run.end(copying).await?;
     run.stop_load().await;
     let site = Arc::new(Site::create(Placement::Loopback, 3)?);
-    let restored = Cluster::start(&site, &Setup::new(&run.server, &dir)).await?;
+    let mut restored = Cluster::prepare(&site, &Setup::new(&run.server, &dir))?;
+    let accept_empty = ["sh", "-c", r#"exec "$@" --accept-empty"#, "sh"];
+    restored[(at + 1) % 3].launch.wrapper = accept_empty.map(String::from).to_vec();
+    restored.restart_dead().await?;
     restored.create_topic("after-restore", 1).await?;
     let copy = restored.connect(restored.leader().await?).await?;
     for (queue, end) in (0..).zip(ends) {

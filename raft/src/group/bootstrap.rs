@@ -194,7 +194,7 @@ fn differences(configured: &BTreeSet<NodeId>, stored: &BTreeSet<NodeId>) -> Vec<
     }
     let strangers = configured.difference(stored).map(|node| {
         format!(
-            "dLegerPeers names node {}, which is not a member of the group: it gets no data and has no vote",
+            "dLegerPeers names node {}, which is not a member of the group: it gets no data and has no vote (quorumlog voter add)",
             NodeName(*node)
         )
     });

@@ -41,6 +41,8 @@ pub(super) struct Inner {
     pub handover: Option<Arc<Handover>>,
     /// The last id that was given to a node that is to join.
     pub last_id: AtomicU64,
+    /// Held during a step of a change of voters.
+    pub changing_voters: tokio::sync::Mutex<()>,
     pub service: Arc<dyn PeerService>,
     pub metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     pub applied: watch::Receiver<AppliedAt>,

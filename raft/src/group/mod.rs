@@ -24,6 +24,7 @@ mod scrub;
 mod start;
 mod status;
 mod view;
+mod voters;
 mod watchdog;
 
 use std::collections::BTreeSet;
@@ -44,6 +45,7 @@ pub use self::proposal::{Done, MAX_PAYLOAD_BYTES, Proposal, ProposeError};
 use self::quorum::Quorum;
 use self::start::MakeMachine;
 use self::view::RoleState;
+pub use self::voters::VoterError;
 pub use self::watchdog::OnFatal;
 use crate::env::{DEAD_AFTER, Env};
 pub use crate::log::FlushMode;

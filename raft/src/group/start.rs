@@ -186,6 +186,7 @@ pub(super) async fn start(
         later_epoch,
         handover,
         last_id: AtomicU64::new(0),
+        changing_voters: Default::default(),
         service,
         applied,
         view: view_of,

@@ -105,7 +105,7 @@ fn note_loss(run: &mut Run, at: usize) {
 }
 
 /// Empties the directory of a node that does not run.
-fn wipe(run: &mut Run, at: usize) -> Result {
+pub(super) fn wipe(run: &mut Run, at: usize) -> Result {
     note_loss(run, at);
     Ok(wipe_dir(&run.cluster[at].store)?)
 }

@@ -26,7 +26,11 @@ impl Writer {
             .as_ref()
             .map(|(full, table)| (full.clone(), table.end));
         if let Some((full, table)) = sealed {
-            table.write(files.as_ref(), &full.table_path())?;
+            match table.write(files.as_ref(), &full.table_path()) {
+                // It is made again from the segment when it is missed.
+                Err(error) if is_full(&error) => {}
+                written => written?,
+            }
             // In this order: a reader that finds no pinned table takes the one that is kept, which may be older.
             lock(&self.shared.state).keep_table(table);
             *lock(&full.pinned) = None;
