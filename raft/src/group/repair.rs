@@ -30,6 +30,13 @@ enum Target<'a> {
     Unopened(Arc<Locked>),
 }
 
+impl Target<'_> {
+    /// It was truncated or purged meanwhile: what looks like damage may be none.
+    fn has_changed(&self) -> bool {
+        matches!(self, Target::Open(log, held) if !log.still_has(held))
+    }
+}
+
 /// Fetches copies, and says once why there are none.
 struct Fetcher {
     links: Links,
@@ -44,7 +51,7 @@ impl Fetcher {
         Fetcher { links, mode, said }
     }
 
-    /// Repairs a segment, place after place. False: of one place nobody has a copy now.
+    /// Repairs a segment, place after place. False: to be tried again.
     async fn repair(&mut self, target: &Target<'_>) -> io::Result<bool> {
         let extent = match target {
             Target::Open(_, held) => &held.extent,
@@ -60,7 +67,9 @@ impl Fetcher {
             }
             let mut reasons = BTreeMap::new();
             let Some(entries) = self.fetch(extent, damaged, &mut reasons).await? else {
-                self.say_why(first.position, &text, &reasons);
+                if !target.has_changed() {
+                    self.say_why(first.position, &text, &reasons);
+                }
                 return Ok(false);
             };
             match target {
@@ -133,9 +142,13 @@ impl Fetcher {
             let segments = suspects.borrow_and_update().clone();
             for first in segments {
                 let repaired = async {
-                    match log.hold(first).await? {
-                        Some(held) => self.repair(&Target::Open(log, held)).await,
-                        None => Ok(true),
+                    let Some(held) = log.hold(first).await? else {
+                        return Ok(true);
+                    };
+                    let target = Target::Open(log, held);
+                    match self.repair(&target).await {
+                        Err(_) if target.has_changed() => Ok(false),
+                        repaired => repaired,
                     }
                 };
                 // After an error, whoever meets the damage next reports it again.
