@@ -231,7 +231,7 @@ mod tests {
             .flat_map(|scenario| &scenario.rows)
             .map(|row| (*row).to_owned())
             .collect();
-        // Row C3 is the simulation's, rows O are open; chaos/README.md has them all.
+        // Row C3 is the simulation's, O7 the soak's; chaos/README.md has them all.
         let families = [
             ("P", 13),
             ("N", 14),
@@ -239,6 +239,7 @@ mod tests {
             ("C", 4),
             ("R", 10),
             ("K", 7),
+            ("O", 10),
         ];
         let numbered = |(family, last): (&str, u32)| {
             let rows = (1..=last).map(|row| format!("{family}{row}"));
@@ -246,7 +247,7 @@ mod tests {
         };
         let mut wanted: BTreeSet<String> = families.into_iter().flat_map(numbered).collect();
         wanted.remove("C3");
-        wanted.extend(["O1", "O2", "O8", "O9", "O10"].map(String::from));
+        wanted.remove("O7");
         assert_eq!(rows, wanted);
     }
 }

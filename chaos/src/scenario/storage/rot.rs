@@ -47,7 +47,7 @@ fn files_by_kind(store: &Path) -> Result<Vec<(String, Vec<PathBuf>)>> {
     Ok(kinds.into_iter().collect())
 }
 
-/// Flips a bit of a byte that is not zero, as unused room is. A file is hit again only when it has healed.
+/// Flips a bit of a byte that is not zero, as unused room is. A file, or its second copy, is hit again only when it has healed.
 fn flip(rng: &mut Rng, store: &Path, earlier: &[Flip]) -> Result<Flip> {
     loop {
         let mut kinds = files_by_kind(store)?;
@@ -60,9 +60,11 @@ fn flip(rng: &mut Rng, store: &Path, earlier: &[Flip]) -> Result<Flip> {
         }
         let used: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
         if used.is_empty()
-            || earlier
-                .iter()
-                .any(|flip| flip.path == path && flip.remains())
+            || earlier.iter().any(|flip| {
+                flip.kind == kind
+                    && flip.path.with_extension("") == path.with_extension("")
+                    && flip.remains()
+            })
         {
             continue;
         }
@@ -83,7 +85,13 @@ fn flip(rng: &mut Rng, store: &Path, earlier: &[Flip]) -> Result<Flip> {
 }
 
 pub async fn flips(run: &mut Run, count: usize) -> Result {
-    run.start(small_segments(run)).await?;
+    let mut setup = small_segments(run);
+    // With retention there are more kinds of files; without, no damage goes away by being deleted.
+    if run.seed.is_multiple_of(2) {
+        run.options.retention = true;
+        setup = setup.with("fileReservedBytes", "4194304");
+    }
+    run.start(setup).await?;
     run.begin_load_of(|load| (load.connections, load.body) = (3, (256, 2048)));
     wait_segments(run, 0, 3).await?;
     let mut flips: Vec<Flip> = Vec::new();
