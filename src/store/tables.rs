@@ -19,6 +19,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 /// Rows of one table to write: `None` removes one. `all`: the table has no other rows.
 struct TableRows {
     all: bool,
+    /// Sorted.
     rows: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
@@ -199,18 +200,28 @@ fn marked<T>(mark: &Path, work: impl FnOnce() -> Result<T, sled::Error>) -> Resu
     Ok(done)
 }
 
-fn write_table(tree: &sled::Tree, rows: &TableRows) -> Result<(), sled::Error> {
-    if rows.all {
-        tree.clear()?;
-    }
-    let mut batch = sled::Batch::default();
-    for (key, value) in &rows.rows {
-        match value {
-            Some(value) => batch.insert(key.as_slice(), value.as_slice()),
-            None => batch.remove(key.as_slice()),
+/// Only what differs, and in no batch: sled keeps some KiB for each row of a batch.
+fn write_table(tree: &sled::Tree, table: &TableRows) -> Result<(), sled::Error> {
+    if table.all {
+        for key in tree.iter().keys() {
+            let key = key?;
+            if table
+                .rows
+                .binary_search_by(|(kept, _)| kept[..].cmp(&key))
+                .is_err()
+            {
+                tree.remove(key)?;
+            }
         }
     }
-    tree.apply_batch(batch)
+    for (key, value) in &table.rows {
+        match value {
+            _ if tree.get(key)?.as_deref() == value.as_deref() => None,
+            Some(value) => tree.insert(key, &value[..])?,
+            None => tree.remove(key)?,
+        };
+    }
+    Ok(())
 }
 
 /// All values of a table; those that cannot be read are left out.

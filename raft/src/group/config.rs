@@ -104,7 +104,7 @@ impl GroupConfig {
             disk_percent_max: 100,
             catch_up_rate: 32 << 20,
             // What a follower that is a little behind reads again.
-            cache_bytes: 16 << 20,
+            cache_bytes: 8 << 20,
             accept_empty: false,
             repairs: true,
             alike: Vec::new(),
