@@ -17,7 +17,7 @@ use crate::config::RetentionKeys;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::message::Record;
-use crate::store::{Command, RUNNING_STEP_MS};
+use crate::store::{Command, RUNNING_STEP_MS, Store};
 
 pub const ROUTES: &[Route<Node>] = &[Route::read_then_write(
     code::DELETE_EXPIRED_COMMITLOG,
@@ -82,6 +82,16 @@ pub(super) async fn run(node: Arc<Node>) {
 
 async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
     let keys = &node.config.retention;
+    if node.cluster.group.reader().first_position() > node.store.trimmed()
+        && let Some(command) = node
+            .blocking(Store::trim_purged)
+            .await?
+            .map_err(unreadable)?
+    {
+        node.cluster
+            .write(&command, Instant::now() + REPLY_WITHIN)
+            .await?;
+    }
     let (ends, end) = node.store.segment_ends();
     let Some(&oldest) = ends.first() else {
         return Ok(());

@@ -152,7 +152,9 @@ fn recalled(
     outcome: WriteOutcome,
 ) -> Result<Reply, Refusal> {
     if outcome != WriteOutcome::Command(CommandOutcome::Done) {
-        return Err(too_late());
+        return Err(Refusal::Busy(
+            "the message has just been delivered, recalled or moved: ask again".to_string(),
+        ));
     }
     Ok(success(&handle_of(request)?))
 }

@@ -8,7 +8,8 @@ use super::command::{Command, CommandOutcome};
 use super::index_file::{IndexFile, partition_point};
 use super::queue_item::QueueKey;
 use super::state::State;
-use super::{Store, StoreError};
+use super::waiting::Waiting;
+use super::{Store, StoreError, checkpoint};
 use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 
 /// The messages of a system queue that still wait.
@@ -44,6 +45,24 @@ impl State {
             for (id, popped) in groups.flat_map(|(_, queues)| queues) {
                 popped.trim(topic.queues.get(id).map_or(0, |queue| queue.min));
             }
+        }
+        // None, unless they were purged already: see `trim_purged`.
+        let [timers, halves] = [TIMER_TOPIC, TRANSACTION_HALF_TOPIC]
+            .map(|topic| self.queue(topic, 0).map_or(0, |queue| queue.min));
+        let timers = self
+            .small
+            .timers
+            .iter()
+            .take_while(|offset| *offset < timers)
+            .map(Waiting::Timer);
+        let halves = self
+            .small
+            .halves
+            .all()
+            .range(..halves)
+            .map(|(offset, _)| Waiting::Half(*offset));
+        for gone in Vec::from_iter(timers.chain(halves)) {
+            self.end_waiting(gone);
         }
         CommandOutcome::Done
     }
@@ -112,6 +131,33 @@ impl Store {
         }
         all.retain(|queue| queue.count > 0);
         all
+    }
+
+    /// The command that forgets all before the log's snapshot. A master needs it whose `Trim` was cut from its log after it had
+    /// purged. May block.
+    pub fn trim_purged(&self) -> Result<Option<Command>, StoreError> {
+        let snapshot = self
+            .shared
+            .log
+            .snapshot()
+            .and_then(|snapshot| snapshot.map(checkpoint::decode).transpose());
+        let Some(state) = snapshot.map_err(StoreError::io(&self.shared.log.dir()))? else {
+            return Ok(None);
+        };
+        let mut mins = Vec::new();
+        for topic in state.topics.iter() {
+            mins.extend(
+                topic
+                    .queues
+                    .iter()
+                    .map(|(&id, queue)| ((topic.incarnation, id), queue.next())),
+            );
+        }
+        mins.sort_unstable();
+        Ok(Some(Command::Trim {
+            position: state.segment,
+            mins,
+        }))
     }
 
     /// The command that forgets the segments up to `wanted`, as far as no message waits in them; `None` if that is none. May block.

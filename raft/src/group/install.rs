@@ -8,12 +8,13 @@ use tokio::sync::{Mutex, watch};
 
 use crate::log::{Log, Vote, snapshot};
 use crate::peer::SnapshotPart;
-use crate::types::{EntryId, NodeId, NodeName};
+use crate::types::{Checkpoint, EntryId, NodeId, NodeName};
 
 const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
 
 pub(crate) struct Install {
     log: Log,
+    is_learner: bool,
     /// Outlasts connections and leaders.
     partial: Mutex<Partial>,
     /// True once a snapshot waits for the next start.
@@ -43,12 +44,21 @@ impl Partial {
 }
 
 impl Install {
-    pub fn new(log: Log) -> Install {
+    pub fn new(log: Log, is_learner: bool) -> Install {
         Install {
             log,
+            is_learner,
             partial: Mutex::default(),
             saved: watch::Sender::default(),
         }
+    }
+
+    async fn save(&self, snapshot: Checkpoint) -> std::io::Result<()> {
+        // It has no message until it has caught up: nobody may make it the master before. A voter would not be elected.
+        if self.is_learner {
+            self.log.mark_lost().await?;
+        }
+        self.log.save_received(snapshot).await
     }
 
     /// See [`crate::peer::Inbound::snapshot`].
@@ -78,7 +88,7 @@ impl Install {
         let whole = whole
             .filter(|whole| whole.mark.id == part.id)
             .ok_or("the snapshot is damaged")?;
-        if let Err(error) = self.log.save_received(whole).await {
+        if let Err(error) = self.save(whole).await {
             tracing::warn!(%error, "the leader's snapshot cannot be saved");
             return Err(error.to_string());
         }

@@ -176,7 +176,13 @@ impl Settling<'_> {
             let limit = self.config.alone_after;
             let goes_alone = limit.is_some_and(|limit| begun.elapsed() >= limit);
             let waits_for = match next_step(self.config.node, self.log.appended(), &others) {
-                Step::Follow(node) => return self.follow(node, &others).await,
+                Step::Follow(node) => match self.follow(node, &others).await? {
+                    Some(outcome) => return Ok(outcome),
+                    None => format!(
+                        "the master: {} has deleted what this log could be compared with",
+                        self.place(node)
+                    ),
+                },
                 Step::Find(_) | Step::Wait(_)
                     if self.config.is_learner && begun.elapsed() < LEARNER_LOOKS_FOR =>
                 {
@@ -229,16 +235,18 @@ impl Settling<'_> {
         )
     }
 
-    /// Makes this log the beginning of that of a node of a later epoch.
-    async fn follow(&self, node: NodeId, others: &Others) -> std::io::Result<Outcome> {
-        self.rejoin(node).await?;
+    /// Makes this log the beginning of that of a node of a later epoch. `None`: not now.
+    async fn follow(&self, node: NodeId, others: &Others) -> std::io::Result<Option<Outcome>> {
         let voted = others[&node].and_then(|said| said.voted);
         let (term, leader) = voted.unwrap_or_default();
+        if !self.rejoin(node, node == leader).await? {
+            return Ok(None);
+        }
         // An old master that still runs must add nothing to what was compared.
         raise_vote(self.log, term, leader).await?;
-        Ok(Outcome::Follows {
+        Ok(Some(Outcome::Follows {
             epoch: epoch_of(term),
-        })
+        }))
     }
 
     /// Takes the vote, and has the others that answer confirm nothing to the old master from here on. False: one of them has more
@@ -328,8 +336,8 @@ impl Settling<'_> {
         self.log.barrier().await
     }
 
-    /// Cuts the log back to what it has in common with that of a node of a later epoch.
-    async fn rejoin(&self, leader: NodeId) -> std::io::Result<()> {
+    /// Cuts the log back to what it has in common with that of a node of a later epoch. False: they cannot be compared now.
+    async fn rejoin(&self, leader: NodeId, is_master: bool) -> std::io::Result<bool> {
         let (mut same, mut other) = (None, self.log.appended().map_or(0, |last| last.index + 1));
         // Two logs that have one entry in common are the same up to it.
         let purged = self.log.purged();
@@ -345,12 +353,24 @@ impl Settling<'_> {
             let own = own.first().map(|record| record.id);
             let own = own.or(purged).filter(|own| own.index == middle);
             let (theirs, _) = self.entries(leader, Some(middle), false).await?;
+            if theirs.is_some_and(|purged| purged.index > middle) {
+                return Ok(false);
+            }
             match own.is_some() && own == theirs {
                 true => (same, low) = (own, middle + 1),
                 false => other = middle,
             }
         }
-        // What the other node has purged cannot be compared, and its snapshot will replace it.
+        // What the other node has purged cannot be compared. Only if the master has purged it will a snapshot replace it.
+        if same.is_none() && other > 0 {
+            if !is_master {
+                return Ok(false);
+            }
+            tracing::warn!(
+                "this log is older than what the new master keeps: it will be deleted, with what only this node had"
+            );
+            self.log.mark_lost().await?;
+        }
         let keep = other.checked_sub(1);
         if keep < purged.map(|purged| purged.index) {
             let text = format!(
@@ -360,10 +380,7 @@ impl Settling<'_> {
             return Err(std::io::Error::other(text));
         }
         if keep == self.log.appended().map(|last| last.index) {
-            return match same {
-                Some(_) => Ok(()),
-                None => self.log.mark_lost().await,
-            };
+            return Ok(true);
         }
         let copy = self.log.copy_tail(keep).await?;
         self.log.mark_lost().await?;
@@ -375,7 +392,7 @@ impl Settling<'_> {
             copy = %copy.display(),
             "another node became the master: what only this one had is cut from its log, and kept in a copy (quorumlog log dump)"
         );
-        Ok(())
+        Ok(true)
     }
 
     /// The entry of another node at an index, and, if wanted, what follows it.

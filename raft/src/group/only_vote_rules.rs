@@ -31,7 +31,11 @@ pub(super) fn next_step(own: NodeId, last: Option<EntryId>, others: &Others) -> 
     let newest = said().filter_map(|(_, said)| said.voted).max();
     if let Some((newest, of)) = newest.filter(|(newest, _)| epoch_of(*newest) > epoch) {
         let has_entries = |said: &PeerStatus| epoch_at(said.last) == epoch_of(newest);
-        match said().find(|(_, said)| has_entries(said)) {
+        // The master itself if it answers: a slave may have purged more.
+        match said()
+            .filter(|(_, said)| has_entries(said))
+            .min_by_key(|(node, _)| *node != of)
+        {
             Some((node, _)) => return Step::Follow(node),
             None if of != own => return Step::Find(of),
             // A promotion of this node that was not finished.

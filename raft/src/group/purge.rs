@@ -26,6 +26,9 @@ pub(super) async fn run(raft: RaftNode, catch_up: Arc<CatchUp>) {
         let Some(checkpoint) = checkpoint.filter(|new| Some(new.mark.id) > log.purged()) else {
             continue;
         };
+        // The entries that made the old ones needless must not be lost when those are.
+        let reason = log.committed().map(|id| id.index);
+        until(|| log.durable().map(|id| id.index) >= reason).await;
         let index = checkpoint.mark.id.index;
         match log.save_snapshot(checkpoint).await {
             Ok(()) => purge(&raft, &catch_up, index).await,

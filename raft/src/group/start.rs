@@ -118,7 +118,7 @@ pub(super) async fn start(
     let handover = config
         .is_alone()
         .then(|| Handover::new(raft.clone(), later_epoch.clone()));
-    let install = Arc::new(Install::new(log.clone()));
+    let install = Arc::new(Install::new(log.clone(), config.is_learner));
     let inbound = Arc::new(RaftInbound {
         install: install.clone(),
         raft: raft.clone(),

@@ -15,7 +15,7 @@ use super::purged::{Purged, PurgedFile};
 use super::recovery::{Decision, Stop, beginning, decide};
 use super::scan::{Scanner, Step};
 use super::segment;
-use super::segments_at_start::is_beginning;
+use super::segments_at_start::{count_purged, is_beginning};
 use super::table::Table;
 use super::vote::{Vote, VoteFile};
 use super::{LOG, NODE_ID, OpenError, PURGED, VOTE};
@@ -106,10 +106,11 @@ pub fn inspect(
     let names = files
         .list(&log_dir)
         .map_err(|source| OpenError::io(&log_dir, source))?;
-    let segments: Vec<Position> = names
+    let mut segments: Vec<Position> = names
         .iter()
         .filter_map(|name| segment::parse_name(name))
         .collect();
+    segments.drain(..count_purged(&segments, report.purged, newest));
     let group = report
         .identity
         .as_ref()
@@ -177,6 +178,16 @@ fn small_files(dir: &Path, files: &dyn Files, report: &mut Report) -> Option<Pos
     match PurgedFile::open(files, &path) {
         Ok((_, purged)) => report.purged = purged,
         Err(error) => report.findings.push(fatal(&path, 0, None, error)),
+    }
+    // A copy of a cut tail has neither a lock nor a snapshot.
+    let is_node = files.exists(&dir.join(super::LOCK)).unwrap_or(false);
+    if is_node && report.purged.is_some() && super::snapshot::members(files, dir).is_none() {
+        report.findings.push(fatal(
+            &dir.join("snapshot.0"),
+            0,
+            None,
+            "damaged or missing, and so is snapshot.1",
+        ));
     }
     newest
 }

@@ -38,6 +38,20 @@ fn check_newest_exists(
     }
 }
 
+/// How many of these segments are left over from a purge: they are removed in no durable order, so there may be gaps.
+pub(crate) fn count_purged(
+    firsts: &[Position],
+    purged: Option<Purged>,
+    newest: Option<Position>,
+) -> usize {
+    match purged.map(|purged| firsts.binary_search(&purged.end)) {
+        Some(Ok(count)) => count,
+        // Nothing was kept. Until the newest one is forgotten, none is removed.
+        Some(Err(count)) if newest.is_none() => count,
+        _ => 0,
+    }
+}
+
 /// Finds the segments, checks how they hang together, and recovers the last one.
 pub(crate) fn find(
     files: &dyn Files,
@@ -52,9 +66,7 @@ pub(crate) fn find(
         .iter()
         .filter_map(|name| segment::parse_name(name))
         .collect();
-    // Purged segments are removed in the background, and a power cut may leave any of them.
-    let kept = purged.and_then(|purged| firsts.binary_search(&purged.end).ok());
-    for first in firsts.drain(..kept.unwrap_or(0)) {
+    for first in firsts.drain(..count_purged(&firsts, purged, newest)) {
         let path = dir.join(segment::file_name(first));
         segment::remove(files, &path).map_err(|source| OpenError::io(&path, source))?;
     }

@@ -194,3 +194,19 @@ fn each_of_many_queues_is_found_in_the_few_segments_that_it_has_messages_in() {
         assert_eq!(found.unwrap(), Some(position));
     }
 }
+
+#[test]
+fn a_log_that_was_purged_without_its_trim_goes_on() {
+    let mut node = node();
+    for name in [SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC] {
+        stored(node.send(&Message::new(name, 0, "waits").real_topic("quiet")));
+    }
+    fill(&mut node, 60);
+    let ends = node.store.segment_ends().0;
+    node.log
+        .purge_before(node.store.shared.checkpoint_at(ends[1]).unwrap());
+    let mut node = node.restart();
+    assert_eq!(trim(&mut node, ends[2]), 0);
+    node.command(node.store.trim_purged().unwrap().unwrap());
+    assert_eq!(trim(&mut node, ends[2]), ends[2]);
+}
