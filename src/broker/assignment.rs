@@ -78,7 +78,7 @@ async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         false => node
             .store
             .request_mode(&asked.consumer_group, &asked.topic)
-            .unwrap_or(node.config.request_mode),
+            .unwrap_or(node.live().request_mode),
     };
     let assigned = |message_queue| Assignment {
         message_queue,

@@ -28,6 +28,27 @@ use crate::protocol::body::{ConsumerData, Heartbeat, MessageModel, Subscription}
 /// A client that sent no heartbeat for this long is forgotten (RocketMQ: `CHANNEL_EXPIRED_TIMEOUT`).
 pub const EXPIRE_AFTER: Duration = Duration::from_secs(120);
 
+/// A member of a group, on the connection that it renewed last.
+pub struct Connected<C = Arc<Client>> {
+    pub id: String,
+    pub channel: C,
+    pub version: ClientVersion,
+    pub renewed: Instant,
+}
+
+fn connected<C: Channel>(members: Option<&BTreeMap<String, Member<C>>>) -> Vec<Connected<C>> {
+    let one = |(id, member): (&String, &Member<C>)| {
+        let newest = member.newest()?;
+        Some(Connected {
+            id: id.clone(),
+            channel: newest.channel.clone(),
+            version: newest.version,
+            renewed: newest.renewed,
+        })
+    };
+    members.into_iter().flatten().filter_map(one).collect()
+}
+
 /// The connected clients of this node.
 pub struct Clients<C = Arc<Client>> {
     state: RwLock<State<C>>,
@@ -240,6 +261,28 @@ impl<C: Channel> Clients<C> {
         members
             .filter_map(|(_, member)| member.connection())
             .collect()
+    }
+
+    pub fn connected_consumers(&self, group: &str) -> Vec<Connected<C>> {
+        connected(self.read().consumers.get(group).map(|group| &group.members))
+    }
+
+    pub fn connected_producers(&self, group: &str) -> Vec<Connected<C>> {
+        connected(self.read().producers.get(group))
+    }
+
+    pub fn producer_groups(&self) -> Vec<String> {
+        self.read().producers.keys().cloned().collect()
+    }
+
+    /// The groups that subscribe to a topic.
+    pub fn subscribers(&self, topic: &str) -> Vec<String> {
+        let state = self.read();
+        let groups = state
+            .consumers
+            .iter()
+            .filter(|(_, group)| group.topics.contains_key(topic));
+        groups.map(|(name, _)| name.clone()).collect()
     }
 
     /// The connection of a producer, in whichever group.

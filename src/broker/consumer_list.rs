@@ -1,8 +1,6 @@
 //! Who consumes in a group, as its members ask before they share out the queues: they must all get one answer,
 //! whichever node they ask.
 
-use bytes::BytesMut;
-
 use super::node::Node;
 use super::pull_rules::quoted;
 use crate::cluster::refusal::Refusal;
@@ -10,8 +8,7 @@ use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Need, Route};
 use crate::protocol::body::{consumer_ids, read_consumer_ids};
 use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::{Frame, Reply, encode_request};
-use crate::protocol::header::SentExt;
+use crate::protocol::frame::Reply;
 
 pub const ROUTES: &[Route<Node>] = &[Route::read(
     code::GET_CONSUMER_LIST_BY_GROUP,
@@ -45,31 +42,11 @@ fn united(replies: &[Reply]) -> Vec<String> {
 
 /// The same list for the handler of another request.
 pub async fn all_members(node: &Node, request: &Request, group: &str) -> Vec<String> {
-    let (mut ext, mut frame) = (SentExt::new(), BytesMut::new());
-    ext.push("consumerGroup", quoted(group));
-    encode_request(
-        code::GET_CONSUMER_LIST_BY_GROUP,
-        0,
-        0,
-        &ext,
-        &[],
-        &mut frame,
-    );
-    let frame = Frame::decode_whole(frame.freeze()).expect("it was just encoded");
-    let asked = Request::new(
-        frame,
-        request.listener,
-        request.client_address,
-        request.arrived,
-    );
-    let mut replies = vec![reply(group, &node.clients.members(group))];
-    replies.extend(
-        node.cluster
-            .ask_others(&asked)
-            .await
-            .into_iter()
-            .map(Reply::from),
-    );
+    let fields = [("consumerGroup", quoted(group))];
+    let mut replies = node
+        .ask_others(request, code::GET_CONSUMER_LIST_BY_GROUP, &fields)
+        .await;
+    replies.push(reply(group, &node.clients.members(group)));
     united(&replies)
 }
 

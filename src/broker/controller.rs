@@ -39,7 +39,7 @@ pub const ROUTES: &[Route<Node>] = &[
         code::CONTROLLER_GET_BROKER_EPOCH_CACHE,
         "CONTROLLER_GET_BROKER_EPOCH_CACHE",
         Need::ThisNode,
-        Audience::Admin,
+        Audience::Observer,
         |node, _| Box::pin(epochs(node)),
     ),
     Route::read(
@@ -53,14 +53,14 @@ pub const ROUTES: &[Route<Node>] = &[
         code::CONTROLLER_GET_METADATA_INFO,
         "CONTROLLER_GET_METADATA_INFO",
         Need::ThisNode,
-        Audience::Admin,
+        Audience::Observer,
         |node, _| Box::pin(async { Ok(metadata(node)) }),
     ),
     Route::read(
         code::CONTROLLER_GET_SYNC_STATE_DATA,
         "CONTROLLER_GET_SYNC_STATE_DATA",
         Need::FreshRead,
-        Audience::Admin,
+        Audience::Observer,
         |node, request| Box::pin(async { sync_states(node, request) }),
     ),
 ];

@@ -30,11 +30,19 @@ pub const ROUTES: &[Route<Node>] = &[
         update,
         |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
     ),
+    Route::write(
+        code::DELETE_SUBSCRIPTIONGROUP,
+        "DELETE_SUBSCRIPTIONGROUP",
+        Weight::State,
+        Audience::Admin,
+        delete,
+        |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
+    ),
     Route::read(
         code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG,
         "GET_ALL_SUBSCRIPTIONGROUP_CONFIG",
         Need::StaleRead,
-        Audience::Admin,
+        Audience::Observer,
         |node, request| Box::pin(async { all_groups(node, request) }),
     ),
     Route::read(
@@ -60,6 +68,19 @@ fn update(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let group =
         group_asked_for(asked, attributes).map_err(|why| (response::INVALID_PARAMETER, why))?;
     Ok(Command::PutGroup(group).into())
+}
+
+fn delete(_: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    let ext = &request.frame.header.ext;
+    let name = ext.required("groupName")?.to_string();
+    names::check_group(&name)
+        .map_err(|problem| (response::INVALID_PARAMETER, problem.to_string()))?;
+    // RocketMQ 4 has another name for it.
+    let with_offsets = ext
+        .bool("cleanOffset")?
+        .or(ext.bool("removeOffset")?)
+        .unwrap_or(false);
+    Ok(Command::DeleteGroup { name, with_offsets }.into())
 }
 
 fn one_group(node: &Node, request: &Request) -> Result<Reply, Refusal> {

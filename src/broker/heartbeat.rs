@@ -208,7 +208,7 @@ fn check_client_config(node: &Node, request: &Request) -> Result<Reply, Refusal>
     if let Some(data) = asked.subscription
         && data.expression_type != EXPRESSION_TAG
     {
-        let sql = node.config.property_filter;
+        let sql = node.live().property_filter;
         compile(&data.expression_type, &data.expression, sql)
             .map_err(|refusal| (refusal.code, refusal.remark))?;
     }

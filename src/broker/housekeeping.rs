@@ -19,6 +19,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(200);
 const LOOK_AROUND: Duration = Duration::from_secs(5);
 /// Queues of the topic that is named after the cluster (RocketMQ).
 const CLUSTER_TOPIC_QUEUES: u32 = 16;
+const BENCHMARK_QUEUES: u32 = 1024;
 
 /// Runs until the process ends.
 pub(super) async fn run(node: Arc<Node>) {
@@ -30,7 +31,7 @@ pub(super) async fn run(node: Arc<Node>) {
         view.borrow_and_update();
         let announced = node.store.nodes().contains(&mine) || announce(&node, &mine).await;
         let done = announced && (!node.cluster.takes(Weight::State) || ensure_topics(&node).await);
-        let warnings = shared_broker_ids(&node);
+        let warnings = [shared_broker_ids(&node), overridden_keys(&node)].concat();
         for warning in warnings.iter().filter(|new| !warned.contains(*new)) {
             tracing::warn!("{warning}");
         }
@@ -38,6 +39,20 @@ pub(super) async fn run(node: Arc<Node>) {
         let wait = if done { LOOK_AROUND } else { LOOK_AGAIN };
         wait_for_change(&mut view, wait).await;
     }
+}
+
+/// A sentence for each key whose value is not that of this node's file.
+fn overridden_keys(node: &Node) -> Vec<String> {
+    let changes = node.store.settings(|settings| settings.config.clone());
+    let differs = changes
+        .iter()
+        .filter(|(key, value)| node.config.values().get(*key) != Some(*value));
+    let warning = |(key, value)| {
+        format!(
+            "{key}={value} was set by request, and counts in place of the file until `mqadmin updateBrokerConfig -k {key} -v ''`"
+        )
+    };
+    differs.map(warning).collect()
 }
 
 /// A sentence for each two slaves that clients know by the same id.
@@ -78,7 +93,7 @@ async fn write(node: &Node, command: &Command) -> bool {
 
 /// Makes what the system's topics lack; `false` if something could not be made now.
 async fn ensure_topics(node: &Node) -> bool {
-    for topic in system_topics(&node.config) {
+    for topic in system_topics(&node.live()) {
         let there = node.store.topic(&topic.name);
         let Some(command) = lacking(topic, there.as_ref()) else {
             continue;
@@ -114,6 +129,7 @@ fn system_topics(config: &Config) -> Vec<TopicConfig> {
         TopicConfig::plain(names::SELF_TEST_TOPIC, 1, PERM_READ_WRITE),
         TopicConfig::plain(names::OFFSET_MOVED_TOPIC, 1, PERM_READ_WRITE),
         delay_topic(config),
+        TopicConfig::plain(names::BENCHMARK_TOPIC, BENCHMARK_QUEUES, PERM_READ_WRITE),
         TopicConfig::plain(&config.broker_name, 1, template),
     ];
     if config.cluster != config.broker_name {
@@ -134,7 +150,7 @@ fn system_topics(config: &Config) -> Vec<TopicConfig> {
 
 /// How clients reach this node.
 pub(super) fn node_info(config: &Config) -> NodeInfo {
-    let at = |port: u16| format!("{}:{port}", config.broker_ip);
+    let at = |port: u16| format!("{}:{port}", config.broker_host);
     NodeInfo {
         node: config.group.node,
         broker_id: config.broker_id(),

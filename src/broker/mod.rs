@@ -4,7 +4,9 @@
 //! server's.
 
 mod assignment;
+mod attributes;
 pub mod clients;
+mod connections;
 mod consumer_list;
 mod controller;
 mod delay;
@@ -27,17 +29,21 @@ mod pop;
 mod pop_acks;
 mod pop_rules;
 mod pop_turns;
+mod progress;
 mod pull;
 mod pull_rules;
+mod rates;
 mod relay;
 mod replicas;
 pub mod report;
 mod reset;
 mod retention;
 mod runtime;
+mod runtime_keys;
 mod send;
 mod send_back;
 mod send_rules;
+pub mod settings;
 mod subscription;
 mod timers;
 mod topics;
@@ -78,11 +84,15 @@ pub fn routes() -> Routes<Node> {
         topics::ROUTES,
         groups::ROUTES,
         lookups::ROUTES,
+        connections::ROUTES,
+        progress::ROUTES,
+        rates::ROUTES,
+        settings::ROUTES,
         replicas::ROUTES,
         controller::ROUTES,
         runtime::ROUTES,
     ];
-    Routes::new(&broker, &[naming::ROUTES])
+    Routes::new(&broker, &[naming::ROUTES, settings::NAME_SERVER_ROUTES])
 }
 
 /// Makes the broker over a running group and starts its background tasks, on the current runtime. Set it in the group's
@@ -103,7 +113,7 @@ pub fn start(
     tokio::spawn(joining::run(cluster.clone()));
     let node = Arc::new(Node::new(config, cluster.clone(), held_pulls));
     tokio::spawn(housekeeping::run(node.clone()));
-    tokio::spawn(node.traffic.clone().run(node.store.clone()));
+    tokio::spawn(runtime_keys::run(node.clone()));
     tokio::spawn(delay::run(node.clone()));
     tokio::spawn(retention::run(node.clone()));
     tokio::spawn(timers::run(node.clone()));

@@ -1,10 +1,11 @@
 //! The node as handlers get it: its configuration and state, its part in the group, its clients.
 
 use std::net::SocketAddrV4;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use bytes::BytesMut;
 use futures_util::future::try_join_all;
 use quorumlog_raft::NodeId;
 use tokio::sync::watch;
@@ -21,7 +22,10 @@ use crate::cluster::Cluster;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::config::Config;
+use crate::config::live::Values;
 use crate::protocol::codes::response;
+use crate::protocol::frame::{Frame, Reply, encode_request};
+use crate::protocol::header::SentExt;
 use crate::protocol::names;
 use crate::store::{Command, GroupConfig, Store, TopicConfig};
 
@@ -34,7 +38,10 @@ const ROUTES_KNOWN_AFTER: Duration = Duration::from_secs(35);
 const COMMANDS_AT_ONCE: usize = 64;
 
 pub struct Node {
+    /// As its file says; see [`Node::live`].
     pub config: Config,
+    /// The changes that were last seen, and the configuration with them.
+    live: RwLock<(Values, Arc<Config>)>,
     pub cluster: Cluster,
     pub store: Store,
     pub clients: Arc<Clients>,
@@ -43,6 +50,8 @@ pub struct Node {
     pub disk_reads: DiskReads,
     pub offset_commits: Arc<OffsetCommits>,
     pub traffic: Arc<Traffic>,
+    /// Where the log began when its oldest message was looked for, and when that was stored.
+    pub oldest_message: Arc<tokio::sync::Mutex<Option<(u64, i64)>>>,
     /// When this node started, ms since the epoch.
     pub boot_ms: i64,
     /// True once it lets its clients go.
@@ -55,11 +64,13 @@ impl Node {
     pub fn new(config: Config, cluster: Cluster, held_pulls: Arc<HeldPulls>) -> Node {
         let boot_ms = cluster.group.env().clock.wall_ms();
         Node {
+            live: RwLock::new((Values::new(), Arc::new(config.clone()))),
             clients: Arc::default(),
             disk_reads: DiskReads::new(cluster.group.env().writer),
             offset_commits: OffsetCommits::new(cluster.clone()),
             pop_turns: PopTurns::default(),
             traffic: Arc::default(),
+            oldest_message: Arc::default(),
             boot_ms,
             stops: watch::Sender::new(false),
             turns: AtomicU32::new(0),
@@ -68,6 +79,47 @@ impl Node {
             config,
             cluster,
         }
+    }
+
+    /// The configuration with what requests have changed.
+    pub fn live(&self) -> Arc<Config> {
+        let known = self.live.read().unwrap_or_else(PoisonError::into_inner);
+        let news = self
+            .store
+            .settings(|now| (now.config != known.0).then(|| now.config.clone()));
+        let Some(changes) = news else {
+            return known.1.clone();
+        };
+        drop(known);
+        let config = Arc::new(self.config.changed(&changes).unwrap_or_else(|why| {
+            tracing::error!("what updateBrokerConfig has set does not count on this node: {why}");
+            self.config.clone()
+        }));
+        *self.live.write().unwrap_or_else(PoisonError::into_inner) = (changes, config.clone());
+        config
+    }
+
+    /// What the other nodes reply to a question that the handler of `request` has.
+    pub async fn ask_others(
+        &self,
+        request: &Request,
+        code: i32,
+        fields: &[(&str, &str)],
+    ) -> Vec<Reply> {
+        let (mut ext, mut frame) = (SentExt::new(), BytesMut::new());
+        for (name, value) in fields {
+            ext.push(name, value);
+        }
+        encode_request(code, 0, 0, &ext, &[], &mut frame);
+        let frame = Frame::decode_whole(frame.freeze()).expect("it was just encoded");
+        let asked = Request::new(
+            frame,
+            request.listener,
+            request.client_address,
+            request.arrived,
+        );
+        let replies = self.cluster.ask_others(&asked).await;
+        replies.into_iter().map(Reply::from).collect()
     }
 
     /// Has held pulls answered and connections closed, and takes no new ones.
@@ -156,7 +208,7 @@ impl Node {
     }
 
     pub fn may_create_group(&self, group: &str) -> bool {
-        let allowed = self.config.auto_create_group || names::is_system_group(group);
+        let allowed = self.live().auto_create_group || names::is_system_group(group);
         allowed && names::check_group(group).is_ok()
     }
 

@@ -125,7 +125,7 @@ fn filter_of(node: &Node, request: &Request) -> Result<Filter, Refusal> {
     let filter = compile(
         ext.text("expType").unwrap_or_default(),
         expression,
-        node.config.property_filter,
+        node.live().property_filter,
     );
     filter.map_err(|refusal| (refusal.code, refusal.remark).into())
 }

@@ -107,7 +107,7 @@ fn plan(node: &Node, pull: &Pull<'_>, request: &Request) -> Result<Plan, PullRef
     };
     let (group, topic) = check(pull, group, topic, peer)?;
     let registered = node.clients.registered(pull.consumer_group, pull.topic);
-    let sql = node.config.property_filter;
+    let sql = node.live().property_filter;
     let filter = filter_of(pull, &registered, group.broadcast_enable, sql).or_else(|refusal| {
         let language = request.frame.header.language;
         let may_be_unheard = registered.awaits_subscriptions || !node.knows_all_clients();
@@ -193,6 +193,8 @@ async fn read(
             records.len(),
             Some((queue, *next)),
         );
+    } else {
+        node.traffic.count_miss();
     }
     Ok(answer(outcome, from))
 }
@@ -206,7 +208,10 @@ pub async fn read_queue(
     let outcome = match read(Wait::No) {
         Ok(ReadOutcome::WouldBlock) => {
             let read = move || read(Wait::Yes);
-            node.disk_reads.run(request, read).await?
+            let begun = Instant::now();
+            let outcome = node.disk_reads.run(request, read).await?;
+            node.traffic.read_took(begun.elapsed());
+            outcome
         }
         outcome => outcome,
     };

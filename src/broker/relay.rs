@@ -29,13 +29,21 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 pub const ROUTES: &[Route<Node>] = &[
     to_producer(code::SEND_REPLY_MESSAGE, "SEND_REPLY_MESSAGE"),
     to_producer(code::SEND_REPLY_MESSAGE_V2, "SEND_REPLY_MESSAGE_V2"),
-    to_consumer(code::GET_CONSUMER_RUNNING_INFO, "GET_CONSUMER_RUNNING_INFO"),
-    to_consumer(code::CONSUME_MESSAGE_DIRECTLY, "CONSUME_MESSAGE_DIRECTLY"),
+    to_consumer(
+        code::GET_CONSUMER_RUNNING_INFO,
+        "GET_CONSUMER_RUNNING_INFO",
+        Audience::Observer,
+    ),
+    to_consumer(
+        code::CONSUME_MESSAGE_DIRECTLY,
+        "CONSUME_MESSAGE_DIRECTLY",
+        Audience::Admin,
+    ),
     Route::read(
         code::INVOKE_BROKER_TO_GET_CONSUMER_STATUS,
         "INVOKE_BROKER_TO_GET_CONSUMER_STATUS",
         Need::EachNode(merge_status),
-        Audience::Admin,
+        Audience::Observer,
         |node, request| Box::pin(status(node, request)),
     ),
 ];
@@ -46,11 +54,11 @@ const fn to_producer(code: i32, name: &'static str) -> Route<Node> {
         .refusing(|_, _, refusal| Some(with_region(refusal.of_read())))
 }
 
-const fn to_consumer(code: i32, name: &'static str) -> Route<Node> {
+const fn to_consumer(code: i32, name: &'static str, audience: Audience) -> Route<Node> {
     let ask: Read<Node> = |node, request| Box::pin(ask_consumer(node, request));
     Route {
         time_limit: ANSWER_WITHIN,
-        ..Route::read(code, name, Need::NodeOfClient, Audience::Admin, ask)
+        ..Route::read(code, name, Need::NodeOfClient, audience, ask)
     }
 }
 

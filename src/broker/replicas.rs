@@ -26,7 +26,7 @@ pub const ROUTES: &[Route<Node>] = &[
         code::GET_BROKER_HA_STATUS,
         "GET_BROKER_HA_STATUS",
         Need::ThisNode,
-        Audience::Admin,
+        Audience::Observer,
         |node, _| Box::pin(ha_status(node)),
     ),
 ];

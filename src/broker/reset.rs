@@ -48,7 +48,7 @@ async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         }
         _ => offsets_by_time(node, &asked, queues).await?,
     };
-    let by_pull = node.config.reset_by_pull;
+    let by_pull = node.live().reset_by_pull;
     if !by_pull && !asked.force {
         for (queue, offset) in &mut offsets {
             let consumed = node.store.consumer_offset(asked.group, asked.topic, *queue);

@@ -81,7 +81,7 @@ pub(super) async fn run(node: Arc<Node>) {
 }
 
 async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
-    let keys = &node.config.retention;
+    let keys = &node.live().retention;
     if node.cluster.group.reader().first_position() > node.store.trimmed()
         && let Some(command) = node
             .blocking(Store::trim_purged)
@@ -138,7 +138,7 @@ async fn trim(node: &Node, forced: Position, expired: bool) -> Result<Option<Com
         return Ok(None);
     }
     let (age_ms, now_ms) = (
-        i64::from(node.config.retention.hours) * 3_600_000,
+        i64::from(node.live().retention.hours) * 3_600_000,
         node.now_ms(),
     );
     let command = node.blocking(move |store| match expired {

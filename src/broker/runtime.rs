@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use quorumlog_raft::{ReplicaStatus, Role, Status, Weight};
+use quorumlog_raft::{NodeName, ReplicaStatus, Role, Status, Weight};
 
 use super::node::Node;
 use super::report;
+use super::runtime_keys;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::route::{Audience, Need, Route};
 use crate::protocol::body::runtime_info;
@@ -19,7 +20,7 @@ pub const ROUTES: &[Route<Node>] = &[Route::read(
     code::GET_BROKER_RUNTIME_INFO,
     "GET_BROKER_RUNTIME_INFO",
     Need::ThisNode,
-    Audience::Admin,
+    Audience::Observer,
     |node, request| match request.frame.header.ext.text(report::FIELD) {
         Some(of) => Box::pin(report::answer(node, of)),
         None => Box::pin(runtime_info_of(node)),
@@ -27,8 +28,10 @@ pub const ROUTES: &[Route<Node>] = &[Route::read(
 )];
 
 async fn runtime_info_of(node: &Node) -> Result<Reply, Refusal> {
-    let mut table = raft_table(&node.cluster.group.status().await);
+    let status = node.cluster.group.status().await;
+    let mut table = raft_table(&status);
     add_own(node, &mut table);
+    table.extend(runtime_keys::of(node, &status).await);
     Ok(Reply::new(response::SUCCESS).with_body(runtime_info(&table)))
 }
 
@@ -69,7 +72,7 @@ fn add_own(node: &Node, table: &mut BTreeMap<String, String>) {
     let changes = node.store.setting_changes().into_iter();
     put("settingChanges", changes.collect::<Vec<_>>().join("; "));
     let nodes = node.store.nodes().into_iter();
-    let nodes = nodes.map(|node| format!("{}={}", node.node, node.address));
+    let nodes = nodes.map(|node| format!("{}={}", NodeName(node.node), node.address));
     put("raftAddresses", nodes.collect::<Vec<_>>().join(";"));
     put("timerCongestNum", node.store.waiting_timers().to_string());
     put(
@@ -101,14 +104,18 @@ fn since(ms: i64) -> String {
 /// The figures of the log. What is not known is left empty, never made up.
 fn raft_table(status: &Status) -> BTreeMap<String, String> {
     let known = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
+    let name = |node: Option<u64>| {
+        node.map(|node| NodeName(node).to_string())
+            .unwrap_or_default()
+    };
     let ms = |span: Duration| span.as_millis().to_string();
     let table = [
         ("raftGroup", status.group.clone()),
-        ("raftNode", status.node.to_string()),
+        ("raftNode", name(Some(status.node))),
         ("raftRole", role_name(status.role).to_string()),
         ("raftTerm", status.term.to_string()),
-        ("raftVotedFor", known(status.voted_for)),
-        ("raftLeader", known(status.leader)),
+        ("raftVotedFor", name(status.voted_for)),
+        ("raftLeader", name(status.leader)),
         ("raftReady", status.ready.to_string()),
         ("raftAppended", known(status.appended)),
         ("raftDurable", known(status.durable)),
@@ -140,7 +147,7 @@ fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// `id:matched:lastAnswerMs;...`, with nothing in the place of what is not known.
+/// `name:matched:lastAnswerMs;...`, with nothing in the place of what is not known.
 fn replicas(replicas: &[ReplicaStatus]) -> String {
     let mut text = String::new();
     for replica in replicas {
@@ -150,7 +157,7 @@ fn replicas(replicas: &[ReplicaStatus]) -> String {
         let _ = write!(
             text,
             "{}:{}:{};",
-            replica.node,
+            NodeName(replica.node),
             matched.unwrap_or_default(),
             answer.unwrap_or_default()
         );
@@ -171,7 +178,7 @@ mod tests {
             last_answer: answer.map(Duration::from_millis),
         };
         let told = replicas(&[replica(2, Some(17), Some(9)), replica(3, None, None)]);
-        assert_eq!(told, "2:17:9;3::;");
+        assert_eq!(told, "n1:17:9;n2::;");
     }
 
     #[test]

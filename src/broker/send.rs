@@ -90,12 +90,12 @@ fn target<'a>(node: &Node, send: &Send<'a>, request: &Request) -> Result<Target<
     let topic = match node.store.topic(send.topic) {
         Some(topic) => topic,
         None => {
-            let auto = node.config.auto_create_topic;
+            let auto = node.live().auto_create_topic;
             let template = node
                 .store
                 .topic(send.default_topic)
                 // The first send may be earlier than the new leader's housekeeping.
-                .or_else(|| rules::template(send.default_topic, &node.config));
+                .or_else(|| rules::template(send.default_topic, &node.live()));
             let made = rules::topic_to_make(send, template.as_ref(), group.as_ref(), auto)?;
             ensure.push(Command::EnsureTopic(made.clone()));
             made

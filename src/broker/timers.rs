@@ -87,7 +87,7 @@ fn handle_of(request: &Request) -> Result<RecallHandle, Refusal> {
 }
 
 async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    if !node.config.timers.recall {
+    if !node.live().timers.recall {
         let why = "operation is forbidden: set recallMessageEnable=true on all nodes";
         return Err(failed(response::NO_PERMISSION, why));
     }

@@ -1,7 +1,9 @@
 //! Topics made, deleted and listed by request. Those made by a first send are `send`'s.
 
 use quorumlog_raft::Weight;
+use serde::Deserialize;
 
+use super::attributes;
 use super::node::Node;
 use super::send_rules::Refused;
 use crate::cluster::refusal::Refusal;
@@ -9,7 +11,7 @@ use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Need, Prepared, Route};
 use crate::cluster::write::Write;
 use crate::config::Config;
-use crate::protocol::body::{TopicSettings, json, topic_table};
+use crate::protocol::body::{TopicSettings, from_json, json, topic_list, topic_table};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::names;
@@ -22,13 +24,6 @@ pub(super) const QUEUES_MAX: i32 = 16 * 1024;
 const PERM_BITS: u32 = 7;
 /// Longest text of a topic's attributes, bytes: every look at the topic copies it.
 const ATTRIBUTES_BYTES_MAX: usize = 4 * 1024;
-/// Attributes that RocketMQ knows.
-const ATTRIBUTES: [&str; 4] = [
-    "queue.type",
-    "cleanup.policy",
-    "message.type",
-    "reserve.time",
-];
 
 pub const ROUTES: &[Route<Node>] = &[
     Route::write(
@@ -47,11 +42,34 @@ pub const ROUTES: &[Route<Node>] = &[
         delete,
         done,
     ),
+    Route::write(
+        code::UPDATE_AND_CREATE_TOPIC_LIST,
+        "UPDATE_AND_CREATE_TOPIC_LIST",
+        Weight::State,
+        Audience::Admin,
+        create_all,
+        done,
+    ),
+    // A topic's queues are deleted with it: none is ever left over.
+    Route::read(
+        code::CLEAN_UNUSED_TOPIC,
+        "CLEAN_UNUSED_TOPIC",
+        Need::ThisNode,
+        Audience::Admin,
+        |_, _| Box::pin(async { Ok(Reply::new(response::SUCCESS)) }),
+    ),
+    Route::read(
+        code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER,
+        "GET_SYSTEM_TOPIC_LIST_FROM_BROKER",
+        Need::StaleRead,
+        Audience::Observer,
+        |node, _| Box::pin(async { Ok(system_topics(node)) }),
+    ),
     Route::read(
         code::GET_ALL_TOPIC_CONFIG,
         "GET_ALL_TOPIC_CONFIG",
         Need::StaleRead,
-        Audience::Admin,
+        Audience::Observer,
         |node, request| Box::pin(async { all_topics(node, request) }),
     ),
     Route::read(
@@ -66,8 +84,45 @@ pub const ROUTES: &[Route<Node>] = &[
 fn create(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let asked = CreateTopic::read(&request.frame.header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
-    let topic = topic_asked_for(&asked, &node.config)?;
+    let topic = topic_asked_for(&asked, node.store.topic(asked.topic), &node.config)?;
     Ok(Command::PutTopic(topic).into())
+}
+
+/// All topics of a list, or none.
+fn create_all(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct List {
+        topic_config_list: Vec<TopicSettings>,
+    }
+    let list: List = from_json("a list of topics", &request.frame.body)?;
+    let topics = list.topic_config_list.iter().map(|topic| {
+        let attributes = topic
+            .attributes
+            .iter()
+            .map(|(key, value)| match value.is_empty() {
+                true => key.clone(),
+                false => format!("{key}={value}"),
+            });
+        let asked = CreateTopic {
+            topic: &topic.topic_name,
+            read_queue_nums: topic.read_queue_nums as i32,
+            write_queue_nums: topic.write_queue_nums as i32,
+            perm: topic.perm as i32,
+            topic_sys_flag: topic.topic_sys_flag,
+            order: topic.order,
+            multi_tag: false,
+            attributes: &Vec::from_iter(attributes).join(","),
+        };
+        topic_asked_for(&asked, node.store.topic(asked.topic), &node.config)
+    });
+    Ok(Command::PutTopics(topics.collect::<Result<_, _>>()?).into())
+}
+
+fn system_topics(node: &Node) -> Reply {
+    let mut names = node.store.topic_names();
+    names.retain(|name| is_system_topic(name, &node.config));
+    Reply::new(response::SUCCESS).with_body(topic_list(&names))
 }
 
 fn delete(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
@@ -122,8 +177,7 @@ pub(super) fn page_asked_for(
 }
 
 pub(super) fn settings(topic: &TopicConfig) -> TopicSettings {
-    let added = topic.attributes.split(',');
-    let added = added.filter_map(|part| part.trim().strip_prefix('+')?.split_once('='));
+    let added = attributes::read(&topic.attributes).into_iter();
     TopicSettings {
         attributes: added
             .map(|(key, value)| (key.to_string(), value.to_string()))
@@ -131,7 +185,7 @@ pub(super) fn settings(topic: &TopicConfig) -> TopicSettings {
         order: topic.order,
         perm: topic.perm,
         read_queue_nums: topic.read_queues,
-        topic_filter_type: "SINGLE_TAG",
+        topic_filter_type: "SINGLE_TAG".to_string(),
         topic_name: topic.name.clone(),
         topic_sys_flag: topic.sys_flag,
         write_queue_nums: topic.write_queues,
@@ -146,7 +200,11 @@ fn is_system_topic(topic: &str, config: &Config) -> bool {
         || topic == names::reply_topic(&config.cluster)
 }
 
-fn topic_asked_for(asked: &CreateTopic<'_>, config: &Config) -> Result<TopicConfig, Refused> {
+fn topic_asked_for(
+    asked: &CreateTopic<'_>,
+    before: Option<TopicConfig>,
+    config: &Config,
+) -> Result<TopicConfig, Refused> {
     let invalid = |remark: String| (response::INVALID_PARAMETER, remark);
     names::check_topic(asked.topic).map_err(|problem| invalid(problem.to_string()))?;
     if is_system_topic(asked.topic, config) {
@@ -167,7 +225,6 @@ fn topic_asked_for(asked: &CreateTopic<'_>, config: &Config) -> Result<TopicConf
                 asked.perm
             ))
         })?;
-    check_attributes(asked.attributes)?;
     Ok(TopicConfig {
         name: asked.topic.to_string(),
         read_queues: queues("readQueueNums", asked.read_queue_nums)?,
@@ -175,12 +232,11 @@ fn topic_asked_for(asked: &CreateTopic<'_>, config: &Config) -> Result<TopicConf
         perm,
         sys_flag: asked.topic_sys_flag,
         order: asked.order,
-        attributes: asked.attributes.to_string(),
+        attributes: changed_attributes(before, asked.attributes)?,
     })
 }
 
-/// Attributes are `+key=value` and `-key`, separated by commas.
-fn check_attributes(attributes: &str) -> Result<(), Refused> {
+fn changed_attributes(before: Option<TopicConfig>, attributes: &str) -> Result<String, Refused> {
     if attributes.len() > ATTRIBUTES_BYTES_MAX {
         let remark = format!(
             "attributes may have {ATTRIBUTES_BYTES_MAX} bytes at most, but have {}",
@@ -188,26 +244,8 @@ fn check_attributes(attributes: &str) -> Result<(), Refused> {
         );
         return Err((response::INVALID_PARAMETER, remark));
     }
-    for part in attributes.split(',').map(str::trim) {
-        if part.is_empty() {
-            continue;
-        }
-        let added = part.strip_prefix('+').and_then(|rest| rest.split_once('='));
-        let key = match added {
-            Some((key, _)) => Some(key),
-            None => part.strip_prefix('-'),
-        };
-        let key = key.ok_or_else(|| bad_attribute(part))?;
-        if !ATTRIBUTES.contains(&key) {
-            return Err((response::SYSTEM_ERROR, format!("unsupported key: {key}")));
-        }
-    }
-    Ok(())
-}
-
-fn bad_attribute(part: &str) -> Refused {
-    let remark = format!("attribute {part:?} is neither +key=value nor -key");
-    (response::SYSTEM_ERROR, remark)
+    let before = before.map(|topic| topic.attributes);
+    attributes::changed(before.as_deref(), attributes).map_err(|why| (response::SYSTEM_ERROR, why))
 }
 
 fn deletable(topic: &str, config: &Config) -> Result<(), Refused> {

@@ -27,7 +27,7 @@ fn a_topic_is_made_as_asked() {
     ask.read_queue_nums = 0;
     ask.order = true;
     ask.attributes = "+message.type=FIFO";
-    let topic = topic_asked_for(&ask, &config()).unwrap();
+    let topic = topic_asked_for(&ask, None, &config()).unwrap();
     assert_eq!((topic.read_queues, topic.write_queues), (0, 2));
     assert!(topic.order);
     assert_eq!(topic.attributes, "+message.type=FIFO");
@@ -48,7 +48,7 @@ fn names_counts_permissions_and_attributes_are_checked() {
         ("%RETRY%g", 0),
     ] {
         assert_eq!(
-            code(topic_asked_for(&asked(topic), &config)),
+            code(topic_asked_for(&asked(topic), None, &config)),
             wanted,
             "{topic}"
         );
@@ -56,17 +56,21 @@ fn names_counts_permissions_and_attributes_are_checked() {
     for (queues, wanted) in [(0, 0), (QUEUES_MAX, 0), (QUEUES_MAX + 1, 29), (-1, 29)] {
         let mut ask = asked("t");
         ask.write_queue_nums = queues;
-        assert_eq!(code(topic_asked_for(&ask, &config)), wanted, "{queues}");
+        assert_eq!(
+            code(topic_asked_for(&ask, None, &config)),
+            wanted,
+            "{queues}"
+        );
     }
     for (perm, wanted) in [(0, 0), (2, 0), (7, 0), (8, 29), (99, 29), (-1, 29)] {
         let mut ask = asked("t");
         ask.perm = perm;
-        assert_eq!(code(topic_asked_for(&ask, &config)), wanted, "{perm}");
+        assert_eq!(code(topic_asked_for(&ask, None, &config)), wanted, "{perm}");
     }
     for (attributes, wanted) in [
         ("", 0),
         ("+message.type=FIFO,+cleanup.policy=DELETE", 0),
-        ("-message.type", 0),
+        ("-message.type", 1),
         ("+no.such=1", 1),
         ("+message.type", 1),
         ("message.type=FIFO", 1),
@@ -74,18 +78,26 @@ fn names_counts_permissions_and_attributes_are_checked() {
     ] {
         let mut ask = asked("t");
         ask.attributes = attributes;
-        assert_eq!(code(topic_asked_for(&ask, &config)), wanted, "{attributes}");
+        assert_eq!(
+            code(topic_asked_for(&ask, None, &config)),
+            wanted,
+            "{attributes}"
+        );
     }
 }
 
 #[test]
 fn attributes_are_bounded_together() {
-    const KEY: &str = "+message.type=";
+    const KEY: &str = "+reserve.time=";
     for (bytes, wanted) in [(ATTRIBUTES_BYTES_MAX, 0), (ATTRIBUTES_BYTES_MAX + 1, 29)] {
-        let attributes = format!("{KEY}{}", "x".repeat(bytes - KEY.len()));
+        let attributes = format!("{KEY}{}", "0".repeat(bytes - KEY.len()));
         let mut ask = asked("t");
         ask.attributes = &attributes;
-        assert_eq!(code(topic_asked_for(&ask, &config())), wanted, "{bytes}");
+        assert_eq!(
+            code(topic_asked_for(&ask, None, &config())),
+            wanted,
+            "{bytes}"
+        );
     }
 }
 

@@ -1,20 +1,20 @@
 //! What this node has served to which consumer group, and samples of that and of what it has stored, for rates.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::store::Store;
 use crate::store::counts::Count;
 
-const SAMPLE_EVERY: Duration = Duration::from_secs(10);
-/// Every how many samples one is kept, and how many of those: for a minute, an hour and two days.
-const KEPT: [(u64, usize); 3] = [(1, 7), (60, 7), (360, 49)];
+pub const SAMPLE_EVERY: Duration = Duration::from_secs(10);
+/// Every how many samples one is kept, and how many of those: for a minute, an hour and a day.
+const KEPT: [(u64, usize); 3] = [(1, 7), (60, 7), (360, 25)];
 /// Threads that count without meeting each other.
 const SHARDS: usize = 64;
 
@@ -26,6 +26,10 @@ pub type Consumed = (Arc<str>, Arc<str>);
 pub enum Of<'a> {
     Stored,
     Served,
+    /// Pulls that found nothing.
+    Missed,
+    /// Timer messages that were delivered or recalled.
+    TimersEnded,
     Topic(&'a str),
     /// Group and topic.
     Group(&'a str, &'a str),
@@ -54,6 +58,8 @@ struct Collected {
 struct Sample {
     stored: Count,
     served: Count,
+    missed: Count,
+    timers_ended: Count,
     topics: Vec<(Arc<str>, Count)>,
     groups: Vec<(Consumed, Count)>,
 }
@@ -62,7 +68,20 @@ struct Sample {
 #[derive(Default)]
 struct History([VecDeque<(Instant, Arc<Sample>)>; KEPT.len()]);
 
+/// The messages that were counted when a day began.
+#[derive(Clone, Copy, Default)]
+pub struct Morning {
+    /// The number of the local day; 0 before the first sample.
+    day: i32,
+    pub stored: u64,
+    pub served: u64,
+}
+
 pub struct Traffic {
+    missed: AtomicU64,
+    longest_read_ms: AtomicU64,
+    /// Yesterday's and today's.
+    mornings: Mutex<[Morning; 2]>,
     shards: Vec<Shard>,
     collected: Mutex<Collected>,
     history: Mutex<History>,
@@ -78,6 +97,9 @@ impl Default for Traffic {
         history.keep(0, Instant::now(), Sample::default());
         Traffic {
             shards: (0..SHARDS).map(|_| Shard::default()).collect(),
+            missed: AtomicU64::new(0),
+            longest_read_ms: AtomicU64::new(0),
+            mornings: Mutex::default(),
             collected: Mutex::default(),
             history: Mutex::new(history),
         }
@@ -110,6 +132,32 @@ impl Traffic {
         if let Some((queue, next)) = pulled {
             served.pulled.insert(queue, (Instant::now(), next));
         }
+    }
+
+    /// Counts a pull that found nothing.
+    pub fn count_miss(&self) {
+        self.missed.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn missed(&self) -> Count {
+        Count {
+            times: self.missed.load(Ordering::Relaxed),
+            ..Count::default()
+        }
+    }
+
+    /// Takes note of a read that had to wait for the disk.
+    pub fn read_took(&self, time: Duration) {
+        self.longest_read_ms
+            .fetch_max(time.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    pub fn longest_read_ms(&self) -> u64 {
+        self.longest_read_ms.load(Ordering::Relaxed)
+    }
+
+    pub fn mornings(&self) -> [Morning; 2] {
+        *lock(&self.mornings)
     }
 
     fn collect(&self) -> MutexGuard<'_, Collected> {
@@ -161,6 +209,8 @@ impl Traffic {
         let count = match of {
             Of::Stored => store.stored_total().count.since(before.stored),
             Of::Served => self.served_total().since(before.served),
+            Of::Missed => self.missed().since(before.missed),
+            Of::TimersEnded => store.timers_ended().since(before.timers_ended),
             Of::Topic(topic) => store
                 .stored_in(topic)
                 .count
@@ -174,25 +224,37 @@ impl Traffic {
         (count, age)
     }
 
-    /// Takes samples, and forgets deleted groups and topics. Runs until the process ends.
-    pub(super) async fn run(self: Arc<Self>, store: Store) {
-        for number in 1.. {
-            sleep(SAMPLE_EVERY).await;
-            self.collect().groups.retain(|(group, topic), _| {
-                store.group(group).is_some() && store.topic(topic).is_some()
-            });
-            let topics = store.stored().into_iter();
-            let mut sample = Sample {
-                stored: store.stored_total().count,
-                served: self.served_total(),
-                topics: topics
-                    .map(|(topic, stored)| (topic, stored.count))
-                    .collect(),
-                groups: self.served(),
-            };
-            sample.topics.shrink_to_fit();
-            lock(&self.history).keep(number, Instant::now(), sample);
+    /// Takes a sample, and forgets deleted groups and topics.
+    pub(super) fn sample(&self, store: &Store, number: u64, day: i32) {
+        let exists = |(group, topic): &Consumed| {
+            store.group(group).is_some() && store.topic(topic).is_some()
+        };
+        self.collect().groups.retain(|key, _| exists(key));
+        let topics = store.stored();
+        let sample = Sample {
+            stored: store.stored_total().count,
+            served: self.served_total(),
+            missed: self.missed(),
+            timers_ended: store.timers_ended(),
+            topics: topics
+                .iter()
+                .map(|(topic, stored)| (topic.clone(), stored.count))
+                .collect(),
+            groups: self.served(),
+        };
+        let now = Morning {
+            day,
+            stored: sample.stored.messages,
+            served: sample.served.messages,
+        };
+        match &mut *lock(&self.mornings) {
+            [_, today] if today.day == 0 => today.day = now.day,
+            [yesterday, today] if today.day != now.day => {
+                *yesterday = std::mem::replace(today, now)
+            }
+            _ => {}
         }
+        lock(&self.history).keep(number, Instant::now(), sample);
     }
 }
 
@@ -253,8 +315,8 @@ mod tests {
             now += SAMPLE_EVERY;
             history.keep(number, now, Sample::default());
         }
-        assert_eq!(history.0.iter().flatten().count(), 63);
-        for window in [10, 60, 600, 3600, 86_400, 172_800].map(Duration::from_secs) {
+        assert_eq!(history.0.iter().flatten().count(), 39);
+        for window in [10, 60, 600, 3600, 86_400].map(Duration::from_secs) {
             assert_eq!(history.nearest(now, window).0, window);
         }
     }

@@ -201,7 +201,7 @@ async fn attend(node: &Node, halves: &[(i64, Half)]) -> Result<(), Refusal> {
     let now_ms = node.now_ms() - if leads { 0 } else { FOLLOWER_WAITS_MS };
     let (mut to_check, mut to_give_up) = (Vec::new(), Vec::new());
     for (offset, half) in halves {
-        match next_step(half, &node.config.transactions, now_ms) {
+        match next_step(half, &node.live().transactions, now_ms) {
             Step::Check | Step::CheckOrGiveUp if producer_for(node, *offset, half).is_some() => {
                 to_check.push((*offset, half.checks))
             }

@@ -34,7 +34,9 @@ const OF_THE_MACHINE: [&str; 5] = ["version", "loadavg", "meminfo", "diskstats",
 type Part = (String, io::Result<String>);
 
 pub(super) fn run(args: &BundleArgs) -> CliResult {
-    let text = std::fs::read_to_string(&args.config).map_err(|error| {
+    let text =
+        std::fs::read(&args.config).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let text = text.map_err(|error| {
         CliError::new(format!(
             "{} cannot be read: {error}. Check -c",
             args.config.display()

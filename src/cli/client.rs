@@ -1,25 +1,33 @@
 //! Questions of the commands to brokers and name servers, one at a time.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorumlog_chaos::wire::{Connection, Frame, WireError, code, first_answer, resolve};
 
 use super::CliError;
 use crate::broker::health::GroupReport;
+use crate::broker::naming::FRONT;
 use crate::broker::report;
 
-/// Where `quorumlog cluster` has the first node's name server.
-pub(super) const NAMESRV: &str = "127.0.0.1:9876";
+/// Where `quorumlog cluster` has its name servers.
+const NAMESRV: &str = "127.0.0.1:9876;127.0.0.1:9877;127.0.0.1:9878";
+
+/// As RocketMQ's tools find them, else those of the quick start.
+pub(super) fn known_name_servers() -> String {
+    let set = std::env::var("NAMESRV_ADDR")
+        .ok()
+        .filter(|list| !list.is_empty());
+    set.unwrap_or_else(|| NAMESRV.to_string())
+}
 
 /// Which group is asked.
 #[derive(clap::Args, Debug)]
 #[group(multiple = false)]
 pub(super) struct Place {
-    /// Name servers of the nodes; the first one that answers names the leader, and that one the others
-    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value = NAMESRV)]
+    /// Name servers of the nodes, tried in turn; NAMESRV_ADDR sets the default
+    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value_t = known_name_servers())]
     pub namesrv: String,
-    /// Client ports of the nodes
+    /// Client ports of the nodes, in place of name servers
     #[arg(long, value_name = "HOST:PORT,HOST:PORT", value_delimiter = ',')]
     pub broker: Vec<String>,
 }
@@ -27,16 +35,51 @@ pub(super) struct Place {
 impl Place {
     /// At least one address.
     pub fn addresses(&self, timeout: Duration) -> Result<Vec<String>, CliError> {
+        Ok(self.groups(timeout)?.concat())
+    }
+
+    /// The leader first.
+    pub fn nodes_of_one_group(&self, timeout: Duration) -> Result<Vec<String>, CliError> {
+        match &self.groups(timeout)?[..] {
+            [nodes] => Ok(nodes.clone()),
+            several => {
+                let choices =
+                    Vec::from_iter(several.iter().map(|nodes| nodes.join(","))).join(" or ");
+                Err(CliError::new(format!(
+                    "the name server knows several groups of brokers: choose with --broker {choices}"
+                )))
+            }
+        }
+    }
+
+    /// The addresses under each broker name but the write fronts, from the first name server that knows any.
+    fn groups(&self, timeout: Duration) -> Result<Vec<Vec<String>>, CliError> {
         if !self.broker.is_empty() {
-            return Ok(self.broker.clone());
+            return Ok(vec![self.broker.clone()]);
         }
-        let known = cluster_addresses(&self.namesrv, timeout)?;
-        match known.is_empty() {
-            true => Err(CliError::new(
-                "the name server knows no node yet; name the nodes with --broker",
-            )),
-            false => Ok(known.into_iter().collect()),
+        let mut why = "none is named".to_string();
+        for server in self.namesrv.split([';', ',']).filter(|one| !one.is_empty()) {
+            match ask(server, timeout, async |server| server.cluster().await) {
+                Ok(cluster) => {
+                    let brokers = cluster
+                        .broker_addr_table
+                        .into_values()
+                        .filter(|broker| !broker.broker_name.contains(FRONT));
+                    let groups: Vec<_> = brokers
+                        .map(|broker| broker.broker_addrs.into_values().collect())
+                        .collect();
+                    if !groups.is_empty() {
+                        return Ok(groups);
+                    }
+                    why = format!("{server} knows none yet");
+                }
+                Err(error) => why = error.source.to_string(),
+            }
         }
+        Err(CliError::new(format!(
+            "no name server of {} names a node ({why}). Start `quorumlog cluster`, or name yours with --namesrv or --broker",
+            self.namesrv
+        )))
     }
 }
 
@@ -86,21 +129,4 @@ pub(super) fn group_report(address: &str, timeout: Duration) -> Result<GroupRepo
             .await?;
         serde_json::from_slice(&reply.body).map_err(|error| WireError::Malformed(error.to_string()))
     })
-}
-
-/// Addresses of all nodes that a name server of the list knows, sorted.
-pub(super) fn cluster_addresses(
-    namesrv: &str,
-    timeout: Duration,
-) -> Result<BTreeSet<String>, CliError> {
-    let cluster = ask(namesrv, timeout, async |server| server.cluster().await);
-    let cluster = cluster.map_err(|error| {
-        CliError::new(format!(
-            "name server {error}. Check --namesrv (namesrvListenPort of a node), or name the nodes with --broker"
-        ))
-    })?;
-    let brokers = cluster.broker_addr_table.into_values();
-    Ok(brokers
-        .flat_map(|broker| broker.broker_addrs.into_values())
-        .collect())
 }

@@ -197,6 +197,10 @@ fn command_text(command: &Command) -> String {
         Command::FollowReset { group, offset, .. } => {
             format!("{group} follows a reset to {offset}")
         }
+        Command::PutTopics(topics) => format!("put {} topics", topics.len()),
+        Command::DeleteGroup { name, .. } => format!("delete group {name}"),
+        Command::SetConfig(changes) => format!("set {changes:?}"),
+        Command::SetKeyValue { namespace, key, .. } => format!("set {key:?} of {namespace:?}"),
         Command::AnnounceNode(node) => format!("node {} at {}", NodeName(node.node), node.address),
     }
 }

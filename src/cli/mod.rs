@@ -14,6 +14,7 @@ mod logging;
 mod manual;
 mod namesrv;
 mod node;
+mod people;
 mod promote;
 mod query;
 mod serve;
@@ -61,7 +62,12 @@ const VERSION: &str = concat!(
     name = "quorumlog",
     version = VERSION,
     about = "A message broker whose commit log is a Raft log; speaks the RocketMQ protocol",
-    after_help = "Start with `quorumlog cluster`: three nodes on this machine that check themselves.\n\
+    after_help = "Start with `quorumlog cluster`: three nodes on this machine that check themselves. Then, in another terminal:\n  \
+                  quorumlog topic create orders\n  \
+                  quorumlog send orders one two three\n  \
+                  quorumlog read orders --group billing --count 1\n  \
+                  quorumlog group lag billing\n  \
+                  quorumlog group reset billing --to earliest\n\n\
                   RUST_LOG=debug,openraft=warn shows more of what a node does."
 )]
 pub struct Cli {
@@ -77,7 +83,7 @@ enum Command {
     Namesrv(namesrv::NamesrvArgs),
     /// Make a slave the master, after the master is gone
     Promote(promote::PromoteArgs),
-    /// Add a voter to a running group, or remove one
+    /// Add a voter to a running cluster, or remove one
     Voter(voter::VoterArgs),
     /// Not needed: brokers with enableControllerMode=true elect their leader themselves
     #[command(hide = true, disable_help_flag = true)]
@@ -88,10 +94,20 @@ enum Command {
     /// Look at a configuration file without starting anything
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Run a group of nodes on this machine, check it with 1,000 messages, and keep it running
+    /// Run a cluster of nodes on this machine, check it with 1,000 messages, and keep it running
     Cluster(cluster::ClusterArgs),
-    /// Show who leads a running group, and how far each node is
+    /// Show who leads a running cluster, and how far each node is
     Status(status::StatusArgs),
+    /// List, create, show and delete topics
+    #[command(subcommand)]
+    Topic(people::topic::TopicCommand),
+    /// Send messages to a topic
+    Send(people::send::SendArgs),
+    /// Print the messages of a topic; with --group, as a consumer group
+    Read(people::read::ReadArgs),
+    /// List consumer groups, show their lag, reset them
+    #[command(subcommand)]
+    Group(people::group::GroupCommand),
     /// Say whether a message is stored, and where
     Query(query::QueryArgs),
     /// Measure a broker, or the disk
@@ -160,6 +176,10 @@ impl Cli {
             Command::Cluster(args) => cluster::run(&args),
             Command::Config(command) => config::run(&command),
             Command::Status(args) => status::run(&args),
+            Command::Topic(command) => people::topic::run(command).map(|()| ExitCode::SUCCESS),
+            Command::Send(args) => people::send::run(&args).map(|()| ExitCode::SUCCESS),
+            Command::Read(args) => people::read::run(&args).map(|()| ExitCode::SUCCESS),
+            Command::Group(command) => people::group::run(command).map(|()| ExitCode::SUCCESS),
             Command::Query(args) => Ok(query::run(&args)),
             Command::Bench(command) => bench::run(command),
             Command::Drill(command) => drill::run(command),

@@ -7,12 +7,12 @@ use std::process::ExitCode;
 use tokio::runtime::Builder;
 
 use super::{CliError, CliResult, runtime, serve};
-use crate::config::name_server_port;
+use crate::config;
 use crate::server::{listener, name_server};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct NamesrvArgs {
-    /// RocketMQ's namesrv.conf; listenPort is read from it, 9876 without
+    /// RocketMQ's namesrv.conf; listenPort (9876 without), adminWhitelist and proxyProtocolFrom are read from it
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
     config: Option<PathBuf>,
 }
@@ -20,8 +20,8 @@ pub(super) struct NamesrvArgs {
 pub(super) fn run(args: &NamesrvArgs) -> CliResult {
     super::logging::start(&Default::default())?;
     let mut warnings = Vec::new();
-    let port = name_server_port(args.config.as_deref(), &mut warnings);
-    let port = port.map_err(|error| CliError::new(error.to_string()))?;
+    let read = config::name_server(args.config.as_deref(), &mut warnings);
+    let (port, access) = read.map_err(|error| CliError::new(error.to_string()))?;
     for warning in &warnings {
         tracing::warn!("{warning}");
     }
@@ -33,7 +33,7 @@ pub(super) fn run(args: &NamesrvArgs) -> CliResult {
         let socket = bound.listen().map_err(CliError::new)?;
         serve::say(std::io::stdout(), &format!("name server at port {port}"));
         tokio::select! {
-            () = name_server::serve(socket) => Err(CliError::new("the port cannot be used any more")),
+            () = name_server::serve(socket, port, access) => Err(CliError::new("the port cannot be used any more")),
             reason = stop.asked() => {
                 tracing::info!("stopped: {reason}");
                 Ok(ExitCode::SUCCESS)

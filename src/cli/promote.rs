@@ -51,7 +51,7 @@ pub(super) fn run(args: &PromoteArgs) -> CliResult {
     runtime.block_on(promote(args, &config))?;
     println!(
         "{}:{} is the master of {} after {:.1} s. The old one follows it; write brokerRole=SLAVE into its file",
-        config.broker_ip,
+        config.broker_host,
         config.listen_port,
         config.broker_name,
         begun.elapsed().as_secs_f64()
@@ -64,9 +64,8 @@ async fn promote(args: &PromoteArgs, config: &Config) -> Result<(), CliError> {
     let address = SocketAddr::from((config.broker_ip, config.listen_port));
     let slave = find_slave(address, path).await?;
     let failed = |error: std::io::Error| CliError::new(format!("{file}: {error}"));
-    let write =
-        |text: &str| replace_file(&*Env::real().files, path, &[text.as_bytes()]).map_err(failed);
-    let before = std::fs::read_to_string(path).map_err(failed)?;
+    let write = |text: &[u8]| replace_file(&*Env::real().files, path, &[text]).map_err(failed);
+    let before = std::fs::read(path).map_err(failed)?;
     // An old master that follows may have been started with a file that said master.
     slave::write_part(&config.dir, "slave")?;
     write(&promoted(&before, &args.role))?;
@@ -147,16 +146,18 @@ fn leads(table: &BTreeMap<String, String>) -> bool {
 }
 
 /// A slave's file with the master's keys, and all other lines as they are.
-fn promoted(text: &str, role: &str) -> String {
-    let lines =
-        text.lines().map(
-            |line| match line.split(['=', ':', ' ']).find(|word| !word.is_empty()) {
-                Some("brokerId") => "brokerId=0".to_string(),
-                Some("brokerRole") => format!("brokerRole={role}"),
-                _ => line.to_string(),
-            },
-        );
-    lines.map(|line| line + "\n").collect()
+fn promoted(text: &[u8], role: &str) -> Vec<u8> {
+    let line = |line: &[u8]| match line
+        .split(|byte| b"=: ".contains(byte))
+        .find(|word| !word.is_empty())
+    {
+        Some(b"brokerId") => b"brokerId=0\n".to_vec(),
+        Some(b"brokerRole") => format!("brokerRole={role}\n").into_bytes(),
+        _ => line.to_vec(),
+    };
+    text.split_inclusive(|byte| *byte == b'\n')
+        .flat_map(line)
+        .collect()
 }
 
 async fn until_it_leads(address: SocketAddr) {
@@ -171,9 +172,10 @@ mod tests {
 
     #[test]
     fn only_the_lines_of_the_part_change() {
-        let text = "# brokerRole\nbrokerName = b\n brokerId = 2\nbrokerRole=SLAVE\nlistenPort=1";
+        let text =
+            b"# brokerRole \xd6\xf7\nbrokerName = b\n brokerId = 2\nbrokerRole=SLAVE\nlistenPort=1";
         let expected =
-            "# brokerRole\nbrokerName = b\nbrokerId=0\nbrokerRole=ASYNC_MASTER\nlistenPort=1\n";
+            b"# brokerRole \xd6\xf7\nbrokerName = b\nbrokerId=0\nbrokerRole=ASYNC_MASTER\nlistenPort=1";
         assert_eq!(promoted(text, "ASYNC_MASTER"), expected);
     }
 }

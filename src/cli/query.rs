@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use chrono::{DateTime, SecondsFormat};
-use quorumlog_chaos::wire::{Connection, Record, WireError};
+use quorumlog_chaos::wire::{Connection, Record, WireError, resolve};
 
 use super::client::{self, Place};
 use crate::protocol::message::{parse_offset_message_id, property};
@@ -91,7 +91,7 @@ async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, WireErro
     let id = parse_offset_message_id(&args.key).filter(|(host, _)| host.port() != 0);
     let is_ours = |host: SocketAddrV4| {
         let mut nodes = nodes.split(';').filter_map(|node| node.split_once('='));
-        nodes.any(|(_, address)| address == host.to_string())
+        nodes.any(|(_, address)| resolve(address).is_ok_and(|found| found.contains(&host.into())))
     };
     if let Some((host, position)) = id
         && is_ours(host)

@@ -134,13 +134,16 @@ async fn serve(config: Config, args: &ServeArgs) -> Result<Ended, CliError> {
         };
         listeners.spawn(listener::serve(socket, listener, Arc::clone(&router)));
     }
+    for (socket, listener) in vip_ports(&router.node.config) {
+        listeners.spawn(listener::serve(socket, listener, Arc::clone(&router)));
+    }
     for server in &router.node.config.name_servers {
         for name in [BrokerName::Group, BrokerName::Front] {
             let node = router.node.clone();
             tokio::spawn(registration::run(node, server.clone(), name));
         }
     }
-    say(std::io::stdout(), &serving_line(&router.node.config));
+    tokio::spawn(say_when_serving(router.node.clone()));
     let (reason, again) = tokio::select! {
         reason = stop.asked() => (reason, false),
         _ = again.recv() => ("it starts again with its configuration file as it is now", true),
@@ -188,16 +191,27 @@ async fn stop_node(router: &Arc<Router<Node>>, listeners: JoinSet<()>) {
     node.cluster.group.shutdown().await;
 }
 
+async fn say_when_serving(node: Arc<Node>) {
+    tracing::info!(
+        "listening at {}, waiting for a leader",
+        node.config.address()
+    );
+    let mut view = node.cluster.group.view();
+    if view.wait_for(|view| view.ready).await.is_ok() {
+        say(std::io::stdout(), &serving_line(&node.config));
+    }
+}
+
 /// The one line that says where clients and operators find this node.
 fn serving_line(config: &Config) -> String {
     let naming = match config.namesrv_port {
         0 if config.name_servers.is_empty() => "no name server".to_string(),
         0 => format!("registered with {}", config.name_servers.join(";")),
-        port => format!("name server at {}:{port}", config.broker_ip),
+        port => format!("name server at {}:{port}", config.broker_host),
     };
     format!(
         "serving clients at {}:{}, {naming}, group {} node {} (state dir {})",
-        config.broker_ip,
+        config.broker_host,
         config.listen_port,
         config.group.name,
         config.node_name(),
@@ -233,6 +247,29 @@ fn bind(config: &Config) -> Result<Vec<(BoundPort, Listener)>, CliError> {
         ));
     }
     Ok(bound)
+}
+
+/// Opens the ports of clients with the VIP channel on. Few have it on: a node runs without them, too.
+fn vip_ports(config: &Config) -> Vec<(tokio::net::TcpListener, Listener)> {
+    let ports = [
+        ("listenPort", config.listen_port, Listener::Broker),
+        ("writeFrontPort", config.front_port, Listener::WriteFront),
+    ];
+    let open = |(key, port, listener): (_, u16, _)| {
+        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port.checked_sub(2)?));
+        let socket = listener::bind(address, key).and_then(BoundPort::listen);
+        let warn = |why: &String| {
+            tracing::warn!("no VIP channel two below {key}: {why}, or vipChannelEnabled=false")
+        };
+        Some((socket.inspect_err(warn).ok()?, listener))
+    };
+    let wanted =
+        |listener| config.vip_channel && (listener == Listener::Broker || config.write_fronts);
+    ports
+        .into_iter()
+        .filter(|(.., listener)| wanted(*listener))
+        .filter_map(open)
+        .collect()
 }
 
 /// Makes the node's directory and checks that files can be made in it. RocketMQ's own store stays as it is.

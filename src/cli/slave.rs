@@ -92,7 +92,7 @@ pub(super) async fn forget_part(config: Config, group: Group) {
 
 /// Fails where another broker of this name is registered, which has a log: a new one would begin beside it.
 async fn check_alone(config: &Config) -> Result<(), CliError> {
-    let own = format!("{}:{}", config.broker_ip, config.listen_port);
+    let own = config.address();
     for brokers in known_brokers(config).await.into_iter().flatten() {
         let others = brokers.iter().filter(|(_, address)| **address != own);
         let others = others.map(|(id, address)| format!("{address} as {id}"));
@@ -265,9 +265,7 @@ async fn master_address(config: &Config) -> Result<SocketAddr, String> {
         match known {
             Ok(brokers) => {
                 if let Some(master) = brokers.get(&0) {
-                    let parsed = master.parse();
-                    return parsed
-                        .map_err(|_| format!("{name} is at {master}, which is no address"));
+                    return resolve(master).map(|found| found[0]);
                 }
             }
             Err(error) => why = error,

@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use quorumlog_chaos::wire::{Frame, WireError, code};
-use quorumlog_raft::NodeName;
 use serde::{Deserialize, Serialize};
 
 use super::client::{self, AskError, Place};
@@ -36,10 +35,10 @@ struct NodeStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 struct Figures {
     pub group: String,
-    pub node: u64,
+    pub node: String,
     pub role: String,
     pub term: u64,
-    pub leader: Option<u64>,
+    pub leader: Option<String>,
     pub ready: bool,
     pub appended: Option<u64>,
     pub durable: Option<u64>,
@@ -70,7 +69,7 @@ struct Figures {
 /// A replica as its leader sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 struct Replica {
-    pub node: u64,
+    pub node: String,
     pub matched: Option<u64>,
     pub last_answer_ms: Option<u64>,
 }
@@ -164,10 +163,10 @@ fn figures(body: &[u8]) -> Option<Figures> {
     let number = |key: &str| text(key).parse::<u64>().ok();
     Some(Figures {
         group: text("raftGroup").to_string(),
-        node: number("raftNode")?,
+        node: info.table.get("raftNode")?.clone(),
         role: info.table.get("raftRole")?.to_ascii_lowercase(),
         term: number("raftTerm")?,
-        leader: number("raftLeader"),
+        leader: Some(text("raftLeader").to_string()).filter(|name| !name.is_empty()),
         ready: text("raftReady") == "true",
         appended: number("raftAppended"),
         durable: number("raftDurable"),
@@ -199,11 +198,11 @@ fn figures(body: &[u8]) -> Option<Figures> {
     })
 }
 
-/// `id:matched:lastAnswerMs`, with nothing where nothing is known.
+/// `name:matched:lastAnswerMs`, with nothing where nothing is known.
 fn replica(text: &str) -> Option<Replica> {
     let mut parts = text.split(':');
     Some(Replica {
-        node: parts.next()?.parse().ok()?,
+        node: parts.next().filter(|name| !name.is_empty())?.to_string(),
         matched: parts.next().and_then(|p| p.parse().ok()),
         last_answer_ms: parts.next().and_then(|p| p.parse().ok()),
     })
@@ -229,7 +228,10 @@ fn render(nodes: &[NodeStatus]) -> String {
     let leader = leader(nodes);
     let mut known: Vec<&NodeStatus> = nodes.iter().collect();
     known.sort_by_key(|node| {
-        let id = node.figures.as_ref().map_or(u64::MAX, |f| f.node);
+        let id = node
+            .figures
+            .as_ref()
+            .map_or((usize::MAX, ""), |f| (f.node.len(), f.node.as_str()));
         (id, node.address.clone())
     });
     let rows: Vec<Vec<String>> = known.iter().map(|node| row(node, leader)).collect();
@@ -237,6 +239,7 @@ fn render(nodes: &[NodeStatus]) -> String {
         "NODE",
         "ADDRESS",
         "ROLE",
+        "STATE",
         "TERM",
         "LEADER",
         "APPENDED",
@@ -272,6 +275,18 @@ fn follow_a_master(nodes: &[NodeStatus]) -> bool {
     roles.next().is_some_and(is_slave) && roles.all(is_slave)
 }
 
+fn state(own: &Figures, leader: Option<&Figures>) -> &'static str {
+    match leader {
+        Some(leader) if !has_majority(leader) => "no majority",
+        Some(leader) if (own.term, &own.leader) == (leader.term, &leader.leader) => match own.ready
+        {
+            true => "serving",
+            false => "catching up",
+        },
+        _ => "no leader",
+    }
+}
+
 fn row(node: &NodeStatus, leader: Option<&Figures>) -> Vec<String> {
     let Some(own) = &node.figures else {
         let mut row = vec![
@@ -279,7 +294,7 @@ fn row(node: &NodeStatus, leader: Option<&Figures>) -> Vec<String> {
             node.address.clone(),
             "unreachable".to_string(),
         ];
-        row.resize(11, "-".to_string());
+        row.resize(12, "-".to_string());
         return row;
     };
     let index = |value: Option<u64>| value.map_or("-".to_string(), |v| v.to_string());
@@ -287,17 +302,13 @@ fn row(node: &NodeStatus, leader: Option<&Figures>) -> Vec<String> {
         Some(leader) => format!("{} B", leader.end_position.saturating_sub(own.end_position)),
         None => "-".to_string(),
     };
-    let role = match own.ready {
-        true => own.role.clone(),
-        false => format!("{} (catching up)", own.role),
-    };
     vec![
-        NodeName(own.node).to_string(),
+        own.node.clone(),
         node.address.clone(),
-        role,
+        own.role.clone(),
+        state(own, leader).to_string(),
         own.term.to_string(),
-        own.leader
-            .map_or("none".to_string(), |leader| NodeName(leader).to_string()),
+        own.leader.clone().unwrap_or("none".to_string()),
         index(own.appended),
         index(own.durable),
         index(own.committed),
@@ -324,9 +335,7 @@ fn leader_lines(leader: &Figures) -> String {
     };
     let mut text = format!(
         "group {}: {} leads in term {}, {lease}\n",
-        leader.group,
-        NodeName(leader.node),
-        leader.term
+        leader.group, leader.node, leader.term
     );
     for replica in &leader.replicas {
         let matched = replica
@@ -339,10 +348,7 @@ fn leader_lines(leader: &Figures) -> String {
             .map_or("never answered".to_string(), |ms| {
                 format!("last answered {ms} ms ago")
             });
-        text.push_str(&format!(
-            "  {} {matched}, {answer}\n",
-            NodeName(replica.node)
-        ));
+        text.push_str(&format!("  {} {matched}, {answer}\n", replica.node));
     }
     text.push_str(&watched_lines(leader));
     text
@@ -380,8 +386,8 @@ fn sentences(list: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    const LEADER: &str = r#"{"table":{"raftGroup":"G","raftNode":"2","raftRole":"leader","raftTerm":"7","raftLeader":"2","raftReady":"true","raftAppended":"120","raftDurable":"119","raftCommitted":"118","raftApplied":"118","raftEndPosition":"5000","raftLeaseMs":"300","raftSinceQuorumMs":"12","raftReplicas":"1:118:9;3::;","commitLogMaxOffset":"4900","inSyncReplicas":"2","secondsWithoutWrites":"0.42","sendResults":"SEND_OK=7;REFUSED=1;OTHER=0","settingChanges":"n1: flushDiskType SYNC_FLUSH -> ASYNC_FLUSH","brokerVersionDesc":"V5_3_3"}}"#;
-    const FOLLOWER: &str = r#"{"table":{"raftGroup":"G","raftNode":"1","raftRole":"follower","raftTerm":"7","raftLeader":"2","raftReady":"false","raftAppended":"118","raftDurable":"118","raftCommitted":"","raftApplied":"117","raftEndPosition":"4900","raftLeaseMs":"300","raftSinceQuorumMs":"","raftReplicas":"","commitLogMaxOffset":"4800"}}"#;
+    const LEADER: &str = r#"{"table":{"raftGroup":"G","raftNode":"n1","raftRole":"leader","raftTerm":"7","raftLeader":"n1","raftReady":"true","raftAppended":"120","raftDurable":"119","raftCommitted":"118","raftApplied":"118","raftEndPosition":"5000","raftLeaseMs":"300","raftSinceQuorumMs":"12","raftReplicas":"n0:118:9;n2::;","commitLogMaxOffset":"4900","inSyncReplicas":"2","secondsWithoutWrites":"0.42","sendResults":"SEND_OK=7;REFUSED=1;OTHER=0","settingChanges":"n1: flushDiskType SYNC_FLUSH -> ASYNC_FLUSH","brokerVersionDesc":"V5_3_3"}}"#;
+    const FOLLOWER: &str = r#"{"table":{"raftGroup":"G","raftNode":"n0","raftRole":"follower","raftTerm":"7","raftLeader":"n1","raftReady":"false","raftAppended":"118","raftDurable":"118","raftCommitted":"","raftApplied":"117","raftEndPosition":"4900","raftLeaseMs":"300","raftSinceQuorumMs":"","raftReplicas":"","commitLogMaxOffset":"4800"}}"#;
 
     fn node(address: &str, body: &str) -> NodeStatus {
         NodeStatus {
@@ -415,7 +421,7 @@ mod tests {
         let default = place(&[]).unwrap();
         assert_eq!(
             (default.namesrv.as_str(), default.broker.len()),
-            (client::NAMESRV, 0)
+            (client::known_name_servers().as_str(), 0)
         );
         assert_eq!(place(&["--broker", "h:1,h:2"]).unwrap().broker.len(), 2);
         assert!(place(&["--broker", "h:1", "--namesrv", "h:2"]).is_err());
@@ -427,10 +433,10 @@ mod tests {
         assert_eq!(
             render(&nodes),
             "\
-NODE  ADDRESS  ROLE                    TERM  LEADER  APPENDED  DURABLE  COMMITTED  APPLIED  END   LAG
-n0    h:1      follower (catching up)  7     n1      118       118      -          117      4900  100 B
-n1    h:2      leader                  7     n1      120       119      118        118      5000  0 B
-?     h:3      unreachable             -     -       -         -        -          -        -     -
+NODE  ADDRESS  ROLE         STATE        TERM  LEADER  APPENDED  DURABLE  COMMITTED  APPLIED  END   LAG
+n0    h:1      follower     catching up  7     n1      118       118      -          117      4900  100 B
+n1    h:2      leader       serving      7     n1      120       119      118        118      5000  0 B
+?     h:3      unreachable  -            -     -       -         -        -          -        -     -
 
 group G: n1 leads in term 7, lease fresh (a majority answered 12 ms ago, it lasts 300 ms)
   n0 has 118 durable, last answered 9 ms ago
@@ -444,7 +450,7 @@ unreachable: h:3 cannot be reached: connection refused
 
     #[test]
     fn without_a_leader_it_says_so() {
-        let follower = FOLLOWER.replace("\"raftLeader\":\"2\"", "\"raftLeader\":\"\"");
+        let follower = FOLLOWER.replace("\"raftLeader\":\"n1\"", "\"raftLeader\":\"\"");
         let text = render(&[node("h:1", &follower), gone("h:2")]);
         assert!(text.contains("no leader: writes are refused"), "{text}");
         assert!(text.contains("none"), "{text}");
@@ -464,7 +470,7 @@ unreachable: h:3 cannot be reached: connection refused
 
     #[test]
     fn nodes_that_no_name_server_names_are_asked_as_well() {
-        let told = r#""raftAddresses":"1=h:1;2=h:2;3=h:3","raftGroup":"G""#;
+        let told = r#""raftAddresses":"n0=h:1;n1=h:2;n2=h:3","raftGroup":"G""#;
         let leader = LEADER.replace(r#""raftGroup":"G""#, told);
         assert_eq!(missing(&[node("h:2", &leader)]), ["h:1", "h:3"]);
         assert!(missing(&[node("h:2", LEADER)]).is_empty());
@@ -474,10 +480,10 @@ unreachable: h:3 cannot be reached: connection refused
     fn the_leader_of_the_highest_term_counts() {
         let old = LEADER
             .replace("\"7\"", "\"6\"")
-            .replace("\"raftNode\":\"2\"", "\"raftNode\":\"3\"");
+            .replace("\"raftNode\":\"n1\"", "\"raftNode\":\"n2\"");
         let nodes = [node("h:3", &old), node("h:2", LEADER)];
-        assert_eq!(leader(&nodes).map(|l| l.node), Some(2));
-        assert_eq!(leader(&nodes[..1]).map(|l| l.node), Some(3));
+        assert_eq!(leader(&nodes).map(|l| &*l.node), Some("n1"));
+        assert_eq!(leader(&nodes[..1]).map(|l| &*l.node), Some("n2"));
         assert!(leader(&[node("h:1", FOLLOWER)]).is_none());
     }
 

@@ -2,7 +2,7 @@
 //! Sockets are the server's, which writes what waits here.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,6 +11,8 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
+use crate::config::Access;
+use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::{FLAG_ONEWAY, SentExt};
 
@@ -33,6 +35,8 @@ pub struct Client {
     /// Unique in this process.
     pub id: u64,
     pub peer: SocketAddr,
+    /// Where a PROXY header came: of its address and the socket's, the one that is not `peer`.
+    other_address: Option<IpAddr>,
     buffer: Mutex<SendBuffer>,
     closed: AtomicBool,
     /// Wakes the writer: something is queued, or the connection is closed.
@@ -90,6 +94,7 @@ impl Client {
         Client {
             id,
             peer,
+            other_address: None,
             buffer: Mutex::new(SendBuffer::default()),
             closed: AtomicBool::new(false),
             writer: Notify::new(),
@@ -97,6 +102,28 @@ impl Client {
             drained: Notify::new(),
             calls: Calls::default(),
         }
+    }
+
+    /// One that a PROXY header has `told` of. Anybody can send such a header.
+    pub(crate) fn behind(id: u64, socket: SocketAddr, told: SocketAddr, access: &Access) -> Client {
+        let (peer, other) = match access.is_proxy(socket.ip()) && !told.ip().is_unspecified() {
+            true => (told, socket),
+            false => (socket, told),
+        };
+        Client {
+            other_address: Some(other.ip()),
+            ..Client::new(id, peer)
+        }
+    }
+
+    /// The refusal for a client that may not delete, reconfigure or reset.
+    pub fn refusal_as_admin(&self, access: &Access) -> Option<Reply> {
+        let mut addresses = std::iter::once(self.peer.ip()).chain(self.other_address);
+        let stranger = addresses.find(|ip| !access.is_admin(*ip))?;
+        let remark = format!(
+            "{stranger} may not administer this server: ask from its own machine, or add the address to adminWhitelist in its configuration"
+        );
+        Some(Reply::new(response::NO_PERMISSION).with_remark(remark))
     }
 
     /// Sends the client a request that it does not answer.

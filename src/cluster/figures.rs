@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::metrics::{Call, Metrics};
 use super::refusal::Refusal;
 use super::request::{NO_CLIENT, Request};
+use super::send_times::SendTimes;
 use crate::protocol::codes::response;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -50,6 +51,7 @@ pub struct Refused {
 /// Since this process began.
 #[derive(Default)]
 pub struct Figures {
+    pub send_times: SendTimes,
     unwritable_ms: AtomicU64,
     results: [AtomicU64; CODES.len() + 1],
     refused: [AtomicU64; REASONS.len()],

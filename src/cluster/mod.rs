@@ -18,6 +18,7 @@ pub mod refusal;
 pub mod request;
 pub mod route;
 pub mod router;
+mod send_times;
 mod session;
 mod wire;
 pub mod write;
@@ -39,7 +40,7 @@ use self::proposer::Proposer;
 use self::refusal::Refusal;
 use self::request::Request;
 use self::session::{OpenNumber, Session};
-use crate::config::Config;
+use crate::config::{Access, Config};
 use crate::protocol::frame::Frame;
 use crate::store::{Command, Store};
 
@@ -69,6 +70,7 @@ pub struct Cluster {
     pub clock: Arc<Clock>,
     session: Arc<Session>,
     slave_read: bool,
+    access: Arc<Access>,
     lag: Arc<Lag>,
     barrier: Arc<Barrier>,
     /// True when held requests must be answered: this node may no longer know what is new.
@@ -104,6 +106,7 @@ impl Cluster {
             session: Arc::default(),
             forwarding: Arc::new(Forwarding::new(group.clone())),
             slave_read: config.slave_read,
+            access: Arc::new(config.access.clone()),
             lag: Arc::default(),
             barrier: Arc::default(),
             store,

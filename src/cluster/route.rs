@@ -9,14 +9,19 @@ use quorumlog_raft::Weight;
 use super::refusal::Refusal;
 use super::request::{Listener, REPLY_WITHIN, Request};
 use super::write::Write;
+use crate::config::Access;
 use crate::protocol::frame::Reply;
+use crate::protocol::unsupported;
 use crate::store::{Command, WriteOutcome};
 
 /// Who sends a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
+    /// Producers and consumers, from anywhere.
     Client,
-    /// Operators and their tools.
+    /// Tools that only look, from anywhere.
+    Observer,
+    /// Tools that delete, reconfigure or reset: from this machine, or from `adminWhitelist`.
     Admin,
 }
 
@@ -211,6 +216,18 @@ impl<N> Routes<N> {
             Listener::NameServer => &self.name_server,
         };
         table.get(&code).copied()
+    }
+
+    /// The route of a request, if there is one and its client may take it. What another node passes on was admitted there.
+    pub fn admit(&self, request: &Request, access: &Access) -> Result<&'static Route<N>, Reply> {
+        let route = self.find(request.listener, request.code());
+        let route = route.ok_or_else(|| unsupported::reply(request.code()))?;
+        match (route.audience, &request.client) {
+            (Audience::Admin, Some(client)) => {
+                client.refusal_as_admin(access).map_or(Ok(route), Err)
+            }
+            _ => Ok(route),
+        }
     }
 
     /// All rows, sorted by code.

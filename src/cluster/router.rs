@@ -105,10 +105,9 @@ impl<N: Send + Sync> Router<N> {
 
     /// Takes care of one request. Does not wait: what one connection sends is begun in its order.
     pub fn handle(self: &Arc<Self>, mut request: Request, reply_to: ReplyTo) {
-        let Some(route) = self.routes.find(request.listener, request.code()) else {
-            let remark = format!(" request type {} not supported", request.code());
-            let reply = Reply::new(response::REQUEST_CODE_NOT_SUPPORTED).with_remark(remark);
-            return reply_to.send(reply.answering(request.frame.header.opaque));
+        let route = match self.routes.admit(&request, &self.cluster.access) {
+            Ok(route) => route,
+            Err(reply) => return reply_to.send(reply.answering(request.frame.header.opaque)),
         };
         if request.forwarded_by.is_none() {
             request.deadline = request.arrived + route.time_limit;
@@ -666,6 +665,7 @@ impl<N: Send + Sync> Pending<N> {
         };
         if let (Need::Write(Weight::Messages), Some(reply)) = (self.route.need, &reply) {
             figures.told(reply.code);
+            figures.send_times.add(self.request.arrived.elapsed());
         }
         match reply {
             Some(reply) => {

@@ -10,6 +10,10 @@ pub(super) const READ: &[&str] = &[
     "brokerId",
     "listenPort",
     "writeFrontPort",
+    "vipChannelEnabled",
+    "adminWhitelist",
+    "proxyProtocolFrom",
+    "brokerPermission",
     "haListenPort",
     "namesrvListenPort",
     "namesrvAddr",
@@ -255,10 +259,6 @@ pub(super) const NO_EFFECT: &[(&str, &str)] = &[
     (
         "startAcceptSendRequestTimeStamp",
         "a node accepts sends as soon as the group has a leader",
-    ),
-    (
-        "brokerPermission",
-        "not built yet: a broker is readable and writable",
     ),
     (
         "storeReplyMessageEnable",

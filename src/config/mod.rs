@@ -8,6 +8,8 @@ mod controller;
 mod group;
 mod keys;
 mod kinds;
+pub mod live;
+mod network;
 mod operations;
 mod pair;
 mod promises;
@@ -18,7 +20,7 @@ mod retention;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -27,6 +29,7 @@ pub use acks::{AckPolicy, Copies, ReplicaKeys};
 pub use controller::{KEPT as CONTROLLERS_FILE, OwnerOf, voters as controller_voters};
 pub use group::{check_address, node_id};
 pub use kinds::{TimerKeys, TransactionKeys};
+pub use network::Access;
 pub use operations::{LogKeys, WebKeys, without_secrets};
 pub use pair::Part;
 use promises::Shape;
@@ -41,12 +44,19 @@ pub struct Config {
     pub cluster: String,
     /// `brokerName`; in a group all nodes carry the same. Default: `dLegerGroup`, else `broker-a`.
     pub broker_name: String,
-    /// `brokerIP1`: the IPv4 address that clients reach this node at. Default: the host's first one.
+    /// `brokerIP1`: the address or name that clients reach this node at. Default: the host's first address.
+    pub broker_host: String,
+    /// The same as messages and their ids hold it.
     pub broker_ip: Ipv4Addr,
     /// `listenPort`, default 10911.
     pub listen_port: u16,
     /// `writeFrontPort`, default `listenPort + 1` (the port that RocketMQ's `haListenPort` takes).
     pub front_port: u16,
+    /// `vipChannelEnabled`, default true: clients are also served two below each of these two ports.
+    pub vip_channel: bool,
+    pub access: Access,
+    /// `brokerPermission`, default 6: without the bit 2 no route offers a queue to write to.
+    pub permission: u32,
     /// `namesrvListenPort`, default 9876, or 0 with `namesrvAddr`; 0 turns the built-in name server off.
     pub namesrv_port: u16,
     /// `namesrvAddr`: name servers of RocketMQ's that this node registers with, `host:port`.
@@ -186,7 +196,7 @@ impl Config {
             (Some(name), _) | (None, Some(name)) => name,
             (None, None) => "broker-a".to_string(),
         };
-        let broker_ip = broker_ip(&source, &mut warnings)?;
+        let (broker_host, broker_ip) = network::broker_host(&source, &mut warnings)?;
         let is_controlled = source.flag("enableControllerMode", false)?;
         let is_voted = is_controlled || source.flag("enableDLegerCommitLog", false)?;
         let (group, controllers) = match is_controlled {
@@ -206,7 +216,7 @@ impl Config {
         };
         let group = match group.filter(|_| part.is_none()) {
             Some(group) => group,
-            None => pair::group(&source, &broker_name, broker_ip)?,
+            None => pair::group(&source, &broker_name, &broker_host)?,
         };
         let voters = controllers.as_deref().map(controller::voters);
         let voters = voters.as_ref().unwrap_or(&group.peers).len();
@@ -235,9 +245,13 @@ impl Config {
                 .name("brokerClusterName")?
                 .unwrap_or_else(|| "DefaultCluster".to_string()),
             broker_name,
+            broker_host,
             broker_ip,
             listen_port: source.port("listenPort", 1)?.unwrap_or(LISTEN_PORT),
             front_port: 0,
+            vip_channel: source.flag("vipChannelEnabled", true)?,
+            access: network::access(&source)?,
+            permission: source.number("brokerPermission", 4, 7)?.unwrap_or(6) as u32,
             namesrv_port: source.port("namesrvListenPort", 0)?.unwrap_or(
                 match name_servers.is_empty() {
                     true => 9876,
@@ -306,6 +320,11 @@ impl Config {
         }
     }
 
+    /// `host:port` for clients.
+    pub fn address(&self) -> String {
+        format!("{}:{}", self.broker_host, self.listen_port)
+    }
+
     /// What clients know this node by while it does not lead.
     pub fn broker_id(&self) -> u64 {
         match self.part {
@@ -363,30 +382,35 @@ fn all_faults(
     faults
 }
 
-/// `listenPort` of RocketMQ's namesrv.conf.
-pub fn name_server_port(
+/// `listenPort` of RocketMQ's namesrv.conf, and who may ask what.
+pub fn name_server(
     path: Option<&Path>,
     warnings: &mut Vec<String>,
-) -> Result<u16, ConfigError> {
+) -> Result<(u16, Access), ConfigError> {
     const DEFAULT: u16 = 9876;
-    let Some(path) = path else { return Ok(DEFAULT) };
+    let Some(path) = path else {
+        return Ok((DEFAULT, Access::default()));
+    };
     let file = path.display().to_string();
     let text = read_file(path)?;
     let source = Source::parse(&text, &file, warnings)?;
     for property in source.properties() {
-        if property.key != "listenPort" {
+        if !["listenPort", "adminWhitelist", "proxyProtocolFrom"].contains(&property.key.as_str()) {
             warnings.push(source.warn(&property.key, "has no effect on a name server here"));
         }
     }
-    Ok(source.port("listenPort", 1)?.unwrap_or(DEFAULT))
+    let port = source.port("listenPort", 1)?.unwrap_or(DEFAULT);
+    Ok((port, network::access(&source)?))
 }
 
 fn read_file(path: &Path) -> Result<String, ConfigError> {
-    std::fs::read_to_string(path).map_err(|error| ConfigError {
+    // Comments may be in any encoding.
+    let text = std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    text.map_err(|error| ConfigError {
         file: path.display().to_string(),
         line: None,
         problem: format!("the configuration cannot be read: {error}"),
-        fix: "Check the path; the file must be UTF-8 text".to_string(),
+        fix: "Check the path".to_string(),
     })
 }
 
@@ -418,37 +442,6 @@ fn name_servers(source: &Source<'_>) -> Result<Vec<String>, ConfigError> {
         )),
     });
     checked.collect()
-}
-
-fn broker_ip(source: &Source<'_>, warnings: &mut Vec<String>) -> Result<Ipv4Addr, ConfigError> {
-    let Some(value) = source.value("brokerIP1") else {
-        return Ok(first_address().unwrap_or_else(|| {
-            warnings.push(
-                "no address of this host was found; clients are told 127.0.0.1 (set brokerIP1)"
-                    .to_string(),
-            );
-            Ipv4Addr::LOCALHOST
-        }));
-    };
-    match value.parse::<Ipv4Addr>() {
-        Ok(ip) if !ip.is_unspecified() && !ip.is_broadcast() && !ip.is_multicast() => Ok(ip),
-        _ => Err(source.error(
-            "brokerIP1",
-            &format!("brokerIP1={value} is not an IPv4 address that clients can dial"),
-            "Write the address that clients reach this node at, for example brokerIP1=10.0.0.5",
-        )),
-    }
-}
-
-/// The address that this host would use towards the outside. Nothing is sent.
-fn first_address() -> Option<Ipv4Addr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    // An address of the documentation block: only the route to it matters.
-    socket.connect((Ipv4Addr::new(198, 51, 100, 1), 9)).ok()?;
-    match socket.local_addr().ok()? {
-        SocketAddr::V4(address) if !address.ip().is_unspecified() => Some(*address.ip()),
-        _ => None,
-    }
 }
 
 /// `storePathRootDir`; RocketMQ's default is `~/store`.

@@ -1,7 +1,5 @@
 //! `brokerRole`, `brokerId` and `haListenPort`: a master that acknowledges by itself, and the slaves that follow it.
 
-use std::net::Ipv4Addr;
-
 use super::read::Source;
 use super::{ConfigError, GroupKeys};
 
@@ -64,7 +62,7 @@ pub(super) fn read(
 pub(super) fn group(
     source: &Source<'_>,
     broker_name: &str,
-    ip: Ipv4Addr,
+    host: &str,
 ) -> Result<GroupKeys, ConfigError> {
     let port = match (
         source.port("haListenPort", 1)?,
@@ -73,5 +71,5 @@ pub(super) fn group(
         (Some(port), _) => port,
         (None, listen) => listen.unwrap_or(super::LISTEN_PORT).saturating_add(1),
     };
-    Ok(GroupKeys::alone(broker_name, 1, format!("{ip}:{port}")))
+    Ok(GroupKeys::alone(broker_name, 1, format!("{host}:{port}")))
 }

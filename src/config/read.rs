@@ -30,6 +30,18 @@ impl<'a> Source<'a> {
         let mut values: BTreeMap<String, Property> = BTreeMap::new();
         for property in properties {
             let (line, key) = (property.line, property.key.clone());
+            if [&key, &property.value]
+                .iter()
+                .any(|text| text.contains(char::REPLACEMENT_CHARACTER))
+            {
+                return Err(ConfigError {
+                    file: file.to_string(),
+                    line: Some(line),
+                    problem: format!("{key}={} is not UTF-8", property.value),
+                    fix: "Save the file as UTF-8; only comments may be in another encoding"
+                        .to_string(),
+                });
+            }
             if property.value.is_empty() {
                 warnings.push(format!(
                     "{file}:{line}: {key} has no value: it counts as not set"

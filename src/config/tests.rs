@@ -114,8 +114,8 @@ fn each_wrong_value_is_named_with_file_line_and_fix() {
             format!("b.conf:2: namesrvListenPort and writeFrontPort both use port 10912. {own} namesrvListenPort or writeFrontPort"),
         ),
         (
-            "brokerIP1=localhost",
-            "b.conf:2: brokerIP1=localhost is not an IPv4 address that clients can dial. Write the address that clients reach this node at, for example brokerIP1=10.0.0.5".into(),
+            "brokerIP1=0.0.0.0",
+            "b.conf:2: brokerIP1=0.0.0.0 is no address or host name that clients can dial. Write the address that clients reach this node at, for example brokerIP1=10.0.0.5".into(),
         ),
         (
             "flushDiskType=SYNC",
@@ -573,4 +573,20 @@ fn all_that_is_wrong_with_a_file_is_told_at_once() {
     std::fs::write(&path, text).unwrap();
     let ConfigErrors(errors) = Config::load(&path, "", &|_| None).unwrap_err();
     assert_eq!(errors.len(), 1, "{errors:?}");
+}
+
+#[test]
+fn only_comments_may_be_in_another_encoding() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let load = |text: &[u8]| {
+        std::fs::write(&file, text).unwrap();
+        Config::load(file.path(), "", &|_| None)
+    };
+    // In GBK the second byte of a character may be a backslash.
+    assert_eq!(
+        load(b"# \xd6\xf7\x81\\\nlistenPort=7").unwrap().listen_port,
+        7
+    );
+    let wrong = &load(b"\nstorePathRootDir=/\xd6\xf7").unwrap_err().0[0];
+    assert!(wrong.line == Some(2) && wrong.problem.ends_with("not UTF-8"));
 }

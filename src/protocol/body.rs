@@ -1,11 +1,13 @@
 //! JSON bodies: heartbeats, locks, routes, lists. Lenient when reading (enums as names or numbers, numbers
 //! as texts, missing members), compact and with quoted keys when writing.
 
+pub mod connections;
 pub mod groups;
 mod lenient;
 pub mod offsets;
 mod read;
 pub mod replicas;
+pub mod stats;
 mod write;
 
 use std::collections::BTreeMap;

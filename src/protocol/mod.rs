@@ -14,3 +14,4 @@ pub mod pop;
 pub mod recall;
 pub mod request;
 pub mod sql;
+pub mod unsupported;

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorumlog_raft::env::real::bound_socket;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
@@ -22,6 +23,7 @@ use crate::broker::node::Node;
 use crate::cluster::client::Client;
 use crate::cluster::request::{Listener, ReplyTo, Request};
 use crate::cluster::router::Router;
+use crate::config::Access;
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame};
 
 /// What one port allows.
@@ -70,6 +72,10 @@ impl Handler for Routed {
         connection_closed(&self.router.node, client.id);
     }
 
+    fn access(&self) -> &Access {
+        &self.router.node.config.access
+    }
+
     fn stopping(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.router.node.stopping())
     }
@@ -99,16 +105,7 @@ pub struct BoundPort {
 
 /// Binds a port, with an error that names the key to change.
 pub fn bind(address: SocketAddr, key: &'static str) -> Result<BoundPort, String> {
-    let bound = || -> io::Result<TcpSocket> {
-        let socket = match address {
-            SocketAddr::V4(_) => TcpSocket::new_v4()?,
-            SocketAddr::V6(_) => TcpSocket::new_v6()?,
-        };
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        Ok(socket)
-    };
-    match bound() {
+    match bound_socket(address) {
         Ok(socket) => Ok(BoundPort {
             socket,
             address,

@@ -11,6 +11,7 @@ pub mod listener;
 mod log_rate_limit;
 pub mod name_server;
 mod partial_frames;
+mod proxy;
 mod read;
 pub mod registration;
 pub mod web;

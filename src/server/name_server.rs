@@ -9,24 +9,39 @@ use tokio::time::{Instant, sleep};
 use super::listener::{LIMITS, serve_with, stored_address};
 use super::read::Handler;
 use crate::broker::naming::{Registrant, Registry, with_ids_for};
+use crate::broker::settings::{name_server_config, topics_changed};
 use crate::cluster::client::Client;
 use crate::cluster::request::{Listener, ReplyTo, Request};
+use crate::config::Access;
 use crate::protocol::body::{
     RegisteredTopics, cluster_info, topic_list, topic_route, with_bare_ids,
 };
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::{Frame, Reply};
 use crate::protocol::header::{Ext, FieldError};
+use crate::protocol::unsupported;
 
 const EXPIRE_EVERY: Duration = Duration::from_secs(5);
+const OF_ADMINS: [i32; 3] = [
+    code::DELETE_TOPIC_IN_NAMESRV,
+    code::WIPE_WRITE_PERM_OF_BROKER,
+    code::ADD_WRITE_PERM_OF_BROKER,
+];
 
 /// The port's handler.
-#[derive(Default)]
-struct NameServer(Mutex<Registry>);
+struct NameServer {
+    registry: Mutex<Registry>,
+    port: u16,
+    access: Access,
+}
 
 /// Serves until the process ends.
-pub async fn serve(socket: TcpListener) {
-    let server = Arc::new(NameServer::default());
+pub async fn serve(socket: TcpListener, port: u16, access: Access) {
+    let server = Arc::new(NameServer {
+        registry: Mutex::default(),
+        port,
+        access,
+    });
     let expiring = server.clone();
     let expire = async move {
         loop {
@@ -45,7 +60,16 @@ impl Handler for NameServer {
         let address = stored_address(client.peer);
         let request = Request::new(frame, Listener::NameServer, address, arrived);
         let opaque = request.frame.header.opaque;
+        if OF_ADMINS.contains(&request.code())
+            && let Some(refusal) = client.refusal_as_admin(&self.access)
+        {
+            return reply.send(refusal.answering(opaque));
+        }
         reply.send(self.answer(client.id, &request).answering(opaque));
+    }
+
+    fn access(&self) -> &Access {
+        &self.access
     }
 
     fn closed(&self, client: &Arc<Client>) {
@@ -55,7 +79,7 @@ impl Handler for NameServer {
 
 impl NameServer {
     fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn answer(&self, connection: u64, request: &Request) -> Reply {
@@ -99,8 +123,15 @@ impl NameServer {
                 self.registry().delete_topic(text("topic"));
                 Reply::new(response::SUCCESS)
             }
-            other => Reply::new(response::REQUEST_CODE_NOT_SUPPORTED)
-                .with_remark(format!(" request type {other} not supported")),
+            code::WIPE_WRITE_PERM_OF_BROKER | code::ADD_WRITE_PERM_OF_BROKER => {
+                let wipes = request.code() == code::WIPE_WRITE_PERM_OF_BROKER;
+                topics_changed(
+                    request,
+                    self.registry().set_read_only(text("brokerName"), wipes),
+                )
+            }
+            code::GET_NAMESRV_CONFIG => name_server_config(self.port),
+            other => unsupported::reply(other),
         }
     }
 

@@ -33,8 +33,11 @@ use crate::store::{Store, StoreOptions};
 /// Longest wait for what must come.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-fn config(dir: &std::path::Path) -> Config {
-    let text = format!("brokerIP1=127.0.0.1\nstorePathRootDir={}\n", dir.display());
+fn config(dir: &std::path::Path, lines: &str) -> Config {
+    let text = format!(
+        "brokerIP1=127.0.0.1\nstorePathRootDir={}\n{lines}",
+        dir.display()
+    );
     let mut config = Config::parse(&text, "test.conf").unwrap();
     config.broker_name = "b".into();
     config.timers.recall = true;
@@ -59,8 +62,12 @@ struct Server {
 
 impl Server {
     async fn start() -> Server {
+        Server::with("").await
+    }
+
+    async fn with(lines: &str) -> Server {
         let dir = tempfile::tempdir().unwrap();
-        let config = config(dir.path());
+        let config = config(dir.path(), lines);
         let held_pulls = Arc::new(HeldPulls::default());
         let slot = PeerSlot::default();
         let raft = RaftConfig {
@@ -560,7 +567,7 @@ async fn queue_ends_times_and_routes_are_told() {
     assert_eq!(route("%RETRY%not-yet").await.0, 0);
     assert_eq!(route("TBW102").await.0, 0);
     assert_eq!(route("absent").await.0, 17);
-    let unknown = naming.call(100, &[], "").await;
+    let unknown = naming.call(103, &[], "").await;
     assert_eq!(unknown.header.code, 3);
     server.node.cluster.group.shutdown().await;
 }
@@ -597,6 +604,8 @@ async fn a_read_that_waited_is_answered_only_by_a_node_that_still_leads() {
     assert_eq!(reply.header.code, 2, "{:?}", reply.header.remark);
 }
 
+#[path = "access_tests.rs"]
+mod access;
 #[path = "limit_tests.rs"]
 mod limits;
 #[path = "order_tests.rs"]

@@ -18,6 +18,7 @@ use super::log_rate_limit::LogRateLimit;
 use super::partial_frames::PartialFramesShare;
 use crate::cluster::client::Client;
 use crate::cluster::request::{OneWay, ReplyTo};
+use crate::config::Access;
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
 
 /// A read asks for this much at first; a connection that fills it is given more.
@@ -38,6 +39,7 @@ pub(super) trait Handler: Send + Sync + 'static {
     fn request(&self, client: &Arc<Client>, frame: Frame, arrived: Instant, reply: ReplyTo);
     /// The connection is gone; nothing more comes from it.
     fn closed(&self, client: &Arc<Client>);
+    fn access(&self) -> &Access;
     /// Resolves when the node lets its clients go.
     fn stopping(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::pending())

@@ -5,7 +5,7 @@ use crate::cluster::route::{Handler, Need, Route};
 use crate::protocol::message::parse_offset_message_id;
 
 /// A request that is carried out, for each code: its fields and body. A route without one fails the walk.
-fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
+pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
     let queue = [("topic", "t"), ("queueId", "0")];
     let group = ("consumerGroup", "g");
     let body = |text: &str| text.to_string();
@@ -140,13 +140,44 @@ fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
         1011 => (vec![("brokerControllerIdsToClean", ";")], body("")),
         1006 => (Vec::new(), body("[\"broker-a\"]")),
         215 => (vec![("topic", "nobodys")], body("")),
-        _ => return None,
+        _ => return valid_of_tools(code),
     };
     Some((fields, body))
 }
 
+fn valid_of_tools(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
+    let fields = match code {
+        18 | 25 | 26 | 304 | 305 | 316 | 319 | 328 => Vec::new(),
+        100 | 101 | 219 => vec![("namespace", "n"), ("key", "k"), ("value", "v")],
+        102 => vec![("namespace", "n"), ("key", "other")],
+        202 | 300 => vec![("topic", "t")],
+        203 | 208 => vec![("consumerGroup", "g"), ("topic", "t")],
+        204 => vec![("producerGroup", "pg")],
+        205 | 327 => vec![("brokerName", "b")],
+        207 => vec![("groupName", "nobodys"), ("cleanOffset", "true")],
+        224 => vec![("cluster", "DefaultCluster")],
+        315 => vec![("statsName", "GROUP_GET_NUMS"), ("statsKey", "t@g")],
+        317 => vec![("isOrder", "false")],
+        321 => vec![
+            ("topic", "t"),
+            ("queueId", "0"),
+            ("index", "0"),
+            ("count", "2"),
+        ],
+        _ => return None,
+    };
+    let body = match code {
+        18 => {
+            r#"{"topicConfigList":[{"topicName":"l","readQueueNums":1,"writeQueueNums":1,"perm":6}]}"#
+        }
+        25 => "transactionCheckMax=20",
+        _ => "",
+    };
+    Some((fields, body.to_string()))
+}
+
 /// A node with topic `t`, which has a message, and group `g`, and a client.
-async fn prepared() -> (Server, Client) {
+pub(super) async fn prepared() -> (Server, Client) {
     let server = Server::start().await;
     let mut client = server.client().await;
     client.topic("t").await;

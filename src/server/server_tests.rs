@@ -14,12 +14,17 @@ use crate::protocol::header::SentExt;
 /// Answers every request with its own body; code 777 is kept waiting until the next request, 778 gets 4 MiB.
 #[derive(Default)]
 struct Echo {
+    access: Access,
     seen: AtomicUsize,
     closed: AtomicUsize,
     kept: Mutex<Vec<(i32, ReplyTo)>>,
 }
 
 impl Handler for Echo {
+    fn access(&self) -> &Access {
+        &self.access
+    }
+
     fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplyTo) {
         self.seen.fetch_add(1, Ordering::SeqCst);
         let mut kept = self.kept.lock().unwrap();
@@ -236,7 +241,8 @@ async fn an_idle_connection_is_closed_also_in_the_middle_of_a_frame() {
     assert_closed(&mut silent).await;
     assert_closed(&mut half).await;
     assert_eq!(echo.seen.load(Ordering::SeqCst), 0);
-    wait_until(|| echo.closed.load(Ordering::SeqCst) == 2).await;
+    // Who has sent nothing never was a client.
+    wait_until(|| echo.closed.load(Ordering::SeqCst) == 1).await;
 }
 
 #[tokio::test]
@@ -385,6 +391,14 @@ async fn a_port_that_is_taken_is_closed_until_it_is_opened() {
 struct Costly(AtomicUsize);
 
 impl Handler for Costly {
+    fn access(&self) -> &Access {
+        const NONE: &Access = &Access {
+            admins: Vec::new(),
+            proxies: Vec::new(),
+        };
+        NONE
+    }
+
     fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplyTo) {
         std::thread::sleep(Duration::from_millis(2));
         self.0.fetch_add(1, Ordering::SeqCst);

@@ -29,6 +29,17 @@ impl State {
                 }
                 CommandOutcome::Done
             }
+            Command::PutTopics(topics) => self.put_topics(topics),
+            Command::DeleteGroup { name, with_offsets } => self.delete_group(&name, with_offsets),
+            Command::SetConfig(changes) => self.set_config(changes),
+            Command::SetKeyValue {
+                namespace,
+                key,
+                value,
+            } => {
+                self.small.settings.set_key_value(namespace, key, value);
+                CommandOutcome::Done
+            }
             Command::DeleteTopic { name } => self.delete_topic(&name),
             Command::PutGroup(config) => self.put_group(config),
             Command::EnsureGroup(config) => {
@@ -135,18 +146,36 @@ impl State {
             return;
         };
         let known: BTreeMap<_, _> = before.settings.iter().cloned().collect();
-        let at = DateTime::from_timestamp_millis(self.small.now_ms).unwrap_or_default();
         for (key, now) in &info.settings {
             let Some(was) = known.get(key).filter(|was| *was != now) else {
                 continue;
             };
-            let (at, name) = (at.format("%F %TZ"), NodeName(info.node));
-            let change = format!("{at} {name} {key}: {was} -> {now}");
-            if self.small.setting_changes.len() == SETTING_CHANGES_MAX {
-                self.small.setting_changes.pop_front();
-            }
-            self.small.setting_changes.push_back(change);
+            self.note_change(&format!("{} {key}: {was} -> {now}", NodeName(info.node)));
         }
+    }
+
+    fn note_change(&mut self, change: &str) {
+        let at = DateTime::from_timestamp_millis(self.small.now_ms).unwrap_or_default();
+        let changes = &mut self.small.setting_changes;
+        if changes.len() == SETTING_CHANGES_MAX {
+            changes.pop_front();
+        }
+        changes.push_back(format!("{} {change}", at.format("%F %TZ")));
+    }
+
+    fn set_config(&mut self, changes: BTreeMap<String, String>) -> CommandOutcome {
+        for (key, value) in changes {
+            let now = Some(value).filter(|value| !value.is_empty());
+            let was = match &now {
+                Some(now) => self.small.settings.config.insert(key.clone(), now.clone()),
+                None => self.small.settings.config.remove(&key),
+            };
+            if was != now {
+                let [was, now] = [was, now].map(|value| value.unwrap_or("as in the files".into()));
+                self.note_change(&format!("by request {key}: {was} -> {now}"));
+            }
+        }
+        CommandOutcome::Done
     }
 
     fn begin_epoch(&mut self, epoch: u64) -> CommandOutcome {
@@ -175,6 +204,13 @@ impl State {
             // Queues beyond a smaller number stay as they are: their messages can still be read.
             Some(topic) => topic.config = config,
             None => self.create_topic(config),
+        }
+        CommandOutcome::Done
+    }
+
+    fn put_topics(&mut self, topics: Vec<TopicConfig>) -> CommandOutcome {
+        for topic in topics {
+            self.put_topic(topic);
         }
         CommandOutcome::Done
     }
@@ -234,6 +270,23 @@ impl State {
 
     fn put_group(&mut self, config: GroupConfig) -> CommandOutcome {
         self.small.groups.insert(config.name.clone(), config);
+        CommandOutcome::Done
+    }
+
+    fn delete_group(&mut self, name: &str, with_offsets: bool) -> CommandOutcome {
+        let small = &mut self.small;
+        small.groups.remove(name);
+        small.locks.remove(name);
+        small.resets.remove(name);
+        for groups in small.popped.values_mut() {
+            groups.remove(name);
+        }
+        for groups in small.request_modes.values_mut() {
+            groups.remove(name);
+        }
+        if with_offsets {
+            small.offsets.remove(name);
+        }
         CommandOutcome::Done
     }
 

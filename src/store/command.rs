@@ -17,7 +17,7 @@ pub struct TopicConfig {
     pub perm: u32,
     pub sys_flag: i32,
     pub order: bool,
-    /// RocketMQ's `+key=value` attribute text, kept as given.
+    /// RocketMQ's `+key=value` attribute text.
     pub attributes: String,
 }
 
@@ -192,6 +192,21 @@ pub enum Command {
     Trim {
         position: u64,
         mins: Vec<(QueueKey, i64)>,
+    },
+    /// Creates or replaces all of them.
+    PutTopics(Vec<TopicConfig>),
+    /// Removes a group's settings and locks, and on request how far it has come. Absent is fine.
+    DeleteGroup {
+        name: String,
+        with_offsets: bool,
+    },
+    /// Values that count in place of those in the nodes' files; an empty one counts no more.
+    SetConfig(BTreeMap<String, String>),
+    /// Of the name server's table; without a value the key is removed.
+    SetKeyValue {
+        namespace: String,
+        key: String,
+        value: Option<String>,
     },
 }
 

@@ -1,13 +1,21 @@
 //! What operators read of the state: what was stored, and how far consumer groups are behind.
 
 use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
-use super::Store;
-use super::counts::{Kind, Stored};
+use super::counts::{Count, Kind, Stored};
+use super::index_file::IndexFile;
 use super::queue::Queue;
+use super::settings::Settings;
 use super::state::{State, Topic};
-use crate::protocol::names::is_waiting_topic;
+use super::{Store, StoreError};
+use crate::protocol::message::{Record, property};
+use crate::protocol::names::{TIMER_TOPIC, is_waiting_topic};
+
+/// More timers that are due are not counted.
+const OVERDUE_MAX: usize = 10_000;
+const NOBODY: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
 
 /// Where a consumer group stands in one queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,11 +144,102 @@ impl Store {
         self.shared.read().stored
     }
 
+    pub fn timers_ended(&self) -> Count {
+        Count {
+            messages: self.shared.read().timers_ended,
+            ..Count::default()
+        }
+    }
+
+    /// How many timer messages are due and not delivered, and for how many milliseconds the first is. May block.
+    pub fn overdue_timers(&self, now_ms: i64) -> Result<(usize, i64), StoreError> {
+        let due = self.due_timers(now_ms, OVERDUE_MAX)?;
+        let first = self
+            .messages_at_offsets(TIMER_TOPIC, 0, &due, 0, NOBODY)?
+            .pop();
+        let due_ms = first.and_then(|first| {
+            Record::stored(&first)
+                .properties()
+                .number(property::TIMER_OUT_MS)
+        });
+        Ok((due.len(), now_ms - due_ms.unwrap_or(now_ms)))
+    }
+
+    /// Store time of the oldest message. May block.
+    pub fn earliest_store_time(&self) -> Result<Option<i64>, StoreError> {
+        let sealed = self.shared.read().sealed.clone();
+        let first_positions = |index: &IndexFile| {
+            let mut positions = BTreeSet::new();
+            for row in index.rows()?.iter().filter(|row| row.first < row.end()) {
+                positions.extend(
+                    index
+                        .run(row, row.first)?
+                        .from(row.first)
+                        .next()
+                        .map(|(_, item)| item.position),
+                );
+            }
+            Ok(positions)
+        };
+        let of_sealed = sealed
+            .iter()
+            .map(|sealed| self.shared.with_index(sealed, first_positions));
+        let of_active = std::iter::once_with(|| {
+            let state = self.shared.read();
+            let queues = state.topics.iter().flat_map(|topic| topic.queues.values());
+            Ok(Some(
+                queues
+                    .filter_map(|queue| Some(queue.active.first()?.position))
+                    .collect(),
+            ))
+        });
+        for positions in of_sealed.chain(of_active) {
+            for position in positions?.unwrap_or_default() {
+                // Its topic may have been deleted.
+                if let Some(message) = self.message_at(position, NOBODY)? {
+                    return Ok(Some(Record::stored(&message).store_ms()));
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// The topics in which a group has an offset.
     pub fn topics_of(&self, group: &str) -> BTreeSet<String> {
         let state = self.shared.read();
         let topics = state.small.offsets.get(group).into_iter().flatten();
         topics.map(|(topic, _)| topic.clone()).collect()
+    }
+
+    /// The groups that have an offset in a topic.
+    pub fn groups_in(&self, topic: &str) -> BTreeSet<String> {
+        let state = self.shared.read();
+        let groups = state
+            .small
+            .offsets
+            .iter()
+            .filter(|(_, topics)| topics.contains_key(topic));
+        groups.map(|(group, _)| group.clone()).collect()
+    }
+
+    /// Looks at the settings, while no entry is applied.
+    pub fn settings<T>(&self, look: impl FnOnce(&Settings) -> T) -> T {
+        look(&self.shared.read().small.settings)
+    }
+
+    /// Store time of the last message before a queue offset, if it is still there. May block.
+    pub fn store_time_before(
+        &self,
+        topic: &str,
+        queue: i32,
+        offset: i64,
+    ) -> Result<Option<i64>, StoreError> {
+        let state = self.shared.read();
+        let last = state
+            .queue(topic, queue)
+            .and_then(|queue| queue.last_before(offset));
+        drop(state);
+        last.map_or(Ok(None), |last| self.store_time(topic, queue, last))
     }
 
     /// Where a group stands in each queue of a topic. Of messages in flight the state knows the popped ones only.

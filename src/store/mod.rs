@@ -41,6 +41,7 @@ mod run_cache;
 mod sealed;
 mod send_id;
 mod sessions;
+mod settings;
 mod shared;
 mod state;
 mod tables;

@@ -21,6 +21,7 @@ use super::queue::Queue;
 use super::queue_item::{QueueKey, TimerItem};
 use super::sealed::Sealed;
 use super::sessions::Sessions;
+use super::settings::Settings;
 use super::waiting::{Halves, Waiting, WaitingTimers};
 use crate::protocol::names::{self, SCHEDULE_TOPIC};
 
@@ -171,6 +172,7 @@ pub(super) struct Small {
     /// When the expired locks of all groups went last.
     pub locks_swept_ms: i64,
     pub sessions: Sessions,
+    pub settings: Settings,
     /// Changes of settings that decide what may be lost, oldest first, at most [`SETTING_CHANGES_MAX`].
     pub setting_changes: VecDeque<String>,
     pub next_incarnation: u64,
@@ -227,6 +229,7 @@ pub(super) struct State {
     pub changes: Changes,
     /// Whether the entry being applied is counted, here and in its topics.
     pub counts: bool,
+    pub timers_ended: u64,
     pub stored: Stored,
 }
 
@@ -261,6 +264,7 @@ impl State {
             }
             Waiting::Timer(offset) => {
                 self.small.timers.remove(offset);
+                self.timers_ended += u64::from(self.counts);
                 while self
                     .timers
                     .first()

@@ -5,6 +5,7 @@
 mod common;
 
 mod acks;
+mod admin;
 mod bad_input;
 mod config;
 mod configurations;

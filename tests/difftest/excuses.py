@@ -4,7 +4,8 @@ from types import SimpleNamespace
 from difftest import X, deleted
 
 # Excuses of difftest.py whose reason is gone.
-GONE = ("heartbeats v2 are not asked for", "SQL92 is not supported")
+GONE = ("heartbeats v2 are not asked for", "SQL92 is not supported", "+ attributes are not checked as far",
+        "! 0x01 in a property's value is left out")
 
 # `d` is one difference: what differs (`key`), both values (RocketMQ's first), the request, and our reply's code and remark.
 MEANT = {

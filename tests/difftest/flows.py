@@ -1,4 +1,4 @@
-"""Generates sequences of requests for transactions, timers, POP, SQL92, replies, relays, resets and heartbeat v2.
+"""Generates sequences of requests for transactions, timers, POP, SQL92, replies, relays, resets, heartbeat v2 and tools.
 
 Operations are those of difftest.py. `@reply:N:FIELD` is a field of the reply to operation N, `@receipt:N` the receipt of what it popped.
 """
@@ -11,6 +11,11 @@ RECEIPT = dict(QUEUE, extraInfo="", offset=0)
 FIELDS = {
     37: {"producerGroup": "$P", "topic": "$T0", "tranStateTableOffset": 0, "commitLogOffset": 0, "commitOrRollback": 8, "msgId": "X"},
     46: {}, 400: {}, 401: {}, 200151: {},
+    202: {"topic": "$T0"}, 300: {"topic": "$T0"}, 351: {"topic": "$T0"},
+    203: {"consumerGroup": "$G0"}, 204: {"producerGroup": "$P"},
+    207: {"groupName": "$G0", "cleanOffset": "true"},
+    208: {"consumerGroup": "$G0", "topic": "$T0"},
+    321: {"topic": "$T0", "queueId": 0, "index": 0, "count": 2},
     222: {"topic": "$T0", "group": "$G0", "timestamp": 0, "isForce": "true", "queueId": -1, "offset": -1},
     223: {"topic": "$T0", "group": "$G0"},
     307: {"consumerGroup": "$G0", "clientId": "$C0", "jstackEnable": "false"},
@@ -32,7 +37,7 @@ class Sequence:
     def __init__(self, seed, defaults):
         self.random, self.defaults, self.ops = random.Random(seed), defaults, []
         self.add(17, {"readQueueNums": 1, "writeQueueNums": 1})
-        self.pick(self.sql, self.transactions, self.timers, self.pops, self.pops, self.members, self.relays, self.resets)()
+        self.pick(self.sql, self.transactions, self.timers, self.pops, self.pops, self.members, self.relays, self.resets, self.tools)()
 
     def pick(self, *choices):
         return self.random.choice(choices)
@@ -161,3 +166,17 @@ class Sequence:
             self.add(11, {"queueOffset": f"@reply:{told}:nextBeginOffset"})
             self.add(15, {"commitOffset": 2})
             self.add(14)
+
+    def tools(self):
+        attributes = ("", "+message.type=FIFO", "+message.type=X", "-message.type", "+queue.type=SimpleCQ", "+reserve.time=-2",
+                      "+lite.topic.expiration=10", "+lite.topic.expiration=43200", "+lite.topic.expiration=43201")
+        self.add(34, hb={"prod": ["$P"]})
+        for sent in self.times(3, 6):
+            self.send()
+            self.add(15, {"commitOffset": self.random.randint(0, sent + 1)})
+            self.add(17, {"readQueueNums": 1, "writeQueueNums": 1, "attributes": self.pick(*attributes)})
+            for _ in self.times(2, 4):
+                self.maybe_bad(self.pick(202, 203, 204, 208, 208, 300, 321, 351))
+        self.add(207, {"cleanOffset": self.pick("true", "false")})
+        self.add(208)
+        self.add(15, {"commitOffset": 1})

@@ -10,6 +10,7 @@ import excuses
 import flows
 
 REPLIES, POPS = (324, 325), (200050, 200052)
+TOOLS = (202, 203, 204, 208, 300, 321, 351)
 plain_defaults, plain_view, plain_gen = difftest.defaults, difftest.view, difftest.gen
 
 
@@ -76,6 +77,10 @@ def view(side, op, reply, body):
     if op["c"] == 400 and body:
         given = json.loads(side.unsym(body.decode())).get("messageQueueAssignments")
         seen["body"] = given and sorted(json.dumps(queue, sort_keys=True) for queue in given)
+    if op["c"] in TOOLS and body:
+        text = re.sub(r'\{"brokerName":[^}]*\}(?=:)', lambda queue: json.dumps(queue[0]), side.unsym(body.decode()))
+        text = re.sub(r'(Tps|clientAddr|physicOffset|physicSize)":[^,}]*|(Timestamp)":[1-9]\d*', r'\1\2":"some"', text)
+        seen["body"] = json.dumps(json.loads(text), sort_keys=True)
     return seen
 
 
@@ -90,7 +95,7 @@ class Run(difftest.Run):
 
 difftest.defaults, difftest.view, difftest.Side, difftest.Run = defaults, view, Side, Run
 difftest.gen = lambda seed, make: flows.Sequence(seed, defaults).ops if seed % 5 else plain_gen(seed, make)
-difftest.READS += (46, 400, 200052, 200054)
+difftest.READS += (46, 400, 200052, 200054, *TOOLS)
 difftest.EXCUSES = [excuse for excuse in difftest.EXCUSES if excuse[0] not in excuses.GONE] + excuses.EXCUSES
 
 if __name__ == "__main__":

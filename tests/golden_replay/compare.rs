@@ -4,6 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorumlog::protocol::body::MessageQueue;
+use quorumlog::protocol::body::offsets::read_rows;
+use quorumlog::protocol::body::stats::Progress;
 use quorumlog_chaos::wire::{Frame, Record, decode_records};
 use serde_json::Value;
 
@@ -25,7 +28,8 @@ const SAME: [&str; 11] = [
     "topicSysFlag",
 ];
 /// JSON objects that are maps: their keys are addresses and names, not part of the shape.
-const MAPS: [&str; 4] = [
+const MAPS: [&str; 5] = [
+    "data",
     "brokerAddrs",
     "brokerAddrTable",
     "clusterAddrTable",
@@ -87,6 +91,10 @@ pub fn reply(
     ours: &Frame,
     learnt: &mut Learnt,
 ) -> Vec<String> {
+    // All transcripts share this group, and are played at the same time.
+    if request.code == 203 && request.field("consumerGroup").as_deref() == Some("TOOLS_CONSUMER") {
+        return Vec::new();
+    }
     let is_send = matches!(request.code, 10 | 310 | 320);
     if recorded.code != i64::from(ours.code) {
         learnt.shifted |= is_send;
@@ -207,6 +215,10 @@ fn body(code: i64, recorded: &Bytes, ours: &Bytes, differences: &mut Vec<String>
         }
         return;
     }
+    if code == 208 {
+        let (was, is) = (queues(recorded), queues(ours));
+        return differences.extend((was != is).then(|| format!("body says {was:?}, here {is:?}")));
+    }
     // Some clients read only what they are used to.
     let is_bare = |json: &Bytes| quoted(json).as_bytes() != &json[..];
     if is_bare(recorded) != is_bare(ours) {
@@ -228,6 +240,14 @@ fn body(code: i64, recorded: &Bytes, ours: &Bytes, differences: &mut Vec<String>
     if was != is {
         differences.push(format!("body says {was:?}, here {is:?}"));
     }
+}
+
+/// The queues of a group's progress, with their ends. Whether it has committed in its retry topic depends on the moment.
+fn queues(body: &[u8]) -> Option<BTreeSet<(MessageQueue, i64)>> {
+    let rows = read_rows::<Progress>(body, "offsetTable")?
+        .into_iter()
+        .filter(|(queue, _)| !queue.topic.starts_with("%RETRY%"));
+    Some(rows.map(|(queue, at)| (queue, at.broker_offset)).collect())
 }
 
 /// Quotes the keys that RocketMQ leaves unquoted: whole numbers.

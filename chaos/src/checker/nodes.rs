@@ -32,15 +32,18 @@ pub struct View {
 impl View {
     fn of(t: u64, table: &BTreeMap<String, String>) -> View {
         let number = |name: &str| table.get(name).and_then(|text| text.parse().ok());
+        // `n0` is node 1.
+        let node = |name: &str| Some(table.get(name)?.strip_prefix('n')?.parse::<u64>().ok()? + 1);
+        let node = |name: &str| node(name).or_else(|| number(name));
         let is = |name: &str, value: &str| table.get(name).is_some_and(|text| text == value);
         View {
             t,
-            id: number("raftNode"),
+            id: node("raftNode"),
             leads: is("raftRole", "leader"),
             learner: is("raftRole", "learner"),
             term: number("raftTerm"),
-            voted_for: number("raftVotedFor"),
-            leader: number("raftLeader"),
+            voted_for: node("raftVotedFor"),
+            leader: node("raftLeader"),
             ready: is("raftReady", "true"),
             appended: number("raftAppended"),
             durable: number("raftDurable"),

@@ -205,6 +205,7 @@ fn configuration(site: &Site, at: usize, store: &Path, setup: &Setup) -> BTreeMa
         ("dLegerGroup", BROKER.to_owned()),
         ("dLegerPeers", peers.join(";")),
         ("dLegerSelfId", format!("n{at}")),
+        ("adminWhitelist", super::netns::Network::CLIENTS.to_string()),
         ("slaveReadEnable", "true".to_owned()),
         // The checker then holds every key to one place.
         ("brokerDeduplication", "true".to_owned()),

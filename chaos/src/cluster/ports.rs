@@ -8,8 +8,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::ClusterError;
 
 const FIRST: u32 = 12_000;
-const BLOCKS: u32 = 2_500;
-const BLOCK: u16 = 8;
+const BLOCKS: u32 = 2_000;
+/// A node also listens below its first port, for the VIP channel.
+const BELOW: u16 = 2;
+const BLOCK: u16 = BELOW + 8;
 
 static GIVEN: AtomicU32 = AtomicU32::new(0);
 
@@ -22,7 +24,7 @@ pub fn block() -> Result<u16, ClusterError> {
         let base = FIRST + number * u32::from(BLOCK);
         let base = u16::try_from(base).unwrap_or(u16::MAX - BLOCK);
         if (base..base + BLOCK).all(is_free) {
-            return Ok(base);
+            return Ok(base + BELOW);
         }
     }
     Err(ClusterError::NoPorts { count: BLOCK })

@@ -72,6 +72,10 @@ pub enum Command {
     ResetOffsets(String, String, Vec<(i64, i64)>, bool),
     FollowReset(String, (String, i64), i64, bool),
     Trim(u64, Vec<(u64, i64, i64)>),
+    PutTopics(Vec<Topic>),
+    DeleteGroup(String, bool),
+    SetConfig(Vec<[String; 2]>),
+    SetKeyValue([String; 2], Option<String>),
 }
 
 type Group = (String, bool, bool, u64, i64, bool, [u64; 2], GroupExtras);

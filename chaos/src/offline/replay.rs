@@ -179,6 +179,9 @@ impl Replay {
     fn command(&mut self, entry: &Entry, command: Command) {
         match command {
             Command::PutTopic(topic) => self.put_topic(topic),
+            Command::PutTopics(topics) => {
+                topics.into_iter().for_each(|topic| self.put_topic(topic))
+            }
             Command::EnsureTopic(topic) if !self.topics.contains_key(&topic.name) => {
                 self.put_topic(topic);
             }

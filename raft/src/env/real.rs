@@ -4,6 +4,7 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, IoSliceMut};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -14,7 +15,7 @@ use futures_util::future::BoxFuture;
 use rustix::fs::{Advice, FallocateFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::time::{ClockId, clock_gettime};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::{
     Clock, DEAD_AFTER, DirLock, Env, Files, LogFile, Net, PeerListener, PeerStream, WriterMode,
@@ -281,10 +282,29 @@ impl PeerListener for Listener {
     }
 }
 
+/// A socket to listen on. An unspecified address means all addresses, of IPv6 too where the system has it.
+pub fn bound_socket(mut address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = match TcpSocket::new_v6() {
+        Ok(socket) if address.ip().is_unspecified() => {
+            rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+            address.set_ip(Ipv6Addr::UNSPECIFIED.into());
+            socket
+        }
+        socket if address.is_ipv6() => socket?,
+        _ => TcpSocket::new_v4()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
 impl Net for TcpNet {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
         Box::pin(async move {
-            let listener = TcpListener::bind(address).await?;
+            let listener = match address.parse() {
+                Ok(address) => bound_socket(address)?.listen(128)?,
+                Err(_) => TcpListener::bind(address).await?,
+            };
             Ok(Box::new(Listener(listener)) as Box<dyn PeerListener>)
         })
     }

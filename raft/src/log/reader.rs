@@ -145,6 +145,12 @@ impl LogReader {
         })
     }
 
+    /// Bytes that are appended and not yet durable.
+    pub fn unsynced_bytes(&self) -> u64 {
+        let state = lock(&self.shared.state);
+        state.end.saturating_sub(state.durable_end)
+    }
+
     /// First position still in the log.
     pub fn first_position(&self) -> Position {
         let state = lock(&self.shared.state);

@@ -7,14 +7,16 @@ mod registry;
 mod route;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_raft::{NodeId, View};
+use serde_json::json;
 
 pub use self::queues::read_queues;
 pub use self::registration::{BrokerName, Registration, registration};
 pub use self::registry::{Registrant, Registry};
-pub use self::route::front_node;
+pub use self::route::{FRONT, front_node};
 use self::route::{RouteInputs, TopicRoute};
 use super::housekeeping::node_info;
 use super::node::Node;
@@ -22,6 +24,7 @@ use super::pull_rules::quoted;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, Request};
 use crate::cluster::route::{Audience, Need, Route};
+use crate::config::Config;
 use crate::protocol::body::{RouteBroker, cluster_info, topic_list, topic_route, with_bare_ids};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
@@ -54,10 +57,25 @@ pub const ROUTES: &[Route<Node>] = &[
         code::GET_ALL_TOPIC_LIST_FROM_NAMESERVER,
         "GET_ALL_TOPIC_LIST_FROM_NAMESERVER",
         Need::ThisNode,
-        Audience::Admin,
+        Audience::Observer,
         |node, _| Box::pin(async { topics(node) }),
     )
     .refusing(refuse),
+    Route::read(
+        code::GET_TOPICS_BY_CLUSTER,
+        "GET_TOPICS_BY_CLUSTER",
+        Need::ThisNode,
+        Audience::Observer,
+        |node, request| Box::pin(async { topics_of_cluster(node, request) }),
+    )
+    .refusing(refuse),
+    Route::read(
+        code::GET_SYSTEM_TOPIC_LIST_FROM_NS,
+        "GET_SYSTEM_TOPIC_LIST_FROM_NS",
+        Need::ThisNode,
+        Audience::Observer,
+        |node, _| Box::pin(async { Ok(system_topics(&node.config)) }),
+    ),
     // Topics are the broker's: what was deleted there is gone here.
     Route::read(
         code::DELETE_TOPIC_IN_NAMESRV,
@@ -77,7 +95,7 @@ fn topic_route_of(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         let known = topic(node, name, &surroundings.view);
         let group = names::group_of(name);
         let group = group.is_some_and(|group| node.store.group(group).is_some());
-        let inputs = surroundings.route_inputs(node);
+        let inputs = surroundings.route_inputs();
         inputs.topic(name, known.as_ref(), group)
     });
     if let Some(TopicRoute(brokers)) = route {
@@ -109,7 +127,7 @@ fn reads_quoted_ids(request: &Request) -> bool {
 
 fn cluster(node: &Node) -> Result<Reply, Refusal> {
     let surroundings = Surroundings::of(node);
-    let group = surroundings.route_inputs(node).group(|_| true);
+    let group = surroundings.route_inputs().group(|_| true);
     let known = surroundings.view.replayed || surroundings.nodes.len() > 1;
     let group = group.as_slice();
     // RocketMQ never quotes them here.
@@ -128,6 +146,20 @@ fn topics(node: &Node) -> Result<Reply, Refusal> {
     }
     // A node that has data knows the system's own topics at least.
     told_if(!names.is_empty(), topic_list(&names))
+}
+
+fn topics_of_cluster(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    match request.frame.header.ext.required("cluster")? == node.config.cluster {
+        true => topics(node),
+        false => told_if(true, topic_list(&[])),
+    }
+}
+
+/// Tools ask the broker that is named for the rest.
+fn system_topics(config: &Config) -> Reply {
+    let body =
+        json!({"brokerAddr": config.address(), "topicList": [config.cluster, config.broker_name]});
+    Reply::new(response::SUCCESS).with_body(body.to_string())
 }
 
 fn told_if(known: bool, body: Vec<u8>) -> Result<Reply, Refusal> {
@@ -161,6 +193,7 @@ fn topic(node: &Node, name: &str, view: &View) -> Option<TopicConfig> {
 
 /// What this node knows of the group's nodes now.
 struct Surroundings {
+    config: Arc<Config>,
     view: View,
     /// Where each node is, by its own newest word; the older one where there is none yet.
     nodes: BTreeMap<NodeId, NodeInfo>,
@@ -181,6 +214,7 @@ impl Surroundings {
         let own = std::iter::once(node_info(&node.config));
         let nodes = own.chain(cached.iter().cloned()).chain(now);
         Surroundings {
+            config: node.live(),
             view,
             nodes: nodes.map(|node| (node.node, node)).collect(),
             silent: group.silent(SILENT_AFTER),
@@ -188,9 +222,9 @@ impl Surroundings {
         }
     }
 
-    fn route_inputs<'a>(&'a self, node: &'a Node) -> RouteInputs<'a> {
+    fn route_inputs(&self) -> RouteInputs<'_> {
         RouteInputs {
-            config: &node.config,
+            config: &self.config,
             view: &self.view,
             nodes: &self.nodes,
             silent: &self.silent,

@@ -47,7 +47,11 @@ pub fn registration(node: &Node, name: BrokerName) -> Option<Registration> {
     }
     let topics = node.store.topics();
     let term = view.term;
-    let inputs = surroundings.route_inputs(node);
+    let inputs = surroundings.route_inputs();
+    let settings = |topic: &TopicConfig| TopicSettings {
+        perm: inputs.permitted(topic.perm),
+        ..settings(topic)
+    };
     if name == BrokerName::Group {
         // Until there is a successor, the last leader's name stays.
         if !is_slave && (view.leader.is_none() || inputs.may_be_replaced()) {

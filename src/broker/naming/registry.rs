@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::route::{FRONT, PERM_WRITE};
 use crate::protocol::body::{RegisteredTopic, RegisteredTopics, RouteBroker};
 
 /// As RocketMQ's: a broker that has not registered for so long is gone. One whose connection ends is gone at once.
@@ -37,6 +38,8 @@ struct Broker {
     cluster: String,
     /// By `brokerId`.
     members: BTreeMap<u64, Member>,
+    /// By `wipeWritePerm`.
+    read_only: bool,
 }
 
 /// Topic, then broker name.
@@ -131,6 +134,17 @@ impl Registry {
         self.topics.remove(name);
     }
 
+    /// Holds for its write fronts, too, and until the broker is gone. How many topics it has.
+    pub fn set_read_only(&mut self, name: &str, read_only: bool) -> usize {
+        if let Some(broker) = self.brokers.get_mut(name) {
+            broker.read_only = read_only;
+        }
+        self.topics
+            .values()
+            .filter(|brokers| brokers.contains_key(name))
+            .count()
+    }
+
     pub fn topics(&self) -> Vec<String> {
         self.topics.keys().cloned().collect()
     }
@@ -143,6 +157,16 @@ impl Registry {
             broker.read_queue_nums = topic.read_queues;
             broker.write_queue_nums = topic.write_queues;
             broker.perm = topic.perm;
+            let group = name
+                .rsplit_once(FRONT)
+                .map_or(name.as_str(), |(group, _)| group);
+            if [name, group].iter().any(|name| {
+                self.brokers
+                    .get(*name)
+                    .is_some_and(|broker| broker.read_only)
+            }) {
+                broker.perm &= !(PERM_WRITE as i32);
+            }
             broker.topic_sys_flag = topic.sys_flag;
             Some(broker)
         });
@@ -235,6 +259,11 @@ mod tests {
         let route = registry.route("D");
         assert_eq!((route.len(), route[0].write_queue_nums), (1, 2));
         assert_eq!(registry.route("C"), []);
+        for (read_only, perm) in [(true, 4), (false, 6)] {
+            assert_eq!(registry.set_read_only("b", read_only), 3);
+            register(&mut registry, broker(0, 1), both()).unwrap();
+            assert_eq!(registry.route("A")[0].perm, perm);
+        }
 
         // The slave leads in a later term; what the old master says then comes too late.
         register(&mut registry, broker(0, 11), topics(2, &["A", "B"])).unwrap();

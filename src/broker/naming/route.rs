@@ -18,7 +18,7 @@ const PERM_READ: u32 = 4;
 pub const PERM_WRITE: u32 = 2;
 const PERM_INHERIT: u32 = 1;
 /// Stands between the group's broker name and the node's in the name of a write front.
-const FRONT: &str = "-front-";
+pub const FRONT: &str = "-front-";
 /// The address that producers send to, and consumers pull from.
 const LEADER_ID: u64 = 0;
 
@@ -64,7 +64,7 @@ impl RouteInputs<'_> {
         let mut group = self.group(|node| node.slave_read)?;
         group.read_queue_nums = queues(topic.read_queues);
         group.write_queue_nums = queues(topic.write_queues);
-        group.perm = topic.perm as i32;
+        group.perm = self.permitted(topic.perm) as i32;
         group.topic_sys_flag = topic.sys_flag;
         let mut brokers = vec![group];
         if self.has_fronts(topic) {
@@ -72,6 +72,11 @@ impl RouteInputs<'_> {
         }
         brokers.sort_by(|a, b| a.name.cmp(&b.name));
         Some(TopicRoute(brokers))
+    }
+
+    /// What `brokerPermission` leaves of a topic's permissions.
+    pub fn permitted(&self, perm: u32) -> u32 {
+        perm & (self.config.permission | PERM_INHERIT)
     }
 
     /// Topics that are about to be: a retry topic is asked for before the heartbeat that makes its group,
@@ -195,7 +200,7 @@ impl RouteInputs<'_> {
             )]),
             read_queue_nums: 1,
             write_queue_nums: 1,
-            perm: PERM_WRITE as i32,
+            perm: self.permitted(PERM_WRITE) as i32,
             topic_sys_flag,
         })
     }

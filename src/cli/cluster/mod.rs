@@ -26,8 +26,7 @@ pub(super) struct ClusterArgs {
     /// a temporary directory that is removed at the end
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Client port P of the first node. Clients: P, P+10, P+20; peers: P+10000, P+10001, ...; name servers:
-    /// 9876, 9877, ... for 30911, else P-20000, ... (P+20000, ... below 21024)
+    /// Client port of the first node. All other ports move with it; those for clients are printed at the start
     #[arg(long, value_name = "P", default_value_t = plan::BASE_PORT, value_parser = clap::value_parser!(u16).range(1024..))]
     base_port: u16,
     /// Nodes of the group
@@ -181,17 +180,21 @@ fn how_to_connect(nodes: &[Node]) -> String {
     let servers: Vec<String> = nodes.iter().map(Node::namesrv).collect();
     let list = servers.join(";");
     let quoted: Vec<String> = servers.iter().map(|s| format!("\"{s}\"")).collect();
+    let option = match list == super::client::known_name_servers() {
+        true => String::new(),
+        false => format!(" --namesrv '{list}'"),
+    };
     format!(
         "connect with any RocketMQ client:\n  \
          Java     producer.setNamesrvAddr(\"{list}\");\n  \
          Go       producer.WithNsResolver(primitive.NewPassthroughResolver([]string{{{}}}))\n  \
          C++      producer.setNamesrvAddr(\"{list}\");\n  \
          Python   producer.set_name_server_address(\"{list}\")\n\
-         who leads:     quorumlog status --namesrv {}\n\
+         who leads:     quorumlog status{option}\n\
+         topics:        quorumlog topic list{option}\n\
          put load on:   quorumlog bench produce --namesrv {} -c 64 -i 16\n\
          The group runs until Ctrl-C.",
         quoted.join(", "),
-        servers[0],
         servers[0],
     )
 }

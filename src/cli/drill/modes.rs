@@ -403,7 +403,7 @@ impl<'a> Brokers<'a> {
         let port = self.ports[at];
         let place = format!(
             "brokerName={BROKER}\nbrokerIP1=127.0.0.1\nlistenPort={port}\nstorePathRootDir={}\n\
-             cleanFileForciblyEnable=false\ndiskSpaceWarningLevelRatio=100\n{GAP}{}",
+             vipChannelEnabled=false\ncleanFileForciblyEnable=false\ndiskSpaceWarningLevelRatio=100\n{GAP}{}",
             self.dir.join(format!("store{at}")).display(),
             self.lines
         );

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Deserializer, json};
 
 use super::{JSON_BYTES_MAX, MessageQueue};
 
-fn table(offsets: &[(MessageQueue, i64)]) -> String {
+pub(super) fn table(offsets: &[(MessageQueue, impl Serialize)]) -> String {
     let rows = offsets
         .iter()
-        .map(|(queue, offset)| format!("{}:{offset}", json!(queue)));
+        .map(|(queue, offset)| format!("{}:{}", json!(queue), json!(offset)));
     format!("{{{}}}", rows.collect::<Vec<_>>().join(","))
 }
 
@@ -39,20 +41,28 @@ pub fn of_consumers(tables: &BTreeMap<String, String>) -> String {
 
 /// The table in a client's answer to 221, written anew: one client cannot spoil what the others say.
 pub fn read_table(body: &[u8]) -> Option<String> {
-    let text = str::from_utf8(body)
-        .ok()
-        .filter(|text| text.len() <= JSON_BYTES_MAX)?;
-    let (_, mut rest) = text.split_once(r#""messageQueueTable":{"#)?;
-    let mut offsets = Vec::new();
+    let body = Some(body).filter(|body| body.len() <= JSON_BYTES_MAX)?;
+    Some(table(&read_rows::<i64>(body, "messageQueueTable")?))
+}
+
+/// The rows of the table with this name.
+pub fn read_rows<T: DeserializeOwned>(body: &[u8], name: &str) -> Option<Vec<(MessageQueue, T)>> {
+    let (_, mut rest) = str::from_utf8(body)
+        .ok()?
+        .split_once(&format!(r#""{name}":{{"#))?;
+    let mut rows = Vec::new();
     while !rest.starts_with('}') {
-        let mut keys = Deserializer::from_str(rest).into_iter();
-        let queue = keys.next()?.ok()?;
-        rest = rest[keys.byte_offset()..].strip_prefix(':')?;
-        let (offset, behind) = rest.split_at(rest.find([',', '}'])?);
-        offsets.push((queue, offset.parse().ok()?));
+        let (queue, behind) = first_value(rest)?;
+        let (value, behind) = first_value(behind.strip_prefix(':')?)?;
+        rows.push((queue, value));
         rest = behind.trim_start_matches(',');
     }
-    Some(table(&offsets))
+    Some(rows)
+}
+
+fn first_value<T: DeserializeOwned>(text: &str) -> Option<(T, &str)> {
+    let mut values = Deserializer::from_str(text).into_iter();
+    Some((values.next()?.ok()?, &text[values.byte_offset()..]))
 }
 
 #[cfg(test)]

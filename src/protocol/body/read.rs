@@ -12,9 +12,10 @@ use super::{
     Subscription,
 };
 
-const CONSUME_TYPES: [&str; 3] = ["CONSUME_ACTIVELY", "CONSUME_PASSIVELY", "CONSUME_POP"];
-const MESSAGE_MODELS: [&str; 2] = ["BROADCASTING", "CLUSTERING"];
-const CONSUME_FROM: [&str; 6] = [
+pub(super) const CONSUME_TYPES: [&str; 3] =
+    ["CONSUME_ACTIVELY", "CONSUME_PASSIVELY", "CONSUME_POP"];
+pub(super) const MESSAGE_MODELS: [&str; 2] = ["BROADCASTING", "CLUSTERING"];
+pub(super) const CONSUME_FROM: [&str; 6] = [
     "CONSUME_FROM_LAST_OFFSET",
     "CONSUME_FROM_LAST_OFFSET_AND_FROM_MIN_WHEN_BOOT_FIRST",
     "CONSUME_FROM_MIN_OFFSET",

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{MessageQueue, RouteBroker};
 
@@ -63,17 +63,21 @@ struct TopicList<'a> {
     topic_list: &'a [String],
 }
 
-/// A topic's settings as 21 tells them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+/// A topic's settings as 21 tells them and 18 sets them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TopicSettings {
-    /// Without the sign that a change of one has.
+    /// In a request `+key` sets one, and `-key` removes it.
+    #[serde(default)]
     pub attributes: BTreeMap<String, String>,
+    #[serde(default)]
     pub order: bool,
     pub perm: u32,
     pub read_queue_nums: u32,
-    pub topic_filter_type: &'static str,
+    #[serde(default)]
+    pub topic_filter_type: String,
     pub topic_name: String,
+    #[serde(default)]
     pub topic_sys_flag: i32,
     pub write_queue_nums: u32,
 }

@@ -97,20 +97,20 @@ impl<'a> Iterator for Fragments<'a> {
 }
 
 /// Appends one property. A separator is put in front where the text so far lacks one (older clients leave
-/// the last one out). `name` and `value` must not contain 0x01 or 0x02; RocketMQ has no escape for them,
+/// the last one out). `name` must not contain 0x01 or 0x02, `value` not 0x02; RocketMQ has no escape for them,
 /// so such bytes are left out of what is written.
 pub fn push_property(out: &mut Vec<u8>, name: &str, value: &str) {
     if out.last().is_some_and(|last| *last != PROPERTY_END) {
         out.push(PROPERTY_END);
     }
-    push_clean(out, name);
+    push_clean(out, name, NAME_END);
     out.push(NAME_END);
-    push_clean(out, value);
+    push_clean(out, value, PROPERTY_END);
     out.push(PROPERTY_END);
 }
 
-fn push_clean(out: &mut Vec<u8>, text: &str) {
-    let is_end = |byte: u8| byte == NAME_END || byte == PROPERTY_END;
+fn push_clean(out: &mut Vec<u8>, text: &str, end: u8) {
+    let is_end = |byte: u8| byte == end || byte == PROPERTY_END;
     // Without an early end: the compiler makes it a comparison of many bytes at a time.
     match text.bytes().fold(false, |any, byte| any | is_end(byte)) {
         true => out.extend(text.bytes().filter(|byte| !is_end(*byte))),

@@ -229,7 +229,7 @@ fn a_property_is_appended_behind_a_text_without_its_last_separator() {
     let mut text = b"A\x01b".to_vec();
     push_property(&mut text, "B", "c\u{1}\u{2}d");
     push_property(&mut text, "C", "e");
-    assert_eq!(text, b"A\x01b\x02B\x01cd\x02C\x01e\x02");
+    assert_eq!(text, b"A\x01b\x02B\x01c\x01d\x02C\x01e\x02");
 }
 
 #[test]

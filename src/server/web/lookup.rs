@@ -1,6 +1,7 @@
 //! The page's look-up of messages, in what this node has applied. It writes nothing, so its "not found" is not final.
 
 use bytes::Bytes;
+use quorumlog_chaos::wire::resolve;
 use serde_json::{Value, json};
 
 use crate::broker::node::Node;
@@ -35,7 +36,9 @@ fn by_id(node: &Node, id: &str) -> Result<Option<Bytes>, StoreError> {
         // Another group has other messages at its positions.
         Some((host, position))
             if host == node.address()
-                || nodes.iter().any(|node| node.address == host.to_string()) =>
+                || nodes.iter().any(|node| {
+                    resolve(&node.address).is_ok_and(|found| found.contains(&host.into()))
+                }) =>
         {
             node.store.message_at(position, host)
         }

@@ -18,6 +18,7 @@ use std::time::Duration;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use quorumlog_raft::env::real::bound_socket;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -58,7 +59,11 @@ pub async fn open(keys: &WebKeys) -> Result<Option<Arc<Site>>, String> {
 
 async fn bind(keys: &WebKeys) -> io::Result<(TcpListener, SocketAddr)> {
     for port in keys.ports() {
-        match TcpListener::bind((keys.host.as_str(), port)).await {
+        let bound = match keys.host.parse() {
+            Ok(ip) => bound_socket(SocketAddr::new(ip, port)).and_then(|socket| socket.listen(128)),
+            Err(_) => TcpListener::bind((keys.host.as_str(), port)).await,
+        };
+        match bound {
             Ok(socket) => return socket.local_addr().map(|address| (socket, address)),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
             Err(error) => return Err(error),

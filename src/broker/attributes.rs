@@ -1,0 +1,116 @@
+//! The attributes of a topic: which there are, and how a request changes them. Decisions only.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+const MESSAGE_TYPES: &[&str] = &[
+    "UNSPECIFIED",
+    "NORMAL",
+    "FIFO",
+    "DELAY",
+    "TRANSACTION",
+    "PRIORITY",
+    "LITE",
+    "MIXED",
+];
+/// Set when a topic is made, and never again.
+const FIXED: [&str; 2] = ["queue.type", "cleanup.policy"];
+/// 30 days.
+const LITE_MINUTES_MAX: i64 = 43_200;
+
+/// Of the text that a topic keeps: `+key=value`, separated by commas.
+pub fn read(kept: &str) -> BTreeMap<&str, &str> {
+    kept.split(',')
+        .filter_map(|part| part.strip_prefix('+')?.split_once('='))
+        .collect()
+}
+
+/// What a topic keeps after a request's `+key=value` and `-key`. `before`: of a topic that exists.
+pub fn changed(before: Option<&str>, asked: &str) -> Result<String, String> {
+    let (mut kept, mut named) = (read(before.unwrap_or_default()), BTreeSet::new());
+    for part in asked
+        .split(',')
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+    {
+        let added = part.strip_prefix('+').and_then(|rest| rest.split_once('='));
+        let key = match (added, part.strip_prefix('-')) {
+            (Some((key, value)), _) => {
+                check(key, value)?;
+                kept.insert(key, value);
+                key
+            }
+            (None, Some(key)) if kept.remove(key).is_some() => key,
+            (None, Some(key)) => return Err(format!("attempt to delete a nonexistent key: {key}")),
+            (None, None) => {
+                return Err(format!("attribute {part:?} is neither +key=value nor -key"));
+            }
+        };
+        if !named.insert(key) {
+            return Err(format!("attribute {key} is named twice"));
+        }
+        if before.is_some() && FIXED.contains(&key) {
+            return Err(format!(
+                "attempt to update an unchangeable attribute. key: {key}"
+            ));
+        }
+    }
+    Ok(Vec::from_iter(kept.iter().map(|(key, value)| format!("+{key}={value}"))).join(","))
+}
+
+fn check(key: &str, value: &str) -> Result<(), String> {
+    let one_of = |values: &[&str]| match values.contains(&value) {
+        true => Ok(()),
+        false => Err(format!("{key}={value} is none of {}", values.join(", "))),
+    };
+    let up_to = |most: i64| match value.parse::<i64>() {
+        Ok(number) if (-1..=most).contains(&number) => Ok(()),
+        _ => Err(format!("{key}={value} is no number from -1 to {most}")),
+    };
+    match key {
+        "cleanup.policy" if value == "COMPACTION" => {
+            Err("there is no compaction: old messages are deleted whatever their keys".to_string())
+        }
+        "cleanup.policy" => one_of(&["DELETE"]),
+        "queue.type" => one_of(&["SimpleCQ", "BatchCQ"]),
+        "message.type" => one_of(MESSAGE_TYPES),
+        "reserve.time" => up_to(i64::MAX),
+        "lite.topic.expiration" => up_to(LITE_MINUTES_MAX),
+        _ => Err(format!("unsupported key: {key}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attributes_change_by_rocketmqs_rules() {
+        const FIFO: &str = "+message.type=FIFO";
+        for (before, asked, wanted) in [
+            (
+                None,
+                "+lite.topic.expiration=10",
+                Ok("+lite.topic.expiration=10"),
+            ),
+            (None, "+queue.type=BatchCQ", Ok("+queue.type=BatchCQ")),
+            (Some(FIFO), "", Ok(FIFO)),
+            (
+                Some(FIFO),
+                "-message.type,+reserve.time=1",
+                Ok("+reserve.time=1"),
+            ),
+            (None, "+message.type=X", Err("is none of")),
+            (None, "+reserve.time=-2", Err("is no number")),
+            (None, "+cleanup.policy=COMPACTION", Err("no compaction")),
+            (None, "+reserve.time=1,-reserve.time", Err("twice")),
+            (Some(""), "-message.type", Err("nonexistent")),
+            (Some(""), "+queue.type=SimpleCQ", Err("unchangeable")),
+        ] {
+            match (changed(before, asked), wanted) {
+                (Ok(kept), Ok(wanted)) => assert_eq!(kept, wanted),
+                (Err(why), Err(wanted)) => assert!(why.contains(wanted), "{why}"),
+                other => panic!("{asked}: {other:?}"),
+            }
+        }
+    }
+}

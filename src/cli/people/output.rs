@@ -1,0 +1,68 @@
+//! What these commands print: text for a terminal, or the same as JSON.
+
+use std::io::{ErrorKind, Write};
+
+use chrono::{DateTime, SecondsFormat};
+use serde_json::Value;
+
+use crate::cli::{CliError, table};
+
+/// Prints one of the two as a line. A reader that has had enough ends the program.
+pub(super) fn print(as_json: bool, json: &Value, text: &str) -> Result<(), CliError> {
+    let written = match as_json {
+        true => writeln!(std::io::stdout(), "{json}"),
+        false => writeln!(std::io::stdout(), "{}", text.trim_end_matches('\n')),
+    };
+    written.map_err(|error| match error.kind() {
+        ErrorKind::BrokenPipe => std::process::exit(141),
+        _ => CliError::new(format!("the output cannot be written: {error}")),
+    })
+}
+
+/// A table of these members of each row, or the sentence `empty`.
+pub(super) fn table(columns: &[&str], rows: &[Value], empty: &str) -> String {
+    if rows.is_empty() {
+        return format!("{empty}\n");
+    }
+    let heading = Vec::from_iter(
+        columns
+            .iter()
+            .map(|name| name.to_uppercase().replace('_', " ")),
+    );
+    let rows = rows
+        .iter()
+        .map(|row| columns.iter().map(|name| cell(&row[name])).collect());
+    table::render(
+        &Vec::from_iter(heading.iter().map(String::as_str)),
+        &Vec::from_iter(rows),
+    )
+}
+
+/// Nothing that a sender has written may steer the terminal.
+pub(super) fn cell(value: &Value) -> String {
+    let shown = |char: char| match char.is_control() {
+        true => char.escape_default().to_string(),
+        false => char.to_string(),
+    };
+    match value {
+        Value::Null => "-".to_string(),
+        Value::String(text) => text.chars().map(shown).collect(),
+        Value::Array(list) => Vec::from_iter(list.iter().map(cell)).join(", "),
+        other => other.to_string(),
+    }
+}
+
+/// `None` for 0.
+pub(super) fn time(ms: i64) -> Option<String> {
+    let time = DateTime::from_timestamp_millis(ms).filter(|_| ms > 0)?;
+    Some(time.to_rfc3339_opts(SecondsFormat::Millis, true))
+}
+
+/// "1 queue", "1,200 messages".
+pub(super) fn counted(count: i64, what: &str) -> String {
+    format!(
+        "{} {what}{}",
+        table::thousands(count.unsigned_abs()),
+        if count == 1 { "" } else { "s" }
+    )
+}

@@ -1,0 +1,223 @@
+//! `quorumlog read`: prints the messages of a topic in the order of the log, by itself or as a consumer group.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use miniz_oxide::inflate::decompress_to_vec_zlib_with_limit as inflate;
+use quorumlog_chaos::wire::{Frame, Pull, Record};
+use serde_json::{Value, json};
+
+use super::broker::{Broker, Common, lag};
+use super::output::{cell, counted, time};
+use super::when;
+use crate::cli::CliError;
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::message::{BODY_BYTES_MAX, SYS_FLAG_COMPRESSED, property};
+use crate::protocol::names;
+
+const LOOK_AGAIN: Duration = Duration::from_millis(250);
+/// RocketMQ's group for tools; nothing is committed for it.
+const NO_GROUP: &str = "TOOLS_CONSUMER";
+
+#[derive(clap::Args, Debug)]
+pub(in crate::cli) struct ReadArgs {
+    /// The topic to read
+    topic: String,
+    /// Consume as this group: go on where it stopped, and move it forward. A new one is made, and begins with the first message
+    #[arg(short, long, conflicts_with = "from")]
+    group: Option<String>,
+    #[arg(long, value_name = "WHEN", value_parser = when::parse, help = format!("Where to begin: {} [default: earliest]", when::HELP))]
+    from: Option<i64>,
+    /// Stop after so many messages
+    #[arg(short = 'n', long)]
+    count: Option<u64>,
+    /// Wait for new messages, until Ctrl-C
+    #[arg(short, long)]
+    follow: bool,
+    /// This queue only
+    #[arg(short, long)]
+    queue: Option<u16>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// How far one queue is read.
+struct Cursor {
+    pull: Pull,
+    /// Pulled and not yet printed.
+    records: VecDeque<Record>,
+    /// Of the queue, when it was last looked at.
+    end: i64,
+    committed: Option<i64>,
+}
+
+type Cursors = BTreeMap<i32, Cursor>;
+
+pub(in crate::cli) fn run(args: &ReadArgs) -> Result<(), CliError> {
+    let broker = args.common.connect()?;
+    let mut cursors = begin(&broker, args)?;
+    let mut printed = 0;
+    loop {
+        for (queue, ends) in broker.queues(&args.topic)? {
+            cursors
+                .entry(queue.queue_id)
+                .and_modify(|cursor| cursor.end = ends.max_offset);
+        }
+        while Some(printed) != args.count
+            && let Some(record) = oldest(&broker, &mut cursors)?
+        {
+            print(&broker, &record, printed == 0)?;
+            printed += 1;
+        }
+        if args.group.is_some() {
+            cursors
+                .values_mut()
+                .try_for_each(|cursor| cursor.commit(&broker))?;
+        }
+        if !args.follow || Some(printed) == args.count {
+            break;
+        }
+        std::thread::sleep(LOOK_AGAIN);
+    }
+    let read = counted(printed as i64, "message");
+    match &args.group {
+        _ if broker.json => {}
+        Some(group) => eprintln!(
+            "{read} read; the lag of group {group} is {}",
+            lag(&broker.progress(group, Some(&args.topic))?)
+        ),
+        None => eprintln!("{read} read"),
+    }
+    Ok(())
+}
+
+fn begin(broker: &Broker, args: &ReadArgs) -> Result<Cursors, CliError> {
+    let (topic, group) = (&args.topic, args.group.as_deref().unwrap_or(NO_GROUP));
+    names::check_group(group).map_err(|problem| CliError::new(problem.to_string()))?;
+    let readable = broker.topic(topic)?.read_queue_nums as i32;
+    let wanted = args
+        .queue
+        .map(i32::from)
+        .map_or(0..readable, |queue| queue..queue + 1);
+    if wanted.end > readable {
+        return Err(CliError::new(format!(
+            "topic {topic} has {}, counted from 0",
+            counted(readable.into(), "queue")
+        )));
+    }
+    if args.group.is_some() && broker.consumers(group)?.0 > 0 {
+        return Err(CliError::new(format!(
+            "group {group} has running consumers, whose messages this would take: leave --group out"
+        )));
+    }
+    // No group has an empty name, so it stands at the first messages.
+    let places = broker.progress(args.group.as_deref().unwrap_or_default(), Some(topic))?;
+    let mut cursors = Cursors::new();
+    for (queue, at) in places
+        .iter()
+        .filter(|(queue, _)| wanted.contains(&queue.queue_id))
+    {
+        let mut pull = Pull::new(group, topic, queue.queue_id, at.consumer_offset);
+        if let Some(ms) = args.from {
+            let search = Frame::request(code::SEARCH_OFFSET_BY_TIMESTAMP).with("topic", topic);
+            let found = broker.call(search.with("queueId", pull.queue).with("timestamp", ms))?;
+            pull.offset = found.number("offset").unwrap_or(pull.offset);
+        }
+        let mut cursor = Cursor {
+            pull,
+            records: VecDeque::new(),
+            end: 0,
+            committed: None,
+        };
+        // Pulls make the group, and follow a reset: only then do commits count.
+        while cursor.pull(broker)? == response::PULL_OFFSET_MOVED {}
+        cursors.insert(queue.queue_id, cursor);
+    }
+    Ok(cursors)
+}
+
+fn oldest(broker: &Broker, cursors: &mut Cursors) -> Result<Option<Record>, CliError> {
+    for cursor in cursors.values_mut() {
+        while cursor.records.is_empty() && cursor.pull.offset < cursor.end {
+            // A follower may not have it yet.
+            if cursor.pull(broker)? == response::PULL_NOT_FOUND {
+                std::thread::sleep(LOOK_AGAIN);
+            }
+        }
+    }
+    let waiting = cursors.values_mut().map(|cursor| &mut cursor.records);
+    let waiting = waiting.filter(|records| !records.is_empty());
+    Ok(waiting
+        .min_by_key(|records| records[0].position)
+        .and_then(VecDeque::pop_front))
+}
+
+impl Cursor {
+    /// The code of the reply.
+    fn pull(&mut self, broker: &Broker) -> Result<i32, CliError> {
+        let pulled = broker.ask(async |node| node.pull(&self.pull).await)?;
+        self.pull.offset = pulled.next;
+        self.records.extend(pulled.records);
+        Ok(pulled.code)
+    }
+
+    fn commit(&mut self, broker: &Broker) -> Result<(), CliError> {
+        let Pull {
+            group,
+            topic,
+            queue,
+            offset,
+            ..
+        } = &self.pull;
+        let next = self.records.front().map_or(*offset, |record| record.offset);
+        match self.committed.replace(next) == Some(next) {
+            true => Ok(()),
+            false => broker.ask(async |node| node.commit_offset(group, topic, *queue, next).await),
+        }
+    }
+}
+
+fn print(broker: &Broker, record: &Record, is_first: bool) -> Result<(), CliError> {
+    let mut json = json!({
+        "topic": record.topic,
+        "queue": record.queue,
+        "offset": record.offset,
+        "stored": time(record.store_ms),
+        "id": record.key(),
+        "tag": record.property(property::TAGS),
+        "key": record.property(property::KEYS),
+        "properties": record.properties,
+    });
+    let body = add_body(record, &mut json);
+    let line = |[stored, queue, offset, tag, key]: [String; 5], body: &str| {
+        format!("{stored:24}  {queue:5}  {offset:8}  {tag:8}  {key:12}  {body}\n")
+    };
+    let columns = ["stored", "queue", "offset", "tag", "key"];
+    let heading = is_first.then(|| line(columns.map(str::to_uppercase), "BODY"));
+    broker.print(
+        &json,
+        &(heading.unwrap_or_default() + &line(columns.map(|name| cell(&json[name])), &body)),
+    )
+}
+
+/// As `body` if it is text, else as `body_base64`. Returns what a terminal is shown.
+fn add_body(record: &Record, json: &mut Value) -> String {
+    let plain = match record.sys_flag & SYS_FLAG_COMPRESSED {
+        0 => Some(record.body.to_vec()),
+        _ => inflate(&record.body, BODY_BYTES_MAX).ok(),
+    };
+    if let Some(Ok(text)) = plain.as_deref().map(str::from_utf8) {
+        json["body"] = text.into();
+        return cell(&json["body"]);
+    }
+    let bytes = plain.as_deref().unwrap_or(&record.body);
+    json["body_base64"] = BASE64_STANDARD.encode(bytes).into();
+    json["compressed"] = plain.is_none().into();
+    let what = if plain.is_some() {
+        "no text"
+    } else {
+        "compressed, not with zlib"
+    };
+    format!("({} bytes, {what}: --json has them)", bytes.len())
+}

@@ -1,0 +1,321 @@
+//! The configuration of a running node: its values as tools are shown them, and the keys that they may change.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::time::Duration;
+
+use super::{Config, Part, keys, properties};
+use crate::protocol::names::TRACE_TOPIC;
+
+/// Keys that can be changed while a group runs. All are the group's: a change is an entry of the log.
+const CHANGEABLE: &[&str] = &[
+    "autoCreateSubscriptionGroup",
+    "autoCreateTopicEnable",
+    "brokerPermission",
+    "cleanFileForciblyEnable",
+    "defaultMessageRequestMode",
+    "defaultPopShareQueueNum",
+    "deleteWhen",
+    "diskMaxUsedSpaceRatio",
+    "enablePropertyFilter",
+    "fileReservedTime",
+    "recallMessageEnable",
+    "transactionCheckInterval",
+    "transactionCheckMax",
+    "transactionTimeOut",
+    "useServerSideResetOffset",
+];
+const VALUE_BYTES_MAX: usize = 128;
+
+/// By key.
+pub type Values = BTreeMap<String, String>;
+
+/// The changes that the text of a properties file asks for, if all can be made. An empty value takes a change back.
+pub fn read_changes(text: &str) -> Result<Values, String> {
+    let asked =
+        properties::parse(text).map_err(|line| format!("line {line} has a wrong escape"))?;
+    let changes: Values = asked
+        .into_iter()
+        .map(|asked| (asked.key, asked.value))
+        .collect();
+    for (key, value) in &changes {
+        if !CHANGEABLE.contains(&key.as_str()) {
+            return Err(why_not(key));
+        }
+        if value.len() > VALUE_BYTES_MAX {
+            return Err(format!(
+                "the value of {key} is longer than {VALUE_BYTES_MAX} bytes"
+            ));
+        }
+    }
+    alone(&changes).map(|_| changes)
+}
+
+fn why_not(key: &str) -> String {
+    let key = &key[..key.floor_char_boundary(VALUE_BYTES_MAX)];
+    let why = match (keys::no_effect(key), keys::nearest(key)) {
+        (Some(reason), _) => return format!("{key} has no effect: {reason}"),
+        (None, Some(near)) if near != key => format!("is unknown; did you mean {near}?"),
+        (None, Some(_)) => "is read at the start only: change the file of each node, and restart one after the other.".to_string(),
+        (None, None) => "is unknown.".to_string(),
+    };
+    format!(
+        "{key} {why} A running group takes {}",
+        CHANGEABLE.join(", ")
+    )
+}
+
+/// A configuration with these keys and no others.
+fn alone(values: &Values) -> Result<Config, String> {
+    let text = format!("brokerIP1=127.0.0.1\n{}", as_properties(values));
+    Config::parse(&text, "").map_err(|error| format!("{}. {}", error.problem, error.fix))
+}
+
+/// The text of a properties file, as Java reads it.
+pub fn as_properties(values: &Values) -> String {
+    let escaped = |unit: u16| match u8::try_from(unit) {
+        Ok(plain @ b' '..=b'~') if plain != b'\\' => char::from(plain).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    };
+    let line = |(key, value): (&String, &String)| {
+        format!(
+            "{key}={}\n",
+            String::from_iter(value.encode_utf16().map(escaped))
+        )
+    };
+    values.iter().map(line).collect()
+}
+
+fn joined(list: impl IntoIterator<Item = impl Display>, between: &str) -> String {
+    Vec::from_iter(list.into_iter().map(|one| one.to_string())).join(between)
+}
+
+fn delay_level(delay: &Duration) -> String {
+    let units = [(86_400, 'd'), (3600, 'h'), (60, 'm')];
+    let whole = units
+        .into_iter()
+        .find(|(unit, _)| delay.as_secs().is_multiple_of(*unit));
+    let (unit, letter) = whole.unwrap_or((1, 's'));
+    format!("{}{letter}", delay.as_secs() / unit)
+}
+
+pub fn values(rows: &[(&str, &dyn Display)]) -> Values {
+    rows.iter()
+        .map(|(key, value)| (key.to_string(), value.to_string()))
+        .collect()
+}
+
+impl Config {
+    /// With changes that [`read_changes`] has passed.
+    pub fn changed(&self, changes: &Values) -> Result<Config, String> {
+        let mut values = self.values_of_requests();
+        values.extend(self.values_of_retention());
+        values.extend(changes.clone());
+        let new = alone(&values)?;
+        Ok(Config {
+            auto_create_group: new.auto_create_group,
+            auto_create_topic: new.auto_create_topic,
+            permission: new.permission,
+            request_mode: new.request_mode,
+            property_filter: new.property_filter,
+            timers: new.timers,
+            transactions: new.transactions,
+            reset_by_pull: new.reset_by_pull,
+            retention: new.retention,
+            ..self.clone()
+        })
+    }
+
+    /// What counts, defaults included. Anybody may see it.
+    pub fn values(&self) -> Values {
+        let written = self
+            .promises
+            .iter()
+            .filter(|(_, value)| value != "-")
+            .cloned();
+        let all = written
+            .chain(self.values_of_node())
+            .chain(self.values_of_log());
+        all.chain(self.values_of_retention())
+            .chain(self.values_of_requests())
+            .collect()
+    }
+
+    fn values_of_node(&self) -> Values {
+        values(&[
+            ("brokerClusterName", &self.cluster),
+            ("brokerName", &self.broker_name),
+            ("brokerIP1", &self.broker_host),
+            ("brokerId", &self.broker_id()),
+            ("listenPort", &self.listen_port),
+            ("writeFronts", &self.write_fronts),
+            ("writeFrontPort", &self.front_port),
+            ("vipChannelEnabled", &self.vip_channel),
+            ("namesrvListenPort", &self.namesrv_port),
+            ("namesrvAddr", &self.name_servers.join(";")),
+            ("adminWhitelist", &joined(&self.access.admins, ";")),
+            ("proxyProtocolFrom", &joined(&self.access.proxies, ";")),
+            // mqadmin 4.9 exports nothing without these.
+            ("filterServerNums", &0),
+            ("traceOn", &true),
+            ("useTLS", &false),
+        ])
+    }
+
+    fn values_of_log(&self) -> Values {
+        let group = &self.group;
+        let peers = group.names.values().zip(group.peers.values());
+        let is_dledger = group.peers.len() > 1 && self.controllers.is_none();
+        let mut all = values(&[
+            ("storePathRootDir", &self.dir.display()),
+            ("enableDLegerCommitLog", &is_dledger),
+            ("enableControllerMode", &self.controllers.is_some()),
+            (
+                "controllerAddr",
+                &self.controllers.as_deref().unwrap_or_default(),
+            ),
+            (
+                "flushDiskType",
+                if self.sync_flush {
+                    &"SYNC_FLUSH"
+                } else {
+                    &"ASYNC_FLUSH"
+                },
+            ),
+            ("flushIntervalCommitLog", &self.flush_interval.as_millis()),
+            ("mappedFileSizeCommitLog", &self.segment_bytes),
+            ("raftHeartbeatInterval", &self.heartbeat.as_millis()),
+            ("raftElectionTimeoutMin", &self.election_min.as_millis()),
+            ("raftElectionTimeoutMax", &self.election_max.as_millis()),
+            ("diskReserveBytes", &self.disk_reserve),
+            ("writeHoldTimeout", &self.write_hold.as_millis()),
+        ]);
+        if is_dledger {
+            all.extend(values(&[
+                ("dLegerGroup", &group.name),
+                (
+                    "dLegerPeers",
+                    &joined(peers.map(|(name, at)| format!("{name}-{at}")), ";"),
+                ),
+                ("dLegerSelfId", &self.node_name()),
+            ]));
+        }
+        if let (Some(_), Some((_, port))) = (self.part, self.peer_listen().rsplit_once(':')) {
+            all.extend(values(&[("haListenPort", &port)]));
+        }
+        all
+    }
+
+    fn values_of_retention(&self) -> Values {
+        let keys = &self.retention;
+        values(&[
+            ("fileReservedTime", &keys.hours),
+            ("fileReservedBytes", &joined(keys.bytes, "")),
+            (
+                "deleteWhen",
+                &joined(
+                    keys.delete_hours.iter().map(|hour| format!("{hour:02}")),
+                    ";",
+                ),
+            ),
+            ("diskMaxUsedSpaceRatio", &keys.expired_percent),
+            ("diskSpaceCleanForciblyRatio", &keys.forced_percent),
+            ("cleanFileForciblyEnable", &keys.forces),
+            ("diskSpaceWarningLevelRatio", &keys.refused_percent),
+            ("cleanResourceInterval", &keys.interval.as_millis()),
+            ("catchUpBytesPerSecond", &keys.catch_up_rate),
+        ])
+    }
+
+    fn values_of_requests(&self) -> Values {
+        let (transactions, mode) = (&self.transactions, self.request_mode);
+        values(&[
+            ("brokerPermission", &self.permission),
+            ("brokerDeduplication", &self.deduplicate),
+            ("slaveReadEnable", &self.slave_read),
+            ("enablePropertyFilter", &self.property_filter),
+            ("useServerSideResetOffset", &self.reset_by_pull),
+            ("traceTopicEnable", &self.trace_topic.is_some()),
+            (
+                "msgTraceTopicName",
+                &self.trace_topic.as_deref().unwrap_or(TRACE_TOPIC),
+            ),
+            ("accessMessageInMemoryMaxRatio", &self.in_memory_percent),
+            ("autoCreateTopicEnable", &self.auto_create_topic),
+            ("autoCreateSubscriptionGroup", &self.auto_create_group),
+            ("rejectTransactionMessage", &transactions.reject),
+            ("transactionTimeOut", &transactions.timeout.as_millis()),
+            (
+                "transactionCheckInterval",
+                &transactions.check_interval.as_millis(),
+            ),
+            ("transactionCheckMax", &transactions.checks_max),
+            ("timerWheelEnable", &self.timers.enabled),
+            ("timerMaxDelaySec", &(self.timers.delay_max_ms / 1000)),
+            ("recallMessageEnable", &self.timers.recall),
+            (
+                "defaultMessageRequestMode",
+                &format!("{:?}", mode.mode).to_uppercase(),
+            ),
+            ("defaultPopShareQueueNum", &mode.share),
+            ("defaultTopicQueueNums", &self.default_topic_queues),
+            ("maxMessageSize", &self.message_bytes_max),
+            (
+                "messageDelayLevel",
+                &joined(self.delay_levels.iter().map(delay_level), " "),
+            ),
+        ])
+    }
+
+    /// `brokerRole`, as RocketMQ would call what this node does.
+    pub fn role(&self, leads: bool) -> &'static str {
+        match leads {
+            true if self.part == Some(Part::Master) && !self.acks.is_asked_for => "ASYNC_MASTER",
+            true => "SYNC_MASTER",
+            false => "SLAVE",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_changeable_key_changes_its_value_and_no_other() {
+        let text = "brokerIP1=10.0.0.5\ntimerMaxDelaySec=5\nrejectTransactionMessage=true";
+        let config = Config::parse(text, "b.conf").unwrap();
+        for key in CHANGEABLE {
+            let mut wanted = config.values();
+            let other = match wanted[*key].as_str() {
+                "true" => "false",
+                "false" => "true",
+                "PULL" => "POP",
+                "6" => "4",
+                _ => "17",
+            };
+            let changes = read_changes(&format!("{key}={other}")).unwrap();
+            wanted.extend(changes.clone());
+            assert_eq!(config.changed(&changes).unwrap().values(), wanted, "{key}");
+        }
+    }
+
+    #[test]
+    fn other_changes_are_refused_with_the_reason() {
+        for (text, reason) in [
+            ("flushDiskType=ASYNC_FLUSH", "is read at the start only"),
+            ("adminWhitelist=0.0.0.0/0", "is read at the start only"),
+            ("sendMessageThreadPoolNums=4", "there are no thread pools"),
+            ("brokerPermision=4", "did you mean brokerPermission?"),
+            ("x=1", "x is unknown"),
+            ("enablePropertyFilter=yes", "neither true nor false"),
+            (
+                "enablePropertyFilter=true\\nlistenPort=1",
+                "neither true nor false",
+            ),
+        ] {
+            let why = read_changes(text).unwrap_err();
+            assert!(why.contains(reason), "{why}");
+        }
+    }
+}

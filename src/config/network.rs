@@ -1,0 +1,162 @@
+//! The keys that say where clients find this node, and whose word counts.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+
+use ipnet::IpNet;
+
+use super::ConfigError;
+use super::group::check_address;
+use super::read::Source;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Access {
+    /// `adminWhitelist`: who may delete, reconfigure and reset, beside this machine.
+    pub admins: Vec<IpNet>,
+    /// `proxyProtocolFrom`: whose PROXY header names the client.
+    pub proxies: Vec<IpNet>,
+}
+
+impl Access {
+    pub fn is_admin(&self, ip: IpAddr) -> bool {
+        ip.is_loopback()
+            || self.admins.iter().any(|net| net.contains(&ip))
+            || source_towards(ip) == Some(ip)
+    }
+
+    pub fn is_proxy(&self, ip: IpAddr) -> bool {
+        self.proxies.iter().any(|net| net.contains(&ip))
+    }
+}
+
+pub(super) fn access(source: &Source<'_>) -> Result<Access, ConfigError> {
+    Ok(Access {
+        admins: networks(source, "adminWhitelist")?,
+        proxies: networks(source, "proxyProtocolFrom")?,
+    })
+}
+
+fn networks(source: &Source<'_>, key: &str) -> Result<Vec<IpNet>, ConfigError> {
+    let network = |text: &str| {
+        let one = text.parse::<IpAddr>().map(IpNet::from);
+        one.or_else(|_| text.parse()).map_err(|_| {
+            let problem = format!("{key}: {text} is neither an IP address nor a network");
+            source.error(
+                key,
+                &problem,
+                &format!("Write for example {key}=10.0.0.7;10.1.0.0/16;fd00::/8"),
+            )
+        })
+    };
+    let list = source.value(key).unwrap_or_default().split([';', ',', ' ']);
+    list.filter(|text| !text.is_empty()).map(network).collect()
+}
+
+/// `brokerIP1` as routes have it, and the IPv4 address that message ids hold.
+pub(super) fn broker_host(
+    source: &Source<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<(String, Ipv4Addr), ConfigError> {
+    let Some(value) = source.value("brokerIP1") else {
+        let ip = first_address().unwrap_or_else(|| {
+            let text =
+                "no address of this host was found; clients are told 127.0.0.1 (set brokerIP1)";
+            warnings.push(text.to_string());
+            Ipv4Addr::LOCALHOST
+        });
+        return Ok((ip.to_string(), ip));
+    };
+    let host = host(value).ok_or_else(|| {
+        source.error(
+            "brokerIP1",
+            &format!("brokerIP1={value} is no address or host name that clients can dial"),
+            "Write the address that clients reach this node at, for example brokerIP1=10.0.0.5",
+        )
+    })?;
+    let mut found = format!("{host}:1").to_socket_addrs().into_iter().flatten();
+    let ip = found
+        .find_map(|address| ipv4(address.ip()))
+        .unwrap_or_else(|| {
+            let ip = first_address().unwrap_or(Ipv4Addr::LOCALHOST);
+            let text = format!("has no IPv4 address on this machine: message ids hold {ip}");
+            warnings.push(source.warn("brokerIP1", &text));
+            ip
+        });
+    Ok((host, ip))
+}
+
+/// As it stands before a port.
+fn host(value: &str) -> Option<String> {
+    match value.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST => None,
+        Ok(IpAddr::V4(ip)) => Some(ip.to_string()),
+        Ok(IpAddr::V6(ip)) => Some(format!("[{ip}]")),
+        Err(_) => {
+            let is_name =
+                value.contains(char::is_alphabetic) && check_address(&format!("{value}:1")).is_ok();
+            is_name.then(|| value.to_string())
+        }
+    }
+}
+
+fn ipv4(ip: IpAddr) -> Option<Ipv4Addr> {
+    match ip {
+        IpAddr::V4(ip) if !ip.is_unspecified() => Some(ip),
+        _ => None,
+    }
+}
+
+/// The address that this host would use towards the outside.
+fn first_address() -> Option<Ipv4Addr> {
+    // An address of the documentation block: only the route to it matters.
+    ipv4(source_towards([198, 51, 100, 1].into())?)
+}
+
+/// The address that this host would send to `ip` from: the same one if it is its own. Nothing is sent.
+fn source_towards(ip: IpAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind(if ip.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+    socket.connect(SocketAddr::new(ip, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Config;
+    use super::*;
+
+    #[test]
+    fn admins_are_this_machine_and_those_of_the_list() {
+        let text = "adminWhitelist=203.0.113.7; 203.0.113.128/25,2001:db8::/64";
+        let access = Config::parse(text, "b.conf").unwrap().access;
+        for (ip, is_admin) in [
+            ("127.0.0.9", true),
+            ("::1", true),
+            ("203.0.113.7", true),
+            ("203.0.113.8", false),
+            ("203.0.113.200", true),
+            ("2001:db8::5", true),
+            ("2001:db8:1::5", false),
+            ("0.0.0.0", false),
+            ("::", false),
+        ] {
+            assert_eq!(access.is_admin(ip.parse().unwrap()), is_admin, "{ip}");
+        }
+        assert!(first_address().is_none_or(|own| access.is_admin(own.into())));
+        let wrong = Config::parse("adminWhitelist=10.0.*.*", "b.conf").unwrap_err();
+        assert!(wrong.problem.contains("10.0.*.* is neither"), "{wrong}");
+    }
+
+    #[test]
+    fn a_host_is_an_address_or_a_name() {
+        for (value, wanted) in [
+            ("10.0.0.5", Some("10.0.0.5")),
+            ("fd00::5", Some("[fd00::5]")),
+            ("[fd00::5]", Some("[fd00::5]")),
+            ("broker-0.mq", Some("broker-0.mq")),
+            ("0.0.0.0", None),
+            ("10.0.0.256", None),
+            ("broker:10911", None),
+        ] {
+            assert_eq!(host(value).as_deref(), wanted, "{value}");
+        }
+    }
+}

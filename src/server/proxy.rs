@@ -1,0 +1,69 @@
+//! The PROXY protocol, v1 and v2: a balancer names its client before the first frame.
+
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddr};
+
+use ppp::{v1, v2};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+
+const V1_PREFIX: &[u8] = b"PROXY ";
+const V1_BYTES_MAX: usize = 107;
+/// A client whose address the balancer does not know.
+const UNKNOWN: (Ipv4Addr, u16) = (Ipv4Addr::UNSPECIFIED, 0);
+
+/// Waits for the first bytes, and takes a header off. `None`: there is none, or the balancer speaks for itself.
+pub(super) async fn read_header(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
+    let mut first = [0; V1_PREFIX.len()];
+    let count = stream.peek(&mut first).await?;
+    // A frame begins with 0 or 1.
+    match &first[..count] {
+        [] => Ok(None),
+        first if V1_PREFIX.starts_with(first) => read_v1(stream).await.map(Some),
+        first if v2::PROTOCOL_PREFIX.starts_with(first) => read_v2(stream).await,
+        _ => Ok(None),
+    }
+}
+
+fn malformed(error: impl ToString) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, error.to_string())
+}
+
+async fn read_v1(stream: &mut TcpStream) -> io::Result<SocketAddr> {
+    let mut line = Vec::new();
+    while !line.ends_with(b"\n") {
+        line.push(stream.read_u8().await?);
+        if line.len() > V1_BYTES_MAX || !line.is_ascii() {
+            return Err(malformed("no line of ASCII with 107 bytes at most"));
+        }
+    }
+    Ok(
+        match v1::Header::try_from(&line[..])
+            .map_err(malformed)?
+            .addresses
+        {
+            v1::Addresses::Tcp4(ends) => (ends.source_address, ends.source_port).into(),
+            v1::Addresses::Tcp6(ends) => {
+                (ends.source_address.to_canonical(), ends.source_port).into()
+            }
+            v1::Addresses::Unknown => UNKNOWN.into(),
+        },
+    )
+}
+
+async fn read_v2(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
+    let mut bytes = vec![0; 16];
+    stream.read_exact(&mut bytes).await?;
+    let rest = u16::from_be_bytes([bytes[14], bytes[15]]);
+    stream.take(rest.into()).read_to_end(&mut bytes).await?;
+    let header = v2::Header::try_from(&bytes[..]).map_err(malformed)?;
+    Ok(
+        (header.command == v2::Command::Proxy).then(|| match header.addresses {
+            v2::Addresses::IPv4(ends) => (ends.source_address, ends.source_port).into(),
+            v2::Addresses::IPv6(ends) => {
+                (ends.source_address.to_canonical(), ends.source_port).into()
+            }
+            v2::Addresses::Unspecified | v2::Addresses::Unix(_) => UNKNOWN.into(),
+        }),
+    )
+}
