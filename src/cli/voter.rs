@@ -33,7 +33,7 @@ pub(super) struct VoterArgs {
 }
 
 pub(super) fn run(args: &VoterArgs) -> CliResult {
-    let mut nodes = args.place.addresses(ANSWER_WITHIN)?;
+    let mut nodes = args.place.nodes_of_one_group(ANSWER_WITHIN)?;
     let (begun, mut said) = (Instant::now(), Vec::new());
     let request = Frame::request(request::SET_VOTER)
         .with("node", &args.node)

@@ -76,37 +76,48 @@ pub async fn voters(run: &mut Run) -> Result {
 }
 
 /// Asks the leader to hand over, and lets the load go on for 2 s; whether it said that it has.
-async fn hand_over(run: &mut Run, to: usize, name: &str) -> Result<bool> {
+async fn hand_over(
+    run: &mut Run,
+    to: usize,
+    name: &'static str,
+    spans: &mut Vec<(&str, u64, u64)>,
+) -> Result<bool> {
     let leader = run.cluster.connect(run.cluster.leader().await?).await?;
     let fault = run.fault(name, format!("n{to}"));
     let request = Frame::request(ELECT_MASTER).with("brokerId", to + 1);
     let is_done = leader.call(request).await.is_ok();
     sleep(secs(2)).await;
     run.wait_acknowledged(20).await?;
-    let away = unavailable(&run.events()?, fault.since, run.now(), AWAY);
-    run.figure(format!("ms away in a {name}"), away.as_millis() as f64);
-    run.require_in_time(away <= AWAY_MAX, || {
-        format!("away for {away:?} in a {name}")
-    });
+    spans.push((name, fault.since, run.now()));
     Ok(is_done)
 }
 
 pub async fn hand_overs(run: &mut Run) -> Result {
     run.start_loaded(run.setup(), 200).await?;
+    let mut spans = Vec::new();
     for _ in 0..10 {
         let to = run.some_follower().await?;
-        hand_over(run, to, "hand-over").await?;
+        hand_over(run, to, "hand-over", &mut spans).await?;
     }
     for fault in [Fault::Pause, Fault::Kill] {
         let to = run.some_follower().await?;
         let fault = run.inject(fault(vec![to])).await?;
-        let is_done = hand_over(run, to, "hand-over to a silent node").await?;
+        let is_done = hand_over(run, to, "hand-over to a silent node", &mut spans).await?;
         run.require(!is_done, || format!("the silent n{to} is said to lead"));
         if run.cluster[to].is_paused {
             run.cluster.resume(to)?;
-            hand_over(run, to, "hand-over to a node behind").await?;
+            hand_over(run, to, "hand-over to a node behind", &mut spans).await?;
         }
         run.end(fault).await?;
+    }
+    run.stop_load().await;
+    let events = run.events()?;
+    for (name, from, until) in spans {
+        let away = unavailable(&events, from, until, AWAY);
+        run.figure(format!("ms away in a {name}"), away.as_millis() as f64);
+        run.require_in_time(away <= AWAY_MAX, || {
+            format!("away for {away:?} in a {name}")
+        });
     }
     Ok(())
 }
