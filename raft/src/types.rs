@@ -242,6 +242,7 @@ pub struct Status {
     pub durable_position: Position,
     /// Bytes, as last looked at.
     pub disk_free: u64,
+    pub disk_bytes: u64,
     /// The disk has no room for messages.
     pub disk_full: bool,
     /// On a leader: time since a majority last answered.

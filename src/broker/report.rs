@@ -78,7 +78,7 @@ pub async fn of_node(node: &Node) -> NodeReport {
         durable_position: status.durable_position,
         end_position: status.end_position,
         disk_free: status.disk_free,
-        disk_bytes: metrics.and_then(|metrics| metrics.disk_bytes),
+        disk_bytes: (status.disk_bytes > 0).then_some(status.disk_bytes),
         disk_full: status.disk_full,
         damaged_segments: cluster.group.reader().damaged_segments() as u64,
         refuses: refusal.map(|refusal| match refusal {

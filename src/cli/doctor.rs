@@ -192,24 +192,30 @@ fn disk(config: &Config) -> Vec<Finding> {
         ),
     };
     let free = system.f_bavail * system.f_frsize as u64;
+    let used = system.f_blocks.saturating_sub(system.f_bfree) * system.f_frsize as u64;
     vec![
         level.found("directory", format!("{dir} {fact}"), ELSEWHERE),
-        space(free, config),
+        space(used, free, config),
         syncs,
     ]
 }
 
-fn space(free: u64, config: &Config) -> Finding {
-    let needed = config.disk_reserve + config.segment_bytes;
+fn space(used: u64, free: u64, config: &Config) -> Finding {
+    let (needed, keys) = (
+        config.disk_reserve + config.segment_bytes,
+        &config.retention,
+    );
+    let percent = (used * 100).div_ceil((used + free).max(1)) as u8;
     let level = Level::Fail
-        .when(free < needed)
-        .max(Level::Warn.when(free / 2 < needed));
+        .when(free < needed || percent > keys.refused_percent)
+        .max(Level::Warn.when(free / 2 < needed || percent > keys.expired_percent));
     let fact = format!(
-        "{} MiB free, {} MiB are needed for sends",
+        "{percent} % used, {} MiB free; sends are refused above {} % or below {} MiB",
         free >> 20,
+        keys.refused_percent,
         needed >> 20
     );
-    level.found("disk space", fact, "Make room, or take a larger disk")
+    level.found("disk space", fact, "Make room, or lower fileReservedTime")
 }
 
 /// An election syncs a vote on two nodes, one after the other, and must be over before the next one begins.
@@ -407,9 +413,11 @@ mod tests {
             (syncs(ms(25), &group), Level::Warn),
             (syncs(ms(75), &group), Level::Fail),
             (syncs(ms(75), &slow), Level::Ok),
-            (space(2 << 30, &group), Level::Ok),
-            (space(1 << 30, &group), Level::Warn),
-            (space(1 << 29, &group), Level::Fail),
+            (space(0, 2 << 30, &group), Level::Ok),
+            (space(0, 1 << 30, &group), Level::Warn),
+            (space(0, 1 << 29, &group), Level::Fail),
+            (space(80 << 30, 20 << 30, &group), Level::Warn),
+            (space(91 << 30, 9 << 30, &group), Level::Fail),
             (clocks(&[5, 900], None), Level::Ok),
             (clocks(&[5, 900, -900], Some(true)), Level::Warn),
             (clocks(&[5, 6], Some(false)), Level::Warn),

@@ -60,8 +60,6 @@ pub type Happened = (Event, String, String);
 pub struct Metrics {
     /// Where they are shown.
     pub address: SocketAddr,
-    /// Size of the file system with the node's directory.
-    pub disk_bytes: Option<u64>,
     pub syncs: Histogram,
     pub commits: Histogram,
     pub calls: Histograms<Call>,
@@ -103,10 +101,9 @@ impl<K: Clone + Eq + Hash> Histograms<K> {
 }
 
 impl Metrics {
-    pub fn new(address: SocketAddr, disk_bytes: Option<u64>, topics_max: usize) -> Metrics {
+    pub fn new(address: SocketAddr, topics_max: usize) -> Metrics {
         Metrics {
             address,
-            disk_bytes,
             syncs: histogram(DISK_SECONDS),
             commits: histogram(DISK_SECONDS),
             calls: Histograms::new(CALLS_MAX),
@@ -211,7 +208,7 @@ mod tests {
     use super::*;
 
     fn metrics(topics_max: usize) -> Metrics {
-        Metrics::new(([127, 0, 0, 1], 1).into(), None, topics_max)
+        Metrics::new(([127, 0, 0, 1], 1).into(), topics_max)
     }
 
     #[test]

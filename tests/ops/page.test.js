@@ -50,6 +50,7 @@ test("the page", async t => {
     await says("#drill", "leader-kill.*fault.*n0.*n1.*n2");
     await says(".node.leader", `^${leader.name}`);
     await says("#groups tbody", "^invoicing.*analytics.*shipping");
+    await says("#worst", "^invoicing is [0-9,]+ messages behind");
     await says("#topics tbody", "^orders.*payments.*emails");
     await says("#rates", "Messages in\\s+[1-9].*Messages out\\s+[1-9].*Failed writes\\s+0");
     await pictures("healthy");

@@ -115,6 +115,10 @@ impl DiskSpace {
         term <= self.transfer_term.load(Ordering::Acquire)
     }
 
+    pub fn size(&self) -> u64 {
+        self.size.load(Ordering::Relaxed)
+    }
+
     pub fn free(&self) -> u64 {
         self.disk.borrow().free
     }

@@ -407,6 +407,7 @@ impl Group {
             applied_position: applied.position,
             durable_position: inner.log.durable_position(),
             disk_free: inner.disk_space.free(),
+            disk_bytes: inner.disk_space.size(),
             disk_full: inner.disk_space.accepts() < Some(Weight::Messages),
             since_quorum: match (role_state.role, role_state.voters.len()) {
                 (Role::Leader, 1) => Some(Duration::ZERO),

@@ -68,9 +68,7 @@ impl Site {
 
     /// The node has started: it counts from now on, and is shown.
     pub fn show(&self, node: &Arc<Node>) {
-        let disk = rustix::fs::statvfs(&node.config.dir).ok();
-        let disk_bytes = disk.map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize));
-        let metrics = || Metrics::new(self.address, disk_bytes, self.keys.topics_max);
+        let metrics = || Metrics::new(self.address, self.keys.topics_max);
         let metrics = node.cluster.figures.metrics.get_or_init(metrics);
         node.cluster.proposer.time_commits(&metrics.commits);
         let syncs = metrics.syncs.clone();

@@ -98,11 +98,17 @@ function groupRow({ name, lag, topic, topics, age_ms, dead_letters }, _, [first]
   ];
 }
 
+function drawWorst([first], asked) {
+  const among = asked && ` (of those with “${asked}”)`;
+  show("worst", first?.lag > 0 ? h("p", h("b", first.name), `${among} is ${count(first.lag, "message")} behind`) : h("p.note", `No group${among} is behind.`));
+}
+
 const topicRow = ({ name, queues, messages, age_ms }) => [name, queues, number(messages), age_ms == null ? "–" : `${span(age_ms)} ago`];
 
-function list(id, thing, heads, row, empty) {
+function list(id, thing, heads, row, empty, drawMore) {
   const filter = byId(`${id}-filter`);
   const draw = (answer, asked) => {
+    drawMore?.(answer.rows, asked);
     const shown = answer.rows.length;
     show(id, shown ? table(heads, answer.rows.map(row)) : note(asked ? `No ${thing} has that in its name.` : empty));
     show(`${id}-count`, shown > 0 && count(answer.count, thing), answer.count > shown && `; the first ${shown} are shown, the filter finds the others`);
@@ -174,6 +180,6 @@ function drawDrill(answer) {
 every(1000, asker("now", () => "", drawNow, drawSilence));
 every(5000, asker("drill", () => lastDrill?.stamp ?? "", drawDrill, error => show("drill", note(`It cannot be shown: ${error.message}`))));
 byId("drills").addEventListener("change", () => drawDrill(lastDrill));
-list("groups", "group", ["Group", "Lag, messages", "Oldest waits"], groupRow, "No consumer group yet. One appears when its first consumer connects.");
+list("groups", "group", ["Group", "Lag, messages", "Oldest waits"], groupRow, "No consumer group yet. One appears when its first consumer connects.", drawWorst);
 list("topics", "topic", ["Topic", "Queues", "Messages", "Newest"], topicRow, "No topic yet. `quorumlog bench produce` makes one and sends to it.");
 search();

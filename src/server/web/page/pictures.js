@@ -22,9 +22,9 @@ function node({ name, address, report }, group) {
     : [group.leader ? "plain" : "warn", report.role];
   return card(tone, role, facts({
     term: `${report.term}${group.leader ? "" : ", without a leader"}`,
-    log: bytes(report.end_position - report.first_position),
+    log: [report.damaged_segments > 0 && h("b.bad.toned", "damaged: "), bytes(report.end_position - report.first_position)],
     "up for": span(report.now_ms - report.started_ms),
-    disk: [report.disk_full && h("b.bad.toned", "full: "), `${bytes(report.disk_free)} free`, report.disk_bytes > 0 && ` of ${bytes(report.disk_bytes)}`],
+    disk: [report.disk_full && h("b.bad.toned", "full: "), report.disk_bytes > 0 ? `${Math.ceil(100 * used)} %, ${bytes(report.disk_free)} free` : "not known"],
   }), report.disk_bytes > 0 && meter(used, report.disk_full ? "bad" : "plain"));
 }
 
