@@ -42,12 +42,15 @@ for (const [line, step, text] of read("conf/Containerfile").matchAll(/^(\w+) (.*
   STEPS[step](text);
 }
 
+// A runtime brings /dev, /proc and /etc/hosts.
+shell("mkdir dev proc && mknod -m 444 dev/urandom c 1 9 && echo 127.0.0.1 broker > etc/hosts", { cwd: stage.root });
+const prepare = 'ip link set lo up && mount -t proc proc "$0/proc" && exec "$@"';
 const program = ["chroot", `--userspec=${stage.user}`, stage.root, ...stage.program];
-const broker = start("unshare", ["--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh", ...program, ...stage.args], `${top}/broker.log`);
+const broker = start("unshare", ["--net", "--mount", "sh", "-c", prepare, stage.root, ...program, ...stage.args], `${top}/broker.log`);
 const beside = (...command) => execFileSync("nsenter", ["--net", "--target", broker.pid, ...command], { stdio: "pipe" }).toString();
 await patiently(() => {
   if (!read(`${top}/broker.log`).includes("serving clients")) throw new Error(read(`${top}/broker.log`));
-  console.log(beside("curl", "--fail", "--noproxy", "*", "http://127.0.0.1:5557/readyz") + beside(...program, "status"));
+  console.log(beside("curl", "--fail", "--noproxy", "*", "http://127.0.0.1:5557/readyz") + beside(...program, "status", "--namesrv", "broker:9876"));
 });
 for (const port of stage.ports) beside("bash", "-c", `: </dev/tcp/127.0.0.1/${port}`);
 console.log(beside(inside(stage.program[0]), "bench", "produce", "--warm-up", 0, "-d", 1));
