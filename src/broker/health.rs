@@ -212,8 +212,8 @@ fn writes(
             Some("If the master is lost for good, run `quorumlog promote` on a slave."),
         ),
         _ if there < needed => (
-            format!("the majority is lost ({there} of {voters} voters, {needed} are needed)"),
-            None,
+            format!("the majority is lost ({there} of {voters} nodes, {needed} are needed)"),
+            Some("Writes go on by themselves as soon as a majority is back."),
         ),
         (_, Some(why)) => (why.clone(), None),
         (None, None) => (
@@ -298,7 +298,7 @@ mod tests {
             ),
             (
                 "R--",
-                "unavailable: writes are refused because the majority is lost (1 of 3 voters, 2 are needed); n1 and n2 do not",
+                "unavailable: writes are refused because the majority is lost (1 of 3 nodes, 2 are needed); n1 and n2 do not",
             ),
             (
                 "-f-s",

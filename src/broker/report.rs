@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::BytesMut;
 use quorumlog_raft::{NodeId, NodeName, ReplicaStatus, Role};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::health::{self, GroupReport, Member, NodeReport, Replica};
@@ -17,11 +18,19 @@ use crate::protocol::header::SentExt;
 
 pub const FIELD: &str = "report";
 
+/// Clients for which the other nodes are asked at a time.
+static GATHERING: Semaphore = Semaphore::const_new(8);
+
 /// `of`: `node` or `group`.
 pub(super) async fn answer(node: &Node, of: &str) -> Result<Reply, Refusal> {
     let body = match of {
         "node" => serde_json::to_vec(&of_node(node).await),
-        "group" => serde_json::to_vec(&of_group(node).await),
+        "group" => {
+            let _place = GATHERING
+                .try_acquire()
+                .map_err(|_| Refusal::Busy("too many ask for the group's report".into()))?;
+            serde_json::to_vec(&of_group(node).await)
+        }
         _ => {
             return Err((
                 response::INVALID_PARAMETER,

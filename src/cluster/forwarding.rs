@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::clock::PeerTime;
 use super::refusal::Refusal;
-use super::request::{Listener, Request};
+use super::request::{Listener, NO_CLIENT, Request};
 use super::wire::{PeerAnswer, PeerRequest, REQUEST_HEAD_BYTES_MAX};
 use crate::protocol::codes::response;
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame};
@@ -159,7 +159,9 @@ impl Forwarding {
 
     /// What the other nodes reply to the same request, each by itself; nothing of those that do not until `give_up`.
     pub async fn ask_others(self: &Arc<Self>, request: &Request, give_up: Instant) -> Vec<Frame> {
-        let Ok(_ticket) = self.admit(request) else {
+        // A node that clients overload must not take the others for gone.
+        let ticket = (request.client_address != NO_CLIENT).then(|| self.admit(request));
+        let Ok(_ticket) = ticket.transpose() else {
             return Vec::new();
         };
         // Whoever is waited for in vain would hold up every list.

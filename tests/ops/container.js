@@ -43,7 +43,7 @@ for (const [line, step, text] of read("conf/Containerfile").matchAll(/^(\w+) (.*
 }
 
 // A runtime brings /dev, /proc and /etc/hosts.
-shell("mkdir dev proc && mknod -m 444 dev/urandom c 1 9 && echo 127.0.0.1 broker > etc/hosts", { cwd: stage.root });
+shell("mkdir dev proc && cp -a /dev/*random dev && echo 127.0.0.1 broker > etc/hosts", { cwd: stage.root });
 const prepare = 'ip link set lo up && mount -t proc proc "$0/proc" && exec "$@"';
 const program = ["chroot", `--userspec=${stage.user}`, stage.root, ...stage.program];
 const broker = start("unshare", ["--net", "--mount", "sh", "-c", prepare, stage.root, ...program, ...stage.args], `${top}/broker.log`);

@@ -49,6 +49,15 @@ export async function freePort() {
   return once(probe, "listening").then(() => once(probe.close(), "close").then(() => port), freePort);
 }
 
+function encode(code, fields, body) {
+  const extFields = Object.fromEntries(Object.entries(fields).map(([name, value]) => [name, String(value)]));
+  const header = JSON.stringify({ code, language: "JAVA", version: 513, opaque: 1, extFields });
+  const frame = Buffer.from(" ".repeat(8) + header + body);
+  frame.writeUInt32BE(frame.length - 4);
+  frame.writeUInt32BE(Buffer.byteLength(header), 4);
+  return frame;
+}
+
 export class Node {
   start() {
     this.process = start(PROGRAM, ["serve", "--with-parent", "-c", this.file], `${this.file}.log`);
@@ -65,13 +74,8 @@ export class Node {
 
   // One request; throws unless it succeeds.
   async call(code, fields, body = "") {
-    const extFields = Object.fromEntries(Object.entries(fields).map(([name, value]) => [name, String(value)]));
-    const header = JSON.stringify({ code, language: "JAVA", version: 513, opaque: 1, extFields });
-    const frame = Buffer.from(" ".repeat(8) + header + body);
-    frame.writeUInt32BE(frame.length - 4);
-    frame.writeUInt32BE(Buffer.byteLength(header), 4);
     const socket = net.connect(this.port, "127.0.0.1");
-    socket.write(frame);
+    socket.write(encode(code, fields, body));
     let got = Buffer.alloc(0);
     for await (const part of socket) {
       got = Buffer.concat([got, part]);
@@ -155,8 +159,11 @@ export async function shop(node) {
   const readers = [["shipping", "orders", 0, 32], ["analytics", "orders", 0, 6], ["ledger", "payments", 0, 32]];
   await buy("orders");
   await node.consume("invoicing", "orders", 0, 1);
+  const consumerDataSet = readers.map(([groupName]) => ({ groupName, consumeType: "CONSUME_ACTIVELY", messageModel: "CLUSTERING", subscriptionDataSet: [] }));
+  const heart = net.connect(node.port, "127.0.0.1").on("error", () => {}).resume().unref();
   const done = (async () => {
     while (runs) {
+      heart.write(encode(34, {}, JSON.stringify({ clientID: "shop", consumerDataSet })));
       await Promise.allSettled([...Array(8).fill("orders"), "payments", "payments", "emails"].map(buy));
       await Promise.allSettled(readers.map(async reader => (reader[2] = await node.consume(...reader))));
       await sleep(200);

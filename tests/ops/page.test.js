@@ -49,7 +49,7 @@ test("the page", async t => {
     await run(PROGRAM, ["drill", "leader-kill", "--loopback", "--repeat", 1, "--out", `${group.dir}/drill`]);
     await says("#drill", "leader-kill.*fault.*n0.*n1.*n2");
     await says(".node.leader", `^${leader.name}`);
-    await says("#groups tbody", "^invoicing.*analytics.*shipping");
+    await says("#groups tbody", "^invoicing.*no consumer.*analytics.*1 consumer.*shipping");
     await says("#worst", "^invoicing is [0-9,]+ messages behind");
     await says("#topics tbody", "^orders.*payments.*emails");
     await says("#rates", "Messages in\\s+[1-9].*Messages out\\s+[1-9].*Failed writes\\s+0");
@@ -66,7 +66,7 @@ test("the page", async t => {
       [MARKUP, "Topic odd, queue 0, offset 0.*<script>"],
       ["tomorrow", "Topic odd: waits for its time"],
       [msgId, "Topic odd, queue 0, offset 0"],
-      ["order-1002", "Topic orders, queue 0.*past it\\s+analytics, shipping.*not yet there\\s+invoicing"],
+      ["order-1002", "Topic orders, queue 0.*n0, n1, n2.*skipped by\\s+analytics, shipping.*not yet consumed by\\s+invoicing"],
     ]) {
       await find(key);
       await says("#found", answer);
@@ -102,7 +102,7 @@ test("the page", async t => {
   await t.test("the majority is lost", async () => {
     await other.kill();
     await says("#health", "Unavailable.*Writes are refused because the majority is lost");
-    await says("#refusals", "^Refused: too few replicas");
+    await says("#refusals", "^Refused: too few nodes");
     await says("#rates", "Failed writes\\s+[1-9]");
     await pictures("majority-lost");
   });

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::broker::health::{GroupReport, Health, NodeReport};
+use crate::broker::health::{GroupReport, Health, NodeReport, State};
 use crate::broker::node::Node;
 use crate::broker::report;
 
@@ -80,7 +80,9 @@ impl Seen {
             (&last.leader, last.health.state, &last.health.advice)
                 == (&group.leader, group.health.state, &group.health.advice)
         });
-        if !is_same {
+        // Every start begins without a leader.
+        let starts = self.changes.is_empty() && group.health.state == State::Unavailable;
+        if !is_same && !starts {
             self.changes.truncate(CHANGES_MAX - 1);
             self.changes.push_front(Change {
                 at_ms: node.wall_ms(),

@@ -85,6 +85,7 @@ fn describe(node: &Node, record: &Record<'_>) -> Value {
         "topic": record.real_topic(),
         "queue": record.queue_id(),
         "offset": record.queue_offset().to_string(),
+        "position": record.physical_offset(),
         "held": held,
         "stored_ms": record.store_ms(),
         "sender": record.born_host(),

@@ -107,6 +107,7 @@ pub(super) fn groups(node: &Node, filter: &str) -> Value {
             "topic": worst.map(|lag| &*lag.topic),
             "topics": lags.iter().filter(|lag| lag.messages > 0 || !names::is_retry_topic(&lag.topic)).count(),
             "age_ms": worst.and_then(|lag| lag.age_ms(node, |queue| queue.next)),
+            "consumers": node.clients.members(name).len(),
             "dead_letters": node.store.lag("", &names::dlq_topic(name)).iter().map(|queue| queue.lag).sum::<i64>(),
         })
     };

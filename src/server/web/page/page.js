@@ -5,11 +5,11 @@ import * as pictures from "./pictures.js";
 
 const STATES = { healthy: "✓ Healthy", degraded: "▲ Degraded", unavailable: "✕ Unavailable" };
 const REASONS = {
-  in_sync_replicas_not_enough: "Refused: too few replicas",
+  in_sync_replicas_not_enough: "Refused: too few nodes in sync",
   disk_full: "Refused: disk full",
   busy: "Refused: overloaded",
   invalid: "Refused: not valid or not allowed",
-  unknown: "Unknown: may still appear",
+  unknown: "Outcome unknown",
 };
 const RECENT_MS = 60e3;
 
@@ -46,7 +46,7 @@ function drawNow(now) {
   const { group, health, cluster, seen_from, members } = now.group;
   document.body.classList.remove("stale");
   document.title = `${STATES[health.state]} · ${group}`;
-  show("title", h("h1", group), note(`${cluster} · as ${seen_from} sees it at ${time(now.now_ms)}`));
+  show("title", h("h1", `Broker ${group}`), note(`cluster ${cluster} · as node ${seen_from} sees it at ${time(now.now_ms)}`));
   show("health", banner(health.state, STATES[health.state], health.summary.replace(/^w/, "W"), prose(health.advice)));
   show("nodes", pictures.nodes(now.group));
   show("refusals", refusals(members, health));
@@ -73,7 +73,7 @@ function drawSilence(error) {
   document.body.classList.add("stale");
   document.title = `No answer · ${last?.group.group ?? "quorumlog"}`;
   const what = error.cause ? error.message : `${last?.group.seen_from ?? "The node"}, which serves this page, does not answer`;
-  const more = last && [`What you see is from ${time(last.now_ms)}. The group may be well: open the page of another node.`, last.group.members.map(pageOf)];
+  const more = last && [`What you see is from ${time(last.now_ms)}. The other nodes may be well: open the page of one of them.`, last.group.members.map(pageOf)];
   show("health", banner("warn", "? No answer", what, more));
 }
 
@@ -85,14 +85,16 @@ function refusals(members, health) {
     const { age_ms, why } = same[0];
     return h(`div.refusal.${age_ms < RECENT_MS ? "bad" : "plain"}`,
       h("div.head", h("b.toned", REASONS[reason] ?? reason), h("b", number(same.reduce((sum, refused) => sum + refused.count, 0)))),
-      h("p.note", `${age_ms < 2000 ? "Just now" : `Last ${span(age_ms)} ago`}: ${why}`));
+      h("p.note", `${age_ms < 2000 ? "Just now" : `The latest, ${span(age_ms)} ago`}: ${why}`),
+      reason === "unknown" && note("These messages may yet be stored. Ask `quorumlog query` before sending one again."));
   });
 }
 
-function groupRow({ name, lag, topic, topics, age_ms, dead_letters }, _, [first]) {
+function groupRow({ name, lag, topic, topics, age_ms, consumers, dead_letters }, _, [first]) {
   const reads = topic ? `reads ${topic}${topics > 1 ? ` and ${number(topics - 1)} more` : ""}` : "has read nothing yet";
   return [
-    [name, h("small", reads, dead_letters > 0 && [" · ", h("span.bad.toned", count(dead_letters, "dead letter"))])],
+    [name, h("small", `${reads} · ${consumers ? count(consumers, "consumer") : "no consumer"} at ${last?.group.seen_from ?? "this node"}`,
+      dead_letters > 0 && [" · ", h("span.bad.toned", count(dead_letters, "dead letter"))])],
     lag > 0 ? [h("b", number(lag)), meter(lag / first.lag, "warn")] : topic ? "0" : "–",
     lag > 0 && age_ms != null ? span(age_ms) : "–",
   ];
@@ -124,12 +126,13 @@ function message(found) {
     h("h3", `Topic ${found.topic}`, found.held ? `: ${found.held}` : `, queue ${found.queue}, offset ${found.offset}`),
     facts({
       stored: `${date(found.stored_ms)}, from ${found.sender}`,
-      "groups past it": groups(true),
-      "groups not yet there": groups(false),
+      "seen on nodes": last?.group.members.filter(({ report }) => report?.applied_position > found.position).map(({ name }) => name).join(", "),
+      "consumed or skipped by": groups(true),
+      "not yet consumed by": groups(false),
       keys: found.keys,
       tag: found.tag,
-      "unique id": found.unique_id,
-      "message id": found.id,
+      "id from its sender": found.unique_id,
+      "id from the broker": found.id,
       [`body, ${bytes(found.body_bytes)}`]: found.body == null ? "compressed by its sender" : h("pre", found.body, found.is_cut && " …"),
     }));
 }
@@ -137,7 +140,7 @@ function message(found) {
 const showFound = (title, ...content) => show("found", byId("key").value.trim() !== "" && h("section", h("h2", title), content));
 
 function drawFound({ rows, rows_max }, asked) {
-  const none = `It must be a whole key, unique id or message id. This is what ${last?.group.seen_from ?? "this node"} has now; \`quorumlog query\` gives the final answer.`;
+  const none = `It must be a whole key, or the id from its sender or from the broker. This is what ${last?.group.seen_from ?? "this node"} has now; \`quorumlog query\` gives the final answer.`;
   if (!rows.length) return showFound(`No message for “${asked}”`, note(none));
   showFound(`${rows.length === rows_max ? "The newest " : ""}${count(rows.length, "message")} for “${asked}”`, rows.map(message));
 }
@@ -149,7 +152,7 @@ function search() {
     const asked = key.value.trim();
     history.replaceState(null, "", asked ? `?${new URLSearchParams({ key: asked })}` : location.pathname);
     showFound("Looking …");
-    if (asked) ask();
+    if (asked) askNow().then(ask);
   };
   byId("find").addEventListener("submit", event => {
     event.preventDefault();
@@ -177,9 +180,10 @@ function drawDrill(answer) {
   show("drill", drills.length ? pictures.drill(report, drills[byId("drills").selectedIndex]) : note(none));
 }
 
-every(1000, asker("now", () => "", drawNow, drawSilence));
+const askNow = asker("now", () => "", drawNow, drawSilence);
+every(1000, askNow);
 every(5000, asker("drill", () => lastDrill?.stamp ?? "", drawDrill, error => show("drill", note(`It cannot be shown: ${error.message}`))));
 byId("drills").addEventListener("change", () => drawDrill(lastDrill));
-list("groups", "group", ["Group", "Lag, messages", "Oldest waits"], groupRow, "No consumer group yet. One appears when its first consumer connects.", drawWorst);
+list("groups", "group", ["Group", "Lag, messages", "Lag, time"], groupRow, "No consumer group yet. One appears when its first consumer connects.", drawWorst);
 list("topics", "topic", ["Topic", "Queues", "Messages", "Newest"], topicRow, "No topic yet. `quorumlog bench produce` makes one and sends to it.");
 search();

@@ -24,7 +24,7 @@ function node({ name, address, report }, group) {
     term: `${report.term}${group.leader ? "" : ", without a leader"}`,
     log: [report.damaged_segments > 0 && h("b.bad.toned", "damaged: "), bytes(report.end_position - report.first_position)],
     "up for": span(report.now_ms - report.started_ms),
-    disk: [report.disk_full && h("b.bad.toned", "full: "), report.disk_bytes > 0 ? `${Math.ceil(100 * used)} %, ${bytes(report.disk_free)} free` : "not known"],
+    disk: [report.disk_full && h("b.bad.toned", "full: "), report.disk_bytes > 0 ? `${Math.ceil(100 * used)} % used, ${bytes(report.disk_free)} free` : "not known"],
   }), report.disk_bytes > 0 && meter(used, report.disk_full ? "bad" : "plain"));
 }
 
@@ -32,7 +32,9 @@ function edge(member, leader) {
   const replica = leader.replicas.find(replica => replica.name === member.name) ?? {};
   const tone = replica.in_sync ? "ok" : member.report ? "warn" : "bad";
   const seconds = replica.lag_seconds >= 1 ? `, ${span(1000 * replica.lag_seconds)}` : "";
-  const lag = replica.lag_bytes == null ? "lag not known" : `${bytes(replica.lag_bytes)}${seconds} behind`;
+  const lag = replica.lag_bytes == null ? "lag not known"
+    : replica.lag_bytes === 0 ? "no lag"
+    : `${bytes(replica.lag_bytes)}${seconds} ${replica.in_sync ? "on the way" : "behind"}`;
   return h(`div.edge.${tone}`, h("b", replica.in_sync ? "in sync" : "not in sync"), h("i"), h("small", lag));
 }
 
