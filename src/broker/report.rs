@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::health::{self, GroupReport, Member, NodeReport, Replica};
 use super::node::Node;
+use super::send_rules::PERM_READ_WRITE;
 use crate::cluster::Freshness;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, NO_CLIENT, Request};
@@ -67,10 +68,6 @@ pub async fn of_node(node: &Node) -> NodeReport {
             last_answer_ms: replica.last_answer.map(|age| age.as_millis() as u64),
         }
     };
-    let refusal = cluster
-        .takes_sends()
-        .err()
-        .filter(|_| status.role == Role::Leader);
     NodeReport {
         name: name(status.node),
         version: env!("CARGO_PKG_VERSION").to_string(),
@@ -90,10 +87,7 @@ pub async fn of_node(node: &Node) -> NodeReport {
         disk_bytes: (status.disk_bytes > 0).then_some(status.disk_bytes),
         disk_full: status.disk_full,
         damaged_segments: cluster.group.reader().damaged_segments() as u64,
-        refuses: refusal.map(|refusal| match refusal {
-            Refusal::NotLeader { .. } => "the leader is changing".to_string(),
-            refusal => refusal.to_string(),
-        }),
+        refuses: refusal(node).filter(|_| status.role == Role::Leader),
         lease_left_ms: status
             .since_quorum
             .map(|since| status.lease.saturating_sub(since).as_millis() as u64),
@@ -102,6 +96,18 @@ pub async fn of_node(node: &Node) -> NodeReport {
         messages_out: node.traffic.served_total().messages,
         refused: cluster.figures.refusals(),
         seconds_without_writes: cluster.figures.unwritable().as_secs_f64(),
+    }
+}
+
+/// Why producers cannot send to this node as their leader.
+fn refusal(node: &Node) -> Option<String> {
+    match node.cluster.takes_sends() {
+        Err(Refusal::NotLeader { .. }) => Some("the leader is changing".into()),
+        Err(refusal) => Some(refusal.to_string()),
+        Ok(()) if node.live().permission & PERM_READ_WRITE != PERM_READ_WRITE => {
+            Some("brokerPermission lets no route offer a queue to write to (mqadmin addWritePerm ends that)".into())
+        }
+        Ok(()) => None,
     }
 }
 

@@ -106,6 +106,8 @@ test("a single broker whose default ports are all taken, or whose disk is full",
     await patiently(() => node.send("topic", "x"));
     assert.equal((await node.report()).members[0].report.web, null);
   }
+  await crowded.call(25, {}, "brokerPermission=4");
+  assert.match((await crowded.report()).health.summary, /refused because brokerPermission/);
   await patiently(() => gives(full.get("readyz"), 503, /n0 has a full disk. Make room on n0/));
   await patiently(() => assert.rejects(full.send("topic", "x"), /code 14/));
   await gives(full.get("metrics"), 200, /reason="disk_full"} 1\n/);

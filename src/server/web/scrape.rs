@@ -13,12 +13,10 @@ use crate::cluster::figures::UNKNOWN;
 use crate::cluster::metrics::{Event, Metrics, OTHER};
 use crate::config::WebKeys;
 use crate::protocol::codes::{request, response};
-use crate::protocol::message::{Record, property};
 use crate::protocol::names;
 use crate::store::counts::{Kind, SIZE_BOUNDS, Stored};
 
 const STORAGE: Labels<'_> = &[("storage_medium", "disk"), ("storage_type", "local")];
-const DUE_TIMERS_MAX: usize = 10_000;
 /// Messages, bytes, those that were timer messages, and messages by size.
 const STORED_COUNTS: usize = 3 + SIZE_BOUNDS.len();
 
@@ -271,7 +269,7 @@ fn replicas(out: &mut Series, report: &NodeReport) {
 fn storage(out: &mut Series, node: &Node, report: &NodeReport) {
     let (topics, groups) = node.store.topic_and_group_count();
     for (name, value) in [
-        ("rocketmq_broker_permission", 6),
+        ("rocketmq_broker_permission", node.live().permission.into()),
         ("rocketmq_topic_number", topics as u64),
         ("rocketmq_consumer_group_number", groups as u64),
         ("quorumlog_log_first_position_bytes", report.first_position),
@@ -297,6 +295,14 @@ fn storage(out: &mut Series, node: &Node, report: &NodeReport) {
         STORAGE,
         behind(report.applied_position),
     );
+    if let Ok(oldest) = node.store.earliest_store_time() {
+        let age_ms = oldest.map_or(0, |ms| (node.now_ms() - ms).max(0));
+        out.put(
+            "rocketmq_storage_message_reserve_time_milliseconds",
+            STORAGE,
+            age_ms as f64,
+        );
+    }
     if let Some(size) = report.disk_bytes {
         out.put("quorumlog_disk_size_bytes", &[], size as f64);
         out.put(
@@ -361,19 +367,12 @@ fn waiting(out: &mut Series, node: &Node) {
         &in_storage(OTHER),
         store.waiting_timers() as f64,
     );
-    if let Ok(due) = store.due_timers(now_ms, DUE_TIMERS_MAX)
-        && let Ok(first) = store.messages_at_offsets(names::TIMER_TOPIC, 0, &due, 0, node.address())
-    {
-        let due_ms = first.first().and_then(|first| {
-            Record::stored(first)
-                .properties()
-                .number(property::TIMER_OUT_MS)
-        });
-        out.put("rocketmq_timer_dequeue_lag", STORAGE, due.len() as f64);
+    if let Ok((due, late_ms)) = store.overdue_timers(now_ms) {
+        out.put("rocketmq_timer_dequeue_lag", STORAGE, due as f64);
         out.put(
             "rocketmq_timer_dequeue_latency_milliseconds",
             STORAGE,
-            (now_ms - due_ms.unwrap_or(now_ms)) as f64,
+            late_ms as f64,
         );
     }
 }
