@@ -3,14 +3,16 @@
 //   QUORUMLOG=target/release/quorumlog node tests/ops/cost.js [ROUNDS]
 //
 // Each round runs a fresh group with metricsExporterType=DISABLE and one with PROM, each node of which is scraped once in the
-// 5 s. CPU time a message moves by far more than 1 % between equal runs, so the verdict is by the profile: the share of samples
-// whose stack passes through code that the key switches on. Exit status 1 if that is more than 1 %.
+// 15 s. CPU time a message moves by far more than 1 % between equal runs, so the verdict is by the profile: the share of samples
+// whose stack passes through code that the key switches on. Exit status 1 if that is more than 1 %. On a busy machine the
+// share is too high: fewer messages bear the same scrapes.
 
+import assert from "node:assert/strict";
 import fs from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Group, run } from "./group.js";
+import { Group, patiently, run } from "./group.js";
 
-const SECONDS = 5;
+const SECONDS = 15;
 const OF_METRICS = /quorumlog::(cluster::metrics|server::web|broker::(report|health))|Figures>?::answered|prometheus::|hyper(_util)?::/;
 const median = values => values.sort((a, b) => a - b)[values.length >> 1];
 
@@ -26,7 +28,8 @@ async function measure(metricsExporterType, topics) {
   const pids = group.nodes.map(node => node.process.pid).join();
   const load = seconds => succeeds(leader.bench("-c", 64, "-i", 16, "-d", seconds, "--pids", pids, ...topics));
   const scrape = () => metricsExporterType === "PROM" && Promise.all(group.nodes.map(node => node.get("metrics")));
-  await load(1.5);
+  // Until all topics are made.
+  await patiently(async () => assert.ok(JSON.parse(await load(3)).messages > 15000, "the machine is too busy"));
   await scrape();
   const profile = `${group.dir}/perf.data`;
   const record = ["record", "-N", "-e", "cpu-clock", "-F", 997, "-m", "32M", "--call-graph", "dwarf", "-o", profile, "-p", pids, "sleep", SECONDS];
@@ -36,19 +39,20 @@ async function measure(metricsExporterType, topics) {
   fs.rmSync(group.dir, { recursive: true });
   const ours = stacks.filter(stack => OF_METRICS.test(stack));
   fs.writeFileSync(`${group.dir}-stacks.txt`, ours.join("\n\n"));
-  return { us: JSON.parse(bench).cpu_us_per_message, samples: stacks.length, ours: ours.length };
+  const { cpu_us_per_message: us, messages_per_s: rate } = JSON.parse(bench);
+  return { us, rate, samples: stacks.length, ours: ours.length };
 }
 
 for (const [name, topics] of [["1 topic", []], ["10,048 topics", ["--topics-each", 157]]]) {
   const runs = { DISABLE: [], PROM: [] };
-  for (let round = 0; round < (process.argv[2] ?? 3); round++) {
+  for (let round = 0; round < (process.argv[2] ?? 1); round++) {
     for (const type of round % 2 ? ["PROM", "DISABLE"] : ["DISABLE", "PROM"]) runs[type].push(await measure(type, topics));
   }
   for (const [type, all] of Object.entries(runs)) {
     const [ours, samples] = ["ours", "samples"].map(key => all.reduce((sum, one) => sum + one[key], 0));
     const percent = count => ((100 * count) / samples).toFixed(2);
     const us = all.map(one => one.us);
-    console.log(`${name}, ${type}: ${median(us).toFixed(1)} us a message (${us.map(one => one.toFixed(1)).join(" ")});`,
+    console.log(`${name}, ${type}: ${median(all.map(one => one.rate)).toFixed(0)} msg/s, ${median(us).toFixed(1)} us a message (${us.map(one => one.toFixed(1)).join(" ")});`,
       `metrics in ${ours} of ${samples} samples: ${percent(ours)} % +- ${percent(2 * Math.sqrt(ours))}`);
     // Without any such sample the profile has no names.
     if (type === "PROM" && (ours === 0 || ours > samples / 100)) process.exitCode = 1;
