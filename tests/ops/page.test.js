@@ -45,9 +45,7 @@ test("the page", async t => {
   });
 
   t.after(await shop(own));
-  await t.test("healthy, with a drill", async () => {
-    await run(PROGRAM, ["drill", "leader-kill", "--loopback", "--repeat", 1, "--out", `${group.dir}/drill`]);
-    await says("#drill", "leader-kill.*fault.*n0.*n1.*n2");
+  await t.test("healthy", async () => {
     await says(".node.leader", `^${leader.name}`);
     await says("#groups tbody", "^invoicing.*no consumer.*analytics.*1 consumer.*shipping");
     await says("#worst", "^invoicing is [0-9,]+ messages behind");
@@ -105,6 +103,13 @@ test("the page", async t => {
     await says("#refusals", "^Refused: too few nodes");
     await says("#rates", "Failed writes\\s+[1-9]");
     await pictures("majority-lost");
+  });
+
+  await t.test("the last drill", async () => {
+    const drill = () => run(PROGRAM, ["drill", "leader-kill", "--loopback", "--repeat", 1, "--out", `${group.dir}/drill`]);
+    await patiently(async () => assert.match((await drill()).text, /report\.html/));
+    await says("#drill", "leader-kill.*fault.*n0.*n1.*n2");
+    await pictures("drill", LOOKS.slice(2));
   });
 
   await t.test("the page's own node goes, and comes back", async () => {
