@@ -217,7 +217,7 @@ fn writes(
         ),
         (_, Some(why)) => (why.clone(), None),
         (None, None) => (
-            "nobody leads".to_string(),
+            "no leader answers".to_string(),
             Some(
                 "An election takes about a second; if this stays, the nodes' logs say why one may not vote.",
             ),
@@ -306,7 +306,7 @@ mod tests {
             ),
             (
                 "-ff",
-                "unavailable: writes are refused because nobody leads; n0 does not answer.",
+                "unavailable: writes are refused because no leader answers; n0 does not answer.",
             ),
             (
                 "-s",

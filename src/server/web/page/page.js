@@ -79,7 +79,7 @@ function drawSilence(error) {
 
 function refusals(members, health) {
   const all = members.flatMap(member => member.report?.refused ?? []).filter(refused => refused.count > 0).sort((a, b) => a.age_ms - b.age_ms);
-  if (!all.length) return note(health.state === "unavailable" ? "None yet: no sender has tried a node that answers." : "None since the nodes started.");
+  if (!all.length) return note(health.state === "unavailable" ? "None yet at the nodes that answer." : "None since the nodes started.");
   return [...new Set(all.map(refused => refused.reason))].map(reason => {
     const same = all.filter(refused => refused.reason === reason);
     const { age_ms, why } = same[0];
@@ -185,5 +185,5 @@ every(1000, askNow);
 every(5000, asker("drill", () => lastDrill?.stamp ?? "", drawDrill, error => show("drill", note(`It cannot be shown: ${error.message}`))));
 byId("drills").addEventListener("change", () => drawDrill(lastDrill));
 list("groups", "group", ["Group", "Lag, messages", "Lag, time"], groupRow, "No consumer group yet. One appears when its first consumer connects.", drawWorst);
-list("topics", "topic", ["Topic", "Queues", "Messages", "Newest"], topicRow, "No topic yet. `quorumlog bench produce` makes one and sends to it.");
+list("topics", "topic", ["Topic", "Queues", "Messages", "Newest"], topicRow, "No topic yet. `quorumlog topic create NAME` makes one.");
 search();
