@@ -35,6 +35,7 @@ MEANT = {
     "locks end sooner": lambda d: (d.request == 41 or str(X(d.op, "topic")).startswith("%")) and ended_locks(d.run.done),
     "reply not stored": lambda d: d.request in (324, 325) and d.key == "code" and d.values[0] in (17, 29) and d.code in (0, 1),
     "reset of no queue": lambda d: d.request == 222 and d.code == 29 and d.op.get("bad") == "queueId",
+    "deleted group": lambda d: d.request == 15 and d.values == (0, 26) and any(op["c"] == 207 for op in d.run.done),
     "nothing acknowledged": lambda d: d.values == (0, 208) and ("bad" in d.op or "commit:-7" in d.remark),
 }
 

@@ -210,3 +210,35 @@ fn a_log_that_was_purged_without_its_trim_goes_on() {
     node.command(node.store.trim_purged().unwrap().unwrap());
     assert_eq!(trim(&mut node, ends[2]), ends[2]);
 }
+
+#[test]
+fn lag_and_age_count_only_messages_that_are_there() {
+    let mut node = node();
+    assert_eq!(node.store.earliest_store_time().unwrap(), None);
+    node.command(Command::PutGroup(GroupConfig::new("g")));
+    node.command(Command::CommitOffset {
+        group: "g".into(),
+        topic: "busy".into(),
+        queue: 0,
+        offset: 5,
+    });
+    stored(node.send(&Message::new("quiet", 0, "first").at(7)));
+    assert_eq!(node.store.earliest_store_time().unwrap(), Some(7));
+    let positions = Vec::from_iter(
+        (0..100).map(|n| stored(node.send(&Message::new("busy", 0, "m").at(1000 + n))).1),
+    );
+    assert_eq!(node.store.lag("g", "busy")[0].lag, 95);
+    // Offsets are left out here.
+    node.log.begin_segment();
+    node.command(Command::BeginEpoch { epoch: 1 });
+    fill(&mut node, 2);
+    stored(node.send(&Message::new("quiet", 0, "last").at(5000)));
+    let trimmed = trim(&mut node, positions[60]);
+    let min = positions.partition_point(|position| *position < trimmed) as i64;
+    for group in ["g", "new"] {
+        let queue = &node.store.lag(group, "busy")[0];
+        assert_eq!((queue.next, queue.lag), (min, 102 - min));
+    }
+    assert_eq!(node.store.store_time_before("busy", 0, min).unwrap(), None);
+    assert_eq!(node.store.earliest_store_time().unwrap(), Some(1000 + min));
+}
