@@ -10,6 +10,7 @@ use super::node::Node;
 use super::report;
 use super::runtime_keys;
 use crate::cluster::refusal::Refusal;
+use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Need, Route};
 use crate::protocol::body::runtime_info;
 use crate::protocol::codes::{request as code, response};
@@ -23,15 +24,18 @@ pub const ROUTES: &[Route<Node>] = &[Route::read(
     Audience::Observer,
     |node, request| match request.frame.header.ext.text(report::FIELD) {
         Some(of) => Box::pin(report::answer(node, of)),
-        None => Box::pin(runtime_info_of(node)),
+        None => Box::pin(runtime_info_of(node, request)),
     },
 )];
 
-async fn runtime_info_of(node: &Node) -> Result<Reply, Refusal> {
+async fn runtime_info_of(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let status = node.cluster.group.status().await;
     let mut table = raft_table(&status);
     add_own(node, &mut table);
-    table.extend(runtime_keys::of(node, &status).await);
+    // Drills ask twenty times a second, and record each answer.
+    if request.frame.header.ext.bool("brief")? != Some(true) {
+        table.extend(runtime_keys::of(node, &status).await);
+    }
     Ok(Reply::new(response::SUCCESS).with_body(runtime_info(&table)))
 }
 

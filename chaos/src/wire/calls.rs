@@ -327,7 +327,9 @@ impl Connection {
         struct Info {
             table: BTreeMap<String, String>,
         }
-        let reply = self.call(Frame::request(code::RUNTIME_INFO)).await?;
+        let reply = self
+            .call(Frame::request(code::RUNTIME_INFO).with("brief", true))
+            .await?;
         let info: Info = serde_json::from_slice(&reply.body).map_err(malformed)?;
         Ok(info.table)
     }

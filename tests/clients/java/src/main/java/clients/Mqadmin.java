@@ -51,8 +51,9 @@ public class Mqadmin {
         Path home = Files.createDirectories(Path.of(System.getProperty("user.home"), "conf")).getParent();
         Files.writeString(home.resolve("conf/logback_tools.xml"), "<configuration/>");
         System.setProperty("rocketmq.home.dir", home.toString());
-        var admin = new DefaultMQAdminExt();
+        var admin = new DefaultMQAdminExt(PATIENCE_MS);
         admin.start();
+        patiently(admin::examineBrokerClusterInfo);
         var broker = admin.examineBrokerClusterInfo().getBrokerAddrTable().values().iterator().next();
         String topic = "adm" + System.currentTimeMillis(), master = broker.getBrokerAddrs().get(0L);
         isRocketMq = !admin.fetchBrokerRuntimeStats(master).getTable().containsKey("quorumlogVersion");
