@@ -115,7 +115,8 @@ public class Mqadmin {
             if (!isForThisVersion(call[0])) {
                 continue;
             }
-            var reason = lines.stream().filter(line -> isRocketMq && line.startsWith("!")).findFirst();
+            var reason = lines.stream().filter(line -> isRocketMq && line.startsWith("!"))
+                .filter(line -> isForThisVersion(line.split(" ")[0])).findFirst();
             boolean repeats = reason.isEmpty() && call[0].startsWith("~");
             String fault = fault(call[1], lines.subList(1, lines.size()), repeats);
             names.add(call[1].split(" ")[0]);
