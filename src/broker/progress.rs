@@ -178,6 +178,7 @@ fn asked_for<'a>(node: &Node, request: &'a Request) -> Result<(&'a str, ConsumeS
             topics
                 .iter()
                 .flat_map(|topic| node.lag_in(group, topic))
+                .take(QUEUES_MAX + 1)
                 .collect()
         }
         None => node.lag_of(group),
@@ -193,10 +194,13 @@ async fn one_group(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         stats.per_second = 0.0;
     } else if node.config.slave_read {
         let topics = BTreeSet::from_iter(stats.queues.iter().map(|(queue, _)| &queue.topic));
-        let others = topics
-            .into_iter()
-            .map(|topic| served_by_others(node, request, group, topic));
-        stats.per_second += join_all(others).await.iter().sum::<f64>();
+        // A few at a time: other requests need the links between the nodes, too.
+        for some in Vec::from_iter(topics).chunks(16) {
+            let others = some
+                .iter()
+                .map(|topic| served_by_others(node, request, group, topic));
+            stats.per_second += join_all(others).await.iter().sum::<f64>();
+        }
     }
     Ok(Reply::new(response::SUCCESS).with_body(stats.encode()))
 }

@@ -240,19 +240,19 @@ impl Cluster {
 
     /// Whether so many nodes have been out of reach for a while that nobody can lead whom this node could ask.
     pub fn has_lost_majority(&self) -> bool {
-        self.is_majority(&self.group.silent(LOST_AFTER))
+        self.leave_no_majority(&self.group.silent(LOST_AFTER))
     }
 
     /// Whether so many nodes certainly do not run that nobody can lead. One that is only cut off from the others cannot say so.
     pub fn is_without_majority(&self) -> bool {
-        self.is_majority(&self.group.stopped(LOST_AFTER))
+        self.leave_no_majority(&self.group.stopped(LOST_AFTER))
     }
 
-    fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
+    fn leave_no_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let view = self.group.view();
         let voters = &view.borrow().voters;
         let among = voters.iter().filter(|voter| nodes.contains(voter));
-        !voters.is_empty() && among.count() > voters.len() / 2
+        !voters.is_empty() && among.count() >= voters.len().div_ceil(2)
     }
 
     /// Waits until this node has applied all that it has shown. After waiting in vain nobody waits for a while: a follower with

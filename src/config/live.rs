@@ -36,7 +36,7 @@ pub fn read_changes(text: &str) -> Result<Values, String> {
         properties::parse(text).map_err(|line| format!("line {line} has a wrong escape"))?;
     let changes: Values = asked
         .into_iter()
-        .map(|asked| (asked.key, asked.value))
+        .map(|asked| (asked.key, asked.value.trim().to_string()))
         .collect();
     for (key, value) in &changes {
         if !CHANGEABLE.contains(&key.as_str()) {

@@ -55,6 +55,10 @@ async fn identify(
     // IPv4 comes to a socket of IPv6 under a mapped address.
     let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
     match read_header(stream).await {
+        // A balancer that does not say for whom it speaks lends nobody its own rights.
+        Ok(None) if handler.access().is_proxy(peer.ip()) && !peer.ip().is_loopback() => Some(
+            Client::behind(id, peer, ([0, 0, 0, 0], 0).into(), handler.access()),
+        ),
         Ok(None) => Some(Client::new(id, peer)),
         Ok(Some(told)) => {
             if !handler.access().is_proxy(peer.ip())
