@@ -76,7 +76,7 @@ impl From<OutFrame> for Outgoing {
 #[derive(Debug)]
 pub(crate) struct Progress {
     start: Instant,
-    /// Milliseconds after `start` at which bytes of an append or a call were last taken by the socket.
+    /// Milliseconds after `start` at which bytes of an append or a large call were last taken by the socket.
     bulk_written_ms: AtomicU64,
     /// Milliseconds after `start` at which something was last received.
     received_ms: AtomicU64,
@@ -150,6 +150,9 @@ pub(crate) fn lanes() -> (Lanes, LaneEnds) {
     )
 }
 
+/// A call up to this size crosses any link in time for its answer to be the sign of life.
+const SMALL_CALL_BYTES: usize = 16 << 10;
+
 /// Frames that are written together.
 #[derive(Default)]
 struct Batch {
@@ -166,7 +169,8 @@ impl Batch {
             return;
         }
         self.bytes += outgoing.frame.bytes;
-        self.bulk |= bulk;
+        // The socket's buffer takes small calls for a long time after the other side has stopped reading.
+        self.bulk |= bulk && (outgoing.stream != 0 || outgoing.frame.bytes > SMALL_CALL_BYTES);
         self.pieces.extend(outgoing.frame.pieces);
     }
 }
