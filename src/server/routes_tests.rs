@@ -241,8 +241,10 @@ async fn every_write_finds_the_next_leader_when_leadership_moves_between_gate_an
             writes += 1;
         }
         let reply = client.call(code, &fields, &body).await;
+        // A single broker has no voters to change.
+        let expected = if code == code::SET_VOTER { 29 } else { 0 };
         assert_eq!(
-            reply.header.code, 0,
+            reply.header.code, expected,
             "{code} {name}: {:?}",
             reply.header.remark
         );

@@ -180,7 +180,9 @@ async fn what_nodes_say_and_serve_is_what_lies_in_their_files() {
     assert!(again.is_green(), "{again}");
     assert_eq!(again.coverage, report.coverage);
     let first = of_kind(&cluster.dir().join("n1"), "seg").swap_remove(0);
-    edit(&first, |bytes| bytes[6000] ^= 1);
+    edit(&first, |bytes| {
+        bytes[offline::SEGMENT_HEADER_BYTES + 2000] ^= 1
+    });
     let broken = run_dir(cluster.dir()).expect("a run's directory");
     assert_eq!(broken.verdict(), Verdict::Broken);
     assert!(broken.counts.contains_key(&Invariant::Durable), "{broken}");
