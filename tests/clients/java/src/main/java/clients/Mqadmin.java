@@ -93,6 +93,8 @@ public class Mqadmin {
         var all = new CountDownLatch(15);
         var consumer = new DefaultMQPushConsumer(topic + "-live");
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        // The client drops the heartbeat after a rebalance if another is under way, and gets no messages until the next.
+        consumer.setHeartbeatBrokerInterval(1000);
         consumer.setPersistConsumerOffsetInterval(500);
         consumer.subscribe(topic, "A || B");
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
