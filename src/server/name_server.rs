@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::listener::{LIMITS, serve_with, stored_address};
 use super::read::Handler;
-use crate::broker::naming::{Registrant, Registry, with_ids_for};
+use crate::broker::naming::{ALL_TOPICS, Registrant, Registry, with_ids_for};
 use crate::broker::settings::{name_server_config, topics_changed};
 use crate::cluster::client::Client;
 use crate::cluster::request::{Listener, ReplyTo, Request};
@@ -179,5 +179,6 @@ fn registrant(ext: &Ext) -> Result<Registrant, FieldError> {
         id: ext.required_i64("brokerId")?.unsigned_abs(),
         address: text("brokerAddr")?,
         ha_address: ext.text("haServerAddr").unwrap_or_default().to_string(),
+        names_all_topics: ext.bool(ALL_TOPICS)?.unwrap_or(false),
     })
 }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::broker::naming::{BrokerName, Registration, registration};
+use crate::broker::naming::{ALL_TOPICS, BrokerName, Registration, registration};
 use crate::broker::node::Node;
 use crate::cluster::wait_for_change;
 use crate::protocol::codes::{request as code, response};
@@ -63,7 +63,7 @@ async fn stay_registered(
     let mut last: Option<(Registration, Instant)> = None;
     loop {
         view.borrow_and_update();
-        let now = registration(node, name);
+        let now = registration(node, name, last.is_some());
         let is_known = |now: &Registration| {
             let last = last.as_ref();
             last.is_some_and(|(last, at)| last == now && at.elapsed() < AGAIN_AFTER)
@@ -97,6 +97,7 @@ impl Connection {
         ext.push("brokerId", what.id);
         ext.push("enableActingMaster", false);
         ext.push("compressed", false);
+        ext.push(ALL_TOPICS, true);
         // 0: not to be checked.
         ext.push("bodyCrc32", 0);
         self.opaque += 1;

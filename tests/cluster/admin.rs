@@ -4,6 +4,7 @@ use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
+use quorumlog_chaos::retry::retry;
 use quorumlog_chaos::wire::{Connection, Consumer, Frame, Message, Pull, SendOptions};
 use serde_json::{Value, json};
 
@@ -143,6 +144,25 @@ async fn settings_outlive_the_leader_and_the_lag_is_told_without_a_majority() {
     };
     tokio::time::timeout(WITHIN, unconfirmed).await.unwrap();
     assert_eq!(each(&cluster, "group lag g", "/lag"), json!([2]));
+}
+
+/// `mqadmin statsAll` and `consumerProgress` begin with this list, and print 0 for each lag that is refused after it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_cannot_tell_lags_gives_no_list_of_topics() {
+    let mut cluster = Cluster::start().await;
+    let (leader, followers) = (cluster.leader().await, cluster.followers().await);
+    let lists = async |cluster: &Cluster, wanted: bool| {
+        let asked = retry(WITHIN, Duration::from_millis(100), async || {
+            let server = cluster.connect_name_server(leader).await;
+            let reply = server.call(Frame::request(206)).await;
+            (reply.is_ok() == wanted).then_some(()).ok_or(reply)
+        });
+        asked.await.unwrap();
+    };
+    followers.iter().for_each(|at| cluster.pause(*at));
+    lists(&cluster, false).await;
+    cluster.kill(&followers);
+    lists(&cluster, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -76,7 +76,7 @@ pub async fn voters(run: &mut Run) -> Result {
 }
 
 /// Asks the leader to hand over, and lets the load go on for 2 s; whether it said that it has.
-async fn hand_over(
+pub(super) async fn hand_over(
     run: &mut Run,
     to: usize,
     name: &'static str,
@@ -138,12 +138,33 @@ async fn churn(to: &Connection, topics: &mut BTreeMap<String, Option<bool>>) {
 }
 
 /// Waits until all name servers route the same topics, and those that they must.
-async fn routes_converge(run: &Run, topics: &mut BTreeMap<String, Option<bool>>) -> Result {
+async fn routes_converge(
+    run: &Run,
+    apart: SocketAddr,
+    topics: &mut BTreeMap<String, Option<bool>>,
+) -> Result {
     let mut servers = Vec::new();
     for at in 0..3 {
         run.catches_up(at, PATIENCE).await?;
         servers.push(run.cluster.connect_name_server(at).await?);
     }
+    servers.push(
+        Connection::open(apart, CLIENT_LIMIT)
+            .await
+            .map_err(invalid)?,
+    );
+    wait_until(RECOVERS_WITHIN, async || {
+        let leader = run.cluster[run.cluster.leader().await?].address.to_string();
+        let route = servers[3].route(TOPIC).await.map_err(invalid)?;
+        let master = route
+            .broker(BROKER)
+            .and_then(|group| group.broker_addrs.get(&0));
+        let is_right = master == Some(&leader);
+        is_right
+            .then_some(())
+            .ok_or_else(|| violated(format!("{leader} leads: {route:?}")))
+    })
+    .await?;
     for (name, exists) in topics {
         let agreed = wait_until(RECOVERS_WITHIN, async || {
             let routes = join_all(servers.iter().map(|server| server.route(name))).await;
@@ -162,8 +183,23 @@ async fn routes_converge(run: &Run, topics: &mut BTreeMap<String, Option<bool>>)
     Ok(())
 }
 
+/// Starts a name server that knows only what the nodes register.
+fn start_name_server(run: &mut Run) -> Result<SocketAddr> {
+    let site = Site::create(Placement::Loopback, 1)?;
+    let address = SocketAddr::new(site.address(0), site.first_port(0));
+    let conf = run.dir.join("namesrv.conf");
+    fs_err::write(&conf, format!("listenPort={}", address.port()))?;
+    let log = std::fs::File::create(run.dir.join("namesrv.log"))?;
+    let mut command = tokio::process::Command::new(&run.server);
+    command.args(["namesrv", "-c"]).arg(conf).kill_on_drop(true);
+    run.keep((command.stdout(log.try_clone()?).stderr(log).spawn()?, site));
+    Ok(address)
+}
+
 pub async fn topics(run: &mut Run) -> Result {
-    run.start_loaded(run.setup(), 200).await?;
+    let apart = start_name_server(run)?;
+    run.start_loaded(run.setup().with("namesrvAddr", &apart.to_string()), 200)
+        .await?;
     let mut topics = BTreeMap::new();
     for round in 0..4 {
         let leader = run.cluster.leader().await?;
@@ -180,12 +216,12 @@ pub async fn topics(run: &mut Run) -> Result {
             *exists = next.delete_topic(name).await.ok().map(|()| false);
         }
         run.end(fault?).await?;
-        routes_converge(run, &mut topics).await?;
+        routes_converge(run, apart, &mut topics).await?;
     }
     let kill = run.inject(Fault::Kill(vec![0, 1, 2])).await?;
     run.end(kill).await?;
     run.figure("topics", topics.len() as f64);
-    routes_converge(run, &mut topics).await
+    routes_converge(run, apart, &mut topics).await
 }
 
 /// Copies the directory of a running node as docs/durability.md says: the log last.

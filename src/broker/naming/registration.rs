@@ -35,8 +35,8 @@ pub enum BrokerName {
 }
 
 /// `None` before this node knows its topics, since a name server would take them from its routes; and for a front that nobody
-/// would use.
-pub fn registration(node: &Node, name: BrokerName) -> Option<Registration> {
+/// would use, unless it `is_registered` with topics that it no longer has.
+pub fn registration(node: &Node, name: BrokerName, is_registered: bool) -> Option<Registration> {
     let surroundings = Surroundings::of(node);
     let view = &surroundings.view;
     let own = surroundings.nodes.get(&node.id())?;
@@ -58,6 +58,10 @@ pub fn registration(node: &Node, name: BrokerName) -> Option<Registration> {
             return None;
         }
         let leads = view.leader == Some(own.node);
+        // Its topics replace those that the name server has.
+        if leads && !view.ready {
+            return None;
+        }
         return Some(Registration {
             broker: node.config.broker_name.clone(),
             id: if leads { 0 } else { own.broker_id },
@@ -79,7 +83,7 @@ pub fn registration(node: &Node, name: BrokerName) -> Option<Registration> {
         })
     };
     let topics: Vec<_> = written.chain([&namesake]).map(of_front).collect();
-    (topics.len() > 1).then(|| Registration {
+    (topics.len() > 1 || is_registered).then(|| Registration {
         broker,
         id: 0,
         address: own.front_address.clone(),

@@ -13,6 +13,8 @@ const EXPIRES_AFTER: Duration = Duration::from_secs(120);
 const MASTER: u64 = 0;
 /// Of all brokers together.
 const TOPICS_MAX: usize = 200_000;
+/// The field by which a registration says [`Registrant::names_all_topics`].
+pub const ALL_TOPICS: &str = "allTopics";
 
 /// A broker as it registers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +24,8 @@ pub struct Registrant {
     pub id: u64,
     pub address: String,
     pub ha_address: String,
+    /// It has no topics but those that it names. RocketMQ's brokers may name a part.
+    pub names_all_topics: bool,
 }
 
 struct Member {
@@ -93,7 +97,15 @@ impl Registry {
         };
         broker.members.insert(who.id, member);
         let first = broker.members.keys().next();
-        if first == Some(&who.id) {
+        // A slave may not have heard of a deletion yet.
+        let may_be_behind = who.names_all_topics && who.id != MASTER && is_known;
+        if first == Some(&who.id) && !may_be_behind {
+            if who.names_all_topics {
+                self.topics.retain(|_, brokers| {
+                    brokers.remove(&who.name);
+                    !brokers.is_empty()
+                });
+            }
             for topic in topics.topics {
                 let brokers = self.topics.entry(topic.name.clone()).or_default();
                 brokers.insert(who.name.clone(), topic);
@@ -146,21 +158,28 @@ impl Registry {
     }
 
     pub fn topics(&self) -> Vec<String> {
-        self.topics.keys().cloned().collect()
+        let offered = |topic: &&String| self.offers(topic).next().is_some();
+        self.topics.keys().filter(offered).cloned().collect()
+    }
+
+    /// By broker name. A write front, whose node may be behind or stand still, counts only for the topics of its group.
+    fn offers(&self, topic: &str) -> impl Iterator<Item = (&String, &RegisteredTopic)> {
+        self.topics.get(topic).into_iter().flat_map(move |brokers| {
+            brokers.iter().filter(move |(name, _)| {
+                let group = group_of(name);
+                *name == topic || brokers.contains_key(group) || !self.brokers.contains_key(group)
+            })
+        })
     }
 
     /// The brokers that have a topic; none where nobody does.
     pub fn route(&self, topic: &str) -> Vec<RouteBroker> {
-        let brokers = self.topics.get(topic).into_iter().flatten();
-        let named = brokers.filter_map(|(name, topic)| {
+        let named = self.offers(topic).filter_map(|(name, topic)| {
             let mut broker = self.broker(name)?;
             broker.read_queue_nums = topic.read_queues;
             broker.write_queue_nums = topic.write_queues;
             broker.perm = topic.perm;
-            let group = name
-                .rsplit_once(FRONT)
-                .map_or(name.as_str(), |(group, _)| group);
-            if [name, group].iter().any(|name| {
+            if [name, group_of(name)].iter().any(|name| {
                 self.brokers
                     .get(*name)
                     .is_some_and(|broker| broker.read_only)
@@ -195,6 +214,11 @@ impl Registry {
     }
 }
 
+/// The broker name that a write front stands for; any other name itself.
+fn group_of(name: &str) -> &str {
+    name.rsplit_once(FRONT).map_or(name, |(group, _)| group)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -206,6 +230,7 @@ mod tests {
             id,
             address: format!("h:{port}"),
             ha_address: format!("h:{}", port + 1),
+            names_all_topics: false,
         }
     }
 
@@ -229,6 +254,42 @@ mod tests {
         let members = brokers.iter().flat_map(|broker| &broker.addresses);
         let members: Vec<_> = members.map(|(id, at)| format!("{id}={at}")).collect();
         members.join(" ")
+    }
+
+    #[test]
+    fn nobody_who_is_behind_brings_a_deleted_topic_back() {
+        let mut registry = Registry::default();
+        let front = format!("b{FRONT}n0");
+        let (before, after) = (&["A", "B"][..], &["A"][..]);
+        for (name, id, port, term, told, routed) in [
+            ("b", 0, 1, 1, before, before),
+            (&front, 0, 2, 1, before, before),
+            ("b", 0, 11, 2, after, after),
+            // The old leader wakes up.
+            ("b", 0, 1, 1, before, after),
+            (&front, 0, 2, 1, before, after),
+            // Nobody leads.
+            ("b", 2, 11, 3, after, after),
+            ("b", 1, 1, 3, before, after),
+            ("another", 0, 21, 1, before, before),
+            ("b", 0, 11, 4, after, before),
+        ] {
+            let who = Registrant {
+                name: name.into(),
+                names_all_topics: true,
+                ..broker(id, port)
+            };
+            let taken = registry.register(who, topics(term, told), port.into(), Instant::now());
+            assert_eq!(
+                registry.topics(),
+                routed,
+                "{name} {id} in term {term}: {taken:?}"
+            );
+        }
+        assert_eq!(
+            (registry.route("A").len(), registry.route("B").len()),
+            (3, 1)
+        );
     }
 
     #[tokio::test(start_paused = true)]
