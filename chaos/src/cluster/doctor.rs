@@ -32,6 +32,7 @@ pub enum Facility {
     Freeze,
     #[value(name = "faketime")]
     FakeTime,
+    OlderProgram,
 }
 
 /// Why a facility is not there.
@@ -68,6 +69,7 @@ impl Facility {
             Facility::SmallTmpfs => "full disks, and syncs that fail once",
             Facility::Freeze => "stalled disks",
             Facility::FakeTime => "jumps of the wall clock",
+            Facility::OlderProgram => "two versions in one group",
         }
     }
 
@@ -92,6 +94,9 @@ impl Facility {
             Facility::SmallTmpfs => "mounting tmpfs must be allowed",
             Facility::Freeze => "install util-linux (fsfreeze) and what loop-xfs needs",
             Facility::FakeTime => "install faketime",
+            Facility::OlderProgram => {
+                "build an earlier commit, and name its program in QUORUMLOG_OLDER"
+            }
         }
     }
 
@@ -110,12 +115,20 @@ impl Facility {
             Facility::SmallTmpfs => small_tmpfs(),
             Facility::Freeze => on_disk(|disk| disk.freeze()?.thaw()),
             Facility::FakeTime => fake_time(),
+            Facility::OlderProgram => older_program().map(drop),
         };
         tried.map_err(|error| Missing {
             why: error.to_string(),
             remedy: self.remedy(),
         })
     }
+}
+
+pub fn older_program() -> Result<std::path::PathBuf, ClusterError> {
+    let path = std::env::var("QUORUMLOG_OLDER");
+    let path = path.map_err(|_| ClusterError::wrong("QUORUMLOG_OLDER", "is not set"))?;
+    tool(&path, "--version").run()?;
+    Ok(path.into())
 }
 
 fn root() -> Result<(), ClusterError> {

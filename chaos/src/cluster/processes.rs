@@ -75,7 +75,8 @@ pub struct Ended {
 /// A group of nodes. Dropping it kills the processes; its files stay.
 pub struct Cluster {
     site: Arc<Site>,
-    server: PathBuf,
+    /// The program of the nodes that are started from now on.
+    pub server: PathBuf,
     nodes: Vec<NodeProcess>,
     recorder: Option<Arc<Recorder>>,
     /// Ends that nobody asked for, in the order in which they were noticed.

@@ -181,6 +181,7 @@ pub async fn perform(name: &str, run: &mut Run) -> Result {
         "snapshot-for-outdated" => storage::retention::outdated(run).await,
         "snapshot-crashes" => storage::retention::crashes(run).await,
         "snapshot-when-idle" => storage::retention::idle(run).await,
+        "rolling-upgrade" => graceful::rolling_upgrade(run).await,
         "newer-version" => storage::damage::newer_version(run).await,
         "topics-in-failover" => operator::topics(run).await,
         "backup-and-restore" => operator::backup(run).await,

@@ -1,6 +1,8 @@
-//! Nodes that are asked to stop (SIGTERM): the leader, and all in turn (P10, P11).
+//! Nodes that are asked to stop (SIGTERM): the leader, and all in turn (P10, P11), also to change their program (O8).
 
+use super::operator::hand_over;
 use super::prelude::*;
+use crate::cluster::doctor::older_program;
 use crate::measure::{End, recovery_after, unavailable};
 
 /// From the signal to the next acknowledged message, at most. The goal on a quiet machine is 500 ms.
@@ -42,5 +44,33 @@ pub async fn rolling_restart(run: &mut Run) -> Result {
     run.require_in_time(away <= 3 * HANDS_OVER_WITHIN, || {
         format!("the cluster was away for {away:?}")
     });
+    Ok(())
+}
+
+/// The older program founds the group. In each mixture on the way up and back, every node leads once.
+pub async fn rolling_upgrade(run: &mut Run) -> Result {
+    let programs = [run.server.clone(), older_program()?];
+    if fs_err::read(&programs[0])? == fs_err::read(&programs[1])? {
+        return Err(invalid("QUORUMLOG_OLDER is the same program"));
+    }
+    let mut setup = run.setup().with("mappedFileSizeCommitLog", "1048576");
+    setup.server = programs[1].clone();
+    run.start_loaded(setup, 200).await?;
+    for program in programs {
+        run.cluster.server = program;
+        for (at, fault) in [Fault::Stop(0), Fault::Kill(vec![1]), Fault::Stop(2)]
+            .into_iter()
+            .enumerate()
+        {
+            let fault = run.inject(fault).await?;
+            run.wait_acknowledged(100).await?;
+            run.end(fault).await?;
+            run.catches_up(at, PATIENCE).await?;
+            for to in 0..3 {
+                let leads = hand_over(run, to, "hand-over", &mut Vec::new()).await?;
+                run.require_in_time(leads, || format!("n{to} did not take over"));
+            }
+        }
+    }
     Ok(())
 }
