@@ -59,7 +59,7 @@ pub(super) fn run(args: &BundleArgs) -> CliResult {
     let mut notes = format!("quorumlog {}\n", env!("CARGO_PKG_VERSION"));
     for (name, part) in parts(args, &examine(&args.config)) {
         match part {
-            Ok(text) => files.push((name, without_values(&text, &hidden))),
+            Ok(text) => files.push((name, without_keys(&text, &hidden))),
             Err(why) => notes.push_str(&format!("without {name}: {why}\n")),
         }
     }
@@ -183,15 +183,17 @@ fn output(command: &mut Command) -> io::Result<String> {
     }
 }
 
-/// Warnings quote `key=value`: such a line ends at its key.
-fn without_values(text: &str, keys: &[String]) -> String {
-    let marks: Vec<String> = keys.iter().map(|key| format!(": {key}=")).collect();
-    let line = |line: &str| match marks
-        .iter()
-        .filter_map(|mark| Some(line.find(mark)? + mark.len()))
-        .min()
-    {
-        Some(end) => format!("{}(hidden)\n", &line[..end]),
+/// Warnings quote `key=value`: such a line ends before its key.
+fn without_keys(text: &str, keys: &[String]) -> String {
+    let in_json = |key: &str| {
+        let quoted = serde_json::Value::from(key).to_string();
+        quoted[1..quoted.len() - 1].to_string()
+    };
+    let spellings = keys.iter().flat_map(|key| [key.clone(), in_json(key)]);
+    let marks =
+        Vec::from_iter(spellings.flat_map(|key| [format!(": {key}="), format!(": {key} ")]));
+    let line = |line: &str| match marks.iter().filter_map(|mark| line.find(mark)).min() {
+        Some(end) => format!("{}: (hidden)\n", &line[..end]),
         None => format!("{line}\n"),
     };
     text.lines().map(line).collect()

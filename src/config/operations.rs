@@ -125,7 +125,7 @@ pub(super) fn log(source: &Source<'_>) -> Result<LogKeys, ConfigError> {
     })
 }
 
-/// A configuration for other eyes, and the keys whose values were left out: secret ones and unknown ones. Comments go, too.
+/// A configuration for other eyes, and the keys that were left out: secret ones and unknown ones. Comments go, too.
 pub fn without_secrets(text: &str) -> (String, Vec<String>) {
     let (mut shown, mut hidden) = (String::new(), Vec::new());
     for property in properties::parse(text).unwrap_or_default() {
@@ -136,7 +136,8 @@ pub fn without_secrets(text: &str) -> (String, Vec<String>) {
         if is_known && !keys::is_secret(key) {
             shown.push_str(&format!("{key}={}\n", property.value));
         } else {
-            shown.push_str(&format!("{key}=(hidden)\n"));
+            // The key, too: a secret on a line of its own reads as one.
+            shown.push_str(&format!("# line {} is hidden\n", property.line));
             hidden.push(property.key);
         }
     }
