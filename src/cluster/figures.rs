@@ -70,7 +70,13 @@ impl Figures {
     }
 
     /// This node has served a request. `hold`: how long its client lets it be held.
-    pub(super) fn answered(&self, request: &Request, hold: fn(&Request) -> Duration, code: i32) {
+    pub(super) fn answered(
+        &self,
+        request: &Request,
+        hold: fn(&Request) -> Duration,
+        code: i32,
+        took: Duration,
+    ) {
         if let Some(metrics) = self.metrics.get()
             && request.client_address != NO_CLIENT
         {
@@ -81,7 +87,7 @@ impl Figures {
                 long_polling: !hold(request).is_zero(),
                 one_way: header.is_oneway(),
             };
-            metrics.answered(call, request.arrived);
+            metrics.answered(call, took);
         }
     }
 

@@ -116,8 +116,8 @@ impl Metrics {
 
     /// Not inlined, so that a profile shows what it costs.
     #[inline(never)]
-    pub(super) fn answered(&self, call: Call, arrived: Instant) {
-        let ms = arrived.elapsed().as_secs_f64() * 1000.0;
+    pub(super) fn answered(&self, call: Call, took: Duration) {
+        let ms = took.as_secs_f64() * 1000.0;
         self.calls.observe(&call, CALL_MS, ms);
         if let request::UPDATE_AND_CREATE_TOPIC | request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP =
             call.request

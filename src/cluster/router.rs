@@ -663,13 +663,14 @@ impl<N: Send + Sync> Pending<N> {
             }
             Err(refusal) => (self.route.refuse)(&self.router.node, &self.request, refusal),
         };
+        let took = self.request.arrived.elapsed();
         if let (Need::Write(Weight::Messages), Some(reply)) = (self.route.need, &reply) {
             figures.told(reply.code);
-            figures.send_times.add(self.request.arrived.elapsed());
+            figures.send_times.add(took);
         }
         match reply {
             Some(reply) => {
-                figures.answered(&self.request, self.route.hold, reply.code);
+                figures.answered(&self.request, self.route.hold, reply.code, took);
                 let opaque = self.request.frame.header.opaque;
                 self.reply_to.send(reply.answering(opaque));
             }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::counts::{Count, Kind, Stored};
 use super::index_file::IndexFile;
@@ -167,6 +168,12 @@ impl Store {
 
     /// Store time of the oldest message. May block.
     pub fn earliest_store_time(&self) -> Result<Option<i64>, StoreError> {
+        // It stays the oldest while it is there. To search reads a part of the index for each queue.
+        if let Some(message) =
+            self.message_at(self.shared.oldest.load(Ordering::Relaxed), NOBODY)?
+        {
+            return Ok(Some(Record::stored(&message).store_ms()));
+        }
         let sealed = self.shared.read().sealed.clone();
         let first_positions = |index: &IndexFile| {
             let mut positions = BTreeSet::new();
@@ -197,6 +204,7 @@ impl Store {
             for position in positions?.unwrap_or_default() {
                 // Its topic may have been deleted.
                 if let Some(message) = self.message_at(position, NOBODY)? {
+                    self.shared.oldest.store(position, Ordering::Relaxed);
                     return Ok(Some(Record::stored(&message).store_ms()));
                 }
             }

@@ -1,7 +1,7 @@
 //! What the state machine and the readers share.
 
 use std::path::PathBuf;
-use std::sync::atomic::AtomicI64;
+use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorumlog_raft::env::Files;
@@ -28,6 +28,8 @@ pub(super) struct Shared {
     pub counts: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// As in the state, for whoever only wants to know the time.
     pub now_ms: AtomicI64,
+    /// Position of the message that was last found to be the oldest; 0 before.
+    pub oldest: AtomicU64,
 }
 
 impl Shared {
@@ -49,6 +51,7 @@ impl Shared {
             arrivals: OnceLock::new(),
             warm,
             counts: OnceLock::new(),
+            oldest: AtomicU64::new(0),
         }
     }
 

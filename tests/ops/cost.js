@@ -38,7 +38,7 @@ async function measure(metricsExporterType, topics) {
   const stacks = (await succeeds(run("perf", ["script", "--no-inline", "-F", "comm,ip,sym", "-i", profile]))).split("\n\n");
   fs.rmSync(group.dir, { recursive: true });
   const ours = stacks.filter(stack => OF_METRICS.test(stack));
-  fs.writeFileSync(`${group.dir}-stacks.txt`, ours.join("\n\n"));
+  if (ours.length) fs.writeFileSync(`${group.dir}-stacks.txt`, ours.join("\n\n"));
   const { cpu_us_per_message: us, messages_per_s: rate } = JSON.parse(bench);
   return { us, rate, samples: stacks.length, ours: ours.length };
 }
