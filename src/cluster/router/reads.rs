@@ -1,0 +1,154 @@
+//! The way of a read: served here, by the leader, by all nodes, or by whoever knows.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{Passed, Pending, Served, no_leader};
+use crate::cluster::decision::Decision;
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::Request;
+use crate::cluster::route::{Handler, Merge, Need};
+use crate::cluster::{OTHERS_WITHIN, wait_for_change};
+use crate::protocol::frame::Reply;
+
+/// How long a request that waits for a leader waits before it looks again, if it is not told of a change before.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+impl<N: Send + Sync> Pending<N> {
+    pub(super) async fn serve_read(mut self: Box<Self>) {
+        let served = self.read().await;
+        self.end(served);
+    }
+
+    async fn read(&mut self) -> Served {
+        let Handler::Read(read) = self.route.handler else {
+            unreachable!("{} is no read", self.route.name);
+        };
+        let router = self.router.clone();
+        let forwarded = self.request.forwarded_by.is_some();
+        let mut stale_will_do = true;
+        loop {
+            let fresh = router.decide(self.route.need, &self.request) == Decision::Local;
+            let served_here = match self.route.need {
+                Need::ThisNode | Need::EachNode(_) | Need::NodeOfClient => true,
+                _ => fresh || (stale_will_do && self.may_serve_stale().await),
+            };
+            if !served_here {
+                match self.pass().await {
+                    Some(served) => return served,
+                    None => continue,
+                }
+            }
+            let reply = tokio::select! {
+                biased;
+                reply = read(&router.node, &self.request) => reply,
+                () = client_gone(&self.request) => return Served::Nobody,
+            };
+            // Looked at again: the read may have waited, and others have acknowledged more since.
+            let fresh =
+                || fresh && router.decide(self.route.need, &self.request) == Decision::Local;
+            match (self.route.need, reply) {
+                (Need::FreshRead, _) if !fresh() => self.request.was_delayed = true,
+                (Need::ThisNode | Need::StaleRead | Need::SlaveRead, Err(Refusal::NotHere(_)))
+                    if forwarded && !fresh() =>
+                {
+                    return Served::HandedBack;
+                }
+                (Need::NodeOfClient, Err(Refusal::NotHere(_))) if forwarded => {
+                    return Served::HandedBack;
+                }
+                (Need::NodeOfClient, Err(nowhere @ Refusal::NotHere(_))) => {
+                    return match router.cluster.forwarding.ask_in_turn(&self.request).await {
+                        Ok(Some(frame)) => Served::Elsewhere(frame),
+                        other => Served::Here(Err(other.err().unwrap_or(nowhere))),
+                    };
+                }
+                (_, reply) if forwarded => return Served::Here(reply),
+                (Need::EachNode(merge), reply) => return self.merge(merge, reply).await,
+                (Need::ThisNode, Err(Refusal::NotHere(_))) if !fresh() => {
+                    return self.ask_who_knows().await;
+                }
+                // A follower may lag: only the leader can say that something is not there.
+                (_, Err(Refusal::NotHere(_))) if !fresh() => stale_will_do = false,
+                (_, reply) => return Served::Here(reply),
+            }
+        }
+    }
+
+    /// Whether this node may answer from what it has applied. One that is behind what it has shown catches up first: passing
+    /// the request on at once would show still more, and never let a follower serve again.
+    async fn may_serve_stale(&mut self) -> bool {
+        let cluster = &self.router.cluster;
+        let serves = match self.route.need {
+            Need::StaleRead => cluster.has_replayed(),
+            Need::SlaveRead => cluster.follower_serves(),
+            _ => false,
+        };
+        if !serves || cluster.forwarding.has_reached_monotonic_read_index() {
+            return serves;
+        }
+        self.request.was_delayed = true;
+        cluster.catches_up().await
+    }
+
+    async fn merge(&self, merge: Merge, own: Result<Reply, Refusal>) -> Served {
+        let others = self.router.cluster.ask_others(&self.request).await;
+        let mut replies = vec![own.unwrap_or_else(Refusal::of_read)];
+        replies.extend(others.into_iter().map(Reply::from));
+        Served::Here(Ok(merge(&self.request, replies)))
+    }
+
+    /// What this node does not know, any other may. That it is nowhere can only be said by the leader.
+    async fn ask_who_knows(&self) -> Served {
+        let cluster = &self.router.cluster;
+        let mut view = cluster.group.view();
+        loop {
+            let leader = view.borrow_and_update().leader;
+            let give_up = Instant::now() + OTHERS_WITHIN;
+            if let Some(leader) = leader.filter(|leader| *leader != cluster.node()) {
+                let asked = cluster.forwarding.ask(leader, &self.request, give_up);
+                if let Ok(Some((frame, _))) = asked.await {
+                    return Served::Elsewhere(frame);
+                }
+            }
+            let others = cluster.forwarding.ask_others(&self.request, give_up).await;
+            if let Some(reply) = others.into_iter().next() {
+                return Served::Here(Ok(reply.into()));
+            }
+            if Instant::now() >= self.request.deadline || cluster.has_lost_majority() {
+                return Served::Here(Err(no_leader()));
+            }
+            wait_for_change(&mut view, LOOK_AGAIN).await;
+        }
+    }
+
+    /// Passes a read to the node that can serve it, and waits for one if need be. `None`: that is this node.
+    async fn pass(&mut self) -> Option<Served> {
+        let router = self.router.clone();
+        let mut view = router.cluster.group.view();
+        loop {
+            view.borrow_and_update();
+            let refusal = match self.try_to_pass().await {
+                Passed::NotNeeded => return None,
+                Passed::Served(served) => return Some(served),
+                Passed::NotYet(refusal) => refusal,
+            };
+            if Instant::now() >= self.request.deadline || router.cluster.has_lost_majority() {
+                return Some(Served::Here(Err(refusal)));
+            }
+            if let Err(refusal) = self.admit() {
+                return Some(Served::Here(Err(refusal)));
+            }
+            wait_for_change(&mut view, LOOK_AGAIN).await;
+            self.request.was_delayed = true;
+        }
+    }
+}
+
+async fn client_gone(request: &Request) {
+    match &request.client {
+        Some(client) => client.wait_closed().await,
+        None => std::future::pending().await,
+    }
+}
