@@ -1,12 +1,10 @@
 //! What the peer port does with strangers and noise, and what a call's errors mean.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::{Cluster, Echo, PATIENCE, Recorder, config, eventually};
 use bytes::Bytes;
 use quorumlog_raft::{CallError, Group, Role, StartError, Weight};
-use support::{Cluster, Echo, PATIENCE, Recorder, config, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};

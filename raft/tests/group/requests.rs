@@ -1,10 +1,8 @@
 //! How many requests replication takes, counted in a group whose time stands still while it works.
 
-mod support;
-
 use std::time::Duration;
 
-use support::Cluster;
+use crate::support::Cluster;
 use tokio::time::{Instant, sleep};
 
 const WRITES: usize = 100;

@@ -1,15 +1,13 @@
 //! Three nodes over real sockets and files: electing, replicating, losing and regaining nodes.
 
-mod support;
-
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::support::{Cluster, PATIENCE, eventually};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use quorumlog_raft::group::Timers;
 use quorumlog_raft::{ProposeError, Refusal, Role, Weight};
-use support::{Cluster, PATIENCE, eventually};
 use tokio::time::{Instant, sleep, timeout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

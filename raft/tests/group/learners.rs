@@ -1,12 +1,10 @@
 //! One node that votes, and others that follow it.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::{Cluster, eventually};
 use quorumlog_raft::log::inspect::inspect;
 use quorumlog_raft::{InSync, Role};
-use support::{Cluster, eventually};
 
 const ALL: InSync = InSync {
     behind_max: 8 << 20,
@@ -93,7 +91,7 @@ async fn promote(cluster: &mut Cluster, node: u64, lost: Option<u64>) {
 
 async fn until_replaced(cluster: &Cluster, node: u64) {
     let replaced = cluster.group(node).must_restart();
-    let replaced = tokio::time::timeout(support::PATIENCE, replaced).await;
+    let replaced = tokio::time::timeout(crate::support::PATIENCE, replaced).await;
     replaced.expect("it hears of the new leader");
 }
 

@@ -1,12 +1,10 @@
 //! A node whose data directory was emptied: it must not help a node into the lead that lacks acknowledged
 //! entries, and nobody founds a group of which a member is unknown.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::{Cluster, eventually};
 use quorumlog_raft::Role;
-use support::{Cluster, eventually};
 use tokio::time::sleep;
 
 /// Some elections would have been over in that time.

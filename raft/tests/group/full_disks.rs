@@ -1,12 +1,10 @@
 //! Disks that fill up and are freed, without a restart: a full follower leaves the quorum and comes back, a full
 //! leader hands over, and when too many are full writes are refused for certain while reads go on.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::{Cluster, eventually};
 use quorumlog_raft::{ProposeError, Refusal, Role, Weight};
-use support::{Cluster, eventually};
 use tokio::time::{Instant, sleep};
 
 const RESERVE: u64 = 64 << 20;
