@@ -224,7 +224,7 @@ fn one(
     }
     let (topic, queue_id) = destination.stored_at();
     Ok(Messages {
-        topic: topic.to_string(),
+        topic: topic.into(),
         common: NewRecord { queue_id, ..common },
         each: SmallVec::from_iter([Message {
             flag: send.flag,
@@ -267,7 +267,7 @@ fn batch(
         body: body.slice_ref(item.body),
     });
     let messages = Messages {
-        topic: target.topic.to_string(),
+        topic: target.topic.as_ref().into(),
         common: NewRecord {
             queue_id: target.queue,
             ..common(node, send, request)

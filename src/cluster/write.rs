@@ -3,6 +3,7 @@
 use std::any::Any;
 
 use bytes::Bytes;
+use compact_str::CompactString;
 use smallvec::SmallVec;
 
 use quorumlog_raft::Weight;
@@ -29,7 +30,7 @@ pub enum Change {
 
 /// Messages of one request, all of one queue.
 pub struct Messages {
-    pub topic: String,
+    pub topic: CompactString,
     /// What they have in common; its texts and body are each message's own.
     pub common: NewRecord<'static>,
     pub each: SmallVec<[Message; 1]>,
@@ -114,7 +115,7 @@ impl Messages {
     ) -> Messages {
         let record = Record::stored(message);
         Messages {
-            topic: topic.to_string(),
+            topic: topic.into(),
             common: NewRecord {
                 queue_id: queue,
                 store_ms,

@@ -30,6 +30,8 @@ const STAGED_BYTES: usize = 16 << 10;
 const STAGING_BYTES: usize = 64 << 10;
 /// First size of the buffer of a large frame. It doubles as bytes arrive, whatever length was announced.
 const FIRST_GROWTH_BYTES: usize = 128 << 10;
+/// The same at most, on a connection that has brought half as much in one frame before: growing copies.
+const FIRST_GROWTH_BYTES_MAX: usize = 2 << 20;
 /// Payload pieces below this are copied into the frame's head: cheaper than one more buffer to write.
 const COPIED_PIECE_BYTES: usize = 2 << 10;
 
@@ -296,6 +298,7 @@ pub(crate) struct FrameReader<R> {
     start: usize,
     /// A large frame in the making, and its whole length.
     large: Option<(Vec<u8>, usize)>,
+    first_growth: usize,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
@@ -308,6 +311,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             staging: Vec::new(),
             start: 0,
             large: None,
+            first_growth: FIRST_GROWTH_BYTES,
         }
     }
 
@@ -337,6 +341,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Takes a whole frame out of what has arrived, if there is one.
     fn take(&mut self) -> Result<Option<Frame>, FrameError> {
         if let Some((bytes, _)) = self.large.take_if(|(bytes, whole)| bytes.len() == *whole) {
+            self.first_growth = (2 * bytes.len()).clamp(self.first_growth, FIRST_GROWTH_BYTES_MAX);
             let bytes = Bytes::from(bytes);
             return check(&bytes, bytes.slice(HEADER_BYTES..)).map(Some);
         }
@@ -355,7 +360,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Ok(Some(frame));
         }
         if whole > STAGED_BYTES {
-            self.large = Some((arrived.to_vec(), whole));
+            let mut bytes = Vec::with_capacity(whole.min(self.first_growth));
+            bytes.extend_from_slice(arrived);
+            self.large = Some((bytes, whole));
             self.start = self.staging.len();
         }
         Ok(None)
@@ -368,7 +375,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if let Some((bytes, whole)) = &mut self.large {
                 let missing = *whole - bytes.len();
                 if bytes.len() == bytes.capacity() {
-                    bytes.reserve_exact(missing.min(bytes.len().max(FIRST_GROWTH_BYTES)));
+                    bytes.reserve_exact(missing.min(bytes.len()));
                 }
                 let room = missing.min(bytes.capacity() - bytes.len());
                 return self.from.read_buf(&mut bytes.limit(room)).await;
