@@ -1,7 +1,7 @@
 //! The node as handlers get it: its configuration and state, its part in the group, its clients.
 
 use std::net::SocketAddrV4;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -50,8 +50,10 @@ pub struct Node {
     pub disk_reads: DiskReads,
     pub offset_commits: Arc<OffsetCommits>,
     pub traffic: Arc<Traffic>,
-    /// Where the log began when its oldest message was looked for, and when that was stored.
-    pub oldest_message: Arc<tokio::sync::Mutex<Option<(u64, i64)>>>,
+    /// Held while runtime info reads messages: a disk that hangs takes one thread.
+    pub reading_ages: Arc<tokio::sync::Mutex<()>>,
+    /// Retention must delete, and cannot: most of the log is messages that wait.
+    pub too_much_waits: AtomicBool,
     /// When this node started, ms since the epoch.
     pub boot_ms: i64,
     /// True once it lets its clients go.
@@ -70,7 +72,8 @@ impl Node {
             offset_commits: OffsetCommits::new(cluster.clone()),
             pop_turns: PopTurns::default(),
             traffic: Arc::default(),
-            oldest_message: Arc::default(),
+            reading_ages: Arc::default(),
+            too_much_waits: AtomicBool::new(false),
             boot_ms,
             stops: watch::Sender::new(false),
             turns: AtomicU32::new(0),

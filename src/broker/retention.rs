@@ -2,6 +2,7 @@
 //! messages. What that entry does is the store's; files are removed by each node.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use chrono::{Local, TimeZone, Timelike};
 use quorumlog_raft::{Position, Weight};
@@ -30,6 +31,8 @@ pub const ROUTES: &[Route<Node>] = &[Route::read_then_write(
 
 /// Segments whose waiting messages one round appends again: their copies need room before it is freed.
 const MOVED_SEGMENTS_MAX: usize = 4;
+const TOO_MUCH_WAITS: &str = "more than half of the log is messages that wait for their time, and it must shrink: \
+               no delayed ones are taken until they are due, or the disks or fileReservedBytes are larger";
 /// An entry that does nothing but tell the time.
 const NO_TRIM: Command = Command::Trim {
     position: 0,
@@ -54,6 +57,14 @@ fn deletes_expired(keys: &RetentionKeys, disk_percent: u8, hour: u32) -> bool {
     keys.delete_hours.contains(&hour) || disk_percent > keys.expired_percent
 }
 
+/// Whether one more message may wait for its time. Such messages alone could fill the disks, and so stop all others.
+pub(super) fn check_room_to_wait(node: &Node) -> Result<(), Refusal> {
+    match node.too_much_waits.load(Ordering::Relaxed) {
+        true => Err(Refusal::Busy(TOO_MUCH_WAITS.into())),
+        false => Ok(()),
+    }
+}
+
 /// Runs until the process ends.
 pub(super) async fn run(node: Arc<Node>) {
     let mut said = None;
@@ -65,6 +76,7 @@ pub(super) async fn run(node: Arc<Node>) {
             .segment_at(reader.first_position())
             .is_some_and(|(_, end)| end > node.store.trimmed());
         if !node.cluster.takes(Weight::State) {
+            node.too_much_waits.store(false, Ordering::Relaxed);
             continue;
         }
         let percent = if is_purged {
@@ -94,6 +106,7 @@ async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
     }
     let (ends, end) = node.store.segment_ends();
     let Some(&oldest) = ends.first() else {
+        node.too_much_waits.store(false, Ordering::Relaxed);
         return Ok(());
     };
     let forced = forced(keys, disk_percent, &ends, end);
@@ -110,6 +123,10 @@ async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
             .await
         }
     };
+    node.too_much_waits.store(
+        matches!(&moved, Err(Refusal::Busy(why)) if why == TOO_MUCH_WAITS),
+        Ordering::Relaxed,
+    );
     let command = match trim(node, forced, expired).await? {
         Some(command) => command,
         // Messages grow older only by entries.
@@ -180,9 +197,7 @@ async fn move_waiting(node: &Node, before: Position, log_bytes: u64) -> Result<(
         }
         // Else they would be written again and again, and free nothing.
         if waiting_bytes > log_bytes / 2 {
-            return Err(Refusal::Busy(
-                "more than half of the log is messages that wait for their time".to_string(),
-            ));
+            return Err(Refusal::Busy(TOO_MUCH_WAITS.into()));
         }
         delivery::deliver(node, moves).await?;
     }

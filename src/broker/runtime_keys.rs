@@ -226,18 +226,15 @@ fn size(bytes: u64) -> String {
 
 /// What messages must be read for; -1 where that cannot be done now.
 async fn ages(node: &Node) -> Values {
-    let (first, now_ms) = (node.store.trimmed(), node.now_ms());
+    let now_ms = node.now_ms();
     let read = async {
-        let mut known = node.oldest_message.clone().lock_owned().await;
+        let turn = node.reading_ages.clone().lock_owned().await;
         let read = node.blocking(move |store| {
-            if known.is_none_or(|(log_began, _)| log_began != first) {
-                *known = store
-                    .earliest_store_time()
-                    .ok()
-                    .flatten()
-                    .map(|ms| (first, ms));
-            }
-            (known.map(|(_, ms)| ms), store.overdue_timers(now_ms).ok())
+            let _turn = turn;
+            (
+                store.earliest_store_time().ok().flatten(),
+                store.overdue_timers(now_ms).ok(),
+            )
         });
         read.await.ok()
     };

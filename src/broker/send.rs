@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 use super::housekeeping::delay_topic;
 use super::naming::front_node;
 use super::node::Node;
+use super::retention::check_room_to_wait;
 use super::send_rules::{self as rules, Destination, Hold, QueueChoice, Refused};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, REPLY_WITHIN, Request};
@@ -203,6 +204,10 @@ fn one(
         true => None,
         false => rules::hold(send, &found, &node.config, came_ms, now_ms)?,
     };
+    // One that may be in a log already is found there by its number.
+    if matches!(hold, Some(Hold::Level(_) | Hold::Timer { .. })) && !request.is_retry {
+        check_room_to_wait(node)?;
+    }
     rules::check_body(body, node.config.message_bytes_max)?;
     rules::check_properties(send.properties.as_bytes())?;
     let destination = Destination {

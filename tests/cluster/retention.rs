@@ -102,3 +102,26 @@ async fn a_master_that_was_away_for_longer_than_the_retention_follows_its_former
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn timers_alone_cannot_fill_the_disk() {
+    let setup = Setup::default().with("brokerDeduplication", "false");
+    let setup = KEYS
+        .iter()
+        .fold(setup, |setup, (key, value)| setup.with(key, value));
+    let cluster = Cluster::start_with(Setup { nodes: 1, ..setup }).await;
+    cluster.create_topic("t", 1).await;
+    let to = cluster.connect_leader().await;
+    let plain = || Message::new("t", 0, "k", vec![7; 200_000]);
+    let timer = || plain().with_property("TIMER_DELAY_SEC", "600");
+    until("timers are refused", async || {
+        let reply = send(&to, timer()).await;
+        reply.code == 2 && reply.remark_text().contains("more than half of the log")
+    })
+    .await;
+    until("timers are taken again", async || {
+        assert_eq!(send(&to, plain()).await.code, 0);
+        send(&to, timer()).await.code == 0
+    })
+    .await;
+}
