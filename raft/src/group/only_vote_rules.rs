@@ -188,6 +188,16 @@ mod tests {
     }
 
     #[test]
+    fn a_log_is_compared_with_the_masters_rather_than_a_slaves() {
+        let second = first_term_of(1);
+        for master in [2, 3] {
+            let both = said((second, master), id(second, 70));
+            let others = Others::from([(2, both), (3, both)]);
+            assert_eq!(next_step(1, id(5, 90), &others), Step::Follow(master));
+        }
+    }
+
+    #[test]
     fn a_vote_that_was_given_to_a_successor_is_gone() {
         let second = first_term_of(1);
         for (voters, (term, voted_for), expected) in [

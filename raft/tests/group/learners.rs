@@ -68,7 +68,10 @@ async fn learners_get_the_log_and_hold_up_no_write() {
 
 /// Node 1 with learners that are filled.
 async fn leader_with(learners: &[u64]) -> Cluster {
-    let mut cluster = leader().await;
+    with_learners(leader().await, learners).await
+}
+
+async fn with_learners(mut cluster: Cluster, learners: &[u64]) -> Cluster {
     for node in learners.iter().copied() {
         start_learner(&mut cluster, node).await;
         let address = cluster.peers[&node].clone();
@@ -243,4 +246,53 @@ async fn a_leader_that_runs_hands_over_with_all_that_it_has_and_leads_no_more() 
     config.alone_after = Some(Duration::ZERO);
     cluster.start_node_with(1, config).await;
     assert!(cluster.group(1).is_learner());
+}
+
+/// Node 1 has stopped with an entry that only it has. Node 2 leads node 3 now, and one of them has purged all of that time.
+async fn replaced_and_purged_at(node: u64) -> Cluster {
+    let mut cluster = Cluster::in_memory(3);
+    start_master(&mut cluster, 1).await;
+    cluster.leader().await;
+    let mut cluster = with_learners(cluster, &[2, 3]).await;
+    cluster.write(1, b"a").await.unwrap();
+    cluster.all_applied(1).await;
+    cluster.stop_node(2).await;
+    cluster.stop_node(3).await;
+    cluster.write(1, b"only here").await.unwrap();
+    cluster.stop_node(1).await;
+    promote(&mut cluster, 2, Some(3)).await;
+    start_learner(&mut cluster, 3).await;
+    cluster.seal_segment(2).await;
+    cluster.all_applied(3).await;
+    cluster.give_up_sealed_segments(node);
+    eventually("it purges", || cluster.has_purged(node)).await;
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_that_a_slave_cannot_compare_waits_for_the_master() {
+    let mut cluster = replaced_and_purged_at(3).await;
+    let (cuts, marker) = (cluster.cuts.clone(), cluster.config(1).dir.join("unfilled"));
+    cuts.cut_off(1, 2);
+    tokio::join!(start_master(&mut cluster, 1), async {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert!(!marker.exists(), "the log is given up on a slave's word");
+        cuts.heal();
+    });
+    assert!(cluster.group(1).is_learner());
+    assert!(cut_payloads(&cluster, 1).contains(&"only here".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_that_the_master_cannot_compare_is_replaced_by_its_snapshot() {
+    let mut cluster = replaced_and_purged_at(2).await;
+    let started = tokio::time::timeout(crate::support::PATIENCE, start_master(&mut cluster, 1));
+    started.await.expect("it waits for nobody");
+    let (dir, address) = (cluster.config(1).dir, &cluster.peers[&1]);
+    assert!(dir.join("unfilled").exists());
+    cluster.group(2).add_learner(1, address).await.unwrap();
+    eventually("the snapshot comes", || {
+        dir.join("snapshot.received").exists()
+    })
+    .await;
 }

@@ -4,6 +4,7 @@ mod emptied;
 mod full_disks;
 mod learners;
 mod peers;
+mod purge;
 mod replication;
 mod requests;
 mod support;

@@ -16,7 +16,7 @@ use futures_util::future::BoxFuture;
 use quorumlog_raft::env::{Env, WriterMode};
 use quorumlog_raft::group::Timers;
 use quorumlog_raft::{
-    AppliedMark, Committed, EntryId, Group, GroupConfig, NodeId, PeerService, Proposal,
+    AppliedMark, Checkpoint, Committed, EntryId, Group, GroupConfig, NodeId, PeerService, Proposal,
     ProposeError, Role, StateMachine, Weight,
 };
 use tempfile::TempDir;
@@ -33,6 +33,8 @@ pub const PATIENCE: Duration = Duration::from_secs(40);
 #[derive(Clone, Default)]
 pub struct Recorder {
     pub applied: Arc<Mutex<Vec<(EntryId, Bytes)>>>,
+    /// Of each payload.
+    pub marks: Arc<Mutex<Vec<AppliedMark>>>,
     /// A payload that makes the machine panic.
     pub poison: Option<Bytes>,
 }
@@ -55,6 +57,7 @@ impl StateMachine for Recorder {
 
     fn apply(&mut self, entry: &Committed) -> Bytes {
         assert_ne!(Some(&entry.payload), self.poison.as_ref(), "poisoned");
+        self.marks.lock().unwrap().push(entry.mark.clone());
         let mut applied = self.applied.lock().unwrap();
         applied.push((entry.id, entry.payload.clone()));
         Bytes::copy_from_slice(&entry.id.index.to_le_bytes())
@@ -326,6 +329,29 @@ impl Cluster {
             assert!(Instant::now() < until, "nobody takes it");
             sleep(Duration::from_millis(5)).await;
         }
+    }
+
+    /// Writes two payloads that do not fit one segment.
+    pub async fn seal_segment(&self, leader: NodeId) {
+        let half = vec![7; self.config(leader).segment_bytes as usize / 2];
+        for _ in 0..2 {
+            self.write(leader, &half).await.unwrap();
+        }
+    }
+
+    /// Says for a node's machine that it needs only the last segment.
+    pub fn give_up_sealed_segments(&self, node: NodeId) {
+        let reader = self.group(node).reader();
+        let (kept, _) = reader.segments().pop().unwrap();
+        let marks = self.nodes[&node].machine.marks.lock().unwrap();
+        reader.purge_before(Checkpoint {
+            mark: marks.iter().find(|mark| mark.end == kept).unwrap().clone(),
+            bytes: Bytes::new(),
+        });
+    }
+
+    pub fn has_purged(&self, node: NodeId) -> bool {
+        self.group(node).reader().first_position() > 0
     }
 
     /// The first bytes of what a node applied, each once, in the order in which they came first.

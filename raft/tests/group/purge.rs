@@ -1,0 +1,28 @@
+//! When the beginning of a log may go.
+
+use std::time::Duration;
+
+use crate::support::{Cluster, eventually};
+use quorumlog_raft::log::FlushMode;
+use tokio::time::sleep;
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_purged_before_the_entry_that_allows_it_is_durable() {
+    let interval = Duration::from_secs(10);
+    let mut cluster = Cluster::in_memory(1);
+    let mut config = cluster.config(1);
+    config.flush = FlushMode::Async { interval };
+    cluster.start_node_with(1, config).await;
+    cluster.leader().await;
+    cluster.seal_segment(1).await;
+    cluster.write(1, b"trim").await.unwrap();
+    cluster.give_up_sealed_segments(1);
+
+    sleep(interval / 2).await;
+    let reader = cluster.group(1).reader();
+    assert!(reader.unsynced_bytes() > 0);
+    assert!(!cluster.has_purged(1), "purged before the sync");
+    // A start would purge up to a snapshot.
+    assert_eq!(reader.snapshot().unwrap(), None);
+    eventually("it purges after the sync", || cluster.has_purged(1)).await;
+}
