@@ -26,6 +26,8 @@ use crate::store::{QueueLag, ReadLimits, ReadOutcome};
 const TIME_LIMIT: Duration = Duration::from_secs(15);
 /// So many queues fit a frame, whatever their names.
 const QUEUES_MAX: usize = 25_000;
+/// Topics whose rates are asked for at a time: other requests need the links between the nodes, too.
+const ASKED_TOGETHER: usize = 16;
 /// What is read to show a queue's index.
 const INDEX_LIMITS: ReadLimits = ReadLimits {
     messages_max: 1024,
@@ -167,6 +169,25 @@ fn check_count(queues: usize) -> Result<(), Refusal> {
     Err((response::SYSTEM_ERROR, remark).into())
 }
 
+/// Looks no further than the first queue that is too many.
+fn for_one_reply<T>(queues: impl IntoIterator<Item = T>) -> Result<Vec<T>, Refusal> {
+    let queues = Vec::from_iter(queues.into_iter().take(QUEUES_MAX + 1));
+    check_count(queues.len())?;
+    Ok(queues)
+}
+
+async fn sum_of_rates<'a, F: Future<Output = f64>>(
+    topics: &[&'a str],
+    rate: impl Fn(&'a str) -> F,
+) -> f64 {
+    let mut sum = 0.0;
+    for some in topics.chunks(ASKED_TOGETHER) {
+        let rates = join_all(some.iter().map(|topic| rate(topic)));
+        sum += rates.await.iter().sum::<f64>();
+    }
+    sum
+}
+
 /// The group that a 208 names, in the topics that it names, or else in all of its own.
 fn asked_for<'a>(node: &Node, request: &'a Request) -> Result<(&'a str, ConsumeStats), Refusal> {
     let ext = &request.frame.header.ext;
@@ -175,15 +196,10 @@ fn asked_for<'a>(node: &Node, request: &'a Request) -> Result<(&'a str, ConsumeS
     let queues = match given("topicList").or_else(|| given("topic")) {
         Some(list) => {
             let topics = BTreeSet::from_iter(list.splitn(QUEUES_MAX, ';'));
-            topics
-                .iter()
-                .flat_map(|topic| node.lag_in(group, topic))
-                .take(QUEUES_MAX + 1)
-                .collect()
+            for_one_reply(topics.iter().flat_map(|topic| node.lag_in(group, topic)))?
         }
-        None => node.lag_of(group),
+        None => for_one_reply(node.lag_of(group))?,
     };
-    check_count(queues.len())?;
     Ok((group, consume_stats(node, group, &queues)))
 }
 
@@ -193,14 +209,9 @@ async fn one_group(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     if request.listener == Listener::WriteFront {
         stats.per_second = 0.0;
     } else if node.config.slave_read {
-        let topics = BTreeSet::from_iter(stats.queues.iter().map(|(queue, _)| &queue.topic));
-        // A few at a time: other requests need the links between the nodes, too.
-        for some in Vec::from_iter(topics).chunks(16) {
-            let others = some
-                .iter()
-                .map(|topic| served_by_others(node, request, group, topic));
-            stats.per_second += join_all(others).await.iter().sum::<f64>();
-        }
+        let topics = BTreeSet::from_iter(stats.queues.iter().map(|(queue, _)| &*queue.topic));
+        let rate = |topic| served_by_others(node, request, group, topic);
+        stats.per_second += sum_of_rates(&Vec::from_iter(topics), rate).await;
     }
     Ok(Reply::new(response::SUCCESS).with_body(stats.encode()))
 }
@@ -278,4 +289,33 @@ async fn queue_index(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         }
     }
     Ok(Reply::new(response::SUCCESS).with_body(body.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn too_many_queues_are_refused_without_a_look_at_the_rest() {
+        assert_eq!(for_one_reply(0..QUEUES_MAX).unwrap().len(), QUEUES_MAX);
+        let mut queues = 0..2 * QUEUES_MAX;
+        assert!(for_one_reply(&mut queues).is_err());
+        assert_eq!(queues.next(), Some(QUEUES_MAX + 1));
+    }
+
+    #[tokio::test]
+    async fn other_nodes_are_asked_for_a_few_rates_at_a_time() {
+        let (open, most) = (Cell::new(0), Cell::new(0));
+        let rate = |_| async {
+            open.set(open.get() + 1);
+            most.set(most.get().max(open.get()));
+            tokio::task::yield_now().await;
+            open.set(open.get() - 1);
+            1.0
+        };
+        let sum = sum_of_rates(&["t"; 100], rate).await;
+        assert_eq!((sum, most.get()), (100.0, ASKED_TOGETHER));
+    }
 }

@@ -240,19 +240,14 @@ impl Cluster {
 
     /// Whether so many nodes have been out of reach for a while that nobody can lead whom this node could ask.
     pub fn has_lost_majority(&self) -> bool {
-        self.leave_no_majority(&self.group.silent(LOST_AFTER))
+        let silent = self.group.silent(LOST_AFTER);
+        leave_no_majority(&silent, &self.group.view().borrow().voters)
     }
 
     /// Whether so many nodes certainly do not run that nobody can lead. One that is only cut off from the others cannot say so.
     pub fn is_without_majority(&self) -> bool {
-        self.leave_no_majority(&self.group.stopped(LOST_AFTER))
-    }
-
-    fn leave_no_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        let view = self.group.view();
-        let voters = &view.borrow().voters;
-        let among = voters.iter().filter(|voter| nodes.contains(voter));
-        !voters.is_empty() && among.count() >= voters.len().div_ceil(2)
+        let stopped = self.group.stopped(LOST_AFTER);
+        leave_no_majority(&stopped, &self.group.view().borrow().voters)
     }
 
     /// Waits until this node has applied all that it has shown. After waiting in vain nobody waits for a while: a follower with
@@ -350,5 +345,38 @@ pub async fn wait_for_change(view: &mut watch::Receiver<View>, limit: Duration) 
     if let Ok(Err(_)) = timeout(limit, view.changed()).await {
         // The group has ended: no change will come, and asking again at once would spin.
         sleep(limit).await;
+    }
+}
+
+fn leave_no_majority(nodes: &BTreeSet<NodeId>, voters: &[NodeId]) -> bool {
+    let among = voters.iter().filter(|voter| nodes.contains(voter));
+    !voters.is_empty() && among.count() >= voters.len().div_ceil(2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_majority_is_lost_with_half_of_the_voters() {
+        // How many vote, and who is gone. Node 9 is a learner.
+        for (count, gone, expected) in [
+            (0, vec![], false),
+            (1, vec![9], false),
+            (2, vec![2], true),
+            (3, vec![2, 9], false),
+            (3, vec![2, 3], true),
+            (4, vec![2], false),
+            (4, vec![2, 3], true),
+            (5, vec![2, 3], false),
+            (5, vec![2, 3, 4], true),
+        ] {
+            let (gone, voters) = (BTreeSet::from_iter(gone), Vec::from_iter(1..=count));
+            assert_eq!(
+                leave_no_majority(&gone, &voters),
+                expected,
+                "{gone:?} of {count}"
+            );
+        }
     }
 }

@@ -16,6 +16,7 @@ use super::proxy::read_header;
 use super::read::{Handler, read_requests};
 use super::write::write_replies;
 use crate::cluster::client::Client;
+use crate::config::Access;
 
 /// Serves one connection until it ends, with two tasks: one that reads and one that writes.
 pub(super) async fn run_connection(
@@ -27,7 +28,7 @@ pub(super) async fn run_connection(
 ) {
     let client = tokio::select! {
     biased;
-    client = timeout(idle_max, identify(&mut stream, peer, handler.as_ref())) => client,
+    client = timeout(idle_max, identify(&mut stream, peer, handler.access())) => client,
     () = handler.stopping() => return,
     };
     let Ok(Some(client)) = client else { return };
@@ -44,11 +45,7 @@ pub(super) async fn run_connection(
 }
 
 /// Who is at the other end, once the first bytes have come.
-async fn identify(
-    stream: &mut TcpStream,
-    peer: SocketAddr,
-    handler: &dyn Handler,
-) -> Option<Client> {
+async fn identify(stream: &mut TcpStream, peer: SocketAddr, access: &Access) -> Option<Client> {
     static NEXT_ID: AtomicU64 = AtomicU64::new(1);
     static LINES: LogRateLimit = LogRateLimit::new();
     let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
@@ -56,17 +53,17 @@ async fn identify(
     let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
     match read_header(stream).await {
         // A balancer that does not say for whom it speaks lends nobody its own rights.
-        Ok(None) if handler.access().is_proxy(peer.ip()) && !peer.ip().is_loopback() => Some(
-            Client::behind(id, peer, ([0, 0, 0, 0], 0).into(), handler.access()),
-        ),
+        Ok(None) if access.is_proxy(peer.ip()) && !peer.ip().is_loopback() => {
+            Some(Client::behind(id, peer, ([0, 0, 0, 0], 0).into(), access))
+        }
         Ok(None) => Some(Client::new(id, peer)),
         Ok(Some(told)) => {
-            if !handler.access().is_proxy(peer.ip())
+            if !access.is_proxy(peer.ip())
                 && let Some(more) = LINES.line()
             {
                 tracing::warn!(%peer, %told, more, "a PROXY header does not name the client: its sender is not in proxyProtocolFrom");
             }
-            Some(Client::behind(id, peer, told, handler.access()))
+            Some(Client::behind(id, peer, told, access))
         }
         Err(error) => {
             if error.kind() == ErrorKind::InvalidData
@@ -75,6 +72,46 @@ async fn identify(
                 tracing::warn!(%peer, %error, more, "closing a connection with a malformed PROXY header");
             }
             None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::config::Config;
+
+    #[tokio::test]
+    async fn a_balancer_that_names_no_client_is_no_admin() {
+        const FRAME: &str = "\0\0\0\x04";
+        const V2_LOCAL: &str = "\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
+        let keys = "adminWhitelist=203.0.113.0/24\nproxyProtocolFrom=203.0.113.1;127.0.0.1";
+        let access = Config::parse(keys, "test").unwrap().access;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        for (from, first, is_admin) in [
+            ("203.0.113.1", FRAME, false),
+            ("::ffff:203.0.113.1", FRAME, false),
+            ("203.0.113.1", V2_LOCAL, false),
+            (
+                "203.0.113.1",
+                "PROXY TCP4 203.0.113.7 10.0.0.1 9 1\r\n",
+                true,
+            ),
+            ("203.0.113.7", FRAME, true),
+            // Tools on this machine send no header.
+            ("127.0.0.1", FRAME, true),
+        ] {
+            let mut theirs = TcpStream::connect(address).await.unwrap();
+            theirs.write_all(first.as_bytes()).await.unwrap();
+            let (mut ours, _) = listener.accept().await.unwrap();
+            let peer = SocketAddr::new(from.parse().unwrap(), 4000);
+            let client = identify(&mut ours, peer, &access).await.unwrap();
+            let refusal = client.refusal_as_admin(&access);
+            assert_eq!(refusal.is_none(), is_admin, "{first:?} from {from}");
         }
     }
 }

@@ -146,6 +146,16 @@ async fn until(what: &str, mut condition: impl FnMut() -> bool) {
         .unwrap_or_else(|_| panic!("never: {what}"));
 }
 
+fn encoded(code: i32, opaque: i32, fields: &[(&str, &str)], body: &str) -> BytesMut {
+    let mut ext = SentExt::new();
+    for (name, value) in fields {
+        ext.push(name, value);
+    }
+    let mut frame = BytesMut::new();
+    encode_request(code, opaque, 0, &ext, body.as_bytes(), &mut frame);
+    frame
+}
+
 struct Client {
     stream: TcpStream,
     buffer: BytesMut,
@@ -165,13 +175,8 @@ impl Client {
     }
 
     async fn ask(&mut self, code: i32, fields: &[(&str, &str)], body: &str) -> i32 {
-        let mut ext = SentExt::new();
-        for (name, value) in fields {
-            ext.push(name, value);
-        }
         self.opaque += 1;
-        let mut frame = BytesMut::new();
-        encode_request(code, self.opaque, 0, &ext, body.as_bytes(), &mut frame);
+        let frame = encoded(code, self.opaque, fields, body);
         self.stream.write_all(&frame).await.unwrap();
         self.opaque
     }
@@ -604,11 +609,28 @@ async fn a_read_that_waited_is_answered_only_by_a_node_that_still_leads() {
     assert_eq!(reply.header.code, 2, "{:?}", reply.header.remark);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blank_setting_brings_back_the_value_of_the_file() {
+    let server = Server::with("fileReservedTime=500").await;
+    let mut client = server.client().await;
+    for blank in ["", " ", r"\u0020", r"\t"] {
+        for (value, hours) in [("600", 600), (blank, 500)] {
+            let text = format!("fileReservedTime={value}");
+            let reply = client.call(code::UPDATE_BROKER_CONFIG, &[], &text).await;
+            assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
+            assert_eq!(server.node.live().retention.hours, hours, "{text}");
+        }
+    }
+    server.node.cluster.group.shutdown().await;
+}
+
 #[path = "access_tests.rs"]
 mod access;
 #[path = "limit_tests.rs"]
 mod limits;
 #[path = "order_tests.rs"]
 mod order;
+#[path = "recall_tests.rs"]
+mod recall;
 #[path = "routes_tests.rs"]
 mod routes;

@@ -187,7 +187,10 @@ pub(super) async fn prepared() -> (Server, Client) {
 }
 
 /// The field by which a request names a message that is there.
-async fn message_named_by(code: i32, client: &mut Client) -> Option<(&'static str, String)> {
+pub(super) async fn message_named_by(
+    code: i32,
+    client: &mut Client,
+) -> Option<(&'static str, String)> {
     let mut send = async |properties, field| {
         let (mut fields, body) = valid(code::SEND_MESSAGE).unwrap();
         fields.retain(|(field, _)| *field != "properties");
