@@ -81,6 +81,10 @@ fn too_late() -> Refusal {
     )
 }
 
+fn overtaken() -> Refusal {
+    Refusal::Busy("the message has just been delivered, recalled or moved: ask again".to_string())
+}
+
 fn handle_of(request: &Request) -> Result<RecallHandle, Refusal> {
     let handle = RecallHandle::decode(request.frame.header.ext.required("recallHandle")?);
     handle.ok_or_else(|| failed(response::ILLEGAL_OPERATION, "recallHandle is invalid"))
@@ -103,6 +107,11 @@ async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         false => moved_to(node, &handle).await?.unwrap_or(handle.offset),
     };
     let found = delivery::read(node, TIMER_TOPIC, vec![offset]).await?;
+    let was_waiting = waited || offset != handle.offset;
+    // Retention may have moved it since, and forgotten the old place.
+    if was_waiting && found.is_empty() {
+        return Err(overtaken());
+    }
     let record = found
         .first()
         .map(|message| Record::stored(message))
@@ -115,7 +124,7 @@ async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         let why = "recallHandle names no timer message of this topic and broker";
         return Err(failed(response::ILLEGAL_OPERATION, why));
     };
-    if waited || offset != handle.offset {
+    if was_waiting {
         return Ok(Command::Recall(offset).into());
     }
     // What waits no more well before its time was recalled.
@@ -152,9 +161,7 @@ fn recalled(
     outcome: WriteOutcome,
 ) -> Result<Reply, Refusal> {
     if outcome != WriteOutcome::Command(CommandOutcome::Done) {
-        return Err(Refusal::Busy(
-            "the message has just been delivered, recalled or moved: ask again".to_string(),
-        ));
+        return Err(overtaken());
     }
     Ok(success(&handle_of(request)?))
 }

@@ -1,10 +1,13 @@
 //! The recall of a timer message, taken step by step so that retention comes in between.
 
+use futures_util::FutureExt;
+use tokio::runtime::Builder;
+
 use super::routes::{message_named_by, valid};
 use super::*;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::route::{Handler, Prepared};
-use crate::store::Waiting;
+use crate::protocol::names::TIMER_TOPIC;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recall_that_a_move_overtakes_is_told_to_ask_again_and_then_succeeds() {
@@ -23,9 +26,21 @@ async fn a_recall_that_a_move_overtakes_is_told_to_ask_again_and_then_succeeds()
     let Handler::ReadThenWrite(prepare, answer) = route.unwrap().handler else {
         panic!("a recall reads first");
     };
+    // One recall has read the message. Another one waits for a thread to read it on.
     let Ok(Prepared::Write(recall)) = prepare(node, &request).await else {
         panic!("the message waits");
     };
+    let busy = Builder::new_current_thread()
+        .max_blocking_threads(1)
+        .build()
+        .unwrap();
+    let (free, freed) = oneshot::channel::<()>();
+    busy.spawn_blocking(|| freed.blocking_recv());
+    let mut reading = prepare(node, &request);
+    {
+        let _entered = busy.enter();
+        assert!((&mut reading).now_or_never().is_none());
+    }
 
     // A segment each: the first one must go.
     let (send, _) = valid(code::SEND_MESSAGE).unwrap();
@@ -35,7 +50,10 @@ async fn a_recall_that_a_move_overtakes_is_told_to_ask_again_and_then_succeeds()
             .await;
         assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
     }
-    until("it is moved", || node.store.is_waiting(Waiting::Timer(1))).await;
+    until("it is moved, and its old place forgotten", || {
+        node.store.queue_bounds(TIMER_TOPIC, 0) == Some((1, 2))
+    })
+    .await;
 
     let (tell, told) = oneshot::channel();
     let proposer = &node.cluster.proposer;
@@ -43,8 +61,12 @@ async fn a_recall_that_a_move_overtakes_is_told_to_ask_again_and_then_succeeds()
         let _ = tell.send((write, written));
     });
     let (recall, written) = told.await.unwrap();
-    let refusal = answer(node, &request, &recall, written.unwrap().outcome).unwrap_err();
-    assert!(matches!(refusal, Refusal::Busy(_)), "{refusal:?}");
+    let answered = answer(node, &request, &recall, written.unwrap().outcome);
+    drop(free);
+    let refusals = [answered.err(), reading.await.err()];
+    busy.shutdown_background();
+    let is_busy = |refusal: &_| matches!(refusal, Some(Refusal::Busy(_)));
+    assert!(refusals.iter().all(is_busy), "{refusals:?}");
     assert_eq!(node.store.waiting_timers(), 1);
 
     let again = client.call(RECALL, &fields, "").await;
