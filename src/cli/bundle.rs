@@ -183,7 +183,7 @@ fn output(command: &mut Command) -> io::Result<String> {
     }
 }
 
-/// Warnings quote `key=value`: such a line ends before its key.
+/// Warnings name keys: such a line ends before its key.
 fn without_keys(text: &str, keys: &[String]) -> String {
     let in_json = |key: &str| {
         let quoted = serde_json::Value::from(key).to_string();

@@ -338,19 +338,9 @@ pub(super) fn no_effect(key: &str) -> Option<&'static str> {
         .map(|(_, reason)| *reason)
 }
 
-/// Whether its value may be a password or the like.
-pub(super) fn is_secret(key: &str) -> bool {
-    let key = key.to_ascii_lowercase();
-    let words = [
-        "passw",
-        "secret",
-        "token",
-        "credential",
-        "accesskey",
-        "header",
-        "user",
-    ];
-    words.iter().any(|word| key.contains(word))
+/// Whether logs may have its value. None of the keys that are read takes a secret; any other may.
+pub(super) fn may_show(key: &str) -> bool {
+    READ.contains(&key) || PROMISES.contains(&key)
 }
 
 /// The key that was probably meant by an unknown one: the nearest of all names, if it is near.

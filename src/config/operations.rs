@@ -125,16 +125,15 @@ pub(super) fn log(source: &Source<'_>) -> Result<LogKeys, ConfigError> {
     })
 }
 
-/// A configuration for other eyes, and the keys that were left out: secret ones and unknown ones. Comments go, too.
+/// A configuration for other eyes, and the keys that were left out: the unknown ones. Comments go, too.
 pub fn without_secrets(text: &str) -> (String, Vec<String>) {
     let (mut shown, mut hidden) = (String::new(), Vec::new());
     for property in properties::parse(text).unwrap_or_default() {
         let key = property.key.as_str();
-        let is_known = keys::READ.contains(&key)
-            || keys::PROMISES.contains(&key)
-            || keys::no_effect(key).is_some();
-        if is_known && !keys::is_secret(key) {
+        if keys::may_show(key) {
             shown.push_str(&format!("{key}={}\n", property.value));
+        } else if keys::no_effect(key).is_some() {
+            shown.push_str(&format!("{key}=(hidden)\n"));
         } else {
             // The key, too: a secret on a line of its own reads as one.
             shown.push_str(&format!("# line {} is hidden\n", property.line));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::ConfigError;
-use super::keys::is_secret;
+use super::keys::may_show;
 use super::properties::{self, Property};
 
 /// The properties of one file, the last of each name.
@@ -37,7 +37,10 @@ impl<'a> Source<'a> {
                 return Err(ConfigError {
                     file: file.to_string(),
                     line: Some(line),
-                    problem: format!("{key}={} is not UTF-8", property.value),
+                    problem: match may_show(&key) {
+                        true => format!("{key}={} is not UTF-8", property.value),
+                        false => format!("{key} is not UTF-8"),
+                    },
                     fix: "Save the file as UTF-8; only comments may be in another encoding"
                         .to_string(),
                 });
@@ -81,7 +84,7 @@ impl<'a> Source<'a> {
     /// A warning about a key that is in the file.
     pub fn warn(&self, key: &str, text: &str) -> String {
         match self.values.get(key) {
-            Some(p) if is_secret(key) => format!("{}:{}: {key} {text}", self.file, p.line),
+            Some(p) if !may_show(key) => format!("{}:{}: {key} {text}", self.file, p.line),
             Some(p) => format!("{}:{}: {key}={} {text}", self.file, p.line, p.value),
             None => format!("{}: {key} {text}", self.file),
         }

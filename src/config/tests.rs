@@ -475,10 +475,10 @@ fn every_other_key_is_named_with_a_reason_or_a_hint() {
         [
             "b.conf:7: listenPort is set a second time; the value of line 6 is dropped",
             "b.conf:8: slaveReadEnable has no value: it counts as not set",
-            "b.conf:4: foo=bar is unknown and has no effect",
-            "b.conf:5: haMasterAddress=h:9876 has no effect: replication is Raft's; there is no separate HA service",
-            "b.conf:2: listenport=1 is unknown and has no effect; did you mean listenPort?",
-            "b.conf:3: sendMessageThreadPoolNums=16 has no effect: there are no thread pools: requests run on one runtime with a thread for every two cores",
+            "b.conf:4: foo is unknown and has no effect",
+            "b.conf:5: haMasterAddress has no effect: replication is Raft's; there is no separate HA service",
+            "b.conf:2: listenport is unknown and has no effect; did you mean listenPort?",
+            "b.conf:3: sendMessageThreadPoolNums has no effect: there are no thread pools: requests run on one runtime with a thread for every two cores",
         ]
     );
 }

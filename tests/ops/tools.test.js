@@ -26,7 +26,8 @@ const occupy = port => net.createServer().on("error", () => {}).listen(port, "12
 
 test("a node from before its start to the loss of its majority", async t => {
   t.after(stopAll);
-  const secrets = { tlsKeyPassword: "hunter2", whatever: "hunter3", "# old": "hunter4", "wrapped=\nhunter6": "", 'hunter"7': "=", hunterPassword8: "x" };
+  const secrets = { tlsKeyPassword: "hunter2", whatever: "hunter3", "# old": "hunter4", "wrapped=\nhunter6": "", 'hunter"7': "=", hunterPassword8: "x",
+    metricsGrpcExporterTarget: "https://user:hunter9@host/", lines: "a\\nhunter10" };
   const group = await Group.prepare("tools", dir => ({ logFile: `${dir}.jsonl`, logFormat: "JSON", ...secrets }));
   const [node, ...others] = group.nodes;
   const doctor = (...more) => quorumlog("doctor", "-c", node.file, ...more);
