@@ -131,10 +131,16 @@ impl Registry {
     }
 
     fn retain(&mut self, stays: impl Fn(&str, &Member) -> bool) {
-        self.brokers.retain(|name, broker| {
+        for (name, broker) in &mut self.brokers {
             broker.members.retain(|_, member| stays(name, member));
-            !broker.members.is_empty()
-        });
+        }
+        let gone = self
+            .brokers
+            .keys()
+            .filter(|name| self.serving(name).is_none());
+        for name in Vec::from_iter(gone.cloned()) {
+            self.brokers.remove(&name);
+        }
         let brokers = &self.brokers;
         self.topics.retain(|_, topic| {
             topic.retain(|name, _| brokers.contains_key(name));
@@ -158,23 +164,39 @@ impl Registry {
     }
 
     pub fn topics(&self) -> Vec<String> {
-        let offered = |topic: &&String| self.offers(topic).next().is_some();
+        let offered = |topic: &&String| !self.offers(topic).is_empty();
         self.topics.keys().filter(offered).cloned().collect()
     }
 
-    /// By broker name. A write front, whose node may be behind or stand still, counts only for the topics of its group.
-    fn offers(&self, topic: &str) -> impl Iterator<Item = (&String, &RegisteredTopic)> {
-        self.topics.get(topic).into_iter().flat_map(move |brokers| {
-            brokers.iter().filter(move |(name, _)| {
-                let group = group_of(name);
-                *name == topic || brokers.contains_key(group) || !self.brokers.contains_key(group)
-            })
-        })
+    /// By broker name. A write front's node may be behind or gone, and a queue selector needs the same queues at all times:
+    /// so all fronts of a group offer what one does, as long as the group takes writes to it.
+    fn offers(&self, topic: &str) -> BTreeMap<&String, &RegisteredTopic> {
+        let mut offers = BTreeMap::new();
+        let Some(brokers) = self.topics.get(topic) else {
+            return offers;
+        };
+        let takes_writes =
+            |told: &RegisteredTopic| told.perm & PERM_WRITE as i32 != 0 && told.write_queues > 0;
+        for (name, told) in brokers {
+            let group = group_of(name);
+            if name == group || name == topic || !self.brokers.contains_key(group) {
+                offers.insert(name, told);
+            } else if brokers.get(group).is_some_and(takes_writes) {
+                offers.extend(self.fronts_of(group).map(|(front, _)| (front, told)));
+            }
+        }
+        offers
+    }
+
+    fn fronts_of(&self, group: &str) -> impl Iterator<Item = (&String, &Broker)> + use<'_> {
+        let prefix = format!("{group}{FRONT}");
+        let from_there = self.brokers.range(prefix.clone()..);
+        from_there.take_while(move |(name, _)| name.starts_with(&prefix))
     }
 
     /// The brokers that have a topic; none where nobody does.
     pub fn route(&self, topic: &str) -> Vec<RouteBroker> {
-        let named = self.offers(topic).filter_map(|(name, topic)| {
+        let named = self.offers(topic).into_iter().filter_map(|(name, topic)| {
             let mut broker = self.broker(name)?;
             broker.read_queue_nums = topic.read_queues;
             broker.write_queue_nums = topic.write_queues;
@@ -197,8 +219,20 @@ impl Registry {
         names.filter_map(|name| self.broker(name)).collect()
     }
 
+    /// The broker of that name, or another write front that stands in for one whose node is gone.
+    fn serving(&self, name: &str) -> Option<&Broker> {
+        let group = group_of(name);
+        let fronts = self.fronts_of(group).filter(|_| name != group);
+        let mut all = self
+            .brokers
+            .get(name)
+            .into_iter()
+            .chain(fronts.map(|(_, front)| front));
+        all.find(|broker| !broker.members.is_empty())
+    }
+
     fn broker(&self, name: &str) -> Option<RouteBroker> {
-        let broker = self.brokers.get(name)?;
+        let broker = self.serving(name)?;
         let members = broker.members.iter();
         Some(RouteBroker {
             name: name.to_string(),
@@ -290,6 +324,45 @@ mod tests {
             (registry.route("A").len(), registry.route("B").len()),
             (3, 1)
         );
+    }
+
+    #[test]
+    fn a_route_keeps_its_queues_when_a_node_is_gone() {
+        let mut registry = Registry::default();
+        let names = [
+            "b".to_string(),
+            format!("b{FRONT}n0"),
+            format!("b{FRONT}n1"),
+        ];
+        let register = |registry: &mut Registry, at: usize, topics| {
+            let who = Registrant {
+                name: names[at].clone(),
+                names_all_topics: true,
+                ..broker(0, at as u16)
+            };
+            registry
+                .register(who, topics, at as u64, Instant::now())
+                .unwrap();
+        };
+        let addresses = |registry: &Registry, topic| {
+            let all = registry
+                .route(topic)
+                .into_iter()
+                .flat_map(|broker| broker.addresses);
+            Vec::from_iter(all.map(|(_, address)| address)).join(" ")
+        };
+        (0..3).for_each(|at| register(&mut registry, at, topics(1, &["A", "B"])));
+        assert_eq!(addresses(&registry, "A"), "h:0 h:1 h:2");
+        registry.closed(2);
+        let mut later = topics(1, &["A", "B", "new"]);
+        later.topics[1].perm = 4;
+        register(&mut registry, 0, later);
+        register(&mut registry, 1, topics(1, &["A", "new"]));
+        let routes = ["A", "B", "new"].map(|topic| addresses(&registry, topic));
+        assert_eq!(routes, ["h:0 h:1 h:1", "h:0", "h:0 h:1 h:1"]);
+        registry.closed(1);
+        assert_eq!(addresses(&registry, "A"), "h:0");
+        assert_eq!(registry.brokers.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]
