@@ -100,6 +100,10 @@ async fn try_out((file, slaves, rows): Row) {
     until_stored(&master, file).await;
     let mut sent = Vec::new();
     for (state, (at_first, told_later)) in rows {
+        // Also those that no send has needed so far.
+        for at in 1..=slaves {
+            pair.until_filled(at).await;
+        }
         let gone = match *state {
             Slaves::Dead(count) | Slaves::Paused(count) => 1..=count,
         };
@@ -138,9 +142,6 @@ async fn try_out((file, slaves, rows): Row) {
 async fn senders_are_told_what_the_documents_say() {
     // Two at a time: more would measure the machine.
     for two in ROWS.chunks(2) {
-        let tried = two.iter().map(|row| tokio::spawn(try_out(*row)));
-        for tried in tried.collect::<Vec<_>>() {
-            tried.await.expect("as the table says");
-        }
+        futures_util::future::join_all(two.iter().copied().map(try_out)).await;
     }
 }

@@ -145,8 +145,9 @@ impl Pair {
 
     /// Waits until a broker follows, and has been sent all that its leader had.
     pub async fn until_filled(&self, at: usize) {
-        let broker = self.connect(at).await;
         until("it is filled", async || {
+            // Each snapshot that it takes ends its connections.
+            let broker = self.connect(at).await;
             let table = broker.runtime_info().await.unwrap_or_default();
             table.get("raftReady").is_some_and(|ready| ready == "true")
                 && !self.store(at).join("unfilled").exists()
