@@ -44,8 +44,7 @@ pub const ROUTES: &[Route<Node>] = &[
         code::GET_CONSUME_STATS,
         "GET_CONSUME_STATS",
         |node, request| Box::pin(one_group(node, request)),
-    )
-    .refusing(last_known),
+    ),
     route(
         code::GET_BROKER_CONSUME_STATS,
         "GET_BROKER_CONSUME_STATS",
@@ -61,7 +60,7 @@ pub const ROUTES: &[Route<Node>] = &[
 const fn route(code: i32, name: &'static str, read: Read<Node>) -> Route<Node> {
     Route {
         time_limit: TIME_LIMIT,
-        ..Route::read(code, name, Need::FreshRead, Audience::Observer, read)
+        ..Route::read(code, name, Need::FreshOrLastKnown, Audience::Observer, read)
     }
 }
 
@@ -214,20 +213,6 @@ async fn one_group(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         stats.per_second += sum_of_rates(&Vec::from_iter(topics), rate).await;
     }
     Ok(Reply::new(response::SUCCESS).with_body(stats.encode()))
-}
-
-/// `mqadmin` lists a group whose 208 fails with a lag of 0. While nobody can lead, what this node knows is nearer the truth.
-fn last_known(node: &Node, request: &Request, refusal: Refusal) -> Option<Reply> {
-    let has_replayed = node.cluster.group.view().borrow().replayed;
-    if !(refusal.may_pass() && has_replayed && node.cluster.is_without_majority()) {
-        return Some(refusal.of_read());
-    }
-    Some(
-        asked_for(node, request).map_or_else(Refusal::of_read, |(_, stats)| {
-            let reply = Reply::new(response::SUCCESS).with_body(stats.encode());
-            reply.with_remark("no majority confirmed these offsets: they may be old")
-        }),
-    )
 }
 
 async fn all_groups(node: &Node, request: &Request) -> Result<Reply, Refusal> {

@@ -78,7 +78,8 @@ pub async fn of_node(node: &Node) -> NodeReport {
         role: format!("{:?}", status.role).to_lowercase(),
         term: status.term,
         leader: status.leader.map(name),
-        serves_reads: cluster.freshness() == Freshness::Current,
+        serves_reads: cluster.freshness() == Freshness::Current
+            || (status.role == Role::Leader && cluster.follower_serves()),
         first_position: status.first_position,
         applied_position: status.applied_position,
         durable_position: status.durable_position,

@@ -75,7 +75,7 @@ pub const ROUTES: &[Route<Node>] = &[
     Route::read(
         code::GET_TOPIC_CONFIG,
         "GET_TOPIC_CONFIG",
-        Need::FreshRead,
+        Need::FreshOrLastKnown,
         Audience::Client,
         |node, request| Box::pin(async { one_topic(node, request) }),
     ),

@@ -70,6 +70,8 @@ pub struct Cluster {
     pub clock: Arc<Clock>,
     session: Arc<Session>,
     slave_read: bool,
+    /// With name servers apart (`namesrvAddr`).
+    registers: bool,
     access: Arc<Access>,
     lag: Arc<Lag>,
     barrier: Arc<Barrier>,
@@ -106,6 +108,7 @@ impl Cluster {
             session: Arc::default(),
             forwarding: Arc::new(Forwarding::new(group.clone())),
             slave_read: config.slave_read,
+            registers: !config.name_servers.is_empty(),
             access: Arc::new(config.access.clone()),
             lag: Arc::default(),
             barrier: Arc::default(),
@@ -228,7 +231,7 @@ impl Cluster {
 
     /// Whether a follower answers reads from its own state: `slaveReadEnable`, and all that it had shown before it started
     /// is there again.
-    fn follower_serves(&self) -> bool {
+    pub fn follower_serves(&self) -> bool {
         self.slave_read && self.has_replayed()
     }
 
@@ -248,6 +251,12 @@ impl Cluster {
     pub fn is_without_majority(&self) -> bool {
         let stopped = self.group.stopped(LOST_AFTER);
         leave_no_majority(&stopped, &self.group.view().borrow().voters)
+    }
+
+    /// Whether a tool that asks this node can find no leader. A name server apart would have sent it to one beyond a partition.
+    fn knows_best(&self) -> bool {
+        self.has_replayed()
+            && (self.is_without_majority() || (self.registers && self.has_lost_majority()))
     }
 
     /// Waits until this node has applied all that it has shown. After waiting in vain nobody waits for a while: a follower with

@@ -40,6 +40,9 @@ pub enum Need {
     SlaveRead,
     /// The leader with a fresh lease.
     FreshRead,
+    /// As `FreshRead`; without a majority what this node knew last, with a remark. For what `mqadmin` needs to tell a lag: it
+    /// prints 0 when any of that is refused.
+    FreshOrLastKnown,
     /// The leader, for a request that waits and then writes by itself. Its reply holds without a lease.
     Leader,
     /// The leader.

@@ -144,6 +144,7 @@ async fn settings_outlive_the_leader_and_the_lag_is_told_without_a_majority() {
     };
     tokio::time::timeout(WITHIN, unconfirmed).await.unwrap();
     assert_eq!(each(&cluster, "group lag g", "/lag"), json!([2]));
+    assert_eq!(each(&cluster, "topic list", "/0/messages"), json!([3]));
 }
 
 /// `mqadmin statsAll` and `consumerProgress` begin with this list, and print 0 for each lag that is refused after it.
@@ -151,6 +152,7 @@ async fn settings_outlive_the_leader_and_the_lag_is_told_without_a_majority() {
 async fn a_node_that_cannot_tell_lags_gives_no_list_of_topics() {
     let mut cluster = Cluster::start().await;
     let (leader, followers) = (cluster.leader().await, cluster.followers().await);
+    cluster.create_topic("t", 1).await;
     let lists = async |cluster: &Cluster, wanted: bool| {
         let asked = retry(WITHIN, Duration::from_millis(100), async || {
             let server = cluster.connect_name_server(leader).await;

@@ -1,7 +1,10 @@
 //! Where the name servers send clients: as soon as there is something new, and when a machine is gone without a word,
 //! as one that lost its power: nothing answers there, not even a refusal.
 
+use std::time::Duration;
+
 use quorumlog_chaos::wire::{Frame, Route, Topic, WireError, code};
+use tokio::time::sleep;
 
 use crate::common::{BROKER, Cluster};
 
@@ -90,4 +93,23 @@ async fn ids_of_brokers_are_quoted_for_clients_that_read_them_so() {
             );
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_lease_comes_back_says_that_a_topic_is_not_there() {
+    let mut cluster = Cluster::start().await;
+    let (leader, followers) = (cluster.leader().await, cluster.followers().await);
+    let naming = cluster.connect_name_server(leader).await;
+    // Two voters are left, and the one that stands still cannot be elected without the other.
+    cluster.kill(&followers[..1]);
+    cluster.pause(followers[1]);
+    sleep(Duration::from_millis(450)).await;
+    let (route, ()) = tokio::join!(naming.route("absent"), async {
+        sleep(Duration::from_millis(50)).await;
+        cluster.resume(followers[1]);
+    });
+    assert!(
+        matches!(route, Err(WireError::Code { code: 17, .. })),
+        "{route:?}"
+    );
 }

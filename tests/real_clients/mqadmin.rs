@@ -1,12 +1,13 @@
-//! The quick start of the classic pair, looked at with RocketMQ's own `mqadmin`.
+//! The quick start of the classic pair, and a group without its majority, looked at with RocketMQ's own `mqadmin`.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorumlog_chaos::wire::Topic;
+use quorumlog_chaos::wire::{Frame, Topic};
 use tokio::time::sleep;
 
-use crate::common::pair::{BROKER, Pair, send};
+use crate::common::Cluster;
+use crate::common::pair::{BROKER, Pair, send, until};
 use crate::script::java_libraries;
 
 const TOPIC: &str = "quick-start";
@@ -83,4 +84,32 @@ async fn mqadmin_shows_the_master_and_its_slave() {
     );
     assert!(told.contains(&pair.address(1).ip().to_string()), "{told}");
     println!("{told}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mqadmin_tells_the_lag_without_a_majority() {
+    let mut cluster = Cluster::start().await;
+    let left = cluster.leader().await;
+    let name_server = cluster.name_server(left).to_string();
+    for words in ["topic create t", "send t a b c d e", "read t -g g -n 1"] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
+        command
+            .args(words.split(' '))
+            .env("NAMESRV_ADDR", &name_server);
+        assert!(command.status().expect("the program").success(), "{words}");
+    }
+    cluster.create_topic("%RETRY%g", 1).await;
+    cluster.kill(&[(left + 1) % 3, (left + 2) % 3]);
+    let node = cluster.connect(left).await;
+    until("the loss is noticed", async || {
+        let reply = node
+            .call(Frame::request(208).with("consumerGroup", "g"))
+            .await;
+        reply.is_ok_and(|reply| reply.remark_text().contains("may be old"))
+    })
+    .await;
+    let told = mqadmin(cluster.dir(), &["statsAll", "-t", "t", "-n", &name_server]);
+    assert_eq!(rows(&told, "t")[0][1..3], ["g", "4"], "{told}");
+    let told = mqadmin(cluster.dir(), &["consumerProgress", "-n", &name_server]);
+    assert_eq!(rows(&told, "g")[0].last(), Some(&"4"), "{told}");
 }

@@ -56,11 +56,11 @@ pub const ROUTES: &[Route<Node>] = &[
     Route::read(
         code::GET_ALL_TOPIC_LIST_FROM_NAMESERVER,
         "GET_ALL_TOPIC_LIST_FROM_NAMESERVER",
-        Need::FreshRead,
+        Need::FreshOrLastKnown,
         Audience::Observer,
         |node, _| Box::pin(async { topics(node) }),
     )
-    .refusing(last_known_topics),
+    .refusing(refuse),
     Route::read(
         code::GET_TOPICS_BY_CLUSTER,
         "GET_TOPICS_BY_CLUSTER",
@@ -146,15 +146,6 @@ fn topics(node: &Node) -> Result<Reply, Refusal> {
     }
     // A node that has data knows the system's own topics at least.
     told_if(!names.is_empty(), topic_list(&names))
-}
-
-/// `mqadmin` asks for this list first, then prints 0 for each lag that is refused: so it is told only where lags are.
-fn last_known_topics(node: &Node, request: &Request, refusal: Refusal) -> Option<Reply> {
-    let known = node
-        .cluster
-        .is_without_majority()
-        .then(|| topics(node).ok());
-    known.flatten().or_else(|| refuse(node, request, refusal))
 }
 
 fn topics_of_cluster(node: &Node, request: &Request) -> Result<Reply, Refusal> {

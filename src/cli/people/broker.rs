@@ -190,7 +190,8 @@ impl Broker {
     ) -> Result<Vec<(MessageQueue, T)>, CliError> {
         let reply = self.call(request)?;
         if !reply.remark_text().is_empty() {
-            eprintln!("warning: {}", reply.remark_text());
+            static WARNED: std::sync::Once = std::sync::Once::new();
+            WARNED.call_once(|| eprintln!("warning: {}", reply.remark_text()));
         }
         read_rows(&reply.body, "offsetTable").ok_or_else(|| unreadable("no table of offsets"))
     }

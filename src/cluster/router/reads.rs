@@ -10,10 +10,12 @@ use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::route::{Handler, Merge, Need};
 use crate::cluster::{OTHERS_WITHIN, wait_for_change};
+use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 
 /// How long a request that waits for a leader waits before it looks again, if it is not told of a change before.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const UNCONFIRMED: &str = "no majority confirmed these figures: they may be old";
 
 impl<N: Send + Sync> Pending<N> {
     pub(super) async fn serve_read(mut self: Box<Self>) {
@@ -36,6 +38,15 @@ impl<N: Send + Sync> Pending<N> {
             };
             if !served_here {
                 match self.pass().await {
+                    Some(Served::Here(Err(refusal))) if self.tells_last_known(&refusal) => {
+                        let reply = read(&router.node, &self.request).await;
+                        let known = reply.ok().filter(|reply| reply.code == response::SUCCESS);
+                        return Served::Here(
+                            known
+                                .map(|reply| reply.with_remark(UNCONFIRMED))
+                                .ok_or(refusal),
+                        );
+                    }
                     Some(served) => return served,
                     None => continue,
                 }
@@ -49,7 +60,9 @@ impl<N: Send + Sync> Pending<N> {
             let fresh =
                 || fresh && router.decide(self.route.need, &self.request) == Decision::Local;
             match (self.route.need, reply) {
-                (Need::FreshRead, _) if !fresh() => self.request.was_delayed = true,
+                (Need::FreshRead | Need::FreshOrLastKnown, _) if !fresh() => {
+                    self.request.was_delayed = true
+                }
                 (Need::ThisNode | Need::StaleRead | Need::SlaveRead, Err(Refusal::NotHere(_)))
                     if forwarded && !fresh() =>
                 {
@@ -67,13 +80,22 @@ impl<N: Send + Sync> Pending<N> {
                 (_, reply) if forwarded => return Served::Here(reply),
                 (Need::EachNode(merge), reply) => return self.merge(merge, reply).await,
                 (Need::ThisNode, Err(Refusal::NotHere(_))) if !fresh() => {
-                    return self.ask_who_knows().await;
+                    if let Some(served) = self.ask_who_knows().await {
+                        return served;
+                    }
                 }
                 // A follower may lag: only the leader can say that something is not there.
                 (_, Err(Refusal::NotHere(_))) if !fresh() => stale_will_do = false,
                 (_, reply) => return Served::Here(reply),
             }
         }
+    }
+
+    fn tells_last_known(&self, refusal: &Refusal) -> bool {
+        matches!(self.route.need, Need::FreshOrLastKnown)
+            && refusal.may_pass()
+            && self.request.forwarded_by.is_none()
+            && self.router.cluster.knows_best()
     }
 
     /// Whether this node may answer from what it has applied. One that is behind what it has shown catches up first: passing
@@ -99,8 +121,9 @@ impl<N: Send + Sync> Pending<N> {
         Served::Here(Ok(merge(&self.request, replies)))
     }
 
-    /// What this node does not know, any other may. That it is nowhere can only be said by the leader.
-    async fn ask_who_knows(&self) -> Served {
+    /// What this node does not know, any other may. That it is nowhere can only be said by the leader. `None`: this
+    /// node can say it now.
+    async fn ask_who_knows(&self) -> Option<Served> {
         let cluster = &self.router.cluster;
         let mut view = cluster.group.view();
         loop {
@@ -109,17 +132,20 @@ impl<N: Send + Sync> Pending<N> {
             if let Some(leader) = leader.filter(|leader| *leader != cluster.node()) {
                 let asked = cluster.forwarding.ask(leader, &self.request, give_up);
                 if let Ok(Some((frame, _))) = asked.await {
-                    return Served::Elsewhere(frame);
+                    return Some(Served::Elsewhere(frame));
                 }
             }
             let others = cluster.forwarding.ask_others(&self.request, give_up).await;
             if let Some(reply) = others.into_iter().next() {
-                return Served::Here(Ok(reply.into()));
+                return Some(Served::Here(Ok(reply.into())));
             }
             if Instant::now() >= self.request.deadline || cluster.has_lost_majority() {
-                return Served::Here(Err(no_leader()));
+                return Some(Served::Here(Err(no_leader())));
             }
             wait_for_change(&mut view, LOOK_AGAIN).await;
+            if self.router.decide(self.route.need, &self.request) == Decision::Local {
+                return None;
+            }
         }
     }
 
