@@ -78,6 +78,7 @@ pub mod request {
     pub const RECALL_MESSAGE: i32 = 370;
     pub const QUERY_ASSIGNMENT: i32 = 400;
     pub const SET_MESSAGE_REQUEST_MODE: i32 = 401;
+    pub const BROKER_HEARTBEAT: i32 = 904;
     pub const EXCHANGE_BROKER_HA_INFO: i32 = 906;
     pub const GET_BROKER_HA_STATUS: i32 = 907;
     pub const CONTROLLER_ELECT_MASTER: i32 = 1002;

@@ -21,7 +21,9 @@ use crate::protocol::frame::{Frame, Reply};
 use crate::protocol::header::{Ext, FieldError};
 use crate::protocol::unsupported;
 
-const EXPIRE_EVERY: Duration = Duration::from_secs(5);
+const EXPIRE_EVERY: Duration = Duration::from_millis(500);
+/// A field of our own in the reply to a registration.
+pub(super) const WANTS_HEARTBEATS: &str = "wantsHeartbeats";
 const OF_ADMINS: [i32; 3] = [
     code::DELETE_TOPIC_IN_NAMESRV,
     code::WIPE_WRITE_PERM_OF_BROKER,
@@ -90,6 +92,10 @@ impl NameServer {
             code::UNREGISTER_BROKER => {
                 self.registry()
                     .unregister(text("brokerName"), text("brokerAddr"));
+                Reply::new(response::SUCCESS)
+            }
+            code::BROKER_HEARTBEAT => {
+                self.registry().heard(connection, Instant::now());
                 Reply::new(response::SUCCESS)
             }
             // It will register.
@@ -163,7 +169,7 @@ impl NameServer {
                 tracing::warn!("registration of {name} refused: {why}");
                 refuse(why)
             }
-            Ok(None) => Reply::new(response::SUCCESS),
+            Ok(None) => Reply::new(response::SUCCESS).with(WANTS_HEARTBEATS, true),
             Ok(Some((address, ha_address))) => Reply::new(response::SUCCESS)
                 .with("masterAddr", address)
                 .with("haServerAddr", ha_address),

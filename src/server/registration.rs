@@ -10,17 +10,20 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::name_server::WANTS_HEARTBEATS;
 use crate::broker::naming::{ALL_TOPICS, BrokerName, Registration, registration};
 use crate::broker::node::Node;
 use crate::cluster::wait_for_change;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::{Frame, encode_request};
-use crate::protocol::header::SentExt;
+use crate::protocol::header::{FLAG_ONEWAY, SentExt};
 
 /// As RocketMQ does it.
 const AGAIN_AFTER: Duration = Duration::from_secs(30);
 /// How soon a change of topics is told. One of leadership is told at once.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Of a write front: `mqadmin` asks each one in a route, and fails if its node is silent.
+const HEARTBEAT_EVERY: Duration = Duration::from_millis(500);
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 const CLOSED: &str = "the name server closed the connection";
@@ -35,6 +38,7 @@ pub async fn run(node: Arc<Node>, server: String, name: BrokerName) {
                     stream,
                     input: BytesMut::new(),
                     opaque: 0,
+                    wants_heartbeats: false,
                 };
                 let told = stay_registered(&node, &mut connection, name, &mut said).await;
                 let Err(why) = told;
@@ -61,6 +65,7 @@ async fn stay_registered(
 ) -> Result<Infallible, String> {
     let mut view = node.cluster.group.view();
     let mut last: Option<(Registration, Instant)> = None;
+    let mut heartbeat_at = Instant::now();
     loop {
         view.borrow_and_update();
         let now = registration(node, name, last.is_some());
@@ -76,6 +81,13 @@ async fn stay_registered(
             }
             last = Some((now, Instant::now()));
         }
+        if let (BrokerName::Front, Some((known, _))) = (name, &last)
+            && connection.wants_heartbeats
+            && heartbeat_at <= Instant::now()
+        {
+            heartbeat_at = Instant::now() + HEARTBEAT_EVERY;
+            connection.heartbeat(node, known).await?;
+        }
         wait_for_change(&mut view, LOOK_EVERY).await;
         connection.check()?;
     }
@@ -85,14 +97,37 @@ struct Connection {
     stream: TcpStream,
     input: BytesMut,
     opaque: i32,
+    /// RocketMQ's own name server has no use for them.
+    wants_heartbeats: bool,
+}
+
+fn naming(node: &Node, what: &Registration) -> SentExt {
+    let mut ext = SentExt::new();
+    ext.push("brokerName", &what.broker);
+    ext.push("brokerAddr", &what.address);
+    ext.push("clusterName", &node.config.cluster);
+    ext
 }
 
 impl Connection {
+    async fn heartbeat(&mut self, node: &Node, what: &Registration) -> Result<(), String> {
+        let (ext, mut frame) = (naming(node, what), BytesMut::new());
+        encode_request(
+            code::BROKER_HEARTBEAT,
+            0,
+            FLAG_ONEWAY,
+            &ext,
+            &[],
+            &mut frame,
+        );
+        let written = timeout(ANSWER_WITHIN, self.stream.write_all(&frame)).await;
+        written
+            .map_err(|_| "no answer".to_string())?
+            .map_err(|error| error.to_string())
+    }
+
     async fn register(&mut self, node: &Node, what: &Registration) -> Result<(), String> {
-        let mut ext = SentExt::new();
-        ext.push("brokerName", &what.broker);
-        ext.push("brokerAddr", &what.address);
-        ext.push("clusterName", &node.config.cluster);
+        let mut ext = naming(node, what);
         ext.push("haServerAddr", &what.address);
         ext.push("brokerId", what.id);
         ext.push("enableActingMaster", false);
@@ -120,6 +155,7 @@ impl Connection {
         };
         let answer = timeout(ANSWER_WITHIN, exchange).await;
         let answer = answer.map_err(|_| "no answer".to_string())??;
+        self.wants_heartbeats = answer.header.ext.text(WANTS_HEARTBEATS).is_some();
         match answer.header.code {
             response::SUCCESS => Ok(()),
             code => {

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use quorumlog_chaos::wire::{Frame, Route, Topic, WireError, code};
+use quorumlog_chaos::wire::{Connection, Frame, Route, Topic, WireError, code};
 use tokio::time::sleep;
 
-use crate::common::{BROKER, Cluster};
+use crate::common::pair::{Pair, until};
+use crate::common::{BROKER, Cluster, Setup};
 
 const TOPIC: &str = "routes";
 
@@ -38,6 +39,31 @@ async fn producers_are_sent_to_a_living_node_while_one_is_silent() {
     cluster.resume(silent);
     let back = |route: &Route| front(route, silent) == front(&own, silent);
     cluster.wait_route_where(leader, TOPIC, back).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_server_apart_keeps_all_fronts_and_sends_nobody_to_a_silent_node() {
+    let apart = Pair::of_files(Vec::new()).await;
+    let setup = Setup::default().with("namesrvAddr", &apart.name_server.to_string());
+    let mut cluster = Cluster::start_with(setup).await;
+    cluster.create_topic(TOPIC, 4).await;
+    let naming = Connection::open(apart.name_server, Duration::from_secs(20));
+    let naming = naming.await.expect("a name server");
+    let own =
+        Vec::from_iter((0..3).map(|at| format!("127.0.0.1:{}", cluster.address(at).port() + 1)));
+    let served_by = async |nodes: [usize; 3]| {
+        until(&format!("the fronts are at {nodes:?}"), async || {
+            let route = naming.route(TOPIC).await;
+            route.is_ok_and(|route| (0..3).all(|at| front(&route, at) == Some(&own[nodes[at]])))
+        })
+        .await;
+    };
+    served_by([0, 1, 2]).await;
+    cluster.pause(2);
+    served_by([0, 1, 0]).await;
+    cluster.resume(2);
+    cluster.kill(&[0]);
+    served_by([1, 1, 2]).await;
 }
 
 /// Whoever is told that a topic does not exist asks again half a minute later.

@@ -10,6 +10,8 @@ use crate::protocol::body::{RegisteredTopic, RegisteredTopics, RouteBroker};
 
 /// As RocketMQ's: a broker that has not registered for so long is gone. One whose connection ends is gone at once.
 const EXPIRES_AFTER: Duration = Duration::from_secs(120);
+/// Another one stands in for a write front whose heartbeats have not come for so long.
+const SILENT_AFTER: Duration = Duration::from_secs(3);
 const MASTER: u64 = 0;
 /// Of all brokers together.
 const TOPICS_MAX: usize = 200_000;
@@ -35,6 +37,7 @@ struct Member {
     term: i64,
     connection: u64,
     seen: Instant,
+    is_silent: bool,
 }
 
 #[derive(Default)]
@@ -94,6 +97,7 @@ impl Registry {
             term: topics.term,
             connection,
             seen: now,
+            is_silent: false,
         };
         broker.members.insert(who.id, member);
         let first = broker.members.keys().next();
@@ -101,10 +105,7 @@ impl Registry {
         let may_be_behind = who.names_all_topics && who.id != MASTER && is_known;
         if first == Some(&who.id) && !may_be_behind {
             if who.names_all_topics {
-                self.topics.retain(|_, brokers| {
-                    brokers.remove(&who.name);
-                    !brokers.is_empty()
-                });
+                forget_topics_of(&who.name, &mut self.topics);
             }
             for topic in topics.topics {
                 let brokers = self.topics.entry(topic.name.clone()).or_default();
@@ -125,8 +126,27 @@ impl Registry {
         self.retain(|_, member| member.connection != connection);
     }
 
-    /// Forgets who has been silent for too long.
+    /// A heartbeat has come over a connection.
+    pub fn heard(&mut self, connection: u64, now: Instant) {
+        for member in self
+            .members()
+            .filter(|member| member.connection == connection)
+        {
+            member.seen = now;
+        }
+    }
+
+    fn members(&mut self) -> impl Iterator<Item = &mut Member> {
+        self.brokers
+            .values_mut()
+            .flat_map(|broker| broker.members.values_mut())
+    }
+
+    /// Notices who is silent, and forgets who has been for too long.
     pub fn expire(&mut self, now: Instant) {
+        for member in self.members() {
+            member.is_silent = now.duration_since(member.seen) >= SILENT_AFTER;
+        }
         self.retain(|_, member| now.duration_since(member.seen) < EXPIRES_AFTER);
     }
 
@@ -140,12 +160,8 @@ impl Registry {
             .filter(|name| self.serving(name).is_none());
         for name in Vec::from_iter(gone.cloned()) {
             self.brokers.remove(&name);
+            forget_topics_of(&name, &mut self.topics);
         }
-        let brokers = &self.brokers;
-        self.topics.retain(|_, topic| {
-            topic.retain(|name, _| brokers.contains_key(name));
-            !topic.is_empty()
-        });
     }
 
     pub fn delete_topic(&mut self, name: &str) {
@@ -219,16 +235,17 @@ impl Registry {
         names.filter_map(|name| self.broker(name)).collect()
     }
 
-    /// The broker of that name, or another write front that stands in for one whose node is gone.
+    /// The broker of that name, or another write front that stands in for one whose node is gone or silent.
     fn serving(&self, name: &str) -> Option<&Broker> {
         let group = group_of(name);
         let fronts = self.fronts_of(group).filter(|_| name != group);
-        let mut all = self
+        let all = self
             .brokers
             .get(name)
             .into_iter()
             .chain(fronts.map(|(_, front)| front));
-        all.find(|broker| !broker.members.is_empty())
+        all.filter(|broker| !broker.members.is_empty())
+            .min_by_key(|broker| broker.members.values().all(|member| member.is_silent))
     }
 
     fn broker(&self, name: &str) -> Option<RouteBroker> {
@@ -246,6 +263,13 @@ impl Registry {
             topic_sys_flag: 0,
         })
     }
+}
+
+fn forget_topics_of(broker: &str, topics: &mut Topics) {
+    topics.retain(|_, brokers| {
+        brokers.remove(broker);
+        !brokers.is_empty()
+    });
 }
 
 /// The broker name that a write front stands for; any other name itself.

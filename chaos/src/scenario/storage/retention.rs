@@ -204,6 +204,7 @@ pub async fn damaged(run: &mut Run) -> Result {
     start(run).await?;
     let at = run.some_follower().await?;
     is_purged(run, at).await?;
+    run.wait_acknowledged(200).await?;
     run.stop_load().await;
     sleep(secs(1)).await;
     for copy in ["snapshot.0", "snapshot.1"] {
