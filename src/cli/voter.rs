@@ -50,8 +50,10 @@ pub(super) fn run(args: &VoterArgs) -> CliResult {
             Err(error) => error,
         };
         match error.code() {
-            Some(response::SYSTEM_BUSY) => {}
-            Some(..=response::SYSTEM_ERROR) | None => nodes.rotate_left(1),
+            // Also after "busy": a node that was removed finds no leader, ever.
+            Some(..=response::SYSTEM_BUSY) | None => nodes.rotate_left(1),
+            // The node on this machine may be the only one that takes it.
+            Some(response::NO_PERMISSION) if nodes.len() > 1 => drop(nodes.remove(0)),
             Some(_) => return Err(CliError::new(error.to_string())),
         }
         if !said.contains(&error.to_string()) {
