@@ -338,8 +338,8 @@ pub(super) fn no_effect(key: &str) -> Option<&'static str> {
         .map(|(_, reason)| *reason)
 }
 
-/// Whether logs may have its value. None of the keys that are read takes a secret; any other may.
-pub(super) fn may_show(key: &str) -> bool {
+/// Whether this program reads the key. Logs and the bundle show the values of these only: none of them takes a secret.
+pub(super) fn is_read(key: &str) -> bool {
     READ.contains(&key) || PROMISES.contains(&key)
 }
 

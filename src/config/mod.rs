@@ -418,7 +418,7 @@ fn read_file(path: &Path) -> Result<String, ConfigError> {
 fn name_the_rest(source: &Source<'_>, warnings: &mut Vec<String>) {
     for property in source.properties() {
         let key = property.key.as_str();
-        if keys::READ.contains(&key) || keys::PROMISES.contains(&key) {
+        if keys::is_read(key) {
             continue;
         }
         let text = match (keys::no_effect(key), keys::nearest(key)) {

@@ -130,7 +130,7 @@ pub fn without_secrets(text: &str) -> (String, Vec<String>) {
     let (mut shown, mut hidden) = (String::new(), Vec::new());
     for property in properties::parse(text).unwrap_or_default() {
         let key = property.key.as_str();
-        if keys::may_show(key) {
+        if keys::is_read(key) {
             shown.push_str(&format!("{key}={}\n", property.value));
         } else if keys::no_effect(key).is_some() {
             shown.push_str(&format!("{key}=(hidden)\n"));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::ConfigError;
-use super::keys::may_show;
+use super::keys::is_read;
 use super::properties::{self, Property};
 
 /// The properties of one file, the last of each name.
@@ -37,7 +37,7 @@ impl<'a> Source<'a> {
                 return Err(ConfigError {
                     file: file.to_string(),
                     line: Some(line),
-                    problem: match may_show(&key) {
+                    problem: match is_read(&key) {
                         true => format!("{key}={} is not UTF-8", property.value),
                         false => format!("{key} is not UTF-8"),
                     },
@@ -84,7 +84,7 @@ impl<'a> Source<'a> {
     /// A warning about a key that is in the file.
     pub fn warn(&self, key: &str, text: &str) -> String {
         match self.values.get(key) {
-            Some(p) if !may_show(key) => format!("{}:{}: {key} {text}", self.file, p.line),
+            Some(p) if !is_read(key) => format!("{}:{}: {key} {text}", self.file, p.line),
             Some(p) => format!("{}:{}: {key}={} {text}", self.file, p.line, p.value),
             None => format!("{}: {key} {text}", self.file),
         }

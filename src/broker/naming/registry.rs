@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::SILENT_AFTER;
 use super::route::{FRONT, PERM_WRITE};
 use crate::protocol::body::{RegisteredTopic, RegisteredTopics, RouteBroker};
 
 /// As RocketMQ's: a broker that has not registered for so long is gone. One whose connection ends is gone at once.
 const EXPIRES_AFTER: Duration = Duration::from_secs(120);
-/// Another one stands in for a write front whose heartbeats have not come for so long.
-const SILENT_AFTER: Duration = Duration::from_secs(3);
 const MASTER: u64 = 0;
 /// Of all brokers together.
 const TOPICS_MAX: usize = 200_000;
