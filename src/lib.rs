@@ -8,6 +8,7 @@
 //! broker      what each request does: one file a family, each with its routes
 //! cluster     which node serves a request, and how a write gets its outcome
 //! store       what committed entries mean: topics, groups, queues, offsets, checkpoints
+//! client      the remoting client that nodes and the CLI use
 //! config      the operator's keys, checked, as one typed value
 //! protocol    RocketMQ's bytes and codes, no I/O
 //! (raft)      the replicated log, a crate of its own
@@ -15,6 +16,7 @@
 
 pub mod broker;
 pub mod cli;
+pub mod client;
 pub mod cluster;
 pub mod config;
 pub mod protocol;

@@ -1,0 +1,180 @@
+//! Typed broker requests: pulls, message lookups, consumer offsets, topics and runtime info.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::Deserialize;
+
+use super::connection::Connection;
+use super::error::ClientError;
+use super::exchange::Request;
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::message::Record;
+
+/// The bit of a pull's `sysFlag` that indicates a `subscription` field.
+const PULL_HAS_SUBSCRIPTION: i32 = 1 << 2;
+
+/// A message as a broker returns it: one validated commit log record.
+#[derive(Clone, Debug)]
+pub struct StoredMessage(Bytes);
+
+impl StoredMessage {
+    /// Returns a view of the message's fields.
+    pub fn record(&self) -> Record<'_> {
+        Record::stored(&self.0)
+    }
+
+    fn decode_all(mut body: Bytes) -> Result<Vec<StoredMessage>, ClientError> {
+        let mut messages = Vec::new();
+        while !body.is_empty() {
+            let len = Record::parse(&body).map_err(ClientError::malformed)?.len();
+            messages.push(StoredMessage(body.split_to(len)));
+        }
+        Ok(messages)
+    }
+}
+
+/// A consumer group's read position in one queue.
+#[derive(Clone, Debug)]
+pub struct Pull {
+    /// The consumer group.
+    pub group: String,
+    /// The topic to read.
+    pub topic: String,
+    /// The queue to read.
+    pub queue_id: i32,
+    /// The queue offset of the first message to return.
+    pub offset: i64,
+}
+
+/// The response to a pull.
+#[derive(Clone, Debug)]
+pub struct PullResult {
+    /// `SUCCESS`, `PULL_NOT_FOUND`, `PULL_RETRY_IMMEDIATELY` or `PULL_OFFSET_MOVED`.
+    pub code: i32,
+    /// The queue offset at which the next pull must start.
+    pub next_offset: i64,
+    /// The messages in queue order; empty unless the code is `SUCCESS`.
+    pub messages: Vec<StoredMessage>,
+}
+
+impl Connection {
+    /// Pulls up to 32 messages with any tag, without long polling.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Connection::call`], except for the codes listed in [`PullResult::code`].
+    pub async fn pull(&self, pull: &Pull) -> Result<PullResult, ClientError> {
+        let request = Request::new(code::PULL_MESSAGE)
+            .with("consumerGroup", &pull.group)
+            .with("topic", &pull.topic)
+            .with("queueId", pull.queue_id)
+            .with("queueOffset", pull.offset)
+            .with("maxMsgNums", 32)
+            .with("sysFlag", PULL_HAS_SUBSCRIPTION)
+            .with("commitOffset", 0)
+            .with("suspendTimeoutMillis", 0)
+            .with("subscription", "*")
+            .with("subVersion", 0)
+            .with("expressionType", "TAG");
+        let reply = self.request(&request).await?;
+        let reply = match reply.code {
+            response::PULL_NOT_FOUND
+            | response::PULL_RETRY_IMMEDIATELY
+            | response::PULL_OFFSET_MOVED => reply,
+            _ => reply.success()?,
+        };
+        Ok(PullResult {
+            code: reply.code,
+            next_offset: reply.number("nextBeginOffset")?,
+            messages: StoredMessage::decode_all(reply.body)?,
+        })
+    }
+
+    /// Commits `offset` as the offset of the next message that the group will consume in the queue
+    /// of `pull`, and waits for the response.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Connection::call`].
+    pub async fn commit_offset(&self, pull: &Pull, offset: i64) -> Result<(), ClientError> {
+        let request = Request::new(code::UPDATE_CONSUMER_OFFSET)
+            .with("consumerGroup", &pull.group)
+            .with("topic", &pull.topic)
+            .with("queueId", pull.queue_id)
+            .with("commitOffset", offset);
+        self.call(&request).await.map(drop)
+    }
+
+    /// Returns up to 64 of the newest messages with a key or unique id. A quorumlog broker searches
+    /// all topics if `topic` is empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Connection::call`]. A key without messages is not an error.
+    pub async fn query_messages(
+        &self,
+        topic: &str,
+        key: &str,
+    ) -> Result<Vec<StoredMessage>, ClientError> {
+        let request = Request::new(code::QUERY_MESSAGE)
+            .with("topic", topic)
+            .with("key", key)
+            .with("maxNum", 64)
+            .with("beginTimestamp", 0)
+            .with("endTimestamp", i64::MAX);
+        match self.request(&request).await? {
+            reply if reply.code == response::QUERY_NOT_FOUND => Ok(Vec::new()),
+            reply => StoredMessage::decode_all(reply.success()?.body),
+        }
+    }
+
+    /// Returns the message that starts at a byte position of the commit log, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Connection::call`].
+    pub async fn view_message(&self, position: u64) -> Result<Option<StoredMessage>, ClientError> {
+        let request = Request::new(code::VIEW_MESSAGE_BY_ID).with("offset", position as i64);
+        let reply = self.request(&request).await?;
+        // RocketMQ has no response code for a missing message; only the remark identifies the case.
+        if reply.code == response::SYSTEM_ERROR && reply.remark.starts_with("can not find message")
+        {
+            return Ok(None);
+        }
+        Ok(StoredMessage::decode_all(reply.success()?.body)?.pop())
+    }
+
+    /// Creates a readable and writable topic, or overwrites the settings of an existing topic.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Connection::call`].
+    pub async fn create_topic(&self, topic: &str, queues: i32) -> Result<(), ClientError> {
+        let request = Request::new(code::UPDATE_AND_CREATE_TOPIC)
+            .with("topic", topic)
+            .with("defaultTopic", "TBW102")
+            .with("readQueueNums", queues)
+            .with("writeQueueNums", queues)
+            .with("perm", 6)
+            .with("topicFilterType", "SINGLE_TAG")
+            .with("topicSysFlag", 0)
+            .with("order", false)
+            .with("attributes", "");
+        self.call(&request).await.map(drop)
+    }
+
+    /// Returns the broker's runtime info, without the values that are expensive to compute.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Connection::call`].
+    pub async fn runtime_info(&self) -> Result<BTreeMap<String, String>, ClientError> {
+        #[derive(Deserialize)]
+        struct RuntimeInfo {
+            table: BTreeMap<String, String>,
+        }
+        let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with("brief", true);
+        Ok(self.call(&request).await?.json::<RuntimeInfo>()?.table)
+    }
+}

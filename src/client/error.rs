@@ -1,0 +1,48 @@
+//! The error type of the remoting client.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+/// The reason why a request did not succeed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClientError {
+    /// Name resolution or the TCP connect failed or timed out. The request was not sent.
+    #[error("cannot connect to {address}: {reason}")]
+    Connect {
+        /// The server's `host:port`.
+        address: String,
+        /// The operating system's error, or the timeout.
+        reason: String,
+    },
+    /// The connection ended before the response arrived. The server may have executed the request.
+    #[error("connection closed: {0}")]
+    Closed(String),
+    /// No response arrived in time. The server may have executed the request, or may still do so.
+    #[error("no response within {0:?}")]
+    Timeout(Duration),
+    /// The server responded with a code other than `SUCCESS`.
+    #[error("code {code}: {remark}")]
+    Code {
+        /// A code from [`crate::protocol::codes::response`].
+        code: i32,
+        /// The server's explanation; empty if the response has none.
+        remark: String,
+    },
+    /// The response could not be decoded.
+    #[error("malformed response: {0}")]
+    Malformed(String),
+}
+
+impl ClientError {
+    /// Returns the response code, or `None` if no valid response arrived.
+    pub fn code(&self) -> Option<i32> {
+        match self {
+            ClientError::Code { code, .. } => Some(*code),
+            _ => None,
+        }
+    }
+
+    pub(super) fn malformed(cause: impl Display) -> ClientError {
+        ClientError::Malformed(cause.to_string())
+    }
+}

@@ -1,0 +1,96 @@
+//! Untyped remoting requests and responses: a code, header fields and a body.
+
+use std::fmt::Display;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+
+use super::error::ClientError;
+use crate::protocol::codes::response;
+use crate::protocol::frame::Frame;
+use crate::protocol::header::{Ext, SentExt};
+
+/// A remoting request. The connection assigns the request id (`opaque`) when it sends the request.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub(super) code: i32,
+    pub(super) ext: SentExt,
+    pub(super) body: Bytes,
+}
+
+impl Request {
+    /// Creates an empty request with a code from [`crate::protocol::codes::request`].
+    pub fn new(code: i32) -> Request {
+        Request {
+            code,
+            ext: SentExt::new(),
+            body: Bytes::new(),
+        }
+    }
+
+    /// Adds a header field (`extFields`). Add each name only once.
+    pub fn with(mut self, name: &'static str, value: impl Display) -> Request {
+        self.ext.push(name, value);
+        self
+    }
+
+    /// Sets the body.
+    pub fn with_body(mut self, body: impl Into<Bytes>) -> Request {
+        self.body = body.into();
+        self
+    }
+}
+
+/// A remoting response with any code.
+#[derive(Clone, Debug)]
+pub struct Response {
+    /// A code from [`crate::protocol::codes::response`].
+    pub code: i32,
+    /// The server's explanation or warning; empty if the response has none.
+    pub remark: String,
+    /// The header fields (`extFields`).
+    pub ext: Ext,
+    /// The body; empty if the response has none.
+    pub body: Bytes,
+}
+
+impl Response {
+    pub(super) fn from_frame(Frame { header, body, .. }: Frame) -> Response {
+        let remark = header.remark.unwrap_or_default();
+        Response {
+            code: header.code,
+            remark: remark.as_str().to_string(),
+            ext: header.ext,
+            body,
+        }
+    }
+
+    /// Returns the response if its code is `SUCCESS`, and [`ClientError::Code`] otherwise.
+    pub(super) fn success(self) -> Result<Response, ClientError> {
+        match self.code {
+            response::SUCCESS => Ok(self),
+            code => Err(ClientError::Code {
+                code,
+                remark: self.remark,
+            }),
+        }
+    }
+
+    /// Returns a numeric header field.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Malformed`] if the field is missing or is not an integer.
+    pub fn number(&self, name: &'static str) -> Result<i64, ClientError> {
+        self.ext.required_i64(name).map_err(ClientError::malformed)
+    }
+
+    /// Decodes the body as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Malformed`] if the body is not a valid `T`.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
+        serde_json::from_slice(&self.body).map_err(ClientError::malformed)
+    }
+}

@@ -1,0 +1,25 @@
+//! Asynchronous client for RocketMQ's remoting protocol, used by nodes and by the CLI.
+//!
+//! A [`Connector`] opens a [`Connection`], which sends one [`Request`] at a time. Every network
+//! operation, including name resolution, is asynchronous, and every connect and request has a
+//! timeout. The client never retries a request: only the caller knows whether a retry is safe.
+//!
+//! The test harness in `chaos/` has a separate client, so that its checks do not depend on the
+//! broker's codec.
+
+mod calls;
+mod connection;
+mod error;
+mod exchange;
+mod route;
+mod send;
+
+pub use calls::{Pull, PullResult, StoredMessage};
+pub use connection::{Connection, Connector, resolves_to, split_addresses};
+pub use error::ClientError;
+pub use exchange::{Request, Response};
+pub use route::{BrokerData, ClusterInfo, QueueData, TopicRoute};
+pub use send::{NewMessage, SendError, SendReceipt};
+
+#[cfg(test)]
+mod tests;

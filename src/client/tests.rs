@@ -1,0 +1,118 @@
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+
+use super::*;
+use crate::protocol::codes::response;
+use crate::protocol::frame::{Frame, Reply};
+
+/// Nothing listens on this port.
+const DEAD: &str = "127.0.0.1:1";
+
+fn connector() -> Connector {
+    Connector::tcp(Duration::from_secs(5))
+}
+
+/// Serves one connection. After each request, the server writes the replies that `respond` returns.
+async fn server(respond: impl Fn(&Frame) -> Vec<Reply> + Send + 'static) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
+        while stream.read_buf(&mut input).await.is_ok_and(|read| read > 0) {
+            while let Some(frame) = Frame::decode(&mut input).unwrap() {
+                for reply in respond(&frame) {
+                    reply.encode(&mut output);
+                }
+            }
+            stream.write_all_buf(&mut output).await.unwrap();
+        }
+    });
+    address
+}
+
+async fn server_replying(reply: Reply) -> String {
+    server(move |request| vec![reply.clone().answering(request.header.opaque)]).await
+}
+
+#[tokio::test]
+async fn a_late_response_is_not_returned_for_the_next_request() {
+    let address = server(|request| match request.header.opaque {
+        1 => Vec::new(),
+        opaque => vec![Reply::new(1).answering(1), Reply::new(0).answering(opaque)],
+    });
+    let connection = connector().connect(&address.await).await.unwrap();
+    let short = Duration::from_millis(20);
+    let connection = connection.with_timeout(short);
+    let first = connection.call(&Request::new(1)).await;
+    assert_eq!(first.unwrap_err(), ClientError::Timeout(short));
+    let connection = connection.with_timeout(Duration::from_secs(5));
+    connection.call(&Request::new(2)).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_idle_connection_detects_that_the_server_closed_it() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let mut connection = connector().connect(&address).await.unwrap();
+    drop(listener.accept().await);
+    assert!(matches!(connection.closed().await, ClientError::Closed(_)));
+}
+
+#[tokio::test]
+async fn first_response_skips_unreachable_servers_but_not_error_codes() {
+    let first = async |list: &str| {
+        let call = async |server: &Connection| server.call(&Request::new(1)).await;
+        let servers = split_addresses(list);
+        connector().first_response(servers, call).await
+    };
+    let live = server_replying(Reply::new(response::SUCCESS)).await;
+    first(&format!("{DEAD} ; no-port,{live};")).await.unwrap();
+    let rejecting = server_replying(Reply::new(response::TOPIC_NOT_EXIST)).await;
+    let error = first(&format!("{rejecting};{DEAD}")).await.unwrap_err();
+    assert_eq!(error.code(), Some(response::TOPIC_NOT_EXIST));
+    for list in [DEAD, ";"] {
+        let error = first(list).await.unwrap_err();
+        assert!(matches!(error, ClientError::Connect { .. }), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_send_is_reported_as_not_stored_only_if_the_response_proves_it() {
+    let message = NewMessage {
+        group: "g",
+        topic: "t",
+        queue_id: 0,
+        born_ms: 0,
+        properties: Vec::new(),
+        body: Bytes::new(),
+    };
+    for (code, remark, not_stored) in [
+        (0, "success without a queue offset", false),
+        (1, "[REFUSED] no lease", true),
+        (1, "internal error", false),
+        (2, "[OVERLOAD]system busy", true),
+        (2, "busy", false),
+        (10, "", false),
+        (14, "disk full", true),
+        (14, "[UNKNOWN] disk full", false),
+    ] {
+        let address = server_replying(Reply::new(code).with_remark(remark)).await;
+        let connection = connector().connect(&address).await.unwrap();
+        let error = connection.send(&message).await.unwrap_err();
+        let found = matches!(error, SendError::NotStored(_));
+        assert_eq!(found, not_stored, "{code} {remark}");
+    }
+}
+
+#[test]
+fn unquoted_integer_keys_are_decoded_and_strings_are_unchanged() {
+    let body = br#"{0:"a:1","1":"{2:\"3:\\",40:"b"}"#;
+    let map: BTreeMap<u8, String> = route::decode(body).unwrap();
+    let expected = [(0, "a:1"), (1, r#"{2:"3:\"#), (40, "b")];
+    assert_eq!(map, expected.map(|(id, text)| (id, text.into())).into());
+}
