@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, Frame, WireError, code, first_answer, resolve};
-
 use super::CliError;
 use crate::broker::health::GroupReport;
 use crate::broker::naming::FRONT;
 use crate::broker::report;
+use crate::client::{ClientError, Connection, Connector, Request, split_addresses};
+use crate::protocol::codes::request as code;
 
 /// Where `quorumlog cluster` has its name servers.
 const NAMESRV: &str = "127.0.0.1:9876;127.0.0.1:9877;127.0.0.1:9878";
@@ -58,8 +58,8 @@ impl Place {
             return Ok(vec![self.broker.clone()]);
         }
         let mut why = "none is named".to_string();
-        for server in self.namesrv.split([';', ',']).filter(|one| !one.is_empty()) {
-            match ask(server, timeout, async |server| server.cluster().await) {
+        for server in split_addresses(&self.namesrv) {
+            match ask(server, timeout, async |server| server.cluster_info().await) {
                 Ok(cluster) => {
                     let brokers = cluster
                         .broker_addr_table
@@ -88,16 +88,13 @@ impl Place {
 #[error("{servers}: {source}")]
 pub(super) struct AskError {
     pub servers: String,
-    pub source: WireError,
+    pub source: ClientError,
 }
 
 impl AskError {
     /// The server's code, if it answered.
     pub fn code(&self) -> Option<i32> {
-        match self.source {
-            WireError::Code { code, .. } => Some(code),
-            _ => None,
-        }
+        self.source.code()
     }
 }
 
@@ -105,7 +102,7 @@ impl AskError {
 pub(super) fn ask<T>(
     servers: &str,
     timeout: Duration,
-    question: impl AsyncFn(&Connection) -> Result<T, WireError>,
+    question: impl AsyncFn(&Connection) -> Result<T, ClientError>,
 ) -> Result<T, AskError> {
     let failed = |source| AskError {
         servers: servers.to_owned(),
@@ -114,19 +111,18 @@ pub(super) fn ask<T>(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| failed(WireError::Closed(error.to_string())))?;
-    let addresses = resolve(servers).map_err(|why| failed(WireError::Closed(why)))?;
-    runtime
-        .block_on(first_answer(&addresses, timeout, question))
-        .map_err(failed)
+        .map_err(|error| failed(ClientError::Closed(error.to_string())))?;
+    let connector = Connector::tcp(timeout);
+    let result = runtime.block_on(connector.first_response(split_addresses(servers), question));
+    // Do not wait for a DNS lookup that has timed out.
+    runtime.shutdown_background();
+    result.map_err(failed)
 }
 
 /// The group as a node sees it.
 pub(super) fn group_report(address: &str, timeout: Duration) -> Result<GroupReport, AskError> {
     ask(address, timeout, async |node| {
-        let reply = node
-            .call(Frame::request(code::RUNTIME_INFO).with(report::FIELD, "group"))
-            .await?;
-        serde_json::from_slice(&reply.body).map_err(|error| WireError::Malformed(error.to_string()))
+        let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "group");
+        node.call(&request).await?.json()
     })
 }

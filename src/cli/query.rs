@@ -1,14 +1,13 @@
 //! `quorumlog query`: says whether a message is stored, and where it is now.
 
-use std::net::SocketAddrV4;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use chrono::{DateTime, SecondsFormat};
-use quorumlog_chaos::wire::{Connection, Record, WireError, resolve};
 
 use super::client::{self, Place};
-use crate::protocol::message::{parse_offset_message_id, property};
+use crate::client::{ClientError, Connection, StoredMessage, resolves_to};
+use crate::protocol::message::{Record, parse_offset_message_id, property};
 use crate::protocol::names::is_waiting_topic;
 
 #[derive(clap::Args, Debug)]
@@ -45,7 +44,7 @@ pub(super) fn run(args: &QueryArgs) -> ExitCode {
         }
         Ok(found) => {
             for message in &found {
-                println!("{}", describe(message));
+                println!("{}", describe(&message.record()));
             }
             ExitCode::SUCCESS
         }
@@ -79,30 +78,32 @@ fn find(args: &QueryArgs) -> Answer {
 }
 
 /// What a node knows, or why it cannot know it.
-type Answer = Result<Vec<Record>, String>;
+type Answer = Result<Vec<StoredMessage>, String>;
 
-async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, WireError> {
+async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, ClientError> {
     let info = node.runtime_info().await?;
     let Some(nodes) = info.get("raftAddresses") else {
-        let why = format!("{} is no quorumlog node: ask mqadmin", node.peer());
+        let why = format!("{} is no quorumlog node: ask mqadmin", node.address());
         return Ok(Err(why));
     };
     // With port 0 it is a unique id of the Go or C++ client.
     let id = parse_offset_message_id(&args.key).filter(|(host, _)| host.port() != 0);
-    let is_ours = |host: SocketAddrV4| {
-        let mut nodes = nodes.split(';').filter_map(|node| node.split_once('='));
-        nodes.any(|(_, address)| resolve(address).is_ok_and(|found| found.contains(&host.into())))
-    };
-    if let Some((host, position)) = id
-        && is_ours(host)
-        && let Some(message) = node.view_message(position as i64).await?
+    let mut is_ours = false;
+    if let Some((host, _)) = id {
+        for (_, address) in nodes.split(';').filter_map(|node| node.split_once('=')) {
+            is_ours = is_ours || resolves_to(address, host.into()).await;
+        }
+    }
+    if let Some((_, position)) = id
+        && is_ours
+        && let Some(message) = node.view_message(position).await?
     {
         return where_now(node, message).await.map(Ok);
     }
     let topic = args.topic.as_deref().unwrap_or_default();
     let found = node.query_messages(topic, &args.key).await?;
     Ok(match id {
-        Some((host, _)) if found.is_empty() && !is_ours(host) => Err(format!(
+        Some((host, _)) if found.is_empty() && !is_ours => Err(format!(
             "the message id is of {host}, which is no node of this group ({nodes})"
         )),
         _ => Ok(found),
@@ -110,47 +111,45 @@ async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, WireErro
 }
 
 /// The id of a message that had to wait stays that of its place in a system topic.
-async fn where_now(node: &Connection, message: Record) -> Result<Vec<Record>, WireError> {
-    if !is_waiting_topic(&message.topic) {
+async fn where_now(
+    node: &Connection,
+    message: StoredMessage,
+) -> Result<Vec<StoredMessage>, ClientError> {
+    let record = message.record();
+    if !is_waiting_topic(record.topic()) {
         return Ok(vec![message]);
     }
-    let topic = message.property(property::REAL_TOPIC).unwrap_or_default();
-    let id = message.key().unwrap_or_default();
-    let now = node.query_messages(topic, id).await?;
+    let id = record.properties().hot().unique_key.unwrap_or_default();
+    let now = node.query_messages(record.real_topic(), id).await?;
     Ok(match now.is_empty() {
         true => vec![message],
         false => now,
     })
 }
 
-fn describe(message: &Record) -> String {
-    let Record {
-        topic,
-        queue,
-        offset,
-        position,
-        store_ms,
-        ..
-    } = message;
-    let time = DateTime::from_timestamp_millis(*store_ms);
+fn describe(message: &Record<'_>) -> String {
+    let (topic, queue, offset) = (message.topic(), message.queue_id(), message.queue_offset());
+    let (position, store_ms) = (message.physical_offset(), message.store_ms());
+    let properties = message.properties();
+    let time = DateTime::from_timestamp_millis(store_ms);
     let time = time.map_or_else(
         || format!("{store_ms} ms"),
         |time| time.to_rfc3339_opts(SecondsFormat::Millis, true),
     );
-    let id = message.key().unwrap_or("none");
+    let id = properties.value(property::UNIQ_KEY).unwrap_or("none");
     if is_waiting_topic(topic) {
         return format!(
             "stored at {time}, and then recalled, rolled back or given up: position {position}, unique id {id}"
         );
     }
-    let what = match message.property(property::TRAN_MSG).is_some()
-        && message.property(property::DELAY).is_none()
+    let what = match properties.value(property::TRAN_MSG).is_some()
+        && properties.value(property::DELAY).is_none()
     {
         true => "the outcome of its transaction",
         false => "its time",
     };
     // The node gives no queue offset to what waits to be delivered.
-    match *offset == i64::MAX {
+    match offset == i64::MAX {
         true => format!(
             "stored, and waits for {what}: topic {topic}, queue {queue}, position {position}, stored at {time}, unique id {id}"
         ),

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorumlog_chaos::wire::{Frame, WireError, code};
 use serde::{Deserialize, Serialize};
 
 use super::client::{self, AskError, Place};
 use super::{CliError, CliResult, table};
+use crate::client::{ClientError, Request};
+use crate::protocol::codes::request as code;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct StatusArgs {
@@ -142,11 +143,11 @@ fn ask_all(addresses: &[String]) -> Vec<NodeStatus> {
 
 /// Asks one node for its figures.
 fn ask(address: &str, timeout: Duration) -> Result<Figures, AskError> {
-    let request = || Frame::request(code::RUNTIME_INFO);
-    let reply = client::ask(address, timeout, async |node| node.call(request()).await)?;
+    let request = Request::new(code::GET_BROKER_RUNTIME_INFO);
+    let reply = client::ask(address, timeout, async |node| node.call(&request).await)?;
     figures(&reply.body).ok_or_else(|| AskError {
         servers: address.to_string(),
-        source: WireError::Malformed(
+        source: ClientError::Malformed(
             "its runtime info has no Raft figures; is it another broker?".to_string(),
         ),
     })

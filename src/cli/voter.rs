@@ -3,10 +3,9 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorumlog_chaos::wire::Frame;
-
 use super::client::{Place, ask};
 use super::{CliError, CliResult};
+use crate::client::Request;
 use crate::protocol::codes::{request, response};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -35,16 +34,16 @@ pub(super) struct VoterArgs {
 pub(super) fn run(args: &VoterArgs) -> CliResult {
     let mut nodes = args.place.nodes_of_one_group(ANSWER_WITHIN)?;
     let (begun, mut said) = (Instant::now(), Vec::new());
-    let request = Frame::request(request::SET_VOTER)
+    let request = Request::new(request::SET_VOTER)
         .with("node", &args.node)
         .with("votes", args.change == Change::Add);
     while begun.elapsed().as_secs() <= args.wait {
         let answer = ask(&nodes[0], ANSWER_WITHIN, async |node| {
-            node.call(request.clone()).await
+            node.call(&request).await
         });
         let error = match answer {
             Ok(reply) => {
-                println!("{}", reply.remark_text());
+                println!("{}", reply.remark);
                 return Ok(ExitCode::SUCCESS);
             }
             Err(error) => error,

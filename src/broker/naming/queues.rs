@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
-use quorumlog_chaos::wire::{Connection, Route};
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::broker::node::Node;
 use crate::broker::pull_rules::PERM_READ;
 use crate::broker::topics::QUEUES_MAX;
+use crate::client::{Connector, TopicRoute};
 use crate::protocol::body::MessageQueue;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -33,8 +32,7 @@ pub async fn read_queues(node: &Node, topic: &str) -> Option<BTreeSet<MessageQue
             .queue_datas
             .into_iter()
             .filter(|data| data.broker_name != node.config.broker_name);
-        brokers
-            .extend(others.map(|data| (data.broker_name, data.perm as u32, data.read_queue_nums)));
+        brokers.extend(others.map(|data| (data.broker_name, data.perm, data.read_queue_nums)));
     }
     let readable = brokers.iter().filter(|(_, perm, _)| perm & PERM_READ != 0);
     let queues = readable.flat_map(|(name, _, count)| {
@@ -49,11 +47,7 @@ pub async fn read_queues(node: &Node, topic: &str) -> Option<BTreeSet<MessageQue
     Some(queues.collect())
 }
 
-async fn route(server: &str, topic: &str) -> Option<Route> {
-    for address in lookup_host(server).await.ok()? {
-        if let Ok(connection) = Connection::open(address, ANSWER_WITHIN).await {
-            return connection.route(topic).await.ok();
-        }
-    }
-    None
+async fn route(server: &str, topic: &str) -> Option<TopicRoute> {
+    let connection = Connector::tcp(ANSWER_WITHIN).connect(server).await.ok()?;
+    connection.route(topic).await.ok()
 }

@@ -3,11 +3,11 @@
 
 use std::time::{Duration, Instant};
 
-use quorumlog_chaos::wire::{BrokerData, QueueData, Route, Topic, code};
-
 use super::Common;
 use crate::cli::CliError;
 use crate::cli::client::{AskError, ask};
+use crate::client::{BrokerData, QueueData, TopicRoute};
+use crate::protocol::codes::response;
 
 /// A broker that takes writes for the topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ impl Finder {
             Err(error) if self.broker.is_some() && not_a_name_server(&error) => {
                 return Ok(Some(self.named_broker(self.queues)));
             }
-            Err(error) if error.code() == Some(code::TOPIC_NOT_EXIST) => return Ok(None),
+            Err(error) if error.code() == Some(response::TOPIC_NOT_EXIST) => return Ok(None),
             Err(error) => return Err(error),
         };
         let targets = targets(route);
@@ -118,7 +118,7 @@ impl Finder {
         let brokers: Vec<String> = match (&self.broker, &self.namesrv) {
             (Some(broker), _) => vec![broker.clone()],
             (None, Some(namesrv)) => {
-                let cluster = ask(namesrv, TIMEOUT, async |server| server.cluster().await)?;
+                let cluster = ask(namesrv, TIMEOUT, async |server| server.cluster_info().await)?;
                 let brokers = cluster.broker_addr_table.into_values();
                 let master = |mut broker: BrokerData| broker.broker_addrs.remove(&0);
                 brokers.filter_map(master).collect()
@@ -126,13 +126,12 @@ impl Finder {
             (None, None) => Vec::new(),
         };
         let queues = i32::try_from(self.queues).unwrap_or(i32::MAX);
-        let topic = Topic::new(&self.topic, queues);
         for broker in brokers {
             ask(&broker, TIMEOUT, async |broker| {
                 // The name server of a node that is behind may not know a topic that its master has.
                 match broker.route(&self.topic).await {
                     Ok(_) => Ok(()),
-                    Err(_) => broker.create_topic(&topic).await,
+                    Err(_) => broker.create_topic(&self.topic, queues).await,
                 }
             })?;
         }
@@ -150,9 +149,10 @@ impl Finder {
 }
 
 /// The masters that take writes for a topic that can be read, too, sorted by their names.
-fn targets(route: Route) -> Vec<Target> {
+fn targets(route: TopicRoute) -> Vec<Target> {
     let target = |queues: &QueueData| {
-        let broker = route.broker(&queues.broker_name)?;
+        let mut brokers = route.broker_datas.iter();
+        let broker = brokers.find(|broker| broker.broker_name == queues.broker_name)?;
         Some(Target {
             address: broker.broker_addrs.get(&0)?.clone(),
             broker: queues.broker_name.clone(),
@@ -172,8 +172,8 @@ fn targets(route: Route) -> Vec<Target> {
 }
 
 /// Permissions of a queue.
-const READ_WRITE: i32 = 4 | 2;
+const READ_WRITE: u32 = 4 | 2;
 
 fn not_a_name_server(error: &AskError) -> bool {
-    error.code() == Some(code::NOT_SUPPORTED)
+    error.code() == Some(response::REQUEST_CODE_NOT_SUPPORTED)
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorumlog_chaos::wire::{Connection, Frame, WireError, resolve};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
@@ -11,6 +10,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::output;
 use crate::cli::client::{self, Place};
 use crate::cli::{CliError, runtime};
+use crate::client::{ClientError, Connection, Connector, Request, Response, split_addresses};
 use crate::protocol::body::offsets::read_rows;
 use crate::protocol::body::stats::{Progress, QueueEnds};
 use crate::protocol::body::{MessageQueue, TopicSettings};
@@ -43,13 +43,13 @@ impl Common {
         let runtime = runtime(&mut Builder::new_current_thread())?;
         let nodes = self.place.nodes_of_one_group(CONNECT_WITHIN)?;
         let mut failures = Vec::new();
-        for address in resolve(&nodes.join(";")).map_err(CliError::new)? {
+        for address in split_addresses(&nodes.join(";")) {
             let opened = runtime.block_on(async {
-                let connection = Connection::open(address, CONNECT_WITHIN).await?;
+                let connection = Connector::tcp(CONNECT_WITHIN).connect(address).await?;
                 connection
-                    .call(Frame::request(code::GET_BROKER_CONFIG))
+                    .call(&Request::new(code::GET_BROKER_CONFIG))
                     .await?;
-                Ok::<_, WireError>(connection.with_timeout(ANSWER_WITHIN))
+                Ok::<_, ClientError>(connection.with_timeout(ANSWER_WITHIN))
             });
             match opened {
                 Ok(connection) => {
@@ -77,27 +77,29 @@ impl Broker {
 
     pub fn ask<T>(
         &self,
-        question: impl AsyncFnOnce(&Connection) -> Result<T, WireError>,
+        question: impl AsyncFnOnce(&Connection) -> Result<T, ClientError>,
     ) -> Result<T, CliError> {
         self.runtime
             .block_on(question(&self.connection))
             .map_err(|error| match error {
-                WireError::Code { remark, .. } if !remark.starts_with('[') => CliError::new(remark),
+                ClientError::Code { remark, .. } if !remark.starts_with('[') => {
+                    CliError::new(remark)
+                }
                 error => CliError::new(format!(
                     "{}: {error}. `quorumlog status` shows how the nodes are",
-                    self.connection.peer()
+                    self.connection.address()
                 )),
             })
     }
 
-    pub fn call(&self, request: Frame) -> Result<Frame, CliError> {
-        self.ask(async |node| node.call(request).await)
+    pub fn call(&self, request: Request) -> Result<Response, CliError> {
+        self.ask(async |node| node.call(&request).await)
     }
 
     /// `None` where the reply has the code `absent`.
-    fn find(&self, request: Frame, absent: i32) -> Result<Option<Frame>, CliError> {
-        self.ask(async |node| match node.call(request).await {
-            Err(WireError::Code { code, .. }) if code == absent => Ok(None),
+    fn find(&self, request: Request, absent: i32) -> Result<Option<Response>, CliError> {
+        self.ask(async |node| match node.call(&request).await {
+            Err(ClientError::Code { code, .. }) if code == absent => Ok(None),
             reply => reply.map(Some),
         })
     }
@@ -105,18 +107,18 @@ impl Broker {
     /// A request of an admin. Where the leader does not take it from this machine, the node that runs here does.
     pub fn change(
         &self,
-        request: impl AsyncFn(&Connection) -> Result<(), WireError>,
+        request: impl AsyncFn(&Connection) -> Result<(), ClientError>,
     ) -> Result<(), CliError> {
         let mut done = self.runtime.block_on(request(&self.connection));
         for node in &self.nodes {
-            if let Err(WireError::Code {
+            if let Err(ClientError::Code {
                 code: response::NO_PERMISSION,
                 ..
             }) = done
             {
                 match client::ask(node, 2 * CONNECT_WITHIN, &request).map_err(|error| error.source)
                 {
-                    Err(WireError::Connect { .. }) => {}
+                    Err(ClientError::Connect { .. }) => {}
                     other => done = other,
                 }
             }
@@ -125,7 +127,7 @@ impl Broker {
     }
 
     /// One member of the JSON of a reply.
-    pub fn member<T: DeserializeOwned>(&self, request: Frame, name: &str) -> Result<T, CliError> {
+    pub fn member<T: DeserializeOwned>(&self, request: Request, name: &str) -> Result<T, CliError> {
         let mut body: Value =
             serde_json::from_slice(&self.call(request)?.body).map_err(unreadable)?;
         serde_json::from_value(body.get_mut(name).map(Value::take).unwrap_or_default())
@@ -133,7 +135,7 @@ impl Broker {
     }
 
     pub fn find_topic(&self, name: &str) -> Result<Option<TopicSettings>, CliError> {
-        let request = Frame::request(code::GET_TOPIC_CONFIG).with("topic", name);
+        let request = Request::new(code::GET_TOPIC_CONFIG).with("topic", name);
         let found = self.find(request, response::TOPIC_NOT_EXIST)?;
         found
             .map(|reply| serde_json::from_slice(&reply.body).map_err(unreadable))
@@ -148,7 +150,7 @@ impl Broker {
 
     /// Sorted, without RocketMQ's own.
     pub fn groups(&self) -> Result<Vec<String>, CliError> {
-        let request = Frame::request(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG);
+        let request = Request::new(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG);
         let groups: BTreeMap<String, Value> = self.member(request, "subscriptionGroupTable")?;
         Ok(groups
             .into_keys()
@@ -158,8 +160,7 @@ impl Broker {
 
     /// How many consumers of a group are connected, and whether they broadcast.
     pub fn consumers(&self, group: &str) -> Result<(usize, bool), CliError> {
-        let request =
-            Frame::request(code::GET_CONSUMER_CONNECTION_LIST).with("consumerGroup", group);
+        let request = Request::new(code::GET_CONSUMER_CONNECTION_LIST).with("consumerGroup", group);
         let Some(reply) = self.find(request, response::CONSUMER_NOT_ONLINE)? else {
             return Ok((0, false));
         };
@@ -171,7 +172,7 @@ impl Broker {
     }
 
     pub fn queues(&self, topic: &str) -> Result<Vec<(MessageQueue, QueueEnds)>, CliError> {
-        self.rows(Frame::request(code::GET_TOPIC_STATS_INFO).with("topic", topic))
+        self.rows(Request::new(code::GET_TOPIC_STATS_INFO).with("topic", topic))
     }
 
     /// Without a topic in all that the group consumes.
@@ -180,18 +181,18 @@ impl Broker {
         group: &str,
         topic: Option<&str>,
     ) -> Result<Vec<(MessageQueue, Progress)>, CliError> {
-        let request = Frame::request(code::GET_CONSUME_STATS).with("consumerGroup", group);
+        let request = Request::new(code::GET_CONSUME_STATS).with("consumerGroup", group);
         self.rows(request.with("topic", topic.unwrap_or_default()))
     }
 
     fn rows<T: DeserializeOwned>(
         &self,
-        request: Frame,
+        request: Request,
     ) -> Result<Vec<(MessageQueue, T)>, CliError> {
         let reply = self.call(request)?;
-        if !reply.remark_text().is_empty() {
+        if !reply.remark.is_empty() {
             static WARNED: std::sync::Once = std::sync::Once::new();
-            WARNED.call_once(|| eprintln!("warning: {}", reply.remark_text()));
+            WARNED.call_once(|| eprintln!("warning: {}", reply.remark));
         }
         read_rows(&reply.body, "offsetTable").ok_or_else(|| unreadable("no table of offsets"))
     }

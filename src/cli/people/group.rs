@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_chaos::wire::Frame;
 use serde_json::json;
 
 use super::broker::{Broker, Common, lag};
 use super::output::{counted, table};
 use super::when;
 use crate::cli::CliError;
+use crate::client::Request;
 use crate::protocol::body::MessageQueue;
 use crate::protocol::body::stats::Progress;
 use crate::protocol::codes::request as code;
@@ -146,7 +146,7 @@ fn reset(
             broker.progress(group, Some(topic))?,
             broker.topic(topic)?.read_queue_nums as usize,
         );
-        let request = Frame::request(code::INVOKE_BROKER_TO_RESET_OFFSET)
+        let request = Request::new(code::INVOKE_BROKER_TO_RESET_OFFSET)
             .with("group", group)
             .with("topic", topic)
             .with("timestamp", to_ms.unwrap_or(0))
@@ -165,7 +165,7 @@ fn reset(
             }
         };
         for request in requests {
-            broker.change(async |node| node.call(request.clone()).await.map(drop))?;
+            broker.change(async |node| node.call(&request).await.map(drop))?;
         }
         let (was, now) = (lag(&before), lag(&broker.progress(group, Some(topic))?));
         let offsets = Vec::from_iter(

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use miniz_oxide::inflate::decompress_to_vec_zlib_with_limit as inflate;
-use quorumlog_chaos::wire::{Frame, Pull, Record};
 use serde_json::{Value, json};
 
 use super::broker::{Broker, Common, lag};
 use super::output::{cell, counted, time};
 use super::when;
 use crate::cli::CliError;
+use crate::client::{Pull, Request, StoredMessage};
 use crate::protocol::codes::{request as code, response};
-use crate::protocol::message::{BODY_BYTES_MAX, SYS_FLAG_COMPRESSED, property};
+use crate::protocol::message::{BODY_BYTES_MAX, Record, SYS_FLAG_COMPRESSED};
 use crate::protocol::names;
 
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
@@ -46,7 +46,7 @@ pub(in crate::cli) struct ReadArgs {
 struct Cursor {
     pull: Pull,
     /// Pulled and not yet printed.
-    records: VecDeque<Record>,
+    records: VecDeque<StoredMessage>,
     /// Of the queue, when it was last looked at.
     end: i64,
     committed: Option<i64>,
@@ -67,7 +67,7 @@ pub(in crate::cli) fn run(args: &ReadArgs) -> Result<(), CliError> {
         while Some(printed) != args.count
             && let Some(record) = oldest(&broker, &mut cursors)?
         {
-            print(&broker, &record, printed == 0)?;
+            print(&broker, &record.record(), printed == 0)?;
             printed += 1;
         }
         if args.group.is_some() {
@@ -118,10 +118,15 @@ fn begin(broker: &Broker, args: &ReadArgs) -> Result<Cursors, CliError> {
         .iter()
         .filter(|(queue, _)| wanted.contains(&queue.queue_id))
     {
-        let mut pull = Pull::new(group, topic, queue.queue_id, at.consumer_offset);
+        let mut pull = Pull {
+            group: group.to_string(),
+            topic: topic.clone(),
+            queue_id: queue.queue_id,
+            offset: at.consumer_offset,
+        };
         if let Some(ms) = args.from {
-            let search = Frame::request(code::SEARCH_OFFSET_BY_TIMESTAMP).with("topic", topic);
-            let found = broker.call(search.with("queueId", pull.queue).with("timestamp", ms))?;
+            let search = Request::new(code::SEARCH_OFFSET_BY_TIMESTAMP).with("topic", topic);
+            let found = broker.call(search.with("queueId", pull.queue_id).with("timestamp", ms))?;
             pull.offset = found.number("offset").unwrap_or(pull.offset);
         }
         let mut cursor = Cursor {
@@ -137,7 +142,7 @@ fn begin(broker: &Broker, args: &ReadArgs) -> Result<Cursors, CliError> {
     Ok(cursors)
 }
 
-fn oldest(broker: &Broker, cursors: &mut Cursors) -> Result<Option<Record>, CliError> {
+fn oldest(broker: &Broker, cursors: &mut Cursors) -> Result<Option<StoredMessage>, CliError> {
     for cursor in cursors.values_mut() {
         while cursor.records.is_empty() && cursor.pull.offset < cursor.end {
             // A follower may not have it yet.
@@ -149,7 +154,7 @@ fn oldest(broker: &Broker, cursors: &mut Cursors) -> Result<Option<Record>, CliE
     let waiting = cursors.values_mut().map(|cursor| &mut cursor.records);
     let waiting = waiting.filter(|records| !records.is_empty());
     Ok(waiting
-        .min_by_key(|records| records[0].position)
+        .min_by_key(|records| records[0].record().physical_offset())
         .and_then(VecDeque::pop_front))
 }
 
@@ -157,37 +162,32 @@ impl Cursor {
     /// The code of the reply.
     fn pull(&mut self, broker: &Broker) -> Result<i32, CliError> {
         let pulled = broker.ask(async |node| node.pull(&self.pull).await)?;
-        self.pull.offset = pulled.next;
-        self.records.extend(pulled.records);
+        self.pull.offset = pulled.next_offset;
+        self.records.extend(pulled.messages);
         Ok(pulled.code)
     }
 
     fn commit(&mut self, broker: &Broker) -> Result<(), CliError> {
-        let Pull {
-            group,
-            topic,
-            queue,
-            offset,
-            ..
-        } = &self.pull;
-        let next = self.records.front().map_or(*offset, |record| record.offset);
-        match self.committed.replace(next) == Some(next) {
-            true => Ok(()),
-            false => broker.ask(async |node| node.commit_offset(group, topic, *queue, next).await),
+        let unprinted = self.records.front().map(StoredMessage::record);
+        let next = unprinted.map_or(self.pull.offset, |record| record.queue_offset());
+        if self.committed.replace(next) == Some(next) {
+            return Ok(());
         }
+        broker.ask(async |node| node.commit_offset(&self.pull, next).await)
     }
 }
 
-fn print(broker: &Broker, record: &Record, is_first: bool) -> Result<(), CliError> {
+fn print(broker: &Broker, record: &Record<'_>, is_first: bool) -> Result<(), CliError> {
+    let hot = record.properties().hot();
     let mut json = json!({
-        "topic": record.topic,
-        "queue": record.queue,
-        "offset": record.offset,
-        "stored": time(record.store_ms),
-        "id": record.key(),
-        "tag": record.property(property::TAGS),
-        "key": record.property(property::KEYS),
-        "properties": record.properties,
+        "topic": record.topic(),
+        "queue": record.queue_id(),
+        "offset": record.queue_offset(),
+        "stored": time(record.store_ms()),
+        "id": hot.unique_key,
+        "tag": hot.tags,
+        "key": hot.keys,
+        "properties": BTreeMap::from_iter(record.properties().iter()),
     });
     let body = add_body(record, &mut json);
     let line = |[stored, queue, offset, tag, key]: [String; 5], body: &str| {
@@ -202,16 +202,16 @@ fn print(broker: &Broker, record: &Record, is_first: bool) -> Result<(), CliErro
 }
 
 /// As `body` if it is text, else as `body_base64`. Returns what a terminal is shown.
-fn add_body(record: &Record, json: &mut Value) -> String {
-    let plain = match record.sys_flag & SYS_FLAG_COMPRESSED {
-        0 => Some(record.body.to_vec()),
-        _ => inflate(&record.body, BODY_BYTES_MAX).ok(),
+fn add_body(record: &Record<'_>, json: &mut Value) -> String {
+    let plain = match record.sys_flag() & SYS_FLAG_COMPRESSED {
+        0 => Some(record.body().to_vec()),
+        _ => inflate(record.body(), BODY_BYTES_MAX).ok(),
     };
     if let Some(Ok(text)) = plain.as_deref().map(str::from_utf8) {
         json["body"] = text.into();
         return cell(&json["body"]);
     }
-    let bytes = plain.as_deref().unwrap_or(&record.body);
+    let bytes = plain.as_deref().unwrap_or(record.body());
     json["body_base64"] = BASE64_STANDARD.encode(bytes).into();
     json["compressed"] = plain.is_none().into();
     let what = if plain.is_some() {

@@ -3,12 +3,12 @@
 use std::io::{BufRead, IsTerminal, stdin};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use quorumlog_chaos::wire::{Message, SendOptions, SendOutcome};
 use quorumlog_raft::env::Env;
 use serde_json::json;
 
 use super::broker::{Broker, Common};
 use crate::cli::CliError;
+use crate::client::{NewMessage, SendError};
 use crate::protocol::message::{new_unique_key, property};
 
 #[derive(clap::Args, Debug)]
@@ -63,36 +63,35 @@ pub(in crate::cli) fn run(args: &SendArgs) -> Result<(), CliError> {
 /// A negative `queue` becomes the one that the broker has chosen.
 fn send(broker: &Broker, args: &SendArgs, queue: &mut i32, body: Vec<u8>) -> Result<(), CliError> {
     // Port 0 tells `query` that it is no broker's id.
-    let id = new_unique_key(
-        SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0),
-        Env::real().clock.wall_ms(),
-    );
-    let mut message = Message::new(&args.topic, *queue, &id, body);
-    for (name, value) in [(property::KEYS, &args.key), (property::TAGS, &args.tag)] {
-        message
-            .properties
-            .extend(value.clone().map(|value| (name.to_string(), value)));
-    }
-    let options = SendOptions {
-        group: "quorumlog_send".to_string(),
-        ..SendOptions::default()
+    let born_ms = Env::real().clock.wall_ms();
+    let id = new_unique_key(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0), born_ms);
+    let mut properties = vec![(property::UNIQ_KEY, id.as_str())];
+    properties.extend(args.key.as_deref().map(|key| (property::KEYS, key)));
+    properties.extend(args.tag.as_deref().map(|tag| (property::TAGS, tag)));
+    let message = NewMessage {
+        group: "quorumlog_send",
+        topic: &args.topic,
+        queue_id: *queue,
+        born_ms,
+        properties,
+        body: body.into(),
     };
-    let stored = match broker.ask(async |node| Ok(node.send(&message, &options).await))? {
-        SendOutcome::Ok(stored) => stored,
-        SendOutcome::Fail { remark, .. } => {
+    let stored = match broker.ask(async |node| Ok(node.send(&message).await))? {
+        Ok(stored) => stored,
+        Err(SendError::NotStored(remark)) => {
             return Err(CliError::new(format!("not stored: {remark}")));
         }
-        SendOutcome::Info { why, .. } => {
+        Err(SendError::Unknown(why)) => {
             return Err(CliError::new(format!(
                 "{why}. `quorumlog query {id}` says whether it is stored"
             )));
         }
     };
-    if stored.code != 0 {
+    if stored.under_replicated {
         eprintln!("warning: stored, but on fewer replicas than inSyncReplicas asks for");
     }
-    *queue = stored.queue;
-    let (topic, queue, offset) = (&args.topic, stored.queue, stored.offset);
+    *queue = stored.queue_id;
+    let (topic, queue, offset) = (&args.topic, stored.queue_id, stored.queue_offset);
     let text = format!("sent to {topic}: queue {queue}, offset {offset}, id {id}");
     broker.print(
         &json!({"topic": topic, "queue": queue, "offset": offset, "id": id}),

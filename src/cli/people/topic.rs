@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumlog_chaos::wire::{Frame, Topic};
 use serde_json::json;
 
 use super::broker::{Broker, Common, lag};
 use super::output::{counted, table, time};
 use crate::cli::CliError;
+use crate::client::Request;
 use crate::protocol::body::stats::QueueEnds;
 use crate::protocol::body::{MessageQueue, TopicSettings};
 use crate::protocol::codes::request as code;
@@ -70,12 +70,10 @@ fn messages((_, ends): &(MessageQueue, QueueEnds)) -> i64 {
 }
 
 fn list(broker: &Broker, all: bool) -> Result<(), CliError> {
-    let topics: BTreeMap<String, TopicSettings> = broker.member(
-        Frame::request(code::GET_ALL_TOPIC_CONFIG),
-        "topicConfigTable",
-    )?;
+    let topics: BTreeMap<String, TopicSettings> =
+        broker.member(Request::new(code::GET_ALL_TOPIC_CONFIG), "topicConfigTable")?;
     let own: BTreeSet<String> = broker.member(
-        Frame::request(code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER),
+        Request::new(code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER),
         "topicList",
     )?;
     let mut rows = Vec::new();
@@ -109,7 +107,7 @@ fn create(broker: &Broker, name: &str, queues: i32) -> Result<(), CliError> {
             "topic {name} is there already, with {queues}; `mqadmin updateTopic` changes one"
         )));
     }
-    broker.change(async |node| node.create_topic(&Topic::new(name, queues)).await)?;
+    broker.change(async |node| node.create_topic(name, queues).await)?;
     let text = format!(
         "created topic {name} with {}",
         counted(queues.into(), "queue")
@@ -129,7 +127,7 @@ fn show(broker: &Broker, name: &str) -> Result<(), CliError> {
             "last_message": time(ends.last_update_timestamp),
         })
     }));
-    let request = Frame::request(code::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", name);
+    let request = Request::new(code::QUERY_TOPIC_CONSUME_BY_WHO).with("topic", name);
     let mut groups = Vec::new();
     for group in broker.member::<Vec<String>>(request, "groupList")? {
         let (consumers, broadcast) = broker.consumers(&group)?;
@@ -184,7 +182,8 @@ fn delete(broker: &Broker, name: &str, yes: bool) -> Result<(), CliError> {
             "topic {name} holds {held}: add --yes to delete it for good"
         )));
     }
-    broker.change(async |node| node.delete_topic(name).await)?;
+    let request = Request::new(code::DELETE_TOPIC_IN_BROKER).with("topic", name);
+    broker.change(async |node| node.call(&request).await.map(drop))?;
     broker.print(
         &json!({"topic": name, "messages": count}),
         &format!("deleted topic {name} with {held}"),

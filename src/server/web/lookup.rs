@@ -1,7 +1,8 @@
 //! The page's look-up of messages, in what this node has applied. It writes nothing, so its "not found" is not final.
 
+use std::net::ToSocketAddrs;
+
 use bytes::Bytes;
-use quorumlog_chaos::wire::resolve;
 use serde_json::{Value, json};
 
 use crate::broker::node::Node;
@@ -37,7 +38,8 @@ fn by_id(node: &Node, id: &str) -> Result<Option<Bytes>, StoreError> {
         Some((host, position))
             if host == node.address()
                 || nodes.iter().any(|node| {
-                    resolve(&node.address).is_ok_and(|found| found.contains(&host.into()))
+                    let found = node.address.to_socket_addrs();
+                    found.is_ok_and(|mut found| found.any(|address| address == host.into()))
                 }) =>
         {
             node.store.message_at(position, host)
