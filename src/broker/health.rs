@@ -1,5 +1,6 @@
 //! What each node reports of itself, and the one sentence that follows from the reports. Decisions only.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,32 @@ pub struct NodeReport {
     pub messages_out: u64,
     pub refused: Vec<Refused>,
     pub seconds_without_writes: f64,
+    /// The name of the Raft group.
+    pub group: String,
+    /// Whether the node has caught up with the log since its start.
+    pub ready: bool,
+    /// The index of the last log entry, which may not be durable yet.
+    pub appended: Option<u64>,
+    /// The index of the last entry that is durable on this node.
+    pub durable: Option<u64>,
+    /// The index of the last entry that this node knows to be committed.
+    pub committed: Option<u64>,
+    /// The index of the last applied entry.
+    pub applied: Option<u64>,
+    /// The duration of the leader lease, in milliseconds.
+    pub lease_ms: u64,
+    /// On a leader: the time since a quorum last responded, in milliseconds.
+    pub since_quorum_ms: Option<u64>,
+    /// On a leader: the number of in-sync replicas, including the leader.
+    pub in_sync: Option<usize>,
+    /// The number of sends since the node's start, by result (such as `SEND_OK`).
+    pub send_results: BTreeMap<String, u64>,
+    /// Descriptions of the most recent changes to durability settings.
+    pub setting_changes: Vec<String>,
+    /// Descriptions of the most recent changes to the in-sync set.
+    pub in_sync_changes: Vec<String>,
+    /// The client addresses of all nodes that are recorded in the replicated state.
+    pub addresses: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -51,6 +78,8 @@ pub struct Replica {
     pub lag_bytes: Option<u64>,
     pub lag_seconds: Option<f64>,
     pub last_answer_ms: Option<u64>,
+    /// The index of the last entry that the replica has confirmed as durable.
+    pub matched: Option<u64>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

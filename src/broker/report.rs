@@ -66,8 +66,10 @@ pub async fn of_node(node: &Node) -> NodeReport {
                 .zip(has)
                 .map(|(metrics, has)| metrics.longer_since(has).as_secs_f64()),
             last_answer_ms: replica.last_answer.map(|age| age.as_millis() as u64),
+            matched: replica.matched,
         }
     };
+    let send_results = cluster.figures.results().into_iter();
     NodeReport {
         name: name(status.node),
         version: env!("CARGO_PKG_VERSION").to_string(),
@@ -97,6 +99,21 @@ pub async fn of_node(node: &Node) -> NodeReport {
         messages_out: node.traffic.served_total().messages,
         refused: cluster.figures.refusals(),
         seconds_without_writes: cluster.figures.unwritable().as_secs_f64(),
+        group: status.group.clone(),
+        ready: status.ready,
+        appended: status.appended,
+        durable: status.durable,
+        committed: status.committed,
+        applied: status.applied,
+        lease_ms: status.lease.as_millis() as u64,
+        since_quorum_ms: status.since_quorum.map(|since| since.as_millis() as u64),
+        in_sync: (status.role == Role::Leader).then_some(in_sync.len()),
+        send_results: send_results
+            .map(|(name, count)| (name.into(), count))
+            .collect(),
+        setting_changes: node.store.setting_changes(),
+        in_sync_changes: cluster.acks.changes(),
+        addresses: Vec::from_iter(node.store.nodes().into_iter().map(|node| node.address)),
     }
 }
 

@@ -1,13 +1,15 @@
 //! `quorumlog status`: asks every node what it knows of its group, and shows it as one table.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use super::client::{self, AskError, Place};
-use super::{CliError, CliResult, table};
+use super::{CliResult, table};
+use crate::broker::health::{NodeReport, Replica};
+use crate::broker::report;
 use crate::client::{ClientError, Request};
 use crate::protocol::codes::request as code;
 
@@ -22,57 +24,42 @@ pub(super) struct StatusArgs {
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One node, as it described itself, or why it did not.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+/// The report of one node, or the reason why the node did not return one.
 struct NodeStatus {
-    pub address: String,
-    #[serde(flatten)]
-    pub figures: Option<Figures>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub unreachable: Option<String>,
+    address: String,
+    report: Result<NodeReport, String>,
 }
 
-/// A node's own figures. Indexes are of entries, positions are bytes. `None`: the node does not know.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-struct Figures {
-    pub group: String,
-    pub node: String,
-    pub role: String,
-    pub term: u64,
-    pub leader: Option<String>,
-    pub ready: bool,
-    pub appended: Option<u64>,
-    pub durable: Option<u64>,
-    pub committed: Option<u64>,
-    pub applied: Option<u64>,
-    pub end_position: u64,
-    /// Position after the last applied entry.
-    pub applied_position: u64,
-    pub lease_ms: u64,
-    /// On a leader: time since a majority last answered.
-    pub since_quorum_ms: Option<u64>,
-    /// On a leader: the others.
-    pub replicas: Vec<Replica>,
-    /// On a leader: replicas in sync, itself included.
-    pub in_sync: Option<u64>,
-    /// Since the node's process began.
-    pub seconds_without_writes: Option<f64>,
-    /// How many senders this node has told what.
-    pub send_results: BTreeMap<String, u64>,
-    /// The last changes of keys that decide what may be lost.
-    pub setting_changes: Vec<String>,
-    /// The last changes of the replicas in sync.
-    pub in_sync_changes: Vec<String>,
-    /// Client addresses of the group's nodes, as far as this one knows them.
-    pub addresses: Vec<String>,
+impl NodeStatus {
+    /// Returns the node's object for `--json`. Scripts depend on these field names.
+    fn json(&self) -> Value {
+        let node = match &self.report {
+            Ok(report) => report,
+            Err(reason) => return json!({"address": self.address, "unreachable": reason}),
+        };
+        let replica = |replica: &Replica| {
+            json!({
+                "node": replica.name, "matched": replica.matched,
+                "last_answer_ms": replica.last_answer_ms,
+            })
+        };
+        json!({
+            "address": self.address, "group": node.group, "node": node.name, "role": node.role,
+            "term": node.term, "leader": node.leader, "ready": node.ready,
+            "appended": node.appended, "durable": node.durable, "committed": node.committed,
+            "applied": node.applied, "end_position": node.end_position,
+            "applied_position": node.applied_position, "lease_ms": node.lease_ms,
+            "since_quorum_ms": node.since_quorum_ms, "in_sync": node.in_sync,
+            "replicas": Value::from_iter(node.replicas.iter().map(replica)),
+            "seconds_without_writes": node.seconds_without_writes,
+            "send_results": node.send_results, "setting_changes": node.setting_changes,
+            "in_sync_changes": node.in_sync_changes, "addresses": node.addresses,
+        })
+    }
 }
 
-/// A replica as its leader sees it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-struct Replica {
-    pub node: String,
-    pub matched: Option<u64>,
-    pub last_answer_ms: Option<u64>,
+fn reports(nodes: &[NodeStatus]) -> impl Iterator<Item = &NodeReport> {
+    nodes.iter().filter_map(|node| node.report.as_ref().ok())
 }
 
 pub(super) fn run(args: &StatusArgs) -> CliResult {
@@ -84,9 +71,7 @@ pub(super) fn run(args: &StatusArgs) -> CliResult {
         nodes.extend(ask_all(&missing));
     }
     if args.json {
-        let text = serde_json::to_string(&nodes)
-            .map_err(|e| CliError::new(format!("the status cannot be written as JSON: {e}")))?;
-        println!("{text}");
+        println!("{}", Value::from_iter(nodes.iter().map(NodeStatus::json)));
     } else {
         print!("{}\n\n{}", sentence(&nodes), render(&nodes));
     }
@@ -98,8 +83,11 @@ pub(super) fn run(args: &StatusArgs) -> CliResult {
 
 /// The group's health in the words of its leader, or else of any node.
 fn sentence(nodes: &[NodeStatus]) -> String {
-    let answering = nodes.iter().filter(|node| node.figures.is_some());
-    let Some(node) = answering.min_by_key(|node| node.figures.as_ref() != leader(nodes)) else {
+    let answering = nodes
+        .iter()
+        .filter_map(|node| Some((node, node.report.as_ref().ok()?)));
+    let best = answering.max_by_key(|(_, report)| (report.role == "leader", report.term));
+    let Some((node, _)) = best else {
         return "unavailable: no node answers. Start them, or check the addresses.".to_string();
     };
     match client::group_report(&node.address, TIMEOUT) {
@@ -111,8 +99,7 @@ fn sentence(nodes: &[NodeStatus]) -> String {
 /// Nodes that others know of and that were not asked, sorted.
 fn missing(nodes: &[NodeStatus]) -> Vec<String> {
     let asked: BTreeSet<&String> = nodes.iter().map(|node| &node.address).collect();
-    let figures = nodes.iter().filter_map(|node| node.figures.as_ref());
-    let known: BTreeSet<&String> = figures.flat_map(|figures| &figures.addresses).collect();
+    let known: BTreeSet<&String> = reports(nodes).flat_map(|node| &node.addresses).collect();
     known.difference(&asked).copied().cloned().collect()
 }
 
@@ -126,113 +113,56 @@ fn ask_all(addresses: &[String]) -> Vec<NodeStatus> {
         asked
             .into_iter()
             .map(|(address, thread)| {
-                let (figures, unreachable) = match thread.join() {
-                    Ok(Ok(figures)) => (Some(figures), None),
-                    Ok(Err(error)) => (None, Some(error.to_string())),
-                    Err(_) => (None, Some("the asking thread panicked".to_string())),
-                };
+                let report = thread.join().expect("fetching a report does not panic");
                 NodeStatus {
                     address: address.clone(),
-                    figures,
-                    unreachable,
+                    report: report.map_err(|error| error.to_string()),
                 }
             })
             .collect()
     })
 }
 
-/// Asks one node for its figures.
-fn ask(address: &str, timeout: Duration) -> Result<Figures, AskError> {
-    let request = Request::new(code::GET_BROKER_RUNTIME_INFO);
-    let reply = client::ask(address, timeout, async |node| node.call(&request).await)?;
-    figures(&reply.body).ok_or_else(|| AskError {
-        servers: address.to_string(),
-        source: ClientError::Malformed(
-            "its runtime info has no Raft figures; is it another broker?".to_string(),
-        ),
+/// Fetches the report of one node.
+fn ask(address: &str, timeout: Duration) -> Result<NodeReport, AskError> {
+    let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "node");
+    client::ask(address, timeout, async |node| {
+        decode(&node.call(&request).await?.body)
     })
 }
 
-#[derive(Deserialize)]
-struct RuntimeInfo {
-    table: BTreeMap<String, String>,
-}
-
-fn figures(body: &[u8]) -> Option<Figures> {
-    let info: RuntimeInfo = serde_json::from_slice(body).ok()?;
-    let text = |key: &str| info.table.get(key).map_or("", String::as_str);
-    let number = |key: &str| text(key).parse::<u64>().ok();
-    Some(Figures {
-        group: text("raftGroup").to_string(),
-        node: info.table.get("raftNode")?.clone(),
-        role: info.table.get("raftRole")?.to_ascii_lowercase(),
-        term: number("raftTerm")?,
-        leader: Some(text("raftLeader").to_string()).filter(|name| !name.is_empty()),
-        ready: text("raftReady") == "true",
-        appended: number("raftAppended"),
-        durable: number("raftDurable"),
-        committed: number("raftCommitted"),
-        applied: number("raftApplied"),
-        end_position: number("raftEndPosition").unwrap_or(0),
-        applied_position: number("commitLogMaxOffset").unwrap_or(0),
-        lease_ms: number("raftLeaseMs").unwrap_or(0),
-        since_quorum_ms: number("raftSinceQuorumMs"),
-        replicas: text("raftReplicas")
-            .split(';')
-            .filter_map(replica)
-            .collect(),
-        in_sync: number("inSyncReplicas"),
-        seconds_without_writes: text("secondsWithoutWrites").parse().ok(),
-        send_results: text("sendResults")
-            .split(';')
-            .filter_map(|result| {
-                let (status, count) = result.split_once('=')?;
-                Some((status.to_string(), count.parse().ok()?))
-            })
-            .collect(),
-        setting_changes: sentences(text("settingChanges")),
-        in_sync_changes: sentences(text("inSyncChanges")),
-        addresses: text("raftAddresses")
-            .split(';')
-            .filter_map(|node| Some(node.split_once('=')?.1.to_string()))
-            .collect(),
-    })
-}
-
-/// `name:matched:lastAnswerMs`, with nothing where nothing is known.
-fn replica(text: &str) -> Option<Replica> {
-    let mut parts = text.split(':');
-    Some(Replica {
-        node: parts.next().filter(|name| !name.is_empty())?.to_string(),
-        matched: parts.next().and_then(|p| p.parse().ok()),
-        last_answer_ms: parts.next().and_then(|p| p.parse().ok()),
-    })
+/// Decodes a node report. A RocketMQ broker returns its runtime info instead, which has no name.
+fn decode(body: &[u8]) -> Result<NodeReport, ClientError> {
+    let report = serde_json::from_slice::<NodeReport>(body).ok();
+    report
+        .filter(|report| !report.name.is_empty())
+        .ok_or_else(|| {
+            ClientError::Malformed(
+                "no node report. Check that this is a quorumlog node".to_string(),
+            )
+        })
 }
 
 /// Does this leader still have its lease? Else writes are refused.
-fn has_majority(leader: &Figures) -> bool {
+fn has_majority(leader: &NodeReport) -> bool {
     leader
         .since_quorum_ms
         .is_some_and(|since| since <= leader.lease_ms)
 }
 
 /// The leader of the highest term; an isolated old one may still believe in itself.
-fn leader(nodes: &[NodeStatus]) -> Option<&Figures> {
-    nodes
-        .iter()
-        .filter_map(|node| node.figures.as_ref())
-        .filter(|figures| figures.role == "leader")
-        .max_by_key(|figures| figures.term)
+fn leader(nodes: &[NodeStatus]) -> Option<&NodeReport> {
+    reports(nodes)
+        .filter(|node| node.role == "leader")
+        .max_by_key(|node| node.term)
 }
 
 fn render(nodes: &[NodeStatus]) -> String {
     let leader = leader(nodes);
     let mut known: Vec<&NodeStatus> = nodes.iter().collect();
     known.sort_by_key(|node| {
-        let id = node
-            .figures
-            .as_ref()
-            .map_or((usize::MAX, ""), |f| (f.node.len(), f.node.as_str()));
+        let report = node.report.as_ref();
+        let id = report.map_or((usize::MAX, ""), |own| (own.name.len(), own.name.as_str()));
         (id, node.address.clone())
     });
     let rows: Vec<Vec<String>> = known.iter().map(|node| row(node, leader)).collect();
@@ -262,7 +192,7 @@ fn render(nodes: &[NodeStatus]) -> String {
         }
     }
     for node in &known {
-        if let Some(why) = &node.unreachable {
+        if let Err(why) = &node.report {
             text.push_str(&format!("unreachable: {why}\n"));
         }
     }
@@ -271,12 +201,12 @@ fn render(nodes: &[NodeStatus]) -> String {
 
 /// Whether all that answer are slaves.
 fn follow_a_master(nodes: &[NodeStatus]) -> bool {
-    let mut roles = nodes.iter().filter_map(|node| node.figures.as_ref());
-    let is_slave = |figures: &Figures| figures.role == "learner" && figures.term > 0;
+    let mut roles = reports(nodes);
+    let is_slave = |node: &NodeReport| node.role == "learner" && node.term > 0;
     roles.next().is_some_and(is_slave) && roles.all(is_slave)
 }
 
-fn state(own: &Figures, leader: Option<&Figures>) -> &'static str {
+fn state(own: &NodeReport, leader: Option<&NodeReport>) -> &'static str {
     match leader {
         Some(leader) if !has_majority(leader) => "no majority",
         Some(leader) if (own.term, &own.leader) == (leader.term, &leader.leader) => match own.ready
@@ -288,8 +218,8 @@ fn state(own: &Figures, leader: Option<&Figures>) -> &'static str {
     }
 }
 
-fn row(node: &NodeStatus, leader: Option<&Figures>) -> Vec<String> {
-    let Some(own) = &node.figures else {
+fn row(node: &NodeStatus, leader: Option<&NodeReport>) -> Vec<String> {
+    let Ok(own) = &node.report else {
         let mut row = vec![
             "?".to_string(),
             node.address.clone(),
@@ -304,7 +234,7 @@ fn row(node: &NodeStatus, leader: Option<&Figures>) -> Vec<String> {
         None => "-".to_string(),
     };
     vec![
-        own.node.clone(),
+        own.name.clone(),
         node.address.clone(),
         own.role.clone(),
         state(own, leader).to_string(),
@@ -320,7 +250,7 @@ fn row(node: &NodeStatus, leader: Option<&Figures>) -> Vec<String> {
 }
 
 /// What the leader knows that no table shows: its lease, and when each replica last answered.
-fn leader_lines(leader: &Figures) -> String {
+fn leader_lines(leader: &NodeReport) -> String {
     let lease = match leader.since_quorum_ms {
         Some(since) if has_majority(leader) => {
             format!(
@@ -336,7 +266,7 @@ fn leader_lines(leader: &Figures) -> String {
     };
     let mut text = format!(
         "group {}: {} leads in term {}, {lease}\n",
-        leader.group, leader.node, leader.term
+        leader.group, leader.name, leader.term
     );
     for replica in &leader.replicas {
         let matched = replica
@@ -349,16 +279,17 @@ fn leader_lines(leader: &Figures) -> String {
             .map_or("never answered".to_string(), |ms| {
                 format!("last answered {ms} ms ago")
             });
-        text.push_str(&format!("  {} {matched}, {answer}\n", replica.node));
+        text.push_str(&format!("  {} {matched}, {answer}\n", replica.name));
     }
     text.push_str(&watched_lines(leader));
     text
 }
 
 /// What operators watch all the time, of the leader's process.
-fn watched_lines(leader: &Figures) -> String {
+fn watched_lines(leader: &NodeReport) -> String {
     let mut text = String::new();
-    if let (Some(in_sync), Some(seconds)) = (leader.in_sync, leader.seconds_without_writes) {
+    if let Some(in_sync) = leader.in_sync {
+        let seconds = leader.seconds_without_writes;
         let results = leader.send_results.iter().filter(|(_, count)| **count > 0);
         let results = results.map(|(status, count)| format!("{count} {status}"));
         let results = results.collect::<Vec<_>>().join(", ");
@@ -379,30 +310,33 @@ fn watched_lines(leader: &Figures) -> String {
     text
 }
 
-fn sentences(list: &str) -> Vec<String> {
-    list.split_terminator("; ").map(str::to_string).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const LEADER: &str = r#"{"table":{"raftGroup":"G","raftNode":"n1","raftRole":"leader","raftTerm":"7","raftLeader":"n1","raftReady":"true","raftAppended":"120","raftDurable":"119","raftCommitted":"118","raftApplied":"118","raftEndPosition":"5000","raftLeaseMs":"300","raftSinceQuorumMs":"12","raftReplicas":"n0:118:9;n2::;","commitLogMaxOffset":"4900","inSyncReplicas":"2","secondsWithoutWrites":"0.42","sendResults":"SEND_OK=7;REFUSED=1;OTHER=0","settingChanges":"n1: flushDiskType SYNC_FLUSH -> ASYNC_FLUSH","brokerVersionDesc":"V5_3_3"}}"#;
-    const FOLLOWER: &str = r#"{"table":{"raftGroup":"G","raftNode":"n0","raftRole":"follower","raftTerm":"7","raftLeader":"n1","raftReady":"false","raftAppended":"118","raftDurable":"118","raftCommitted":"","raftApplied":"117","raftEndPosition":"4900","raftLeaseMs":"300","raftSinceQuorumMs":"","raftReplicas":"","commitLogMaxOffset":"4800"}}"#;
+    const LEADER: &str = r#"{"group":"G","name":"n1","role":"leader","term":7,"leader":"n1",
+        "ready":true,"appended":120,"durable":119,"committed":118,"applied":118,
+        "end_position":5000,"applied_position":4900,"lease_ms":300,"since_quorum_ms":12,
+        "replicas":[{"name":"n0","in_sync":true,"matched":118,"last_answer_ms":9},
+            {"name":"n2","in_sync":false}],
+        "in_sync":2,"seconds_without_writes":0.42,
+        "send_results":{"SEND_OK":7,"REFUSED":1,"OTHER":0},
+        "setting_changes":["n1: flushDiskType SYNC_FLUSH -> ASYNC_FLUSH"]}"#;
+    const FOLLOWER: &str = r#"{"group":"G","name":"n0","role":"follower","term":7,"leader":"n1",
+        "ready":false,"appended":118,"durable":118,"applied":117,
+        "end_position":4900,"applied_position":4800,"lease_ms":300}"#;
 
     fn node(address: &str, body: &str) -> NodeStatus {
         NodeStatus {
             address: address.into(),
-            figures: figures(body.as_bytes()),
-            unreachable: None,
+            report: Ok(decode(body.as_bytes()).unwrap()),
         }
     }
 
     fn gone(address: &str) -> NodeStatus {
         NodeStatus {
             address: address.into(),
-            figures: None,
-            unreachable: Some(format!("{address} cannot be reached: connection refused")),
+            report: Err(format!("{address} cannot be reached: connection refused")),
         }
     }
 
@@ -451,7 +385,7 @@ unreachable: h:3 cannot be reached: connection refused
 
     #[test]
     fn without_a_leader_it_says_so() {
-        let follower = FOLLOWER.replace("\"raftLeader\":\"n1\"", "\"raftLeader\":\"\"");
+        let follower = FOLLOWER.replace(r#""leader":"n1""#, r#""leader":null"#);
         let text = render(&[node("h:1", &follower), gone("h:2")]);
         assert!(text.contains("no leader: writes are refused"), "{text}");
         assert!(text.contains("none"), "{text}");
@@ -459,20 +393,20 @@ unreachable: h:3 cannot be reached: connection refused
 
     #[test]
     fn an_expired_lease_is_shouted() {
-        let old = LEADER.replace("\"12\"", "\"900\"");
+        let old = LEADER.replace(":12,", ":900,");
         let text = render(&[node("h:2", &old)]);
         assert!(
             text.contains("lease EXPIRED (a majority answered 900 ms ago"),
             "{text}"
         );
-        assert!(!figures(old.as_bytes()).is_some_and(|leader| has_majority(&leader)));
-        assert!(figures(LEADER.as_bytes()).is_some_and(|leader| has_majority(&leader)));
+        assert!(!has_majority(&decode(old.as_bytes()).unwrap()));
+        assert!(has_majority(&decode(LEADER.as_bytes()).unwrap()));
     }
 
     #[test]
     fn nodes_that_no_name_server_names_are_asked_as_well() {
-        let told = r#""raftAddresses":"n0=h:1;n1=h:2;n2=h:3","raftGroup":"G""#;
-        let leader = LEADER.replace(r#""raftGroup":"G""#, told);
+        let told = r#""addresses":["h:1","h:2","h:3"],"group":"G""#;
+        let leader = LEADER.replace(r#""group":"G""#, told);
         assert_eq!(missing(&[node("h:2", &leader)]), ["h:1", "h:3"]);
         assert!(missing(&[node("h:2", LEADER)]).is_empty());
     }
@@ -480,17 +414,17 @@ unreachable: h:3 cannot be reached: connection refused
     #[test]
     fn the_leader_of_the_highest_term_counts() {
         let old = LEADER
-            .replace("\"7\"", "\"6\"")
-            .replace("\"raftNode\":\"n1\"", "\"raftNode\":\"n2\"");
+            .replace(r#""term":7"#, r#""term":6"#)
+            .replace(r#""name":"n1""#, r#""name":"n2""#);
         let nodes = [node("h:3", &old), node("h:2", LEADER)];
-        assert_eq!(leader(&nodes).map(|l| &*l.node), Some("n1"));
-        assert_eq!(leader(&nodes[..1]).map(|l| &*l.node), Some("n2"));
+        assert_eq!(leader(&nodes).map(|l| &*l.name), Some("n1"));
+        assert_eq!(leader(&nodes[..1]).map(|l| &*l.name), Some("n2"));
         assert!(leader(&[node("h:1", FOLLOWER)]).is_none());
     }
 
     #[test]
     fn runtime_info_of_another_broker_is_no_figures() {
-        assert_eq!(figures(br#"{"table":{"putTps":"0 0 0"}}"#), None);
-        assert_eq!(figures(b"[]"), None);
+        assert!(decode(br#"{"table":{"putTps":"0 0 0"}}"#).is_err());
+        assert!(decode(b"[]").is_err());
     }
 }
