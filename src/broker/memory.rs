@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use futures_util::FutureExt;
+use procfs::{Current, Meminfo};
 use quorumlog_raft::Role;
 
 use super::node::Node;
@@ -10,19 +11,8 @@ use crate::cluster::Freshness;
 use crate::store::GroupConfig;
 
 /// The machine's memory, bytes; 0 when it cannot be told.
-static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(|| {
-    let info = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    memory_bytes(&info).unwrap_or(0)
-});
-
-/// The total of a `/proc/meminfo`.
-fn memory_bytes(info: &str) -> Option<u64> {
-    let total = info
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kib: u64 = total.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    kib.checked_mul(1024)
-}
+static MEMORY_BYTES: LazyLock<u64> =
+    LazyLock::new(|| Meminfo::current().map_or(0, |info| info.mem_total));
 
 impl Node {
     /// Bytes at the end of the log that count as being in memory.
@@ -75,16 +65,6 @@ mod tests {
 
     #[test]
     fn the_memory_is_read_from_the_kernels_table() {
-        let info = "MemFree:  12 kB\nMemTotal:       24689620 kB\nMemAvailable: 7 kB\n";
-        assert_eq!(memory_bytes(info), Some(24_689_620 * 1024));
-        for unreadable in [
-            "",
-            "MemTotal: x kB",
-            "MemTotal: 99999999999999999999 kB",
-            "MemTotal: 7",
-        ] {
-            assert_eq!(memory_bytes(unreadable), None, "{unreadable}");
-        }
         assert!(*MEMORY_BYTES > 64 * 1024 * 1024);
     }
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
+use procfs::process::{LimitValue, Process};
 use quorumlog_raft::log::identity_of;
 
 use super::client::group_report;
@@ -284,15 +285,11 @@ fn clocks(times: &[i64], is_synchronised: Option<bool>) -> Finding {
 /// The hard limit, to which a node raises its own.
 fn open_files(group: Option<&GroupReport>) -> Finding {
     let of_node = || {
-        let limits =
-            std::fs::read_to_string(format!("/proc/{}/limits", group?.own()?.process)).ok()?;
-        limits
-            .split_once("Max open files")?
-            .1
-            .split_whitespace()
-            .nth(1)?
-            .parse()
-            .ok()
+        let process = Process::new(group?.own()?.process.cast_signed()).ok()?;
+        match process.limits().ok()?.max_open_files.hard_limit {
+            LimitValue::Value(limit) => Some(limit),
+            LimitValue::Unlimited => Some(u64::MAX),
+        }
     };
     let own = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
     let limit = of_node().or(own).unwrap_or(u64::MAX);

@@ -1,5 +1,7 @@
 //! CPU time and memory of processes, from /proc.
 
+use procfs::ProcResult;
+use procfs::process::Process;
 use serde::Serialize;
 
 /// What a process has used so far.
@@ -20,36 +22,20 @@ pub(super) struct Usage {
 
 /// Samples all of the processes; one that is gone is an error that names it.
 pub(super) fn sample(pids: &[u32]) -> Result<Vec<Sample>, String> {
-    pids.iter().map(|pid| one(*pid)).collect()
+    let sample = |&pid: &u32| {
+        sample_one(pid).map_err(|error| format!("cannot read process {pid} (--pids): {error}"))
+    };
+    pids.iter().map(sample).collect()
 }
 
-fn one(pid: u32) -> Result<Sample, String> {
-    let read = |name: &str| {
-        std::fs::read_to_string(format!("/proc/{pid}/{name}"))
-            .map_err(|error| format!("process {pid} (--pids) cannot be looked at: {error}"))
-    };
-    let odd = |what: &str| format!("/proc/{pid}/{what} is not as expected");
-    let ticks = cpu_ticks(&read("stat")?).ok_or_else(|| odd("stat"))?;
-    let rss_kib = rss_kib(&read("status")?).ok_or_else(|| odd("status"))?;
+fn sample_one(pid: u32) -> ProcResult<Sample> {
+    let process = Process::new(pid.cast_signed())?;
+    let stat = process.stat()?;
     Ok(Sample {
         pid,
-        cpu_us: ticks * 1_000_000 / rustix::param::clock_ticks_per_second().max(1),
-        rss_bytes: rss_kib * 1024,
+        cpu_us: (stat.utime + stat.stime) * 1_000_000 / procfs::ticks_per_second(),
+        rss_bytes: process.status()?.vmrss.unwrap_or(0) * 1024,
     })
-}
-
-/// User and system ticks in a `/proc/PID/stat` line. The name in brackets may hold blanks and brackets.
-fn cpu_ticks(stat: &str) -> Option<u64> {
-    let behind_name = &stat[stat.rfind(')')? + 1..];
-    let mut fields = behind_name.split_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(user + system)
-}
-
-fn rss_kib(status: &str) -> Option<u64> {
-    let line = status.lines().find(|l| l.starts_with("VmRSS:"))?;
-    line.split_whitespace().nth(1)?.parse().ok()
 }
 
 /// Usage between two samples of the same processes, per message.
@@ -72,19 +58,6 @@ fn per_message(cpu_us: u64, messages: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn ticks_are_found_behind_a_name_with_blanks_and_brackets() {
-        let stat = "42 (a b) c) S 1 2 3 4 5 6 7 8 9 10 100 23 0 0 20 0 1 0 5 6 7";
-        assert_eq!(cpu_ticks(stat), Some(123));
-        assert_eq!(cpu_ticks("42 (x"), None);
-    }
-
-    #[test]
-    fn resident_memory_is_read_in_kib() {
-        assert_eq!(rss_kib("Name:\tx\nVmRSS:\t    2048 kB\n"), Some(2048));
-        assert_eq!(rss_kib("Name:\tx\n"), None);
-    }
 
     #[test]
     fn this_process_can_be_sampled_and_a_missing_one_is_named() {
