@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::CliError;
 use crate::broker::health::GroupReport;
-use crate::broker::naming::FRONT;
 use crate::broker::report;
 use crate::client::{ClientError, Connection, Connector, Request, split_addresses};
 use crate::protocol::codes::request as code;
+use crate::protocol::names::FRONT;
 
 /// Where `quorumlog cluster` has its name servers.
 const NAMESRV: &str = "127.0.0.1:9876;127.0.0.1:9877;127.0.0.1:9878";

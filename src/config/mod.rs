@@ -192,10 +192,7 @@ impl Config {
     fn read(text: &str, file: &str, owner_of: OwnerOf<'_>) -> Result<Config, ConfigError> {
         let mut warnings = Vec::new();
         let source = Source::parse(text, file, &mut warnings)?;
-        let broker_name = match (source.name("brokerName")?, source.name("dLegerGroup")?) {
-            (Some(name), _) | (None, Some(name)) => name,
-            (None, None) => "broker-a".to_string(),
-        };
+        let broker_name = source.broker_name()?;
         let (broker_host, broker_ip) = network::broker_host(&source, &mut warnings)?;
         let is_controlled = source.flag("enableControllerMode", false)?;
         let is_voted = is_controlled || source.flag("enableDLegerCommitLog", false)?;

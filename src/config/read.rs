@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::ConfigError;
 use super::keys::is_read;
 use super::properties::{self, Property};
+use crate::protocol::names::FRONT;
 
 /// The properties of one file, the last of each name.
 pub(super) struct Source<'a> {
@@ -139,6 +140,27 @@ impl<'a> Source<'a> {
 
     pub fn flag(&self, key: &str, default: bool) -> Result<bool, ConfigError> {
         Ok(self.boolean(key)?.unwrap_or(default))
+    }
+
+    /// Returns `brokerName`, which defaults to `dLegerGroup` and then to `broker-a`.
+    ///
+    /// # Errors
+    ///
+    /// Rejects an invalid name, and a name that name servers would mistake for a write front.
+    pub fn broker_name(&self) -> Result<String, ConfigError> {
+        let (key, name) = match (self.name("brokerName")?, self.name("dLegerGroup")?) {
+            (Some(name), _) => ("brokerName", name),
+            (None, Some(name)) => ("dLegerGroup", name),
+            (None, None) => return Ok("broker-a".to_string()),
+        };
+        if name.contains(FRONT) {
+            return Err(self.error(
+                key,
+                &format!("{key}={name} contains '{FRONT}', which is reserved for write fronts"),
+                &format!("Set a brokerName without '{FRONT}'"),
+            ));
+        }
+        Ok(name)
     }
 
     /// A name that may stand in routes, file names and log lines.

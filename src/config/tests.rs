@@ -26,6 +26,15 @@ fn group_with(key: &str, line: &str) -> String {
 }
 
 #[test]
+fn a_broker_name_that_looks_like_a_write_front_is_rejected() {
+    let reserved = "shop-front-a contains '-front-', which is reserved for write fronts";
+    assert!(error(SINGLE, "brokerName=shop-front-a").contains(reserved));
+    let group = group_with("dLegerGroup", "dLegerGroup=shop-front-a");
+    assert!(error(&group, "").contains(reserved));
+    assert!(Config::parse(&format!("{group}\nbrokerName=shop-front"), "b.conf").is_ok());
+}
+
+#[test]
 fn the_defaults_are_those_of_the_documentation() {
     let config = Config::parse(SINGLE, "b.conf").unwrap();
     assert_eq!(config.cluster, "DefaultCluster");

@@ -22,6 +22,8 @@ pub const SCHEDULE_TOPIC: &str = "SCHEDULE_TOPIC_XXXX";
 pub const TIMER_TOPIC: &str = "rmq_sys_wheel_timer";
 /// Where delayed messages stay whose topic was deleted before they were due.
 pub const DELETED_BEFORE_DELIVERY: &str = "rmq_sys_TOPIC_DELETED_BEFORE_DELIVERY";
+/// Separates the broker name from the node name in the name of a write front: `broker-a-front-n0`.
+pub const FRONT: &str = "-front-";
 pub const TRACE_TOPIC: &str = "RMQ_SYS_TRACE_TOPIC";
 pub const TRANSACTION_HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
 pub const TRANSACTION_OP_TOPIC: &str = "RMQ_SYS_TRANS_OP_HALF_TOPIC";

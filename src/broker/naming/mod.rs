@@ -16,7 +16,7 @@ use serde_json::json;
 pub use self::queues::read_queues;
 pub use self::registration::{BrokerName, Registration, registration};
 pub use self::registry::{ALL_TOPICS, Registrant, Registry};
-pub use self::route::{FRONT, front_node};
+pub use self::route::front_node;
 use self::route::{RouteInputs, TopicRoute};
 use super::housekeeping::node_info;
 use super::node::Node;

@@ -6,8 +6,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::SILENT_AFTER;
-use super::route::{FRONT, PERM_WRITE};
+use super::route::PERM_WRITE;
 use crate::protocol::body::{RegisteredTopic, RegisteredTopics, RouteBroker};
+use crate::protocol::names::FRONT;
 
 /// As RocketMQ's: a broker that has not registered for so long is gone. One whose connection ends is gone at once.
 const EXPIRES_AFTER: Duration = Duration::from_secs(120);

@@ -11,14 +11,12 @@ use quorumlog_raft::{NodeId, View};
 
 use crate::config::Config;
 use crate::protocol::body::RouteBroker;
-use crate::protocol::names;
+use crate::protocol::names::{self, FRONT};
 use crate::store::{NodeInfo, TopicConfig};
 
 const PERM_READ: u32 = 4;
 pub const PERM_WRITE: u32 = 2;
 const PERM_INHERIT: u32 = 1;
-/// Stands between the group's broker name and the node's in the name of a write front.
-pub const FRONT: &str = "-front-";
 /// The address that producers send to, and consumers pull from.
 const LEADER_ID: u64 = 0;
 
