@@ -16,7 +16,7 @@ use openraft::vote::{RaftLeaderId, RaftVote as _};
 use tokio::task::JoinSet;
 
 use super::config::{GroupConfig, StartError};
-use super::lost_data_rules::Others;
+use super::membership::lost_data_rules::Others;
 use crate::env::{Env, WriterMode};
 use crate::log::{Directory, Log};
 use crate::peer::{self, ConfigChecksum, Identity, Inbound, Links, PeerStatus};

@@ -17,10 +17,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::before_start;
-use super::disk_space::DiskSpace;
-use super::handover::Handover;
-use super::install::Install;
-use super::lost_data::LostDataGuard;
+use super::gate::disk_space::DiskSpace;
+use super::maintenance::install::Install;
+use super::membership::lost_data::LostDataGuard;
+use super::promotion::handover::Handover;
 use super::view::LeaderCommitIndex;
 use crate::log::{Log, Vote};
 use crate::peer::{ConfigChecksum, Inbound, LaterEpoch, PeerStatus, SnapshotPart};

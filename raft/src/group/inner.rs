@@ -10,12 +10,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::config::GroupConfig;
-use super::disk_space::DiskSpace;
-use super::gate::{self, GateInput, LastOpen};
-use super::handover::Handover;
-use super::install::Install;
-use super::proposal::Budget;
-use super::quorum::Quorum;
+use super::gate::admission::{self, GateInput, LastOpen};
+use super::gate::disk_space::DiskSpace;
+use super::gate::proposal::Budget;
+use super::gate::quorum::Quorum;
+use super::maintenance::install::Install;
+use super::promotion::handover::Handover;
 use super::status;
 use super::view::{self, RoleState};
 use crate::env::Env;
@@ -80,7 +80,7 @@ impl Inner {
         if sabotage::on(Sabotage::WriteWithoutLease) {
             input.alone = true; // I-11: without a majority a write is refused, at once.
         }
-        gate::lead(&input)?;
+        admission::lead(&input)?;
         if self.handover.as_deref().is_some_and(Handover::holds_writes) {
             return Err(Refusal::NotReady);
         }

@@ -3,29 +3,18 @@
 //! The only door of this crate for the broker. Leaves files to `log`, connections to `peer`.
 
 mod before_start;
-mod bootstrap;
 mod config;
-mod disk_space;
 mod gate;
-mod handover;
 mod inbound;
 mod inner;
-mod install;
 mod learners;
-mod lost_data;
-mod lost_data_rules;
-mod only_vote;
-mod only_vote_rules;
-mod proposal;
-mod purge;
-mod quorum;
-mod repair;
-mod scrub;
+mod maintenance;
+mod membership;
+mod promotion;
 mod start;
 mod status;
 mod view;
 mod voters;
-mod watchdog;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -40,13 +29,15 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 pub use self::config::{GroupConfig, StartError, Timers};
+use self::gate::{admission, proposal};
+pub use self::gate::proposal::{Done, MAX_PAYLOAD_BYTES, Proposal, ProposeError};
+use self::gate::quorum::Quorum;
 use self::inner::Inner;
-pub use self::proposal::{Done, MAX_PAYLOAD_BYTES, Proposal, ProposeError};
-use self::quorum::Quorum;
+use self::maintenance::watchdog;
+pub use self::maintenance::watchdog::OnFatal;
 use self::start::MakeMachine;
 use self::view::RoleState;
 pub use self::voters::VoterError;
-pub use self::watchdog::OnFatal;
 use crate::env::{DEAD_AFTER, Env};
 pub use crate::log::FlushMode;
 use crate::log::LogReader;
@@ -205,7 +196,7 @@ impl Group {
         if sabotage::on(Sabotage::ReadWithoutLease) {
             input.alone = true; // I-8: another node may lead, and know more.
         }
-        gate::read(&input)
+        admission::read(&input)
     }
 
     /// Hands one entry to Raft. Passes the gate first. Returns as soon as Raft has queued it; proposals of

@@ -10,19 +10,23 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::config::{GroupConfig, StartError};
-use super::disk_space::DiskSpace;
-use super::gate::LastOpen;
-use super::handover::Handover;
+use super::gate::admission::LastOpen;
+use super::gate::disk_space::DiskSpace;
+use super::gate::proposal::Budget;
 use super::inbound::{LeaderContact, RaftInbound};
 use super::inner::Inner;
-use super::install::Install;
-use super::lost_data::LostDataGuard;
-use super::proposal::Budget;
-use super::repair::{self, Starting};
-use super::watchdog::{self, OnFatal};
-use super::{bootstrap, only_vote, purge, scrub, view};
+use super::maintenance::install::Install;
+use super::maintenance::repair::{self, Starting};
+use super::maintenance::watchdog::{self, OnFatal};
+use super::maintenance::{purge, scrub};
+use super::membership::bootstrap;
+use super::membership::lost_data::LostDataGuard;
+use super::promotion::handover::Handover;
+use super::promotion::sole_voter;
+use super::view;
 use crate::env::{Env, PeerListener, WriterMode, random};
-use crate::log::{Log, LogReader, OpenError, Options, Vote, lost_vote};
+use crate::log::lost_vote;
+use crate::log::{Log, LogReader, OpenError, Options, Vote};
 use crate::peer::{self, CatchUp, ConfigChecksum, Identity, LaterEpoch, Links, Network};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::{LogStore, Machine, RaftNode};
@@ -58,9 +62,9 @@ pub(super) async fn start(
     accept_empty_directory(&config, &log).await?;
     let tag = ConfigChecksum::of(&config.peers, &config.alike);
     if config.grows {
-        only_vote::share(&config, &log, &us, &env).await?;
+        sole_voter::share(&config, &log, &us, &env).await?;
     }
-    let compared = only_vote::settle(&mut config, &log, &us, &env).await?;
+    let compared = sole_voter::settle(&mut config, &log, &us, &env).await?;
     // It may have come out as a learner.
     let raft_config = raft_config(&config)?;
     let machine = make_machine(make, log.reader(), &env).await?;

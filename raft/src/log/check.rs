@@ -5,15 +5,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::header::{self, Header};
-use super::identity::{self, Identity};
-use super::patch::{Extent, Proven};
-use super::queue::{Job, Mend};
-use super::segment::Segment;
-use super::suspects::{Damage, Suspects};
-use super::table::Table;
-use super::unopened::Directory;
-use super::{Log, NODE_ID, PURGED, VOTE, entries, lock, slots};
+use super::format::header::{self, Header};
+use super::format::identity::{self, Identity};
+use super::format::segment::Segment;
+use super::format::slots;
+use super::format::table::Table;
+use super::read::entries;
+use super::repair::damaged_segments::{Damage, Suspects};
+use super::repair::patch::{Extent, Proven};
+use super::repair::raw_directory::Directory;
+use super::shared::queue::{Job, Mend};
+use super::{Log, NODE_ID, PURGED, VOTE, lock};
 use crate::types::Position;
 
 /// A segment of an open log, as it was at some moment.

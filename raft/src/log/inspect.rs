@@ -7,17 +7,17 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::codec::{FRAME_BYTES, FrameError, Kind, Record, group_tag};
-use super::header::{self, HEADER_BYTES, Header, HeaderError, Mark};
-use super::identity::{self, Identity};
-use super::lost_vote::lost_vote;
-use super::purged::{Purged, PurgedFile};
-use super::recovery::{Decision, Stop, beginning, decide};
-use super::scan::{Scanner, Step};
-use super::segment;
-use super::segments_at_start::{count_purged, is_beginning};
-use super::table::Table;
-use super::vote::{Vote, VoteFile};
+use super::format::codec::{FRAME_BYTES, FrameError, Kind, Record, group_tag};
+use super::format::header::{self, HEADER_BYTES, Header, HeaderError, Mark};
+use super::format::identity::{self, Identity};
+use super::format::purged::{Purged, PurgedFile};
+use super::format::scan::{Scanner, Step};
+use super::format::segment;
+use super::format::table::Table;
+use super::format::vote::{Vote, VoteFile};
+use super::recovery::lost_vote::lost_vote;
+use super::recovery::segments::{count_purged, is_beginning};
+use super::recovery::tail::{Decision, Stop, beginning, decide};
 use super::{LOG, NODE_ID, OpenError, PURGED, VOTE};
 use crate::env::Files;
 use crate::types::{EntryId, Position};

@@ -3,56 +3,20 @@
 //! Owns every byte below the data directory's `log/`, `vote`, `node.id`, `unfilled` and `LOCK`. Knows nothing of peers
 //! or of openraft.
 
-mod cache;
 mod check;
-pub(crate) mod codec;
-mod cut;
-mod entries;
-mod header;
-mod identity;
+pub(crate) mod format;
 pub mod inspect;
-mod lost_vote;
 mod open;
-mod open_files;
-mod patch;
-mod purged;
-mod queue;
-mod reader;
+mod read;
 mod recovery;
-mod resync_marker;
-mod run;
-mod scan;
-mod segment;
-mod segments_at_start;
-mod slots;
+mod repair;
+mod shared;
 pub(crate) mod snapshot;
-mod state;
-mod suspects;
-mod table;
-mod unopened;
-mod vote;
+mod tail_copy;
 mod writer;
 
 #[cfg(test)]
-mod crash_tests;
-#[cfg(test)]
-mod cut_tests;
-#[cfg(test)]
-mod damage_tests;
-#[cfg(test)]
-mod log_tests;
-#[cfg(test)]
-mod open_files_tests;
-#[cfg(test)]
-mod repair_tests;
-#[cfg(test)]
-mod segments_at_start_tests;
-#[cfg(test)]
-mod snapshot_tests;
-#[cfg(test)]
-pub(crate) mod testing;
-#[cfg(test)]
-mod thread_tests;
+pub(crate) mod tests;
 
 use std::io;
 use std::ops::Range;
@@ -63,22 +27,24 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
+pub use self::format::header::Mark;
+pub use self::format::identity::{Identity, identity_of};
+pub use self::format::purged::Purged;
+pub use self::format::vote::{Vote, vote_of};
+pub use self::read::reader::{LogReader, ScannedEntry};
+pub(crate) use self::recovery::lost_vote::lost_vote;
+pub(crate) use self::repair::patch::{Checked, Extent, Patch, Proven};
+pub(crate) use self::repair::raw_directory::{Directory, Locked};
+pub(crate) use self::shared::state::NewEntry;
 pub(crate) use check::Held;
-pub use header::Mark;
-pub use identity::{Identity, identity_of};
-pub(crate) use lost_vote::lost_vote;
-pub(crate) use patch::{Checked, Extent, Patch, Proven};
-pub use purged::Purged;
-pub use reader::{LogReader, ScannedEntry};
-pub(crate) use state::NewEntry;
-pub(crate) use unopened::{Directory, Locked};
-pub use vote::{Vote, vote_of};
 
+use self::format::codec::{self, Record};
+use self::format::resync_marker;
+use self::read::entries;
+use self::shared::queue::{Done, Job, Queue};
+use self::shared::state::State;
 use crate::env::{Env, Files, WriterMode};
 use crate::types::{EntryId, Members, NodeId, Position};
-use codec::Record;
-use queue::{Done, Job, Queue};
-use state::State;
 
 const LOCK: &str = "LOCK";
 const LOG: &str = "log";
@@ -209,7 +175,7 @@ pub(crate) struct Shared {
     needs_resync: AtomicBool,
     /// There was no space to make the next segment in advance.
     next_segment_missing: AtomicBool,
-    suspects: suspects::Suspects,
+    suspects: repair::damaged_segments::Suspects,
     fatal: watch::Sender<Option<String>>,
 }
 
@@ -355,7 +321,7 @@ impl Log {
     pub async fn copy_tail(&self, keep: Option<u64>) -> io::Result<Option<PathBuf>> {
         self.barrier().await?;
         let shared = self.shared.clone();
-        self.blocking(move || cut::copy(&shared, keep)).await
+        self.blocking(move || tail_copy::copy(&shared, keep)).await
     }
 
     /// The newest membership in the log, or in its snapshot. Each begins a segment.

@@ -8,20 +8,21 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
 
-use super::cache::Cache;
-use super::codec::group_tag;
-use super::identity::{self, Identity};
-use super::open_files::OpenFiles;
-use super::purged::{Purged, PurgedFile};
-use super::queue::Queue;
-use super::resync_marker;
-use super::segment;
-use super::segments_at_start::{Segments, drop_purged, find};
-use super::state::State;
-use super::vote::{Vote, VoteFile};
+use super::format::codec::group_tag;
+use super::format::identity::{self, Identity};
+use super::format::purged::{Purged, PurgedFile};
+use super::format::resync_marker;
+use super::format::segment;
+use super::format::vote::{Vote, VoteFile};
+use super::recovery::segments::{Segments, drop_purged, find};
+use super::shared::cache::Cache;
+use super::shared::open_files::OpenFiles;
+use super::shared::queue::Queue;
+use super::shared::state::State;
+use super::writer::run;
 use super::writer::{Start, Writer};
 use super::{
-    LOCK, LOG, Log, MAX_SEGMENT, NODE_ID, OpenError, Options, PURGED, Shared, UNFILLED, VOTE, run,
+    LOCK, LOG, Log, MAX_SEGMENT, NODE_ID, OpenError, Options, PURGED, Shared, UNFILLED, VOTE,
 };
 use crate::env::{DirLock, Env, Files};
 use crate::sabotage::{self, Sabotage};

@@ -7,36 +7,23 @@
 //! and `network` ask, `listener` and `session` answer through `inbound`;
 //! `peer_status` what a node says of itself, `lease_grant` and `matched` what its answers are worth to its leader.
 
-mod append_stream;
-mod catch_up;
-mod codec;
-mod conn;
-mod frame;
-mod handshake;
-mod inbound;
-mod lease_grant;
-mod link;
-mod links;
-mod listener;
-mod matched;
-mod network;
-mod peer_status;
-mod session;
-mod writer;
+mod client;
+mod server;
+mod wire;
 
-pub(crate) use catch_up::CatchUp;
-pub(crate) use codec::SnapshotPart;
-pub(crate) use conn::RequestError;
-pub use frame::CALL_BYTES_MAX;
-pub(crate) use handshake::Identity;
-pub(crate) use inbound::Inbound;
-pub(crate) use lease_grant::LeaseGrant;
-pub use link::CALLS_PER_LINK;
-pub(crate) use link::Link;
-pub(crate) use links::Links;
-pub(crate) use listener::serve;
-pub(crate) use network::{LaterEpoch, Network};
-pub(crate) use peer_status::{ConfigChecksum, PeerStatus};
+pub(crate) use self::client::catch_up::CatchUp;
+pub(crate) use self::client::conn::RequestError;
+pub(crate) use self::client::lease_grant::LeaseGrant;
+pub use self::client::link::CALLS_PER_LINK;
+pub(crate) use self::client::link::Link;
+pub(crate) use self::client::links::Links;
+pub(crate) use self::client::network::{LaterEpoch, Network};
+pub(crate) use self::server::inbound::Inbound;
+pub(crate) use self::server::listener::serve;
+pub(crate) use self::wire::codec::SnapshotPart;
+pub use self::wire::frame::CALL_BYTES_MAX;
+pub(crate) use self::wire::handshake::Identity;
+pub(crate) use self::wire::peer_status::{ConfigChecksum, PeerStatus};
 
 #[cfg(test)]
 mod tests;

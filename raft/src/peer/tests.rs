@@ -21,7 +21,7 @@ use tokio::io::DuplexStream;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::network::Network;
+use super::client::network::Network;
 use super::*;
 use crate::begin::begin;
 use crate::env::{Net, PeerListener, PeerStream};
@@ -213,7 +213,8 @@ async fn pair() -> Pair {
     let server = tokio::spawn(serve(listener, identity(2), links(2), inbound));
     let links = links(1);
     links.get(2).unwrap().connected().await.unwrap();
-    let log = crate::log::testing::open(&crate::env::faulty::FaultyFiles::new(1), 1000).unwrap();
+    let log =
+        crate::log::tests::support::open(&crate::env::faulty::FaultyFiles::new(1), 1000).unwrap();
     let saved_term = Arc::new(AtomicU64::new(1));
     let term = saved_term.clone();
     Pair {

@@ -19,7 +19,7 @@ use super::entry::{
 };
 use super::machine::AppliedAt;
 use crate::checksum::Checksummed;
-use crate::log::codec::{Kind, Record, decode_members, encode_members};
+use crate::log::format::codec::{Kind, Record, decode_members, encode_members};
 use crate::log::{Log, NewEntry, Vote};
 use crate::sabotage::{self, Sabotage};
 

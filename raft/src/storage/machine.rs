@@ -20,7 +20,7 @@ use super::entry::{
     raft_log_id,
 };
 use crate::log::Log;
-use crate::log::codec::{FRAME_BYTES, encode_members, framed};
+use crate::log::format::codec::{FRAME_BYTES, encode_members, framed};
 use crate::sabotage::{self, Sabotage};
 use crate::types::{AppliedMark, Committed, EntryId, NodeId, Peer, Position, StateMachine};
 

@@ -16,4 +16,4 @@ pub(crate) use reply::Reply;
 pub(crate) type RaftNode = openraft::Raft<entry::TypeConfig, Machine>;
 
 #[cfg(test)]
-mod suite_tests;
+mod tests;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use crate::env::LogFile;
-use crate::log::header::{self, Mark};
-use crate::log::segment::Segment;
+use crate::log::format::header::{self, Mark};
+use crate::log::format::segment::Segment;
 use crate::types::{EntryId, Position};
 
 /// The segment that is written to.

@@ -7,8 +7,8 @@ use std::thread::{Builder, JoinHandle};
 use super::Writer;
 use crate::env::WriterMode;
 use crate::log::PURGED;
-use crate::log::purged::Purged;
-use crate::log::segment::{self, Segment};
+use crate::log::format::purged::Purged;
+use crate::log::format::segment::{self, Segment};
 
 impl Writer {
     /// `emptied`: no segment is left, and the log goes on in this generation.

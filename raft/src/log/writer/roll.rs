@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 use super::active::Active;
 use super::{Writer, wait};
 use crate::env::{LogFile, WriterMode, is_full};
-use crate::log::header::Mark;
+use crate::log::format::header::Mark;
+use crate::log::format::segment::{self, Segment};
 use crate::log::lock;
-use crate::log::queue::Sealed;
-use crate::log::segment::{self, Segment};
+use crate::log::shared::queue::Sealed;
 
 impl Writer {
     /// Seals the full segment and begins the next one. Waits for the disk three times; each wait must be over before the

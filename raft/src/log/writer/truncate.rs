@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use super::Writer;
 use super::active::Active;
-use crate::log::header;
+use crate::log::format::header;
+use crate::log::format::segment::{self, Segment};
 use crate::log::lock;
-use crate::log::segment::{self, Segment};
 use crate::types::{EntryId, Position};
 
 impl Writer {

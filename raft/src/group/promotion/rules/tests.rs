@@ -1,0 +1,139 @@
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::types::first_term_of;
+
+fn id(term: u64, index: u64) -> Option<EntryId> {
+    Some(EntryId { term, index })
+}
+
+fn said(voted: (u64, NodeId), last: Option<EntryId>) -> Option<PeerStatus> {
+    Some(PeerStatus {
+        incarnation: 1,
+        needs_resync: false,
+        voted: Some(voted),
+        last,
+        leads: None,
+        disk_percent: 0,
+        accepts: None,
+        config: ConfigChecksum::of(&BTreeMap::new(), &[]),
+    })
+}
+
+#[test]
+fn the_vote_is_used_only_where_nobody_else_got_it() {
+    let second = first_term_of(1);
+    // The log of node 1 ends with 5/90.
+    type Said = (NodeId, Option<PeerStatus>);
+    let table: [(&[Said], Step); 10] = [
+        (&[(2, said((second, 1), id(5, 90)))], Step::Lead),
+        (&[], Step::Lead),
+        (&[(2, None)], Step::Wait(vec![2])),
+        (&[(2, said((5, 1), id(5, 90)))], Step::Lead),
+        (
+            &[(2, said((5, 1), id(5, 80))), (3, None)],
+            Step::Wait(vec![3]),
+        ),
+        // What others have more may have been acknowledged.
+        (&[(2, said((5, 1), id(5, 91))), (3, None)], Step::Fetch(2)),
+        (
+            &[(2, said((5, 1), id(5, 91))), (3, said((5, 1), id(5, 92)))],
+            Step::Fetch(3),
+        ),
+        (&[(2, said((second, 2), id(second, 70)))], Step::Follow(2)),
+        // Whoever has entries of the new epoch will do.
+        (
+            &[(2, None), (3, said((second, 2), id(second, 70)))],
+            Step::Follow(3),
+        ),
+        (
+            &[(2, None), (3, said((second, 2), id(5, 95)))],
+            Step::Find(2),
+        ),
+    ];
+    for (others, expected) in table {
+        let others = others.iter().copied().collect();
+        assert_eq!(next_step(1, id(5, 90), &others), expected, "{others:?}");
+    }
+}
+
+#[test]
+fn a_log_is_compared_with_the_masters_rather_than_a_slaves() {
+    let second = first_term_of(1);
+    for master in [2, 3] {
+        let both = said((second, master), id(second, 70));
+        let others = Others::from([(2, both), (3, both)]);
+        assert_eq!(next_step(1, id(5, 90), &others), Step::Follow(master));
+    }
+}
+
+#[test]
+fn a_vote_that_was_given_to_a_successor_is_gone() {
+    let second = first_term_of(1);
+    for (voters, (term, voted_for), expected) in [
+        (vec![1], (5, 1), true),
+        (vec![1], (second, 1), true),
+        (vec![1], (second, 2), false),
+        (vec![2], (5, 2), false),
+        (vec![1, 2, 3], (5, 1), false),
+    ] {
+        let members = Members {
+            voters: vec![voters],
+            ..Members::default()
+        };
+        let vote = Some(Vote {
+            term,
+            voted_for,
+            committed: false,
+        });
+        assert_eq!(
+            has_only_vote(1, &members, vote, id(5, 90)),
+            expected,
+            "{members:?} {vote:?}"
+        );
+    }
+}
+
+#[test]
+fn the_vote_is_shared_only_with_nodes_that_have_the_beginning_of_this_log() {
+    use CannotGrow::*;
+    let (term, later) = (first_term_of(1), first_term_of(2));
+    let (slave, empty) = (said((term, 1), id(term, 80)), said((0, 0), None));
+    let unfilled = slave.map(|said| PeerStatus {
+        needs_resync: true,
+        ..said
+    });
+    let config = ConfigChecksum::of(&BTreeMap::from([(2, String::new())]), &[]);
+    let with_old_keys = slave.map(|said| PeerStatus { config, ..said });
+    // The master's slave, and what nodes 2 and 3 say.
+    for (known, second, third, expected) in [
+        (2, slave, empty, Ok(())),
+        (4, slave, empty, Err(LeftOut(4))),
+        (2, slave, None, Err(Absent(3))),
+        (2, with_old_keys, empty, Err(Absent(2))),
+        (2, slave, slave, Err(Stranger(3))),
+        (2, said((term, 1), id(term, 91)), empty, Err(Differs(2))),
+        (2, said((5, 2), id(5, 80)), empty, Err(Differs(2))),
+        (2, said((later, 2), id(term, 80)), empty, Err(Differs(2))),
+        (2, unfilled, empty, Err(TooFewCopies)),
+        (2, empty, empty, Err(TooFewCopies)),
+    ] {
+        let others = Others::from([(2, second), (3, third)]);
+        let config = ConfigChecksum::of(&BTreeMap::new(), &[]);
+        assert_eq!(
+            may_grow(id(term, 90), &[known].into(), &others, config),
+            expected,
+            "{others:?}"
+        );
+    }
+}
+
+#[test]
+fn no_two_nodes_begin_the_same_epoch() {
+    for epoch in 0..40 {
+        let next: Vec<u64> = (1..=16).map(|node| next_epoch(epoch, node)).collect();
+        assert!(next.iter().all(|next| *next > epoch && *next <= epoch + 16));
+        assert_eq!(BTreeSet::from_iter(next).len(), 16);
+    }
+}

@@ -1,0 +1,117 @@
+//! `node.id`: which node of which group a data directory belongs to. Two copies, each in a block of its own.
+
+use std::path::Path;
+
+use bytes::BytesMut;
+
+use super::codec::{u32_at, u64_at};
+use super::slots::BLOCK;
+use crate::env::{Env, Files};
+use crate::log::OpenError;
+use crate::types::{NodeId, NodeName};
+
+/// The format of the data directory.
+pub const FORMAT: u32 = 2;
+const MAGIC: &[u8; 8] = b"QLNODEID";
+const FIXED: usize = 28;
+const MAX_NAME: usize = 255;
+
+/// Who a data directory belongs to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Identity {
+    pub group: String,
+    pub node: NodeId,
+}
+
+impl std::fmt::Display for Identity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "node {} of group {}", NodeName(self.node), self.group)
+    }
+}
+
+/// The node whose data lies in a directory, if it has been used.
+pub fn identity_of(dir: &Path) -> Option<Identity> {
+    read(&*Env::real().files, &dir.join(crate::log::NODE_ID)).ok()?
+}
+
+/// Reads the file. `Ok(None)`: there is none.
+pub(crate) fn read(files: &dyn Files, path: &Path) -> Result<Option<Identity>, OpenError> {
+    let io = |source| OpenError::io(path, source);
+    if !files.exists(path).map_err(io)? {
+        return Ok(None);
+    }
+    match decode(&read_bytes(files, path).map_err(io)?) {
+        Some((FORMAT, identity)) => Ok(Some(identity)),
+        Some((found, _)) => Err(OpenError::Version {
+            path: path.to_path_buf(),
+            found,
+            known: FORMAT,
+        }),
+        None => Err(OpenError::Damaged {
+            path: path.to_path_buf(),
+            offset: 0,
+            entry: "identity".to_string(),
+            durable: 0,
+        }),
+    }
+}
+
+fn read_bytes(files: &dyn Files, path: &Path) -> std::io::Result<BytesMut> {
+    let mut bytes = BytesMut::new();
+    let file = files.open(path, false)?;
+    file.read_at(&mut bytes, BLOCK as usize + FIXED + MAX_NAME, 0)?;
+    Ok(bytes)
+}
+
+/// Format and identity of the first copy that is whole.
+fn decode(bytes: &[u8]) -> Option<(u32, Identity)> {
+    bytes.chunks(BLOCK as usize).find_map(|block| {
+        let len = u32_at(block.get(..FIXED)?, 24) as usize;
+        let copy = block.get(..FIXED + len)?;
+        let is_whole = &copy[..8] == MAGIC && crc32c::crc32c(&copy[12..]) == u32_at(copy, 8);
+        let group = String::from_utf8(copy[FIXED..].to_vec()).ok()?;
+        let node = u64_at(copy, 16);
+        is_whole.then_some((u32_at(copy, 12), Identity { group, node }))
+    })
+}
+
+/// Writes the file again if it is damaged, and says whether it was. That of another node is left as it is.
+pub(crate) fn mend(files: &dyn Files, path: &Path, own: &Identity) -> std::io::Result<bool> {
+    let found = read_bytes(files, path)?;
+    if found == encode(own) || decode(&found).is_some_and(|(_, found)| found != *own) {
+        return Ok(false);
+    }
+    write(files, path, own).map_err(std::io::Error::other)?;
+    Ok(true)
+}
+
+/// Writes the file; it is there as a whole and durable when this returns.
+pub(crate) fn write(files: &dyn Files, path: &Path, identity: &Identity) -> Result<(), OpenError> {
+    let io = |source| OpenError::io(path, source);
+    let bytes = encode(identity);
+    let temporary = path.with_extension("tmp");
+    let file = files.open(&temporary, true).map_err(io)?;
+    file.set_len(0).map_err(io)?;
+    file.write_all_at(&[&bytes], 0).map_err(io)?;
+    file.sync_data().map_err(io)?;
+    files.rename(&temporary, path).map_err(io)?;
+    match path.parent() {
+        Some(dir) => files.sync_dir(dir).map_err(io),
+        None => Ok(()),
+    }
+}
+
+fn encode(identity: &Identity) -> Vec<u8> {
+    let name = identity.group.as_bytes();
+    let mut bytes = vec![0; FIXED];
+    bytes[..8].copy_from_slice(MAGIC);
+    bytes[12..16].copy_from_slice(&FORMAT.to_le_bytes());
+    bytes[16..24].copy_from_slice(&identity.node.to_le_bytes());
+    bytes[24..28].copy_from_slice(&(name.len() as u32).to_le_bytes());
+    bytes.extend_from_slice(name);
+    let crc = crc32c::crc32c(&bytes[12..]);
+    bytes[8..12].copy_from_slice(&crc.to_le_bytes());
+    bytes.resize(BLOCK as usize, 0);
+    bytes.extend_from_within(..FIXED + name.len());
+    bytes
+}

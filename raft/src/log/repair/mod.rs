@@ -1,0 +1,5 @@
+//! Building blocks for repairing damaged entries.
+
+pub(crate) mod damaged_segments;
+pub(crate) mod patch;
+pub(crate) mod raw_directory;

@@ -1,0 +1,75 @@
+//! Copies of what is cut from a log although it was applied, so that people can read it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::BytesMut;
+
+use super::format::purged::{Purged, PurgedFile};
+use super::format::segment::Segment;
+use super::{LOG, NODE_ID, PURGED, Shared, VOTE, lock};
+use crate::env::Files;
+
+const CUT: &str = "cut";
+const COPIED_BYTES: u64 = 1 << 20;
+
+/// Copies the segments that have entries after `keep` into a directory of their own, which `quorumlog log` reads. Its path;
+/// `None` where there are none. Nothing may be appended meanwhile.
+pub(super) fn copy(shared: &Shared, keep: Option<u64>) -> io::Result<Option<PathBuf>> {
+    let (last, end, segments) = {
+        let state = lock(&shared.state);
+        let first = keep.and_then(|keep| state.segment_of_index(keep + 1));
+        let segments: Vec<Arc<Segment>> = state.segments[first.unwrap_or(0)..].to_vec();
+        (state.last, state.end, segments)
+    };
+    let Some(last) = last.filter(|last| Some(last.index) > keep) else {
+        return Ok(None);
+    };
+    let files = &*shared.files;
+    let from = &shared.options.dir;
+    let first = keep.map_or(0, |keep| keep + 1);
+    let name = format!("{}-{first}-{}", last.term, last.index);
+    let to = from.join(CUT).join(name);
+    files.create_dir_all(&to.join(LOG))?;
+    for name in [NODE_ID, VOTE] {
+        copy_file(files, &from.join(name), &to.join(name), u64::MAX)?;
+    }
+    if let Some(first) = segments.first()
+        && let Some(id) = first.header.prev
+    {
+        let end = first.header.first;
+        let (mut purged, _) =
+            PurgedFile::open(files, &to.join(PURGED)).map_err(io::Error::other)?;
+        purged.save(files, &to.join(PURGED), Purged { id, end })?;
+    }
+    for segment in segments {
+        let name = segment.path.file_name().unwrap_or_default();
+        copy_file(
+            files,
+            &segment.path,
+            &to.join(LOG).join(name),
+            segment.offset(end),
+        )?;
+    }
+    files.sync_dir(&to.join(LOG))?;
+    files.sync_dir(&to)?;
+    Ok(Some(to))
+}
+
+/// Copies at most the first `len` bytes.
+fn copy_file(files: &dyn Files, from: &Path, to: &Path, len: u64) -> io::Result<()> {
+    let source = files.open(from, false)?;
+    let copy = files.open(to, true)?;
+    copy.set_len(0)?;
+    let mut at = 0;
+    loop {
+        let mut bytes = BytesMut::new();
+        let count = source.read_at(&mut bytes, COPIED_BYTES.min(len - at) as usize, at)?;
+        if count == 0 {
+            return copy.sync_data();
+        }
+        copy.write_all_at(&[&bytes], at)?;
+        at += count as u64;
+    }
+}

@@ -1,0 +1,12 @@
+//! Tests of the log as a whole.
+
+mod crash;
+mod damage;
+mod open_files;
+mod operations;
+mod repair;
+mod segments;
+mod snapshot;
+pub(crate) mod support;
+mod tail_copy;
+mod thread;

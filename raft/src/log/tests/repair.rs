@@ -1,0 +1,154 @@
+//! Which copies of other nodes are taken for damaged entries, and what an open log mends by itself.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::support::*;
+use crate::env::faulty::FaultyFiles;
+use crate::log::format::header::HEADER_BYTES;
+use crate::log::{Checked, Directory, Extent, NODE_ID, OpenError, Patch, Proven, VOTE};
+
+const BIG: u64 = 8192;
+const HEADER: usize = HEADER_BYTES as usize;
+const FRAMED: usize = 58;
+
+/// A closed log with an entry for each digit, which is its term. All are equally long: only ids tell two logs apart.
+async fn log_of(terms: &str) -> FaultyFiles {
+    let files = FaultyFiles::new(1);
+    let log = open(&files, BIG).expect("opens");
+    for (term, index) in terms.bytes().map(|digit| u64::from(digit - b'0')).zip(0..) {
+        append_all(&log, term, index, &[&format!("{term}{index}")]).await;
+    }
+    log.close().await.expect("closes");
+    files
+}
+
+fn directory(files: &FaultyFiles) -> Directory {
+    Directory::new(Arc::new(files.clone()), Path::new(DIR), "g")
+}
+
+/// Changes bytes under whoever has the file open.
+fn flip(files: &FaultyFiles, path: &Path, range: Range<usize>) {
+    let bytes = files.bytes(path).expect("the file");
+    let flipped: Vec<u8> = bytes[range.clone()].iter().map(|byte| byte ^ 4).collect();
+    let file = crate::env::Files::open(files, path, false).expect("opens");
+    file.write_all_at(&[&flipped], range.start as u64)
+        .expect("written");
+    file.sync_data().expect("synced");
+}
+
+fn proven(extent: &Extent, other: &FaultyFiles) -> Option<Proven> {
+    let Ok(Checked::Damaged(damaged, _)) = extent.check(extent.beginning(), u64::MAX) else {
+        panic!("no damage is found");
+    };
+    let copies = directory(other).copies(damaged.position).ok()?;
+    let mut patch = Patch::new(damaged);
+    extent.extend(&mut patch, copies.into()).expect("read");
+    patch.take_proven()
+}
+
+/// Whether the bytes are repaired, durably and exactly; if not, nothing was proven.
+fn is_repaired(own: &FaultyFiles, damaged: Range<usize>, other: &FaultyFiles) -> bool {
+    let (files, path) = (own.fork(), segment_path(0));
+    flip(&files, &path, HEADER + damaged.start..HEADER + damaged.end);
+    let locked = directory(&files).lock_segment(&path).expect("locked");
+    let locked = locked.expect("a segment");
+    let Some(entries) = proven(&locked.extent, other) else {
+        return false;
+    };
+    locked.write(&entries).expect("written");
+    files.power_cycle();
+    assert!(files.bytes(&path) == own.bytes(&path), "other bytes");
+    true
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_is_taken_only_where_own_files_prove_its_index_and_term() {
+    for (own, damaged, other, expected) in [
+        ("1111", 1..2, "1111", true),
+        ("1234", 0..4, "1234", true),
+        // Proven by the entry behind it, however the other log goes on.
+        ("1244", 1..2, "1233", true),
+        ("1244", 1..2, "12", true),
+        // Proven by the durable mark.
+        ("1122", 3..4, "11223", true),
+        // An entry of a leader that was replaced, there or here.
+        ("1333", 1..2, "1222", false),
+        ("1333", 1..2, "1111", false),
+        ("1222", 1..2, "1333", false),
+        ("1144", 1..2, "1222", false),
+        ("1113", 3..4, "1112", false),
+        ("1112", 3..4, "1113", false),
+        ("1333", 1..4, "1222", false),
+        // The first copy is right, but nothing that is left says so.
+        ("1244", 1..3, "1233", false),
+        ("1111", 2..3, "11", false),
+    ] {
+        let bytes = damaged.start * FRAMED..damaged.end * FRAMED;
+        let found = is_repaired(&log_of(own).await, bytes, &log_of(other).await);
+        assert_eq!(found, expected, "{damaged:?} of {own} from {other}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_byte_is_repaired_but_not_from_a_damaged_copy() {
+    let own = log_of("123").await;
+    for at in 0..3 * FRAMED {
+        let other = own.fork();
+        assert!(is_repaired(&own, at..at + 1, &other), "byte {at}");
+        flip(&other, &segment_path(0), HEADER + at..HEADER + at + 1);
+        assert!(!is_repaired(&own, at..at + 1, &other), "byte {at}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_patch_is_not_written_over_entries_that_came_after_a_truncation() {
+    let (files, other) = (log_of("111").await, log_of("111").await);
+    let log = open(&files, BIG).expect("opens");
+    flip(&files, &segment_path(0), HEADER + 70..HEADER + 71);
+    let held = log.hold(0).await.expect("read").expect("a segment");
+    let entries = proven(&held.extent, &other).expect("proven");
+    log.truncate_after(Some(0)).await.expect("truncated");
+    append_all(&log, 2, 1, &["21"]).await;
+    log.patch(&held, entries).await.expect_err("refused");
+    assert_eq!(contents(&log).await[1], (2, 1, "21".to_string()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_block_after_the_other_may_go_bad_with_a_check_in_between() {
+    let files = three_segments().await;
+    let [vote, id] = [VOTE, NODE_ID].map(|name| Path::new(DIR).join(name));
+    let table = segment_path(0).with_extension("entries");
+    let (sealed, active) = (segment_path(0), segment_path(232));
+    for (path, blocks) in [(sealed, 4), (active, 4), (vote, 2), (id, 2), (table, 1)] {
+        for at in (0..blocks).map(|block| block * 4096 + 13) {
+            let log = open(&files, 120).expect("opens");
+            flip(&files, &path, at..at + 1);
+            open(&files.fork(), 120).expect("opens with one bad block");
+            for _ in 0..2 {
+                log.check_small_files().await.expect("checked");
+                for first in [0, 232] {
+                    let held = log.hold(first).await.expect("read").expect("a segment");
+                    log.check_header(&held).await.expect("checked");
+                    log.check_table(&held).await.expect("checked");
+                }
+                assert_eq!(log.reader().repairs(), 1, "{path:?} at {at}");
+            }
+            log.close().await.expect("closes");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_directory_of_another_format_is_refused_and_not_taken_for_damage() {
+    for version in [1, 3] {
+        let (files, path) = (three_segments().await, Path::new(DIR).join(NODE_ID));
+        let mut bytes = files.bytes(&path).expect("the file")[..29].to_vec();
+        bytes[12] = version;
+        let crc = crc32c::crc32c(&bytes[12..]);
+        bytes[8..12].copy_from_slice(&crc.to_le_bytes());
+        files.put(&path, bytes);
+        assert!(matches!(open(&files, 120), Err(OpenError::Version { .. })));
+    }
+}

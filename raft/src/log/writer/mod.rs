@@ -1,0 +1,430 @@
+//! The log writer: the only place that writes. Drains the queue, writes, syncs once, then answers.
+//!
+//! The same code runs on a thread or in a task; `run` drives it. A failed write or sync is final. Going on in a new
+//! segment is `roll`'s, cutting off the log's end `truncate`'s, asynchronous flushing `background`'s.
+
+mod active;
+mod background;
+mod purge;
+mod repair;
+mod roll;
+pub(super) mod run;
+mod truncate;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+
+use self::active::{Active, Syncing};
+use super::Shared;
+use super::format::codec::{FRAME_BYTES, Record, encode_frame};
+use super::format::header::Mark;
+use super::format::purged::PurgedFile;
+use super::format::segment::Segment;
+use super::format::vote::VoteFile;
+use super::lock;
+use super::shared::queue::{Done, Job};
+use crate::env::{DirLock, LogFile};
+use crate::sabotage::{self, Sabotage};
+use crate::types::{EntryId, Position};
+
+/// Bytes of entries that one sync covers at most, about.
+pub(crate) const GROUP_BYTES: u64 = 8 << 20;
+
+/// The durable mark is written with every so many groups, or when this many bytes are durable behind it. Each one is a
+/// second page for the sync to write; damage behind the mark passes for a torn tail.
+const MARK_EVERY_GROUPS: u32 = 16;
+const MARK_EVERY_BYTES: u64 = 1 << 20;
+
+/// Entries that wait for the next write, all of one generation.
+#[derive(Default)]
+struct Pending {
+    records: Vec<Record>,
+    bytes: u64,
+    generation: u64,
+    dones: Vec<Done>,
+}
+
+pub(crate) struct Writer {
+    shared: Arc<Shared>,
+    vote: VoteFile,
+    purged: PurgedFile,
+    active: Option<Active>,
+    pending: Pending,
+    /// A file for the next segment, being made.
+    prepared: Option<JoinHandle<io::Result<Arc<dyn LogFile>>>>,
+    /// Purged segments being removed.
+    removing: Option<JoinHandle<()>>,
+    /// Last entry and end of what is in the active file.
+    written: (Option<EntryId>, Position),
+    written_generation: u64,
+    /// As `written`, but durable.
+    durable: (Option<EntryId>, Position),
+    /// Written since the last sync began (asynchronous flush).
+    dirty: bool,
+    syncing: Option<Syncing>,
+    /// Who told the writer to end.
+    closing: Option<Done>,
+    /// Kept until the writer ends: nobody else may open the directory before the last write.
+    _lock: Box<dyn DirLock>,
+}
+
+/// Where a log stands when its writer begins.
+pub(crate) struct Start {
+    pub vote: VoteFile,
+    pub purged: PurgedFile,
+    /// The active segment with its newest mark.
+    pub active: Option<(Arc<Segment>, u64, Mark)>,
+    pub last: Option<EntryId>,
+    pub end: Position,
+    pub lock: Box<dyn DirLock>,
+}
+
+impl Writer {
+    pub fn new(shared: Arc<Shared>, start: Start) -> io::Result<Writer> {
+        let active = match start.active {
+            Some((segment, mark_sequence, mark)) => Some(Active {
+                file: shared.files.open(&segment.path, false)?,
+                segment,
+                mark_sequence,
+                mark,
+                unmarked_groups: 0,
+            }),
+            None => None,
+        };
+        let mut writer = Writer {
+            shared,
+            vote: start.vote,
+            purged: start.purged,
+            active,
+            pending: Pending::default(),
+            prepared: None,
+            removing: None,
+            written: (start.last, start.end),
+            written_generation: 0,
+            durable: (start.last, start.end),
+            dirty: false,
+            syncing: None,
+            closing: None,
+            _lock: start.lock,
+        };
+        writer.prepare_next();
+        Ok(writer)
+    }
+
+    /// Does the jobs in order. `Ok(false)`: the writer was told to end. After an error nothing may be
+    /// written any more; everybody has been told.
+    pub fn process(&mut self, jobs: Vec<Job>) -> io::Result<bool> {
+        let mut jobs = jobs.into_iter();
+        while let Some(job) = jobs.next() {
+            let goes_on = !matches!(job, Job::Close { .. });
+            if let Err(error) = self.one(job) {
+                self.poison(&error, jobs.collect());
+                return Err(error);
+            }
+            if !goes_on {
+                return Ok(false);
+            }
+        }
+        if let Err(error) = self.flush() {
+            self.poison(&error, Vec::new());
+            return Err(error);
+        }
+        Ok(true)
+    }
+
+    fn one(&mut self, job: Job) -> io::Result<()> {
+        match job {
+            Job::Append {
+                records,
+                generation,
+                done,
+            } => {
+                self.pending.bytes += records.iter().map(Record::framed).sum::<u64>();
+                self.pending.records.extend(records);
+                self.pending.generation = generation;
+                self.pending.dones.extend(done);
+                if self.pending.bytes >= GROUP_BYTES {
+                    self.flush()?;
+                }
+                Ok(())
+            }
+            Job::Roll { segment, sealed } => self.roll(segment, sealed),
+            Job::Vote { vote, done } => {
+                let saved = self.flush().and_then(|()| self.vote.save(&vote));
+                if saved.is_ok() {
+                    lock(&self.shared.state).vote = Some(vote);
+                }
+                answer(done, saved)
+            }
+            Job::Truncate {
+                keep,
+                dropped,
+                end,
+                last,
+                generation,
+                done,
+            } => {
+                let result = self
+                    .flush()
+                    .and_then(|()| self.truncate(keep, &dropped, end, last, generation));
+                answer(done, result)
+            }
+            Job::Purge {
+                purged,
+                dropped,
+                all,
+                generation,
+                done,
+            } => {
+                let result = self.purge(purged, dropped, all.then_some(generation));
+                answer(done, result)
+            }
+            Job::Mend { what, done } => answer(done, self.mend(*what)),
+            Job::Prepare => {
+                let under_way = self
+                    .prepared
+                    .as_ref()
+                    .is_some_and(|made| !made.is_finished());
+                if self.shared.next_segment_missing.load(Ordering::Acquire) && !under_way {
+                    self.prepared = None;
+                    self.prepare_next();
+                }
+                Ok(())
+            }
+            Job::Barrier { done } => {
+                let result = self.flush();
+                answer(done, result)
+            }
+            Job::Close { done } => {
+                self.closing = Some(done);
+                self.flush().and_then(|()| self.sync_and_mark())
+            }
+        }
+    }
+
+    /// Releases the directory, then tells whoever asked the writer to end.
+    pub fn end(mut self, result: io::Result<()>) {
+        let closing = self.closing.take();
+        drop(self);
+        if let Some(done) = closing {
+            done(result);
+        }
+    }
+
+    /// Writes and, unless flushing is asynchronous, syncs what waits; then answers.
+    fn flush(&mut self) -> io::Result<()> {
+        self.write()?;
+        if self.dirty && self.shared.options.flush.waits() && !self.leaves_unsynced() {
+            self.sync()?;
+        }
+        self.answer_written();
+        match self.shared.options.flush.waits() {
+            true => Ok(()),
+            false => self.sync_early(),
+        }
+    }
+
+    /// Answers the appends whose entries are written and, where that is waited for, synced.
+    fn answer_written(&mut self) {
+        // The newest first: whoever counts up to the newest is then not woken again by the others.
+        for done in self.pending.dones.drain(..).rev() {
+            done(Ok(()));
+        }
+    }
+
+    /// Never: what is answered is durable (I-17).
+    fn leaves_unsynced(&self) -> bool {
+        let follows = || {
+            let vote = lock(&self.shared.state).vote;
+            vote.is_some_and(|vote| vote.voted_for != self.shared.options.node)
+        };
+        sabotage::on(Sabotage::AckBeforeSync)
+            || (sabotage::on(Sabotage::FollowerUnsynced) && follows())
+    }
+
+    fn write(&mut self) -> io::Result<()> {
+        let Some(last) = self.pending.records.last() else {
+            return Ok(());
+        };
+        let active = self.active.as_mut().expect("a roll precedes any entry");
+        let first = self.pending.records[0].position;
+        assert_eq!(
+            self.written.1, first,
+            "the next entry is at {first}, the file ends at {}",
+            self.written.1
+        );
+        let written = (Some(last.id), last.end());
+        active.unmarked_groups += 1;
+        let unmarked = self.durable.1.saturating_sub(active.mark.position);
+        if active.unmarked_groups >= MARK_EVERY_GROUPS || unmarked >= MARK_EVERY_BYTES {
+            // What is durable now can be told without a sync of its own: the next one covers the mark.
+            let committed = lock(&self.shared.state).committed;
+            let known = match sabotage::on(Sabotage::MarkAhead) {
+                true => written, // I-20: what a power cut takes would pass for damage.
+                false => self.durable,
+            };
+            active.write_mark(known, committed)?;
+        }
+        let group = self.shared.group;
+        let frames: Vec<[u8; FRAME_BYTES]> = self
+            .pending
+            .records
+            .iter()
+            .map(|record| encode_frame(record, group))
+            .collect();
+        let mut buffers: Vec<&[u8]> = Vec::with_capacity(2 * frames.len());
+        for (frame, record) in frames.iter().zip(&self.pending.records) {
+            buffers.push(frame);
+            if !record.payload.is_empty() {
+                buffers.push(&record.payload);
+            }
+        }
+        active
+            .file
+            .write_all_at(&buffers, active.segment.offset(first))?;
+        self.written = written;
+        self.written_generation = self.pending.generation;
+        self.dirty = true;
+        self.pending.records.clear();
+        self.pending.bytes = 0;
+        self.progress(self.written, false);
+        Ok(())
+    }
+
+    /// Makes everything written durable.
+    fn sync(&mut self) -> io::Result<()> {
+        if let Some(active) = &self.active {
+            let synced = active.file.sync_data();
+            match sabotage::on(Sabotage::SyncRetried) && synced.is_err() {
+                true => active.file.sync_data()?, // I-19: the pages may be gone.
+                false => synced?,
+            }
+        }
+        self.dirty = false;
+        self.durable = self.written;
+        self.progress(self.written, true);
+        Ok(())
+    }
+
+    fn progress(&self, (last, end): (Option<EntryId>, Position), durable: bool) {
+        lock(&self.shared.state).progress(self.written_generation, last, end, durable);
+    }
+
+    fn moved_to(&mut self, last: Option<EntryId>, end: Position, generation: u64) {
+        self.written = (last, end);
+        self.durable = (last, end);
+        self.written_generation = generation;
+        self.dirty = false;
+        self.progress(self.written, true);
+    }
+
+    /// Removes segments in the given order, then makes that durable.
+    fn unlink<'a>(&self, segments: impl Iterator<Item = &'a Arc<Segment>>) -> io::Result<()> {
+        let files = self.shared.files.as_ref();
+        let mut any = false;
+        for segment in segments {
+            any = true;
+            super::format::segment::remove(files, &segment.path)?;
+        }
+        if any {
+            files.sync_dir(&self.shared.log_dir)?;
+        }
+        Ok(())
+    }
+
+    /// Is there anything that a quiet moment should be used for?
+    pub fn has_idle_work(&self) -> bool {
+        self.active
+            .as_ref()
+            .is_some_and(|active| active.mark.position < self.written.1)
+    }
+
+    /// Is anything written that is not known to be durable?
+    pub fn dirty(&self) -> bool {
+        self.dirty || self.syncing.is_some()
+    }
+
+    pub fn is_syncing(&self) -> bool {
+        self.syncing.is_some()
+    }
+
+    /// Takes note of a sync beside the writing that has ended.
+    pub fn hear_sync(&mut self) -> io::Result<()> {
+        self.guarded(Writer::hear_ended)
+    }
+
+    /// The timer of asynchronous flushing.
+    pub fn timer(&mut self) -> io::Result<()> {
+        self.guarded(Writer::sync_beside_writing)
+    }
+
+    /// Nothing has come for a while: records how far the log is durable.
+    pub fn idle(&mut self) -> io::Result<()> {
+        self.guarded(Writer::sync_and_mark)
+    }
+
+    fn guarded(&mut self, act: impl FnOnce(&mut Writer) -> io::Result<()>) -> io::Result<()> {
+        act(self).inspect_err(|error| self.poison(error, Vec::new()))
+    }
+
+    fn sync_and_mark(&mut self) -> io::Result<()> {
+        self.sync_all()?;
+        let committed = lock(&self.shared.state).committed;
+        if let Some(active) = &mut self.active
+            && active.write_mark(self.durable, committed)?
+        {
+            active.file.sync_data()?;
+        }
+        Ok(())
+    }
+
+    /// Nothing is written from here on; everybody who waits or comes later is told.
+    fn poison(&mut self, error: &io::Error, rest: Vec<Job>) {
+        let text = error.to_string();
+        let kind = error.kind();
+        tracing::error!(error = %text, "the log cannot be written any more");
+        lock(&self.shared.state).failed = Some(text.clone());
+        let again = || io::Error::new(kind, text.clone());
+        for done in self.pending.dones.drain(..) {
+            done(Err(again()));
+        }
+        for job in rest.into_iter().chain(self.shared.queue.close()) {
+            job.fail(again);
+        }
+        self.shared.fatal.send_replace(Some(text.clone()));
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        // Nothing may touch the directory once its lock is released.
+        if let Some(prepared) = self.prepared.take() {
+            let _ = wait(prepared);
+        }
+        let _ = self.finish_sync();
+        let _ = self.removing.take().map(JoinHandle::join);
+    }
+}
+
+/// Waits for a file that is being made.
+fn wait(prepared: JoinHandle<io::Result<Arc<dyn LogFile>>>) -> io::Result<Arc<dyn LogFile>> {
+    prepared
+        .join()
+        .unwrap_or_else(|_| Err(io::Error::other("preparing a segment panicked")))
+}
+
+/// Answers the caller and passes an error on to the writer.
+fn answer(done: Done, result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Ok(()) => {
+            done(Ok(()));
+            Ok(())
+        }
+        Err(error) => {
+            done(Err(io::Error::new(error.kind(), error.to_string())));
+            Err(error)
+        }
+    }
+}

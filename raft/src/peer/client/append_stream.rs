@@ -1,0 +1,274 @@
+//! The leader's pipelined stream of AppendEntries to one node.
+//!
+//! Several requests are under way at a time, bounded in number and bytes; answers come in order. A stream
+//! that makes no progress ends with an error, because openraft itself would wait for ever.
+//!
+//! openraft sends a request of its own for each new commit index. It is held back for a moment: under load the next
+//! entries carry the index, and half of the requests are saved.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt};
+use openraft::errors::RPCError;
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use tokio::sync::mpsc::OwnedPermit;
+use tokio::time::Instant;
+
+use super::conn::{Answer, Conn, accepted, unreachable};
+use super::link::Link;
+use crate::env::DEAD_AFTER;
+use crate::peer::wire::codec;
+use crate::peer::wire::frame::Kind;
+use crate::peer::wire::writer::{APPEND_FRAMES, Outgoing};
+use crate::sabotage::{self, Sabotage};
+use crate::storage::entry::{LogEntry, TypeConfig};
+use crate::types::Position;
+
+/// Bytes of requests without an answer.
+const WINDOW_BYTES: usize = 16 << 20;
+/// How long a stream waits for a connection before openraft hears that there is none.
+const CONNECT_WAIT: Duration = Duration::from_secs(1);
+/// How much later than the leader a follower may apply an entry that no other one follows.
+const COMMIT_WAIT: Duration = Duration::from_millis(3);
+
+type AnswerResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+/// A request that was sent.
+struct Sent {
+    answer: Answer,
+    bytes: usize,
+    /// Of the leader that sent it, this node.
+    term: u64,
+    at: Instant,
+    /// Of its last entry; 0 without one.
+    end: Position,
+}
+
+/// A request without entries, to be sent unless another one comes before.
+struct Held {
+    request: AppendEntriesRequest<TypeConfig>,
+    until: Instant,
+}
+
+struct AppendStream<S> {
+    link: Arc<Link>,
+    conn: Arc<Conn>,
+    id: u64,
+    input: S,
+    input_ended: bool,
+    held: Option<Held>,
+    window: VecDeque<Sent>,
+    window_bytes: usize,
+    /// When the last answer came, or the window was last empty.
+    progress: Instant,
+}
+
+/// Answers to the requests of `input`, in order. Ends after the first one that is not a success.
+pub(crate) fn open<S>(link: Arc<Link>, input: S) -> impl Stream<Item = AnswerResult> + Send
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+{
+    enum State<S> {
+        Closed(Arc<Link>, S),
+        Open(AppendStream<S>),
+        Done,
+    }
+    futures_util::stream::unfold(State::Closed(link, input), |state| async move {
+        let mut stream = match state {
+            State::Closed(link, input) => match AppendStream::connect(link, input).await {
+                Ok(stream) => stream,
+                Err(error) => return Some((Err(error), State::Done)),
+            },
+            State::Open(stream) => stream,
+            State::Done => return None,
+        };
+        let answer = stream.next().await?;
+        let done = !matches!(answer, Ok(Ok(_)));
+        let state = if done {
+            State::Done
+        } else {
+            State::Open(stream)
+        };
+        Some((answer, state))
+    })
+}
+
+impl<S> AppendStream<S>
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
+{
+    /// Requests are taken from the input only once there is a connection: what they say is then new.
+    async fn connect(link: Arc<Link>, input: S) -> Result<AppendStream<S>, RPCError<TypeConfig>> {
+        let conn = tokio::time::timeout(CONNECT_WAIT, link.connected())
+            .await
+            .ok()
+            .flatten()
+            .ok_or_else(|| unreachable(link.down()))?;
+        let id = conn.progress.stream.fetch_add(1, Ordering::AcqRel) + 1;
+        Ok(AppendStream {
+            link,
+            conn,
+            id,
+            input,
+            input_ended: false,
+            held: None,
+            window: VecDeque::new(),
+            window_bytes: 0,
+            progress: Instant::now(),
+        })
+    }
+
+    async fn next(&mut self) -> Option<AnswerResult> {
+        loop {
+            if self.window.is_empty() {
+                if self.input_ended && self.held.is_none() {
+                    return None;
+                }
+                self.progress = Instant::now();
+            }
+            let room = self.window.len() < APPEND_FRAMES && self.window_bytes < WINDOW_BYTES;
+            let stalled_at = self.progress + DEAD_AFTER;
+            tokio::select! {
+                biased;
+                answer = front(&mut self.window), if !self.window.is_empty() => {
+                    return Some(self.answered(answer));
+                }
+                request = take(&self.conn, &mut self.input), if room && !self.input_ended => {
+                    match request {
+                        Some((permit, Some(request))) => {
+                            if let Some(answer) = self.taken(permit, request) {
+                                return Some(answer);
+                            }
+                        }
+                        Some((_, None)) => self.input_ended = true,
+                        None => return Some(Err(unreachable("the connection ended"))),
+                    }
+                }
+                permit = due(&self.conn, &self.held, self.input_ended), if room && self.held.is_some() => {
+                    let (Some(permit), Some(held)) = (permit, self.held.take()) else {
+                        return Some(Err(unreachable("the connection ended")));
+                    };
+                    if let Err(error) = self.send(permit, &held.request) {
+                        return Some(Err(error));
+                    }
+                }
+                () = self.conn.lost(), if self.window.is_empty() => {
+                    return Some(Err(unreachable("the connection ended")));
+                }
+                _ = tokio::time::sleep_until(stalled_at), if !self.window.is_empty() => {
+                    let quiet = self.conn.progress.since_bulk_written();
+                    if quiet >= DEAD_AFTER {
+                        let text = format!("no answer to an append for {} ms", DEAD_AFTER.as_millis());
+                        return Some(Err(unreachable(text)));
+                    }
+                    self.progress = Instant::now() - quiet;
+                }
+            }
+        }
+    }
+
+    /// Sends a request with entries, and holds one without. Returns what must be answered at once.
+    fn taken(
+        &mut self,
+        permit: OwnedPermit<Outgoing>,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Option<AnswerResult> {
+        if request.entries.is_empty() {
+            // The newest of several, but no longer than the first would have been held.
+            let until = match &self.held {
+                Some(held) => held.until,
+                None => Instant::now() + COMMIT_WAIT,
+            };
+            self.held = Some(Held { request, until });
+            return None;
+        }
+        // This one's commit index is at least as new as the held one's, and its answer covers both.
+        self.held = None;
+        if let Err(error) = self.send(permit, &request) {
+            return Some(Err(error));
+        }
+        // I-17: only what a node says that it has counts as being there.
+        if sabotage::on(Sabotage::AckOnSend) {
+            self.window.clear();
+            let last = request.entries.last().map(|entry| entry.id);
+            return Some(Ok(Ok(last.or(request.prev_log_id))));
+        }
+        None
+    }
+
+    fn send(
+        &mut self,
+        permit: OwnedPermit<Outgoing>,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<(), RPCError<TypeConfig>> {
+        let answer = self.conn.register().map_err(unreachable)?;
+        let (head, body) = codec::encode_append(request, self.id);
+        let frame = Conn::frame(&answer, Kind::StreamAppend, &head, &body).map_err(unreachable)?;
+        let sent = Sent {
+            answer,
+            bytes: frame.bytes,
+            term: request.vote.leader_id.term,
+            at: Instant::now(),
+            end: request.entries.last().map_or(0, LogEntry::end),
+        };
+        permit.send(Outgoing {
+            frame,
+            ticket: None,
+            stream: self.id,
+        });
+        self.window_bytes += sent.bytes;
+        self.window.push_back(sent);
+        Ok(())
+    }
+
+    fn answered(
+        &mut self,
+        answer: Result<crate::peer::wire::frame::Frame, String>,
+    ) -> AnswerResult {
+        let sent = self.window.pop_front();
+        self.window_bytes -= sent.as_ref().map_or(0, |sent| sent.bytes);
+        self.progress = Instant::now();
+        let frame = answer.map_err(unreachable)?;
+        let frame = accepted(frame).map_err(unreachable)?;
+        let answer = codec::decode_append_answer(&frame.payload).map_err(unreachable)?;
+        if let Some(sent) = sent {
+            self.link.answered(sent.term, sent.at, sent.end, &answer);
+        }
+        Ok(answer)
+    }
+}
+
+/// The answer to the oldest request.
+async fn front(window: &mut VecDeque<Sent>) -> Result<crate::peer::wire::frame::Frame, String> {
+    match window.front_mut() {
+        Some(sent) => sent.answer.receive().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Room in the lane for the held request, when its time has come: at once if nothing can follow it.
+async fn due(conn: &Conn, held: &Option<Held>, input_ended: bool) -> Option<OwnedPermit<Outgoing>> {
+    if let Some(held) = held.as_ref().filter(|_| !input_ended) {
+        tokio::time::sleep_until(held.until).await;
+    }
+    conn.append_room().await
+}
+
+/// Room in the lane and a request to put there. May be dropped at any point without losing a request.
+async fn take<S>(
+    conn: &Conn,
+    input: &mut S,
+) -> Option<(
+    OwnedPermit<Outgoing>,
+    Option<AppendEntriesRequest<TypeConfig>>,
+)>
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
+{
+    let permit = conn.append_room().await?;
+    let request = input.next().await;
+    Some((permit, request))
+}

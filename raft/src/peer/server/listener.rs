@@ -1,0 +1,228 @@
+//! The accepting side: who may connect, and how many at a time.
+//!
+//! What an accepted connection asks for is handled by `session`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::inbound::Inbound;
+use super::session;
+use crate::env::{PeerListener, PeerStream};
+use crate::peer::client::links::Links;
+use crate::peer::wire::handshake::{self, Hello, Identity};
+use crate::types::{NodeId, NodeName};
+
+/// Connections whose handshake is not over. One more ends the oldest: a node of ours needs milliseconds.
+const IN_HANDSHAKE: usize = 64;
+/// Connections of one node. It uses one; others are leftovers that have not been noticed to be dead.
+const PER_NODE: usize = 4;
+/// Pause after a failed accept (out of file descriptors, for one), which would fail again at once.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Accepted connections by node, oldest first.
+#[derive(Default)]
+struct Accepted {
+    next: u64,
+    by_node: BTreeMap<NodeId, VecDeque<Open>>,
+    runs: BTreeMap<NodeId, DuplicateNodeDetector>,
+}
+
+/// The last runs of a node whose connections a newer one ended.
+#[derive(Default)]
+struct DuplicateNodeDetector {
+    replaced: VecDeque<u64>,
+    /// How often one of them came back.
+    returns: u32,
+}
+
+impl DuplicateNodeDetector {
+    /// Returns true if two processes share this node id: after a restart the old process never reconnects. Its last
+    /// connection may be noticed late, once.
+    fn replace(&mut self, ended: u64, by: u64) -> bool {
+        const REMEMBERED: usize = 8;
+        const RETURNS: u32 = 3;
+        if self.replaced.len() >= REMEMBERED {
+            self.replaced.pop_front();
+        }
+        self.returns += u32::from(self.replaced.contains(&by));
+        self.replaced.push_back(ended);
+        self.returns >= RETURNS
+    }
+}
+
+struct Open {
+    number: u64,
+    incarnation: u64,
+    task: AbortHandle,
+}
+
+/// Shared by all connections of a listener.
+pub(crate) struct PeerAcceptor {
+    us: Identity,
+    links: Links,
+    inbound: Arc<dyn Inbound>,
+    accepted: Mutex<Accepted>,
+    /// Texts of refusals already logged, by reason: a refused node asks again and again.
+    said: Mutex<VecDeque<String>>,
+}
+
+/// Accepts connections until the future is dropped; that ends all of them.
+pub(crate) async fn serve(
+    listener: Box<dyn PeerListener>,
+    us: Identity,
+    links: Links,
+    inbound: Arc<dyn Inbound>,
+) {
+    let acceptor = Arc::new(PeerAcceptor {
+        us,
+        links,
+        inbound,
+        accepted: Mutex::new(Accepted::default()),
+        said: Mutex::new(VecDeque::new()),
+    });
+    let mut tasks = JoinSet::new();
+    let mut handshakes: VecDeque<(AbortHandle, Arc<()>)> = VecDeque::new();
+    loop {
+        let stream = match listener.accept().await {
+            Ok(stream) => stream,
+            Err(error) => {
+                acceptor.warn_once(format!("cannot accept a peer connection: {error}"));
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        while tasks.try_join_next().is_some() {}
+        // The token is given back when the handshake is over.
+        handshakes.retain(|(_, token)| Arc::strong_count(token) > 1);
+        while handshakes.len() >= IN_HANDSHAKE {
+            if let Some((oldest, _)) = handshakes.pop_front() {
+                oldest.abort();
+            }
+        }
+        let token = Arc::new(());
+        let task = tasks.spawn(connection(acceptor.clone(), stream, token.clone()));
+        handshakes.push_back((task, token));
+    }
+}
+
+async fn connection(acceptor: Arc<PeerAcceptor>, stream: Box<dyn PeerStream>, token: Arc<()>) {
+    let (reader, mut writer) = tokio::io::split(stream);
+    let mut reader = handshake::reader(reader);
+    let knows = |node| acceptor.links.get(node).is_some();
+    let hello = match handshake::welcome(&mut reader, &mut writer, &acceptor.us, knows).await {
+        Ok(hello) => hello,
+        Err(error) if error.is_malformed() => {
+            tracing::warn!(reason = %error, "rejected a connection on the peer port: not a quorumlog node");
+            return;
+        }
+        Err(error) => {
+            acceptor.warn_once(format!("peer connection not accepted: {error}"));
+            return;
+        }
+    };
+    drop(token);
+    let from = hello.from;
+    let session = session::run(reader, writer, from, acceptor.inbound.clone());
+    // A task of its own, so that it can be ended from outside; it also ends with this one.
+    let mut task = JoinSet::new();
+    let handle = task.spawn(session);
+    let number = acceptor.admit(&hello, handle);
+    let reason = match task.join_next().await {
+        Some(Ok(reason)) => reason,
+        _ => "replaced by a newer connection".into(),
+    };
+    let last = acceptor.leave(from, number);
+    tracing::debug!(node = %NodeName(from), %reason, last, "peer connection ended");
+    if last {
+        acceptor.inbound.lost(from);
+    }
+}
+
+impl PeerAcceptor {
+    /// Registers a connection and ends those it replaces: all of an older run of the node, and the oldest
+    /// beyond the bound.
+    fn admit(&self, hello: &Hello, task: AbortHandle) -> u64 {
+        let mut accepted = self.accepted.lock().unwrap_or_else(PoisonError::into_inner);
+        accepted.next += 1;
+        let number = accepted.next;
+        let Accepted { by_node, runs, .. } = &mut *accepted;
+        let open = by_node.entry(hello.from).or_default();
+        let mut ended = None;
+        while open
+            .front()
+            .is_some_and(|oldest| open.len() >= PER_NODE || oldest.incarnation != hello.incarnation)
+        {
+            if let Some(oldest) = open.pop_front() {
+                if oldest.incarnation != hello.incarnation {
+                    ended = Some(oldest.incarnation);
+                }
+                oldest.task.abort();
+            }
+        }
+        let runs = runs.entry(hello.from).or_default();
+        if ended.is_some_and(|ended| runs.replace(ended, hello.incarnation)) {
+            self.warn_once(format!(
+                "duplicate node id {}: two processes are running with the same dLegerSelfId, or with a copied data directory. \
+                 Stop one of them",
+                NodeName(hello.from)
+            ));
+        }
+        open.push_back(Open {
+            number,
+            incarnation: hello.incarnation,
+            task,
+        });
+        number
+    }
+
+    /// Forgets a connection. True when it was registered and the node has no other.
+    fn leave(&self, from: NodeId, number: u64) -> bool {
+        let mut accepted = self.accepted.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(open) = accepted.by_node.get_mut(&from) else {
+            return false;
+        };
+        let before = open.len();
+        open.retain(|open| open.number != number);
+        before > 0 && open.is_empty()
+    }
+
+    /// Logs a text unless it is among the last ones logged.
+    fn warn_once(&self, text: String) {
+        const REMEMBERED: usize = 16;
+        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        if said.contains(&text) {
+            return;
+        }
+        tracing::warn!("{text}");
+        if said.len() >= REMEMBERED {
+            said.pop_front();
+        }
+        said.push_back(text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_processes_of_one_name_are_told_from_restarts() {
+        let mut restarts = DuplicateNodeDetector::default();
+        assert!((1..100).all(|run| !restarts.replace(run, run + 1)));
+        let mut late = DuplicateNodeDetector::default();
+        assert!(
+            ![(1, 2), (2, 1), (1, 2), (2, 3)]
+                .iter()
+                .any(|(before, now)| late.replace(*before, *now))
+        );
+        let mut two = DuplicateNodeDetector::default();
+        let said = (0..6).map(|turn| two.replace(turn % 2, (turn + 1) % 2));
+        assert_eq!(
+            said.collect::<Vec<_>>(),
+            [false, false, false, true, true, true]
+        );
+    }
+}
