@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use super::format::header::{self, Header};
 use super::format::identity::{self, Identity};
+use super::format::names::{NODE_ID, PURGED, VOTE};
 use super::format::segment::Segment;
 use super::format::slots;
 use super::format::table::Table;
@@ -15,7 +16,7 @@ use super::repair::damaged_segments::{Damage, Suspects};
 use super::repair::patch::{Extent, Proven};
 use super::repair::raw_directory::Directory;
 use super::shared::queue::{Job, Mend};
-use super::{Log, NODE_ID, PURGED, VOTE, lock};
+use super::{Log, lock};
 use crate::types::Position;
 
 /// A segment of an open log, as it was at some moment.

@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+use super::error::OpenError;
 use super::format::codec::{FRAME_BYTES, FrameError, Kind, Record, group_tag};
 use super::format::header::{self, HEADER_BYTES, Header, HeaderError, Mark};
 use super::format::identity::{self, Identity};
+use super::format::names::{LOG, NODE_ID, PURGED, VOTE};
 use super::format::purged::{Purged, PurgedFile};
 use super::format::scan::{Scanner, Step};
 use super::format::segment;
@@ -18,7 +20,6 @@ use super::format::vote::{Vote, VoteFile};
 use super::recovery::lost_vote::lost_vote;
 use super::recovery::segments::{count_purged, is_beginning};
 use super::recovery::tail::{Decision, Stop, beginning, decide};
-use super::{LOG, NODE_ID, OpenError, PURGED, VOTE};
 use crate::env::Files;
 use crate::types::{EntryId, Position};
 
@@ -180,8 +181,11 @@ fn small_files(dir: &Path, files: &dyn Files, report: &mut Report) -> Option<Pos
         Err(error) => report.findings.push(fatal(&path, 0, None, error)),
     }
     // A copy of a cut tail has neither a lock nor a snapshot.
-    let is_node = files.exists(&dir.join(super::LOCK)).unwrap_or(false);
-    if is_node && report.purged.is_some() && super::snapshot::members(files, dir).is_none() {
+    let is_node = files
+        .exists(&dir.join(super::format::names::LOCK))
+        .unwrap_or(false);
+    if is_node && report.purged.is_some() && super::format::snapshot::members(files, dir).is_none()
+    {
         report.findings.push(fatal(
             &dir.join("snapshot.0"),
             0,

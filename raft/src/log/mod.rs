@@ -4,14 +4,16 @@
 //! or of openraft.
 
 mod check;
+mod error;
 pub(crate) mod format;
 pub mod inspect;
 mod open;
+mod options;
 mod read;
 mod recovery;
 mod repair;
 mod shared;
-pub(crate) mod snapshot;
+mod snapshot;
 mod tail_copy;
 mod writer;
 
@@ -21,163 +23,37 @@ pub(crate) mod tests;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
+pub(crate) use self::check::Held;
+pub use self::error::{OpenError, ReadError};
 pub use self::format::header::Mark;
 pub use self::format::identity::{Identity, identity_of};
 pub use self::format::purged::Purged;
 pub use self::format::vote::{Vote, vote_of};
+pub use self::options::FlushMode;
+pub(crate) use self::options::Options;
 pub use self::read::reader::{LogReader, ScannedEntry};
 pub(crate) use self::recovery::lost_vote::lost_vote;
 pub(crate) use self::repair::patch::{Checked, Extent, Patch, Proven};
 pub(crate) use self::repair::raw_directory::{Directory, Locked};
 pub(crate) use self::shared::state::NewEntry;
-pub(crate) use check::Held;
 
 use self::format::codec::{self, Record};
+use self::format::names::UNFILLED;
 use self::format::resync_marker;
 use self::read::entries;
-use self::shared::queue::{Done, Job, Queue};
+use self::shared::Shared;
+use self::shared::queue::{Done, Job};
 use self::shared::state::State;
-use crate::env::{Env, Files, WriterMode};
-use crate::types::{EntryId, Members, NodeId, Position};
+use crate::env::WriterMode;
+use crate::types::{EntryId, Members, Position};
 
-const LOCK: &str = "LOCK";
-const LOG: &str = "log";
-const NODE_ID: &str = "node.id";
-const PURGED: &str = "purged";
-const UNFILLED: &str = "unfilled";
-const VOTE: &str = "vote";
-/// Most bytes of entries in a segment: offsets within one are 32 bits.
-const MAX_SEGMENT: u64 = 2 << 30;
 /// Bytes of entries that may wait for the log writer before callers have to.
 const MAX_WAITING: u64 = 64 << 20;
-
-/// Why a data directory cannot be opened. Every text names the file and what to do about it.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    #[error("{path}: {source}")]
-    Io { path: PathBuf, source: io::Error },
-    #[error(
-        "{path} is in use by another process; two nodes must not share a data directory (storePathRootDir)"
-    )]
-    Locked { path: PathBuf },
-    #[error(
-        "{path} belongs to {found}, but this node is {expected}; check dLegerGroup, dLegerSelfId and storePathRootDir"
-    )]
-    Foreign {
-        path: PathBuf,
-        found: String,
-        expected: String,
-    },
-    #[error(
-        "{path}: format version {found} is not this program's ({known}); start the version that wrote it"
-    )]
-    Version {
-        path: PathBuf,
-        found: u32,
-        known: u32,
-    },
-    #[error(
-        "{path}: entry {entry} at byte {offset} is damaged, before the position that was durable ({durable}); \
-         the log was not cut. The other nodes still hold the entry: restore this file from a copy, or empty \
-         the data directory while all other nodes are up, and let the node be filled again"
-    )]
-    Damaged {
-        path: PathBuf,
-        offset: u64,
-        entry: String,
-        durable: Position,
-    },
-    #[error(
-        "{path}: entry {entry} at byte {offset} is whole, but no entry of this program's for this group; the log was \
-         not cut. A newer version, or a node of another group, has written to this directory: start that one"
-    )]
-    Unknown {
-        path: PathBuf,
-        offset: u64,
-        entry: String,
-    },
-    #[error(
-        "{path}: the newest segment of the log, which begins at position {first}, is missing, and with it what \
-         this node confirmed. Put the file back, or empty the data directory while all other nodes are up, \
-         and let the node be filled again"
-    )]
-    Missing { path: PathBuf, first: Position },
-    #[error("{path}: {what}. A node that does not know how it voted must not vote")]
-    Vote { path: PathBuf, what: String },
-}
-
-/// Why bytes at a position could not be read.
-#[derive(Debug, thiserror::Error)]
-pub enum ReadError {
-    #[error("position {0} is not in this log")]
-    OutOfRange(Position),
-    #[error("{path}: {source}")]
-    Io { path: PathBuf, source: io::Error },
-    /// The bytes on this disk are not what was written. Retrying helps once they are repaired.
-    #[error(
-        "{path}: entry {entry} at byte {offset} is damaged and not served; the other nodes hold it"
-    )]
-    Damaged {
-        path: PathBuf,
-        offset: u64,
-        entry: String,
-    },
-}
-
-/// When an appended entry counts as durable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FlushMode {
-    /// After fdatasync (`flushDiskType=SYNC_FLUSH`, the default).
-    Sync,
-    /// After the write; a timer syncs (`ASYNC_FLUSH`). Can lose acknowledged entries when nodes lose power.
-    Async { interval: Duration },
-}
-
-impl FlushMode {
-    fn waits(self) -> bool {
-        self == FlushMode::Sync
-    }
-}
-
-/// What a log needs to know to be opened.
-#[derive(Clone, Debug)]
-pub(crate) struct Options {
-    /// The node's own directory.
-    pub dir: PathBuf,
-    pub group: String,
-    pub node: NodeId,
-    /// Bytes of a new segment's entries (at most 2 GiB).
-    pub segment_bytes: u64,
-    /// Bytes of recent entries kept in memory.
-    pub cache_bytes: usize,
-    /// Free bytes of the disk that a segment made in advance must leave.
-    pub reserve: u64,
-    pub flush: FlushMode,
-}
-
-/// What the log's callers, readers and writer share.
-pub(crate) struct Shared {
-    options: Options,
-    log_dir: PathBuf,
-    group: u32,
-    files: Arc<dyn Files>,
-    writer: WriterMode,
-    state: Mutex<State>,
-    queue: Queue,
-    snapshots: snapshot::Snapshots,
-    /// The directory was made empty, and what the node promised from an earlier one may be missing.
-    needs_resync: AtomicBool,
-    /// There was no space to make the next segment in advance.
-    next_segment_missing: AtomicBool,
-    suspects: repair::damaged_segments::Suspects,
-    fatal: watch::Sender<Option<String>>,
-}
 
 /// The log of this node. Cheap to clone. Dropping the last one ends the log writer after what is queued.
 #[derive(Clone)]
@@ -206,12 +82,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Log {
-    /// Opens the directory, or sets it up on the first start; recovers, then starts the log writer. Waits
-    /// for the disk. In [`WriterMode::Task`] it must be called within a runtime.
-    pub fn open(options: Options, env: &Env) -> Result<Log, OpenError> {
-        open::open(options, env)
-    }
-
     fn of(shared: Arc<Shared>) -> Log {
         Log {
             _owner: Arc::new(Owner(shared.clone())),

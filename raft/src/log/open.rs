@@ -8,36 +8,37 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
 
+use super::Log;
+use super::error::OpenError;
 use super::format::codec::group_tag;
 use super::format::identity::{self, Identity};
+use super::format::names::{LOCK, LOG, NODE_ID, PURGED, UNFILLED, VOTE};
 use super::format::purged::{Purged, PurgedFile};
 use super::format::resync_marker;
 use super::format::segment;
 use super::format::vote::{Vote, VoteFile};
+use super::options::{MAX_SEGMENT, Options};
 use super::recovery::segments::{Segments, drop_purged, find};
+use super::shared::Shared;
 use super::shared::cache::Cache;
 use super::shared::open_files::OpenFiles;
 use super::shared::queue::Queue;
 use super::shared::state::State;
 use super::writer::run;
 use super::writer::{Start, Writer};
-use super::{
-    LOCK, LOG, Log, MAX_SEGMENT, NODE_ID, OpenError, Options, PURGED, Shared, UNFILLED, VOTE,
-};
 use crate::env::{DirLock, Env, Files};
 use crate::sabotage::{self, Sabotage};
 
-impl OpenError {
-    pub(crate) fn io(path: &Path, source: std::io::Error) -> OpenError {
-        OpenError::Io {
-            path: path.to_path_buf(),
-            source,
-        }
+impl Log {
+    /// Opens the directory, or sets it up on the first start; recovers, then starts the log writer. Waits
+    /// for the disk. In [`WriterMode::Task`] it must be called within a runtime.
+    pub fn open(options: Options, env: &Env) -> Result<Log, OpenError> {
+        open(options, env)
     }
 }
 
 /// Opens (or sets up) the directory and starts the log writer.
-pub(crate) fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
+fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
     options.segment_bytes = options.segment_bytes.clamp(1, MAX_SEGMENT);
     let files = env.files.as_ref();
     let log_dir = options.dir.join(LOG);

@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
+use super::format::names::{LOG, NODE_ID, PURGED, VOTE};
 use super::format::purged::{Purged, PurgedFile};
 use super::format::segment::Segment;
-use super::{LOG, NODE_ID, PURGED, Shared, VOTE, lock};
+use super::lock;
+use super::shared::Shared;
 use crate::env::Files;
 
 const CUT: &str = "cut";

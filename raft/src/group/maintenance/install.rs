@@ -6,7 +6,8 @@
 use bytes::Bytes;
 use tokio::sync::{Mutex, watch};
 
-use crate::log::{Log, Vote, snapshot};
+use crate::log::format::snapshot;
+use crate::log::{Log, Vote};
 use crate::peer::SnapshotPart;
 use crate::types::{Checkpoint, EntryId, NodeId, NodeName};
 

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use super::codec::{u32_at, u64_at};
 use super::slots::BLOCK;
 use crate::env::{Env, Files};
-use crate::log::OpenError;
+use crate::log::error::OpenError;
 use crate::types::{NodeId, NodeName};
 
 /// The format of the data directory.
@@ -31,7 +31,7 @@ impl std::fmt::Display for Identity {
 
 /// The node whose data lies in a directory, if it has been used.
 pub fn identity_of(dir: &Path) -> Option<Identity> {
-    read(&*Env::real().files, &dir.join(crate::log::NODE_ID)).ok()?
+    read(&*Env::real().files, &dir.join(super::names::NODE_ID)).ok()?
 }
 
 /// Reads the file. `Ok(None)`: there is none.

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::codec::u64_at;
 use super::slots::SlotFile;
 use crate::env::Files;
-use crate::log::OpenError;
+use crate::log::error::OpenError;
 use crate::types::{EntryId, Position};
 
 const MAGIC: u32 = 0x514c_5031;

@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use crate::env::Files;
-use crate::log::OpenError;
+use crate::log::error::OpenError;
 
 /// For whoever looks into the directory.
 const TEXT: &[u8] =

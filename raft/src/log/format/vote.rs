@@ -9,7 +9,7 @@ use std::path::Path;
 use super::codec::u64_at;
 use super::slots::SlotFile;
 use crate::env::{Env, Files};
-use crate::log::OpenError;
+use crate::log::error::OpenError;
 use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, Position};
 
@@ -26,7 +26,7 @@ pub struct Vote {
 
 /// The last vote of the node whose data lies in a directory.
 pub fn vote_of(dir: &Path) -> Option<Vote> {
-    VoteFile::open(&*Env::real().files, &dir.join(crate::log::VOTE))
+    VoteFile::open(&*Env::real().files, &dir.join(super::names::VOTE))
         .ok()?
         .1
 }

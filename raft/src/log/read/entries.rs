@@ -10,9 +10,10 @@ use crate::log::format::header::Header;
 use crate::log::format::scan::{Scanner, Step};
 use crate::log::format::segment::Segment;
 use crate::log::format::table::Table;
+use crate::log::lock;
 use crate::log::repair::damaged_segments::Damage;
+use crate::log::shared::Shared;
 use crate::log::shared::state::State;
-use crate::log::{Shared, lock};
 use crate::types::{EntryId, Position};
 
 /// Part of a segment to read from its file.

@@ -8,11 +8,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use crate::env::{LogFile, WriterMode};
+use crate::log::error::ReadError;
 use crate::log::format::codec::{self, Expected, FRAME_BYTES, Kind, decode_members};
 use crate::log::format::scan::{Scanner, Step};
 use crate::log::format::segment::Segment;
+use crate::log::lock;
 use crate::log::recovery::tail::beginning;
-use crate::log::{ReadError, Shared, lock};
+use crate::log::shared::Shared;
 use crate::types::{Checkpoint, EntryId, Members, Position};
 
 /// Positioned reads, shared and cheap to clone. Reads never block the log writer.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::tail::{Decision, recover};
 use crate::env::{Files, LogFile};
-use crate::log::OpenError;
+use crate::log::error::OpenError;
 use crate::log::format::header::{self, HEADER_BYTES, Header, HeaderError, Mark};
 use crate::log::format::purged::Purged;
 use crate::log::format::segment::{self, Segment};

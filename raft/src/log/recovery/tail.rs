@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::env::LogFile;
-use crate::log::OpenError;
+use crate::log::error::OpenError;
 use crate::log::format::codec::{Expected, FrameError};
 use crate::log::format::header::{HEADER_BYTES, Header, Mark};
 use crate::log::format::scan::{Scanner, Step};

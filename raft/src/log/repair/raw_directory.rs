@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use super::patch::{Extent, Proven, entry_at};
 use crate::env::{DirLock, Files, LogFile};
+use crate::log::error::OpenError;
 use crate::log::format::codec::{self, Kind, Record, group_tag};
 use crate::log::format::header::{self, HEADER_BYTES, Header};
+use crate::log::format::names::{LOCK, LOG, UNFILLED, VOTE};
 use crate::log::format::vote::VoteFile;
 use crate::log::format::{resync_marker, segment};
-use crate::log::{LOCK, LOG, OpenError, UNFILLED, VOTE};
 use crate::types::{Members, Position};
 
 /// Bytes of entries in one answer, about: heartbeats wait behind it.
@@ -93,7 +94,10 @@ impl Directory {
                 return Ok(codec::decode_members(&entry.payload));
             }
         }
-        Ok(crate::log::snapshot::members(&*self.files, &self.dir))
+        Ok(crate::log::format::snapshot::members(
+            &*self.files,
+            &self.dir,
+        ))
     }
 
     /// Takes the directory's lock to repair a segment. `None`: the file is none, or nothing says what was durable in it.

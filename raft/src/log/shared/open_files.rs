@@ -4,12 +4,10 @@
 //! The log writer has a descriptor of its own for the segment that it writes to.
 
 use std::collections::VecDeque;
-use std::io;
 use std::sync::Arc;
 
 use crate::env::LogFile;
 use crate::log::format::segment::Segment;
-use crate::log::{Shared, lock};
 
 /// Segment files kept open for reading.
 const OPEN: usize = 16;
@@ -43,22 +41,5 @@ impl OpenFiles {
     pub fn close(&mut self, dropped: &[Arc<Segment>]) {
         let goes = |kept: &Arc<Segment>| dropped.iter().any(|segment| Arc::ptr_eq(kept, segment));
         self.files.retain(|(kept, _)| !goes(kept));
-    }
-}
-
-impl Shared {
-    /// The segment's file, for reading. Waits for the disk when it is not open. The error names the file.
-    pub(crate) fn file(&self, segment: &Arc<Segment>) -> io::Result<Arc<dyn LogFile>> {
-        if let Some(file) = lock(&self.state).open_files.get(segment) {
-            return Ok(file);
-        }
-        let file = self.files.open(&segment.path, false)?;
-        let mut state = lock(&self.state);
-        if !state.holds(segment) {
-            // What was opened may be the file of the segment that took its place.
-            return Err(io::ErrorKind::NotFound.into());
-        }
-        state.open_files.keep(segment, file.clone());
-        Ok(file)
     }
 }

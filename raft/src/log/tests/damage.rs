@@ -3,7 +3,8 @@
 use super::support::*;
 use crate::env::Files;
 use crate::env::faulty::FaultyFiles;
-use crate::log::{OpenError, ReadError, VOTE};
+use crate::log::format::names::VOTE;
+use crate::log::{OpenError, ReadError};
 
 const BIG: u64 = 8192;
 const HEADER: usize = 16384;

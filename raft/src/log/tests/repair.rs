@@ -7,7 +7,8 @@ use std::sync::Arc;
 use super::support::*;
 use crate::env::faulty::FaultyFiles;
 use crate::log::format::header::HEADER_BYTES;
-use crate::log::{Checked, Directory, Extent, NODE_ID, OpenError, Patch, Proven, VOTE};
+use crate::log::format::names::{NODE_ID, VOTE};
+use crate::log::{Checked, Directory, Extent, OpenError, Patch, Proven};
 
 const BIG: u64 = 8192;
 const HEADER: usize = HEADER_BYTES as usize;

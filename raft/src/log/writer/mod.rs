@@ -17,13 +17,13 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use self::active::{Active, Syncing};
-use super::Shared;
 use super::format::codec::{FRAME_BYTES, Record, encode_frame};
 use super::format::header::Mark;
 use super::format::purged::PurgedFile;
 use super::format::segment::Segment;
 use super::format::vote::VoteFile;
 use super::lock;
+use super::shared::Shared;
 use super::shared::queue::{Done, Job};
 use crate::env::{DirLock, LogFile};
 use crate::sabotage::{self, Sabotage};

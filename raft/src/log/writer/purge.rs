@@ -6,7 +6,7 @@ use std::thread::{Builder, JoinHandle};
 
 use super::Writer;
 use crate::env::WriterMode;
-use crate::log::PURGED;
+use crate::log::format::names::PURGED;
 use crate::log::format::purged::Purged;
 use crate::log::format::segment::{self, Segment};
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use super::{GROUP_BYTES, Writer};
 use crate::env::{Clock, WriterMode};
-use crate::log::{FlushMode, Shared};
+use crate::log::options::FlushMode;
+use crate::log::shared::Shared;
 
 /// Quiet time after a write until the durable mark is written by itself.
 const IDLE: Duration = Duration::from_millis(100);

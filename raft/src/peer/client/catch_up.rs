@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::link::Link;
 use crate::env::DEAD_AFTER;
-use crate::log::{Log, snapshot};
+use crate::log::Log;
+use crate::log::format::snapshot;
 use crate::peer::wire::codec::{self, SnapshotPart};
 use crate::peer::wire::frame::Kind;
 use crate::storage::entry::TypeConfig;

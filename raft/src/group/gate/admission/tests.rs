@@ -1,4 +1,3 @@
-
 use super::*;
 
 const LEASE: Duration = Duration::from_millis(300);

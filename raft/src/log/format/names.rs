@@ -1,0 +1,8 @@
+//! Names of the files in the data directory.
+
+pub(crate) const LOCK: &str = "LOCK";
+pub(crate) const LOG: &str = "log";
+pub(crate) const NODE_ID: &str = "node.id";
+pub(crate) const PURGED: &str = "purged";
+pub(crate) const UNFILLED: &str = "unfilled";
+pub(crate) const VOTE: &str = "vote";
