@@ -1,7 +1,7 @@
 //! Requests of other nodes, handed to this node's Raft core and service.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -197,11 +198,11 @@ fn admit<R: Send + 'static, T: Send + 'static>(
     let admitted = requests.take_while(move |request| {
         let admitted = check(request);
         let goes_on = admitted.is_ok();
-        *said.lock().unwrap_or_else(PoisonError::into_inner) = admitted.err();
+        *said.lock() = admitted.err();
         std::future::ready(goes_on)
     });
     let turned_away = stream::once(async move {
-        let mut why = why.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut why = why.lock();
         why.take().map(Err)
     });
     let turned_away = turned_away.filter_map(std::future::ready);

@@ -17,8 +17,8 @@ mod view;
 mod voters;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,9 +29,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 pub use self::config::{GroupConfig, StartError, Timers};
-use self::gate::{admission, proposal};
 pub use self::gate::proposal::{Done, MAX_PAYLOAD_BYTES, Proposal, ProposeError};
 use self::gate::quorum::Quorum;
+use self::gate::{admission, proposal};
 use self::inner::Inner;
 use self::maintenance::watchdog;
 pub use self::maintenance::watchdog::OnFatal;
@@ -472,11 +472,7 @@ impl Group {
         let mut view = inner.view.clone();
         let stopped = view.wait_for(|view| view.role == Role::Stopped);
         let _ = timeout(HANDOVER, stopped).await.map(|view| view.is_ok());
-        inner
-            .tasks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .abort_all();
+        inner.tasks.lock().abort_all();
         inner.links.all().values().for_each(|link| link.stop());
         match timeout(STOP_BOUND, inner.log.close()).await {
             Ok(Ok(())) => tracing::info!(node = %NodeName(inner.config.node), "stopped"),

@@ -1,10 +1,11 @@
 //! Putting a node together.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
+use parking_lot::Mutex;
 use rand::Rng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::Log;
 use super::format::header::{self, Header};
 use super::format::identity::{self, Identity};
 use super::format::names::{NODE_ID, PURGED, VOTE};
@@ -16,7 +17,6 @@ use super::repair::damaged_segments::{Damage, Suspects};
 use super::repair::patch::{Extent, Proven};
 use super::repair::raw_directory::Directory;
 use super::shared::queue::{Job, Mend};
-use super::{Log, lock};
 use crate::types::Position;
 
 /// A segment of an open log, as it was at some moment.
@@ -61,7 +61,7 @@ impl Log {
     /// The segment that begins at `first`. `None`: it has left the log, or nothing in it is durable.
     pub async fn hold(&self, first: Position) -> io::Result<Option<Held>> {
         let (segment, next, durable, generation) = {
-            let state = lock(&self.shared.state);
+            let state = self.shared.state.lock();
             let at = state
                 .segment_of(first)
                 .filter(|_| first < state.durable_end);
@@ -80,7 +80,7 @@ impl Log {
         };
         let (files, path) = (self.shared.files.clone(), segment.path.clone());
         let file = self.blocking(move || files.open(&path, false)).await;
-        if !lock(&self.shared.state).holds(&segment) {
+        if !self.shared.state.lock().holds(&segment) {
             return Ok(None);
         }
         let extent = Extent {
@@ -100,7 +100,7 @@ impl Log {
 
     /// Whether the segment is still as it was held: neither purged, nor the log truncated.
     pub fn still_has(&self, held: &Held) -> bool {
-        let state = lock(&self.shared.state);
+        let state = self.shared.state.lock();
         state.generation == held.generation && state.holds(&held.segment)
     }
 
@@ -115,7 +115,7 @@ impl Log {
     async fn mend(&self, held: &Held, what: Mend) -> io::Result<()> {
         self.wait(|done| {
             // Under the lock: a truncation is either seen here, or carried out after the job.
-            let state = lock(&self.shared.state);
+            let state = self.shared.state.lock();
             if state.generation != held.generation || !state.holds(&held.segment) {
                 return Err(io::Error::other("the log has changed meanwhile"));
             }
@@ -168,7 +168,7 @@ impl Log {
                 }
             }
             // What no consumer reads leaves the page cache: the next check reads the disk.
-            let is_read = lock(&shared.state).open_files.get(segment).is_some();
+            let is_read = shared.state.lock().open_files.get(segment).is_some();
             match is_read {
                 true => Ok(()),
                 false => held.extent.file.forget_cached(),
@@ -185,7 +185,7 @@ impl Log {
             let is_whole = move || Ok(!files.exists(&path)? || slots::are_whole(&*files, &path)?);
             if self.fails_twice(is_whole).await? {
                 self.wait(|done| {
-                    let state = lock(&self.shared.state);
+                    let state = self.shared.state.lock();
                     let what = Mend::Slots(state.purged);
                     self.push(Job::Mend {
                         what: what.into(),

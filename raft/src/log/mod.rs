@@ -23,8 +23,8 @@ pub(crate) mod tests;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::{oneshot, watch};
 
@@ -73,14 +73,6 @@ impl Drop for Owner {
     }
 }
 
-/// Locks a mutex. A panic elsewhere leaves our data consistent enough to end the process with.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    match mutex.lock() {
-        Ok(guard) => guard,
-        Err(poisoned) => poisoned.into_inner(),
-    }
-}
-
 impl Log {
     fn of(shared: Arc<Shared>) -> Log {
         Log {
@@ -96,21 +88,21 @@ impl Log {
 
     /// The last entry in the log, maybe not durable; what was purged when there is none.
     pub fn appended(&self) -> Option<EntryId> {
-        lock(&self.shared.state).last
+        self.shared.state.lock().last
     }
 
     pub fn durable_position(&self) -> Position {
-        lock(&self.shared.state).durable_end
+        self.shared.state.lock().durable_end
     }
 
     /// The last entry that is durable here.
     pub fn durable(&self) -> Option<EntryId> {
-        lock(&self.shared.state).durable
+        self.shared.state.lock().durable
     }
 
     /// Up to where the log's beginning was given up.
     pub fn purged(&self) -> Option<EntryId> {
-        lock(&self.shared.state).purged.map(|purged| purged.id)
+        self.shared.state.lock().purged.map(|purged| purged.id)
     }
 
     /// Whether the directory was made empty and has not been filled since: what the node promised from an
@@ -140,7 +132,7 @@ impl Log {
         if !self.shared.next_segment_missing.load(Ordering::Acquire) {
             return None;
         }
-        let state = lock(&self.shared.state);
+        let state = self.shared.state.lock();
         let (Some(table), Some(segment)) = (&state.active, state.segments.last()) else {
             return Some(0);
         };
@@ -155,24 +147,24 @@ impl Log {
 
     /// Position after the last appended entry.
     pub fn end_position(&self) -> Position {
-        lock(&self.shared.state).end
+        self.shared.state.lock().end
     }
 
     /// First position of the segment that holds `position` (or will, when it is the end).
     pub fn segment_of(&self, position: Position) -> Option<Position> {
-        let state = lock(&self.shared.state);
+        let state = self.shared.state.lock();
         let at = state.segment_of(position)?;
         state.segments.get(at).map(|segment| segment.header.first)
     }
 
     /// The last saved vote; `None` when this node never voted.
     pub fn vote(&self) -> Option<Vote> {
-        lock(&self.shared.state).vote
+        self.shared.state.lock().vote
     }
 
     /// The last entry known to be committed, as far as that was recorded.
     pub fn committed(&self) -> Option<EntryId> {
-        lock(&self.shared.state).committed
+        self.shared.state.lock().committed
     }
 
     /// Records that what this node promised may be missing from now on. Durable when this returns.
@@ -196,7 +188,7 @@ impl Log {
 
     /// The newest membership in the log, or in its snapshot. Each begins a segment.
     pub async fn last_members(&self) -> io::Result<Option<Members>> {
-        let (reader, mut segments) = (self.reader(), lock(&self.shared.state).segments.clone());
+        let (reader, mut segments) = (self.reader(), self.shared.state.lock().segments.clone());
         let possible = self.blocking(move || {
             segments.retain(|segment| !reader.begins_plainly(segment.header.first));
             Ok(segments)
@@ -215,7 +207,7 @@ impl Log {
 
     /// Remembers what is committed. Recorded along with later writes, without waiting.
     pub fn set_committed(&self, committed: Option<EntryId>) {
-        lock(&self.shared.state).committed = committed;
+        self.shared.state.lock().committed = committed;
     }
 
     /// The last entry of each term among the entries `from..=to`, oldest first. Reads the tables of only
@@ -263,7 +255,7 @@ impl Log {
     /// asynchronous flushing, written), or with the error that ended the log. Refuses, without calling
     /// `done`, entries that do not follow the last one.
     pub fn append(&self, entries: Vec<NewEntry>, done: Done) -> io::Result<()> {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         self.check(&state)?;
         if entries.is_empty() {
             return self.push(Job::Barrier { done });
@@ -288,7 +280,7 @@ impl Log {
     pub async fn truncate_after(&self, keep: Option<u64>) -> io::Result<()> {
         self.wait(|done| {
             let table = entries::table_to_reopen(&self.shared, keep)?;
-            let mut state = lock(&self.shared.state);
+            let mut state = self.shared.state.lock();
             self.check(&state)?;
             match state.truncate_after(keep, table, done) {
                 Ok(job) => self.push(job),
@@ -306,7 +298,7 @@ impl Log {
 
     /// As [`Log::purge`], without waiting for the disk.
     pub fn begin_purge(&self, upto: EntryId, end: Option<Position>, done: Done) -> io::Result<()> {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         self.check(&state)?;
         let job = state.purge(upto, end, done);
         self.push(job)

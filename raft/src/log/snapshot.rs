@@ -7,9 +7,9 @@ use std::io;
 
 use tokio::sync::watch;
 
+use super::Log;
 use super::format::snapshot::{COPIES, RECEIVED, encode, read};
 use super::shared::Shared;
-use super::{Log, lock};
 use crate::types::{AppliedMark, Checkpoint, EntryId};
 
 impl Shared {
@@ -29,7 +29,7 @@ impl Shared {
 
     /// The newer of the whole copies; the other one is made like it. Waits for the disk.
     pub(super) fn snapshot(&self) -> io::Result<Option<Checkpoint>> {
-        let _copies = lock(&self.snapshots.copies);
+        let _copies = self.snapshots.copies.lock();
         let found = COPIES.map(|name| read(self.files.as_ref(), &self.options.dir.join(name)));
         let whole = found.iter().flatten().flatten();
         let Some(newest) = whole.max_by_key(|copy| copy.mark.id.index).cloned() else {
@@ -55,7 +55,7 @@ impl Shared {
 impl Log {
     /// Up to where the durable snapshot reaches.
     pub fn snapshot_mark(&self) -> Option<AppliedMark> {
-        lock(&self.shared.snapshots.mark).clone()
+        self.shared.snapshots.mark.lock().clone()
     }
 
     /// The checkpoints that the state machine gives to [`super::LogReader::purge_before`].
@@ -72,9 +72,9 @@ impl Log {
     pub async fn save_snapshot(&self, snapshot: Checkpoint) -> io::Result<()> {
         let shared = self.shared.clone();
         self.blocking(move || {
-            let _copies = lock(&shared.snapshots.copies);
+            let _copies = shared.snapshots.copies.lock();
             shared.write_snapshot(&COPIES, &snapshot)?;
-            *lock(&shared.snapshots.mark) = Some(snapshot.mark);
+            *shared.snapshots.mark.lock() = Some(snapshot.mark);
             Ok(())
         })
         .await
@@ -118,7 +118,7 @@ impl Log {
             }
             self.purge(mark.id, Some(mark.end)).await?;
         }
-        *lock(&self.shared.snapshots.mark) = mark;
+        *self.shared.snapshots.mark.lock() = mark;
         match files.exists(&path)? {
             true => files.remove(&path),
             false => Ok(()),

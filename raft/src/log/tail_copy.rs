@@ -9,7 +9,6 @@ use bytes::BytesMut;
 use super::format::names::{LOG, NODE_ID, PURGED, VOTE};
 use super::format::purged::{Purged, PurgedFile};
 use super::format::segment::Segment;
-use super::lock;
 use super::shared::Shared;
 use crate::env::Files;
 
@@ -20,7 +19,7 @@ const COPIED_BYTES: u64 = 1 << 20;
 /// `None` where there are none. Nothing may be appended meanwhile.
 pub(super) fn copy(shared: &Shared, keep: Option<u64>) -> io::Result<Option<PathBuf>> {
     let (last, end, segments) = {
-        let state = lock(&shared.state);
+        let state = shared.state.lock();
         let first = keep.and_then(|keep| state.segment_of_index(keep + 1));
         let segments: Vec<Arc<Segment>> = state.segments[first.unwrap_or(0)..].to_vec();
         (state.last, state.end, segments)

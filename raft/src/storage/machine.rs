@@ -4,7 +4,6 @@
 //! To openraft a snapshot is only its mark. Its bytes are the log's, and none is installed while a core runs.
 
 use std::io;
-use std::sync::Mutex;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -13,6 +12,7 @@ use openraft::storage::{
     EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta,
 };
 use openraft::{EntryPayload, OptionalSend, StoredMembership};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::entry::{
@@ -107,11 +107,7 @@ impl Machine {
     }
 
     fn inner(&mut self) -> &mut dyn StateMachine {
-        let inner = match self.inner.get_mut() {
-            Ok(inner) => inner,
-            Err(poisoned) => poisoned.into_inner(),
-        };
-        inner.as_mut()
+        self.inner.get_mut().as_mut()
     }
 
     /// Applies one entry and returns the machine's result; empty for entries that Raft made for itself.

@@ -5,13 +5,15 @@
 //! fail; `files` is what the log sees of it.
 
 mod files;
+use parking_lot::{Mutex, MutexGuard};
+
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 const SECTOR: usize = 512;
@@ -101,10 +103,7 @@ impl FaultyFiles {
     }
 
     fn disk(&self) -> MutexGuard<'_, Disk> {
-        match self.0.lock() {
-            Ok(disk) => disk,
-            Err(poisoned) => poisoned.into_inner(),
-        }
+        self.0.lock()
     }
 
     /// From now on so many bytes are free; `None`: more than anybody asks for.

@@ -7,12 +7,13 @@
 //! not.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft::entry::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -165,7 +166,7 @@ impl DiskSpace {
 
     /// Who has room for such entries.
     fn disks(&self, voters: &[NodeId], weight: Weight) -> Disks {
-        let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = self.others.lock();
         let said = |full: bool| {
             let lately = others.iter().filter(|(node, (at, status))| {
                 let said = status.accepts < Some(weight);
@@ -195,7 +196,7 @@ impl DiskSpace {
 
     /// See [`crate::group::Group::disk_percent`].
     pub fn percent_of_majority(&self, voters: &[NodeId]) -> u8 {
-        let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = self.others.lock();
         let percent = |voter: &NodeId| match others.get(voter) {
             _ if *voter == self.config.node => self.percent(),
             Some((at, said)) if at.elapsed() <= ANSWER_BOUND => said.disk_percent,
@@ -267,7 +268,7 @@ impl DiskSpace {
                 .into_iter()
                 .flatten()
             {
-                let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut others = self.others.lock();
                 others.insert(node, (Instant::now(), said));
             }
             let lately = transfer_started.is_some_and(|at| at.elapsed() < HAND_OVER_EVERY);
@@ -288,7 +289,7 @@ impl DiskSpace {
         let metrics = raft.metrics().borrow_watched().clone();
         let mut replicas = status::replicas(&metrics, links);
         {
-            let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+            let others = self.others.lock();
             replicas.retain(|replica| {
                 let said = others.get(&replica.node);
                 said.is_some_and(|(at, status)| {

@@ -4,11 +4,11 @@
 //! What is allowed is decided by `lost_data_rules`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -112,10 +112,7 @@ impl LostDataGuard {
     }
 
     fn others(&self) -> Others {
-        self.others
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.others.lock().clone()
     }
 
     /// Asks until the node is filled. Ends early only when the disk fails: the node then stays as careful as it is.
@@ -175,7 +172,7 @@ impl LostDataGuard {
             (*node, status)
         });
         let round: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
-        let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut others = self.others.lock();
         for (node, status) in &round {
             if status.is_some() {
                 others.insert(*node, *status);

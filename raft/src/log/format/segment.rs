@@ -5,12 +5,13 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::header::{HEADER_BYTES, Header};
 use super::table::Table;
 use crate::env::{Files, LogFile, is_full};
-use crate::log::lock;
 use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Position};
 
@@ -51,7 +52,7 @@ impl Segment {
     }
 
     pub fn pinned_table(&self) -> Option<Arc<Table>> {
-        lock(&self.pinned).clone()
+        self.pinned.lock().clone()
     }
 }
 

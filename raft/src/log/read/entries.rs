@@ -10,7 +10,6 @@ use crate::log::format::header::Header;
 use crate::log::format::scan::{Scanner, Step};
 use crate::log::format::segment::Segment;
 use crate::log::format::table::Table;
-use crate::log::lock;
 use crate::log::repair::damaged_segments::Damage;
 use crate::log::shared::Shared;
 use crate::log::shared::state::State;
@@ -40,11 +39,11 @@ struct Plan {
 /// before the first. Waits for the disk when they are not in memory.
 pub(crate) fn read(shared: &Shared, range: Range<u64>, limit: u64) -> io::Result<Vec<Record>> {
     loop {
-        let plan = plan(&mut lock(&shared.state), &range, limit);
+        let plan = plan(&mut shared.state.lock(), &range, limit);
         let (generation, first_index) = (plan.generation, plan.first_index);
         let result = carry_out(shared, plan, limit);
         // A truncation or a purge meanwhile may have pulled the entries from under the read: then it did not happen.
-        let state = lock(&shared.state);
+        let state = shared.state.lock();
         let purged = state.first_index() != first_index;
         if state.generation == generation && (result.is_ok() || !purged) {
             return result;
@@ -54,7 +53,7 @@ pub(crate) fn read(shared: &Shared, range: Range<u64>, limit: u64) -> io::Result
 
 /// As [`read`], but `None` when it would need the disk.
 pub(crate) fn read_cached(shared: &Shared, range: &Range<u64>, limit: u64) -> Option<Vec<Record>> {
-    let plan = plan(&mut lock(&shared.state), range, limit);
+    let plan = plan(&mut shared.state.lock(), range, limit);
     plan.parts.is_empty().then_some(plan.cached)
 }
 
@@ -213,7 +212,7 @@ fn load_table(shared: &Shared, segment: &Arc<Segment>, next: &Header) -> io::Res
         return Ok(table);
     }
     let first = segment.header.first;
-    if let Some(table) = lock(&shared.state).cached_table(first) {
+    if let Some(table) = shared.state.lock().cached_table(first) {
         return Ok(table);
     }
     let files = shared.files.as_ref();
@@ -230,7 +229,7 @@ fn load_table(shared: &Shared, segment: &Arc<Segment>, next: &Header) -> io::Res
         }
     };
     let table = Arc::new(table);
-    lock(&shared.state).keep_table(table.clone());
+    shared.state.lock().keep_table(table.clone());
     Ok(table)
 }
 
@@ -269,7 +268,7 @@ pub(crate) fn table_to_reopen(shared: &Shared, keep: Option<u64>) -> io::Result<
         return Ok(None);
     };
     let found = {
-        let state = lock(&shared.state);
+        let state = shared.state.lock();
         state.segment_of_index(keep).and_then(|at| {
             let next = state.segments.get(at + 1)?;
             Some((state.segments[at].clone(), next.header))
@@ -288,7 +287,7 @@ pub(crate) fn table_to_reopen(shared: &Shared, keep: Option<u64>) -> io::Result<
 pub(crate) fn last_of_terms(shared: &Shared, from: u64, to: u64) -> io::Result<Vec<EntryId>> {
     let mut found: Vec<EntryId> = Vec::new();
     let (segments, active) = {
-        let state = lock(&shared.state);
+        let state = shared.state.lock();
         (state.segments.clone(), state.active.clone())
     };
     for (at, segment) in segments.iter().enumerate() {

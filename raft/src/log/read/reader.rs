@@ -12,7 +12,6 @@ use crate::log::error::ReadError;
 use crate::log::format::codec::{self, Expected, FRAME_BYTES, Kind, decode_members};
 use crate::log::format::scan::{Scanner, Step};
 use crate::log::format::segment::Segment;
-use crate::log::lock;
 use crate::log::recovery::tail::beginning;
 use crate::log::shared::Shared;
 use crate::types::{Checkpoint, EntryId, Members, Position};
@@ -57,7 +56,7 @@ impl LogReader {
             Place::Memory(bytes) => return Ok(Some(bytes)),
             Place::File { segment, len, rest } => (segment, len, rest),
         };
-        let Some(file) = lock(&self.shared.state).open_files.get(&segment) else {
+        let Some(file) = self.shared.state.lock().open_files.get(&segment) else {
             return Ok(None);
         };
         let mut bytes = BytesMut::with_capacity(len);
@@ -103,7 +102,7 @@ impl LogReader {
     ) -> Result<Arc<dyn LogFile>, ReadError> {
         self.shared
             .file(segment)
-            .map_err(|source| match lock(&self.shared.state).holds(segment) {
+            .map_err(|source| match self.shared.state.lock().holds(segment) {
                 true => io_error(segment, source),
                 false => ReadError::OutOfRange(position),
             })
@@ -113,7 +112,7 @@ impl LogReader {
     /// written end comes from memory, which holds all of that and, after a restart, nothing before it.
     fn place(&self, position: Position, len: usize) -> Result<Place, ReadError> {
         let out_of_range = ReadError::OutOfRange(position);
-        let state = lock(&self.shared.state);
+        let state = self.shared.state.lock();
         let Some(end) = position.checked_add(len as u64) else {
             return Err(out_of_range);
         };
@@ -149,13 +148,13 @@ impl LogReader {
 
     /// Bytes that are appended and not yet durable.
     pub fn unsynced_bytes(&self) -> u64 {
-        let state = lock(&self.shared.state);
+        let state = self.shared.state.lock();
         state.end.saturating_sub(state.durable_end)
     }
 
     /// First position still in the log.
     pub fn first_position(&self) -> Position {
-        let state = lock(&self.shared.state);
+        let state = self.shared.state.lock();
         state
             .segments
             .first()
@@ -164,7 +163,7 @@ impl LogReader {
 
     /// First and end positions of every sealed segment, oldest first, and of the active one, last.
     pub fn segments(&self) -> Vec<(Position, Position)> {
-        let state = lock(&self.shared.state);
+        let state = self.shared.state.lock();
         state
             .segments
             .iter()
@@ -175,7 +174,7 @@ impl LogReader {
 
     /// First and end position of the segment that holds `position`. Costs the same in a log of any length.
     pub fn segment_at(&self, position: Position) -> Option<(Position, Position)> {
-        let state = lock(&self.shared.state);
+        let state = self.shared.state.lock();
         let at = state.segment_of(position)?;
         let end = state.segment_end(at);
         (position < end).then(|| (state.segments[at].header.first, end))
@@ -191,7 +190,7 @@ impl LogReader {
         visit: &mut dyn FnMut(ScannedEntry),
     ) -> Result<(), ReadError> {
         let (segment, end) = {
-            let state = lock(&self.shared.state);
+            let state = self.shared.state.lock();
             let at = state
                 .segment_of(segment)
                 .filter(|at| state.segments[*at].header.first == segment)
@@ -204,7 +203,7 @@ impl LogReader {
         let mut next = beginning(&segment.header);
         while next.position < until {
             // What the log writer has not written yet is in memory; what is not in memory is written.
-            let record = lock(&self.shared.state).cache.at_position(next.position);
+            let record = self.shared.state.lock().cache.at_position(next.position);
             match record {
                 Some(record) => {
                     next = Expected::after(&record);
@@ -224,7 +223,7 @@ impl LogReader {
         until: Position,
         visit: &mut dyn FnMut(ScannedEntry),
     ) -> Result<Expected, ReadError> {
-        let limit = until.min(lock(&self.shared.state).written);
+        let limit = until.min(self.shared.state.lock().written);
         let io = |source| io_error(segment, source);
         let file = self.file(segment, from.position)?;
         let header = &segment.header;

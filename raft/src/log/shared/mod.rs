@@ -7,15 +7,15 @@ pub(crate) mod state;
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use self::queue::Queue;
 use self::state::State;
 use super::format::segment::Segment;
-use super::lock;
 use super::options::Options;
 use super::repair::damaged_segments::Suspects;
 use crate::env::{Files, LogFile, WriterMode};
@@ -52,11 +52,11 @@ pub(crate) struct Snapshots {
 impl Shared {
     /// The segment's file, for reading. Waits for the disk when it is not open. The error names the file.
     pub fn file(&self, segment: &Arc<Segment>) -> io::Result<Arc<dyn LogFile>> {
-        if let Some(file) = lock(&self.state).open_files.get(segment) {
+        if let Some(file) = self.state.lock().open_files.get(segment) {
             return Ok(file);
         }
         let file = self.files.open(&segment.path, false)?;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if !state.holds(segment) {
             // What was opened may be the file of the segment that took its place.
             return Err(io::ErrorKind::NotFound.into());

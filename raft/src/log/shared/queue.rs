@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
 use crate::log::format::codec::Record;
@@ -12,7 +13,6 @@ use crate::log::format::purged::Purged;
 use crate::log::format::segment::Segment;
 use crate::log::format::table::Table;
 use crate::log::format::vote::Vote;
-use crate::log::lock;
 use crate::log::repair::patch::{Extent, Proven};
 use crate::types::{EntryId, Position};
 
@@ -128,7 +128,7 @@ pub(crate) struct Queue {
 impl Queue {
     /// Queues a job; hands it back when the writer has ended.
     pub fn push(&self, job: Job) -> Result<(), Job> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if waiting.closed {
             return Err(job);
         }
@@ -143,7 +143,7 @@ impl Queue {
 
     /// Takes jobs of up to about `limit` bytes, at least one when there is any.
     pub fn take(&self, limit: u64) -> Vec<Job> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let jobs = drain(&mut waiting, limit);
         drop(waiting);
         self.drained.notify_waiters();
@@ -152,21 +152,13 @@ impl Queue {
 
     /// As [`Queue::take`], but waits for the first job, at most `timeout`.
     pub fn take_blocking(&self, limit: u64, timeout: Option<Duration>) -> Vec<Job> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         while waiting.jobs.is_empty() {
             let Some(timeout) = timeout else {
-                waiting = match self.filled.wait(waiting) {
-                    Ok(waiting) => waiting,
-                    Err(poisoned) => poisoned.into_inner(),
-                };
+                self.filled.wait(&mut waiting);
                 continue;
             };
-            let (guard, result) = match self.filled.wait_timeout(waiting, timeout) {
-                Ok(pair) => pair,
-                Err(poisoned) => poisoned.into_inner(),
-            };
-            waiting = guard;
-            if result.timed_out() {
+            if self.filled.wait_for(&mut waiting, timeout).timed_out() {
                 break;
             }
         }
@@ -188,7 +180,7 @@ impl Queue {
             tokio::pin!(drained);
             drained.as_mut().enable();
             {
-                let waiting = lock(&self.waiting);
+                let waiting = self.waiting.lock();
                 if waiting.bytes < limit || waiting.closed {
                     return;
                 }
@@ -199,7 +191,7 @@ impl Queue {
 
     /// Refuses everything from now on and returns what is left.
     pub fn close(&self) -> Vec<Job> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         waiting.closed = true;
         let jobs = drain(&mut waiting, u64::MAX);
         drop(waiting);

@@ -18,7 +18,6 @@ use crate::log::format::purged::Purged;
 use crate::log::format::segment::Segment;
 use crate::log::format::table::Table;
 use crate::log::format::vote::Vote;
-use crate::log::lock;
 use crate::types::{EntryId, Position};
 
 /// Tables of sealed segments kept in memory.
@@ -220,7 +219,7 @@ impl State {
                 self.segments.pop();
             } else {
                 let table = Arc::new(table);
-                *lock(&full.pinned) = Some(table.clone());
+                *full.pinned.lock() = Some(table.clone());
                 sealed = Some((full, table));
             }
         }

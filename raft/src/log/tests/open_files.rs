@@ -6,7 +6,7 @@ use std::path::Path;
 use super::support::*;
 use crate::env::Files;
 use crate::env::faulty::FaultyFiles;
-use crate::log::{ReadError, inspect, lock};
+use crate::log::{ReadError, inspect};
 use crate::types::EntryId;
 
 /// Room for one entry with a payload of three bytes.
@@ -72,13 +72,13 @@ async fn a_sealed_segment_whose_file_is_gone_is_named_and_the_rest_goes_on() {
 async fn a_segment_that_left_the_log_is_not_read_from_the_file_in_its_place() {
     let files = three_segments().await;
     let log = open(&files, 120).expect("opens");
-    let segments = lock(&log.shared.state).segments.clone();
+    let segments = log.shared.state.lock().segments.clone();
     log.truncate_after(Some(3)).await.expect("truncates");
     append_all(&log, 2, 4, &["new"]).await;
     log.purge(EntryId { term: 1, index: 1 }, None)
         .await
         .expect("purges");
-    let now = lock(&log.shared.state).segments.clone();
+    let now = log.shared.state.lock().segments.clone();
     assert_eq!(now[1].path, segments[2].path);
     for (gone, there) in [(&segments[0], &now[0]), (&segments[2], &now[1])] {
         let error = log.shared.file(gone).err().expect("gone");

@@ -22,7 +22,6 @@ use super::format::header::Mark;
 use super::format::purged::PurgedFile;
 use super::format::segment::Segment;
 use super::format::vote::VoteFile;
-use super::lock;
 use super::shared::Shared;
 use super::shared::queue::{Done, Job};
 use crate::env::{DirLock, LogFile};
@@ -154,7 +153,7 @@ impl Writer {
             Job::Vote { vote, done } => {
                 let saved = self.flush().and_then(|()| self.vote.save(&vote));
                 if saved.is_ok() {
-                    lock(&self.shared.state).vote = Some(vote);
+                    self.shared.state.lock().vote = Some(vote);
                 }
                 answer(done, saved)
             }
@@ -237,7 +236,7 @@ impl Writer {
     /// Never: what is answered is durable (I-17).
     fn leaves_unsynced(&self) -> bool {
         let follows = || {
-            let vote = lock(&self.shared.state).vote;
+            let vote = self.shared.state.lock().vote;
             vote.is_some_and(|vote| vote.voted_for != self.shared.options.node)
         };
         sabotage::on(Sabotage::AckBeforeSync)
@@ -260,7 +259,7 @@ impl Writer {
         let unmarked = self.durable.1.saturating_sub(active.mark.position);
         if active.unmarked_groups >= MARK_EVERY_GROUPS || unmarked >= MARK_EVERY_BYTES {
             // What is durable now can be told without a sync of its own: the next one covers the mark.
-            let committed = lock(&self.shared.state).committed;
+            let committed = self.shared.state.lock().committed;
             let known = match sabotage::on(Sabotage::MarkAhead) {
                 true => written, // I-20: what a power cut takes would pass for damage.
                 false => self.durable,
@@ -309,7 +308,10 @@ impl Writer {
     }
 
     fn progress(&self, (last, end): (Option<EntryId>, Position), durable: bool) {
-        lock(&self.shared.state).progress(self.written_generation, last, end, durable);
+        self.shared
+            .state
+            .lock()
+            .progress(self.written_generation, last, end, durable);
     }
 
     fn moved_to(&mut self, last: Option<EntryId>, end: Position, generation: u64) {
@@ -371,7 +373,7 @@ impl Writer {
 
     fn sync_and_mark(&mut self) -> io::Result<()> {
         self.sync_all()?;
-        let committed = lock(&self.shared.state).committed;
+        let committed = self.shared.state.lock().committed;
         if let Some(active) = &mut self.active
             && active.write_mark(self.durable, committed)?
         {
@@ -385,7 +387,7 @@ impl Writer {
         let text = error.to_string();
         let kind = error.kind();
         tracing::error!(error = %text, "the log cannot be written any more");
-        lock(&self.shared.state).failed = Some(text.clone());
+        self.shared.state.lock().failed = Some(text.clone());
         let again = || io::Error::new(kind, text.clone());
         for done in self.pending.dones.drain(..) {
             done(Err(again()));

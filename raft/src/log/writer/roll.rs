@@ -9,7 +9,6 @@ use super::{Writer, wait};
 use crate::env::{LogFile, WriterMode, is_full};
 use crate::log::format::header::Mark;
 use crate::log::format::segment::{self, Segment};
-use crate::log::lock;
 use crate::log::shared::queue::Sealed;
 
 impl Writer {
@@ -18,7 +17,7 @@ impl Writer {
     pub(super) fn roll(&mut self, segment: Arc<Segment>, sealed: Option<Sealed>) -> io::Result<()> {
         self.write()?;
         let file = self.next_file(segment.header.capacity)?;
-        let committed = lock(&self.shared.state).committed;
+        let committed = self.shared.state.lock().committed;
         let write_header = || segment::write_header(file.as_ref(), &segment.header, committed);
         self.sync_beside(&write_header)?;
         let files = self.shared.files.clone();
@@ -32,8 +31,8 @@ impl Writer {
                 written => written?,
             }
             // In this order: a reader that finds no pinned table takes the one that is kept, which may be older.
-            lock(&self.shared.state).keep_table(table);
-            *lock(&full.pinned) = None;
+            self.shared.state.lock().keep_table(table);
+            *full.pinned.lock() = None;
         }
         segment::install(files.as_ref(), &self.shared.log_dir, &segment)?;
         // Nothing is written to the segment before it would be missed.

@@ -7,7 +7,6 @@ use super::Writer;
 use super::active::Active;
 use crate::log::format::header;
 use crate::log::format::segment::{self, Segment};
-use crate::log::lock;
 use crate::types::{EntryId, Position};
 
 impl Writer {
@@ -39,7 +38,7 @@ impl Writer {
         };
         // Both marks first: a mark after the new end would make the cut look like damage. Whatever they say now:
         // what was read may be in memory only, since a sync that failed.
-        let committed = lock(&self.shared.state).committed;
+        let committed = self.shared.state.lock().committed;
         for _ in 0..2 {
             active.force_mark((last, end), committed)?;
         }

@@ -1,12 +1,13 @@
 //! A leader's care for replicas that are far behind: it sends them its snapshot, keeps the entries that follow it for a while,
 //! and limits the rate at which they get them. What the replica does with a snapshot is `group::install`'s.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::link::Link;
@@ -49,7 +50,7 @@ impl CatchUp {
 
     /// Whether a replica is about to ask for the entries behind the snapshot.
     pub fn expects_replica(&self) -> bool {
-        let sent = self.sent.lock().unwrap_or_else(PoisonError::into_inner);
+        let sent = self.sent.lock();
         sent.is_some_and(|sent| sent.elapsed() < BACK_WITHIN)
     }
 
@@ -85,7 +86,7 @@ impl CatchUp {
                 .map_err(|error| error.to_string())?;
             part.offset =
                 codec::decode_snapshot_answer(&answer).map_err(|error| error.to_string())?;
-            *self.sent.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *self.sent.lock() = Some(Instant::now());
             sleep(Duration::from_secs_f64(
                 request.len() as f64 / self.bytes_per_second as f64,
             ))

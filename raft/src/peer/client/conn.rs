@@ -3,12 +3,13 @@
 //! When it ends, every request that waits on it fails at once.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::errors::{RPCError, Unreachable};
+use parking_lot::Mutex;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot};
 
@@ -62,18 +63,15 @@ pub(crate) struct Answer {
     waiting: Arc<Mutex<Waiting>>,
 }
 
-fn lock(waiting: &Mutex<Waiting>) -> std::sync::MutexGuard<'_, Waiting> {
-    // The map is consistent between any two statements that could panic.
-    waiting.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Answer {
     /// Waits for the answer. `Err` with the reason when the connection ended. May be dropped and called
     /// again.
     pub(crate) async fn receive(&mut self) -> Result<Frame, String> {
         match (&mut self.receiver).await {
             Ok(frame) => Ok(frame),
-            Err(_) => Err(lock(&self.waiting)
+            Err(_) => Err(self
+                .waiting
+                .lock()
                 .ended
                 .clone()
                 .unwrap_or_else(|| "the connection ended".into())),
@@ -83,7 +81,7 @@ impl Answer {
 
 impl Drop for Answer {
     fn drop(&mut self) {
-        lock(&self.waiting).by_id.remove(&self.id);
+        self.waiting.lock().by_id.remove(&self.id);
     }
 }
 
@@ -122,7 +120,7 @@ impl Conn {
     pub(crate) fn register(&self) -> Result<Answer, RequestError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if let Some(reason) = &waiting.ended {
             return Err(RequestError::NotSent(reason.clone()));
         }
@@ -135,7 +133,7 @@ impl Conn {
     }
 
     pub(crate) fn ended(&self) -> bool {
-        lock(&self.waiting).ended.is_some()
+        self.waiting.lock().ended.is_some()
     }
 
     /// Waits until the connection has ended.
@@ -223,7 +221,7 @@ struct EndGuard(Arc<Mutex<Waiting>>);
 
 impl EndGuard {
     fn end(&self, reason: &str) {
-        let mut waiting = lock(&self.0);
+        let mut waiting = self.0.lock();
         if waiting.ended.is_none() {
             waiting.ended = Some(reason.to_string());
         }
@@ -263,7 +261,7 @@ async fn read_answers(
             | Kind::Refused
             | Kind::Failed => {
                 // Nobody waits any more when the request was given up.
-                if let Some(waiter) = lock(waiting).by_id.remove(&frame.id) {
+                if let Some(waiter) = waiting.lock().by_id.remove(&frame.id) {
                     let _ = waiter.send(frame);
                 }
             }

@@ -1,9 +1,9 @@
 //! What another node promises this one, its leader, with an answer: not to vote for anybody else for a while.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft::raft::{StreamAppendError, StreamAppendResult};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::storage::entry::TypeConfig;
@@ -36,14 +36,14 @@ impl LatestGrant {
         if !grants_lease(answer) {
             return;
         }
-        let mut newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.0.lock();
         if newest.is_none_or(|newest| (newest.term, newest.sent) < (promise.term, promise.sent)) {
             *newest = Some(promise);
         }
     }
 
     pub(crate) fn newest(&self) -> Option<LeaseGrant> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 

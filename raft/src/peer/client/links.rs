@@ -1,7 +1,9 @@
 //! The links of a node to the others, by id: those it was configured with, and those of nodes that join later.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use super::link::Link;
 use crate::env::Net;
@@ -39,8 +41,7 @@ impl Links {
 
     /// All of them as they are now.
     pub(crate) fn all(&self) -> Arc<ByNode> {
-        let by_node = self.0.by_node.read();
-        by_node.unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.by_node.read().clone()
     }
 
     pub(crate) fn get(&self, node: NodeId) -> Option<Arc<Link>> {
@@ -52,8 +53,7 @@ impl Links {
         if node == self.0.us.node || address.is_empty() {
             return;
         }
-        let by_node = self.0.by_node.write();
-        let mut by_node = by_node.unwrap_or_else(PoisonError::into_inner);
+        let mut by_node = self.0.by_node.write();
         match by_node.get(&node) {
             Some(link) => link.move_to(address),
             None => {

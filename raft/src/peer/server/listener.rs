@@ -3,9 +3,10 @@
 //! What an accepted connection asks for is handled by `session`.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::inbound::Inbound;
@@ -145,7 +146,7 @@ impl PeerAcceptor {
     /// Registers a connection and ends those it replaces: all of an older run of the node, and the oldest
     /// beyond the bound.
     fn admit(&self, hello: &Hello, task: AbortHandle) -> u64 {
-        let mut accepted = self.accepted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut accepted = self.accepted.lock();
         accepted.next += 1;
         let number = accepted.next;
         let Accepted { by_node, runs, .. } = &mut *accepted;
@@ -180,7 +181,7 @@ impl PeerAcceptor {
 
     /// Forgets a connection. True when it was registered and the node has no other.
     fn leave(&self, from: NodeId, number: u64) -> bool {
-        let mut accepted = self.accepted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut accepted = self.accepted.lock();
         let Some(open) = accepted.by_node.get_mut(&from) else {
             return false;
         };
@@ -192,7 +193,7 @@ impl PeerAcceptor {
     /// Logs a text unless it is among the last ones logged.
     fn warn_once(&self, text: String) {
         const REMEMBERED: usize = 16;
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut said = self.said.lock();
         if said.contains(&text) {
             return;
         }
