@@ -209,9 +209,10 @@ pub(super) fn entries(
             previous = first.filter(|id| id.index == after);
         }
         let from = previous.map_or(0, |id| id.index + 1);
-        let found = match wanted && previous.map(|id| id.index) == after {
-            true => read(from..u64::MAX, FETCHED_BYTES).await?,
-            false => Vec::new(),
+        let found = if wanted && previous.map(|id| id.index) == after {
+            read(from..u64::MAX, FETCHED_BYTES).await?
+        } else {
+            Vec::new()
         };
         let entries = found.into_iter().map(log_entry);
         Ok(AppendEntriesRequest {

@@ -53,9 +53,10 @@ impl Group {
         if !replaced.is_empty() {
             self.change(ChangeMembers::RemoveNodes(replaced)).await?;
         }
-        match is_known {
-            true => Ok(()),
-            false => self.change(ChangeMembers::SetNodes(wanted)).await,
+        if is_known {
+            Ok(())
+        } else {
+            self.change(ChangeMembers::SetNodes(wanted)).await
         }
     }
 

@@ -323,9 +323,10 @@ impl Group {
         let log = &self.inner.log;
         let matched = link.matched(term).unwrap_or_default();
         let appended = log.appended().map_or(0, |id| id.index);
-        match matched.index >= appended {
-            true => 0,
-            false => log.end_position().saturating_sub(matched.end),
+        if matched.index >= appended {
+            0
+        } else {
+            log.end_position().saturating_sub(matched.end)
         }
     }
 

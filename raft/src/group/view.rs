@@ -95,9 +95,10 @@ fn next_view(node: NodeId, last: &View, role_state: &RoleState, ready: bool) -> 
         term: role_state.term,
         leader: role_state.leader,
         last_leader,
-        led_since: match last_leader == last.last_leader {
-            true => last.led_since,
-            false => Instant::now(),
+        led_since: if last_leader == last.last_leader {
+            last.led_since
+        } else {
+            Instant::now()
         },
         leader_changed: last.leader_changed
             || (last.last_leader.is_some() && last_leader != last.last_leader),

@@ -169,9 +169,10 @@ impl Log {
             }
             // What no consumer reads leaves the page cache: the next check reads the disk.
             let is_read = shared.state.lock().open_files.get(segment).is_some();
-            match is_read {
-                true => Ok(()),
-                false => held.extent.file.forget_cached(),
+            if is_read {
+                Ok(())
+            } else {
+                held.extent.file.forget_cached()
             }
         })
         .await

@@ -116,9 +116,11 @@ fn sync_names(files: &dyn Files, dir: &Path, log_dir: &Path) -> Result<(), OpenE
 }
 
 fn take_lock(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>, OpenError> {
-    let path = match sabotage::on(Sabotage::LockNotTaken) {
-        true => dir.join(format!("{LOCK}.{}", std::process::id())), // D16
-        false => dir.join(LOCK),
+    let path = if sabotage::on(Sabotage::LockNotTaken) {
+        // D16
+        dir.join(format!("{LOCK}.{}", std::process::id()))
+    } else {
+        dir.join(LOCK)
     };
     files.lock(&path).map_err(|source| {
         if source.kind() == std::io::ErrorKind::WouldBlock {

@@ -119,9 +119,10 @@ impl Log {
             self.purge(mark.id, Some(mark.end)).await?;
         }
         *self.shared.snapshots.mark.lock() = mark;
-        match files.exists(&path)? {
-            true => files.remove(&path),
-            false => Ok(()),
+        if files.exists(&path)? {
+            files.remove(&path)
+        } else {
+            Ok(())
         }
     }
 

@@ -254,9 +254,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             replaced.send_replace(true);
             return std::future::pending().await;
         }
-        let keep = match sabotage::on(Sabotage::TruncateOneShort) {
-            true => Some(keep.map_or(0, |keep| keep + 1)), // I-20: the leader's entry does not fit.
-            false => keep,
+        let keep = if sabotage::on(Sabotage::TruncateOneShort) {
+            // I-20: the leader's entry does not fit.
+            Some(keep.map_or(0, |keep| keep + 1))
+        } else {
+            keep
         };
         self.log.truncate_after(keep).await
     }

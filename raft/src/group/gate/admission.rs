@@ -36,9 +36,10 @@ pub(crate) fn read(input: &GateInput) -> Result<(), Refusal> {
         return Err(no_lease(since, read_lease(input.lease)));
     }
     // Whom it asked to take over is elected without regard to any lease.
-    match input.transfer_started {
-        true => Err(Refusal::NotReady),
-        false => Ok(()),
+    if input.transfer_started {
+        Err(Refusal::NotReady)
+    } else {
+        Ok(())
     }
 }
 
@@ -140,9 +141,10 @@ const HYSTERESIS_DIVISOR: u64 = 16;
 impl SpaceLevel {
     /// What is known after another look.
     pub(crate) fn look(self, free: u64, reserve: u64) -> SpaceLevel {
-        let enough = match self.refuse_messages {
-            true => reserve.saturating_add(reserve / HYSTERESIS_DIVISOR),
-            false => reserve,
+        let enough = if self.refuse_messages {
+            reserve.saturating_add(reserve / HYSTERESIS_DIVISOR)
+        } else {
+            reserve
         };
         SpaceLevel {
             free,

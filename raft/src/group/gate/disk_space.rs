@@ -104,9 +104,10 @@ impl DiskSpace {
                 },
             });
         }
-        match majority_is_full(self.disks(voters, weight)) {
-            true => Err(Refusal::ReplicasFull),
-            false => Ok(()),
+        if majority_is_full(self.disks(voters, weight)) {
+            Err(Refusal::ReplicasFull)
+        } else {
+            Ok(())
         }
     }
 
@@ -155,12 +156,13 @@ impl DiskSpace {
             .log
             .bytes_before_roll()
             .is_some_and(|left| left < UNDER_WAY);
-        match no_segment || self.disk.borrow().refuse_entries {
-            true => Err(format!(
+        if no_segment || self.disk.borrow().refuse_entries {
+            Err(format!(
                 "the disk of node {} is full: it takes no entries until there is space",
                 NodeName(self.config.node)
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -218,9 +220,10 @@ impl DiskSpace {
         let reserve = reserve.max(self.kept_free());
         now.refuse_messages = last.look(free, reserve).refuse_messages;
         if now.refuse_messages != last.refuse_messages {
-            match now.refuse_messages {
-                true => tracing::warn!(free, reserve, "writes refused: the disk is nearly full"),
-                false => tracing::info!(free, reserve, "writes accepted again: the disk has space"),
+            if now.refuse_messages {
+                tracing::warn!(free, reserve, "writes refused: the disk is nearly full")
+            } else {
+                tracing::info!(free, reserve, "writes accepted again: the disk has space")
             }
         }
         self.disk.send_replace(now);

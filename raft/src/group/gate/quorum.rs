@@ -50,9 +50,12 @@ impl Quorum {
             let sent = now - status::age(**acked);
             Some(LeaseGrant { term, sent, lease })
         };
-        let promise = |voter: &NodeId| match *voter == config.node {
-            true => own(),
-            false => links.get(*voter)?.lease_grant(term),
+        let promise = |voter: &NodeId| {
+            if *voter == config.node {
+                own()
+            } else {
+                links.get(*voter)?.lease_grant(term)
+            }
         };
         let promises = voters.iter().filter_map(promise).collect();
         Quorum::of(voters.len(), promises, lease, now)

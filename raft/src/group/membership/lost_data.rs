@@ -197,15 +197,16 @@ impl LostDataGuard {
     }
 
     fn log_resynced(&self, founding: bool) {
-        match founding {
-            true => tracing::info!(
+        if founding {
+            tracing::info!(
                 node = %NodeName(self.node),
                 "no node has data: the group can be bootstrapped"
-            ),
-            false => tracing::info!(
+            )
+        } else {
+            tracing::info!(
                 node = %NodeName(self.node),
                 "all data is here: this node counts as a replica now"
-            ),
+            )
         }
         self.needs_resync.send_replace(false);
     }

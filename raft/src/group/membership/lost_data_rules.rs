@@ -44,9 +44,10 @@ pub(crate) fn also_without_data(others: &Others) -> Vec<NodeId> {
     let full = others.len() - emptied.len();
     let has_data = |said: &PeerStatus| !without_data(said.last);
     let founded = others.values().flatten().any(has_data);
-    match founded && full < needed(others.len() + 1) {
-        true => emptied,
-        false => Vec::new(),
+    if founded && full < needed(others.len() + 1) {
+        emptied
+    } else {
+        Vec::new()
     }
 }
 

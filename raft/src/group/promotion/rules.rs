@@ -48,9 +48,10 @@ pub(crate) fn next_step(own: NodeId, last: Option<EntryId>, others: &Others) -> 
     }
     let silent = others.iter().filter(|(_, said)| said.is_none());
     let silent: Vec<NodeId> = silent.map(|(node, _)| *node).collect();
-    match silent.is_empty() {
-        true => Step::Lead,
-        false => Step::Wait(silent),
+    if silent.is_empty() {
+        Step::Lead
+    } else {
+        Step::Wait(silent)
     }
 }
 
@@ -120,9 +121,10 @@ pub(crate) fn may_grow(
         }
         copies += usize::from(!said.needs_resync);
     }
-    match 2 * copies > others.len() + 1 {
-        true => Ok(()),
-        false => Err(CannotGrow::TooFewCopies),
+    if 2 * copies > others.len() + 1 {
+        Ok(())
+    } else {
+        Err(CannotGrow::TooFewCopies)
     }
 }
 

@@ -356,9 +356,10 @@ impl Settling<'_> {
             if theirs.is_some_and(|purged| purged.index > middle) {
                 return Ok(false);
             }
-            match own.is_some() && own == theirs {
-                true => (same, low) = (own, middle + 1),
-                false => other = middle,
+            if own.is_some() && own == theirs {
+                (same, low) = (own, middle + 1)
+            } else {
+                other = middle
             }
         }
         // What the other node has purged cannot be compared. Only if the master has purged it will a snapshot replace it.

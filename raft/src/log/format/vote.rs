@@ -77,9 +77,11 @@ impl VoteFile {
     /// Saves a vote; durable when this returns.
     pub fn save(&mut self, vote: &Vote) -> std::io::Result<()> {
         let content = encode(Some(vote), self.newest);
-        match sabotage::on(Sabotage::VoteUnsynced) {
-            true => self.slots.put(&content)?, // I-13: the node may vote again.
-            false => self.slots.save(&content)?,
+        if sabotage::on(Sabotage::VoteUnsynced) {
+            // I-13: the node may vote again.
+            self.slots.put(&content)?
+        } else {
+            self.slots.save(&content)?
         }
         self.vote = Some(*vote);
         Ok(())
@@ -105,9 +107,10 @@ impl VoteFile {
         }
         let content = encode(self.vote.as_ref(), newest);
         // The log waits for a new segment. One slot is enough: the other has the same vote, and names the segment before.
-        match newest > self.newest {
-            true => self.slots.save_once(&content)?,
-            false => self.slots.save(&content)?,
+        if newest > self.newest {
+            self.slots.save_once(&content)?
+        } else {
+            self.slots.save(&content)?
         }
         self.newest = newest;
         Ok(())

@@ -100,12 +100,13 @@ impl LogReader {
         segment: &Arc<Segment>,
         position: Position,
     ) -> Result<Arc<dyn LogFile>, ReadError> {
-        self.shared
-            .file(segment)
-            .map_err(|source| match self.shared.state.lock().holds(segment) {
-                true => io_error(segment, source),
-                false => ReadError::OutOfRange(position),
-            })
+        self.shared.file(segment).map_err(|source| {
+            if self.shared.state.lock().holds(segment) {
+                io_error(segment, source)
+            } else {
+                ReadError::OutOfRange(position)
+            }
+        })
     }
 
     /// A committed entry may not be written here yet: the majority may be others. So what lies beyond the

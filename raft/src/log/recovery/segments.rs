@@ -238,9 +238,10 @@ fn forget_lost(
 }
 
 fn check_beginning(path: &Path, header: &Header, purged: Option<Purged>) -> Result<(), OpenError> {
-    match is_beginning(header, purged) {
-        true => Ok(()),
-        false => Err(damaged(path, "segment before it (missing)", header.first)),
+    if is_beginning(header, purged) {
+        Ok(())
+    } else {
+        Err(damaged(path, "segment before it (missing)", header.first))
     }
 }
 

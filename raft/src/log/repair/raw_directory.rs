@@ -80,9 +80,10 @@ impl Directory {
             copies.extend_from_slice(&codec::encode_frame(&record, self.group));
             copies.extend_from_slice(&record.payload);
         }
-        match copies.is_empty() {
-            true => Err(io::Error::other("it has no whole entry there")),
-            false => Ok(copies),
+        if copies.is_empty() {
+            Err(io::Error::other("it has no whole entry there"))
+        } else {
+            Ok(copies)
         }
     }
 

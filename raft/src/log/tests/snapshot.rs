@@ -42,9 +42,10 @@ async fn a_start_finishes_what_a_power_cut_broke_off() {
     ] {
         let before = three_segments().await;
         let log = start(&before).await.unwrap();
-        match received {
-            true => log.save_received(snapshot.clone()).await.unwrap(),
-            false => log.save_snapshot(snapshot.clone()).await.unwrap(),
+        if received {
+            log.save_received(snapshot.clone()).await.unwrap()
+        } else {
+            log.save_snapshot(snapshot.clone()).await.unwrap()
         }
         for seed in 0.. {
             let files = before.fork();

@@ -12,9 +12,10 @@ const SYNC_BYTES: u64 = 8 << 20;
 impl Writer {
     /// Begins to sync if much waits for it.
     pub(super) fn sync_early(&mut self) -> io::Result<()> {
-        match self.written.1.saturating_sub(self.durable.1) >= SYNC_BYTES {
-            true => self.sync_beside_writing(),
-            false => Ok(()),
+        if self.written.1.saturating_sub(self.durable.1) >= SYNC_BYTES {
+            self.sync_beside_writing()
+        } else {
+            Ok(())
         }
     }
 
@@ -63,9 +64,6 @@ impl Writer {
     /// Everything that is written is durable when this returns.
     pub(super) fn sync_all(&mut self) -> io::Result<()> {
         self.finish_sync()?;
-        match self.dirty {
-            true => self.sync(),
-            false => Ok(()),
-        }
+        if self.dirty { self.sync() } else { Ok(()) }
     }
 }

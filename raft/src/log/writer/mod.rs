@@ -219,9 +219,10 @@ impl Writer {
             self.sync()?;
         }
         self.answer_written();
-        match self.shared.options.flush.waits() {
-            true => Ok(()),
-            false => self.sync_early(),
+        if self.shared.options.flush.waits() {
+            Ok(())
+        } else {
+            self.sync_early()
         }
     }
 
@@ -260,9 +261,11 @@ impl Writer {
         if active.unmarked_groups >= MARK_EVERY_GROUPS || unmarked >= MARK_EVERY_BYTES {
             // What is durable now can be told without a sync of its own: the next one covers the mark.
             let committed = self.shared.state.lock().committed;
-            let known = match sabotage::on(Sabotage::MarkAhead) {
-                true => written, // I-20: what a power cut takes would pass for damage.
-                false => self.durable,
+            let known = if sabotage::on(Sabotage::MarkAhead) {
+                // I-20: what a power cut takes would pass for damage.
+                written
+            } else {
+                self.durable
             };
             active.write_mark(known, committed)?;
         }
@@ -296,9 +299,11 @@ impl Writer {
     fn sync(&mut self) -> io::Result<()> {
         if let Some(active) = &self.active {
             let synced = active.file.sync_data();
-            match sabotage::on(Sabotage::SyncRetried) && synced.is_err() {
-                true => active.file.sync_data()?, // I-19: the pages may be gone.
-                false => synced?,
+            if sabotage::on(Sabotage::SyncRetried) && synced.is_err() {
+                // I-19: the pages may be gone.
+                active.file.sync_data()?
+            } else {
+                synced?
             }
         }
         self.dirty = false;

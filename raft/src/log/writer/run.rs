@@ -57,9 +57,10 @@ impl FlushTimer {
         match self.interval {
             Some(interval) if writer.dirty() => {
                 let left = interval.saturating_sub(self.clock.now() - self.synced);
-                Some(match writer.is_syncing() {
-                    true => left.min(SYNC_ENDS),
-                    false => left,
+                Some(if writer.is_syncing() {
+                    left.min(SYNC_ENDS)
+                } else {
+                    left
                 })
             }
             _ => writer.has_idle_work().then_some(IDLE),

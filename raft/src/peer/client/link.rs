@@ -122,9 +122,10 @@ impl Link {
 
     /// For how long there has been no connection; zero while there is one.
     pub(crate) fn down_for(&self) -> Duration {
-        match self.conn.borrow().is_some() {
-            true => Duration::ZERO,
-            false => self.unchanged_for(),
+        if self.conn.borrow().is_some() {
+            Duration::ZERO
+        } else {
+            self.unchanged_for()
         }
     }
 

@@ -22,12 +22,13 @@ impl Matched {
         end: Position,
         answer: &StreamAppendResult<TypeConfig>,
     ) -> Matched {
-        let before = match term > self.term {
-            true => Matched {
+        let before = if term > self.term {
+            Matched {
                 term,
                 ..Matched::default()
-            },
-            false => self,
+            }
+        } else {
+            self
         };
         match answer {
             _ if term < self.term => self,

@@ -64,9 +64,10 @@ impl Net for MemoryNet {
             requests: self.requests.clone(),
         };
         Box::pin(async move {
-            match accepted {
-                true => Ok(Box::new(stream) as Box<dyn PeerStream>),
-                false => Err(io::ErrorKind::ConnectionRefused.into()),
+            if accepted {
+                Ok(Box::new(stream) as Box<dyn PeerStream>)
+            } else {
+                Err(io::ErrorKind::ConnectionRefused.into())
             }
         })
     }
