@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use quorumlog_raft::Weight;
 
 use super::consumer_list::all_members;
+use super::errors::quoted;
 use super::held_pulls::ANY_QUEUE;
 use super::naming::read_queues;
 use super::node::Node;
-use super::pull_rules::quoted;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Need, Prepared, Route};

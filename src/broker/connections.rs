@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::clients::Connected;
+use super::errors::quoted;
 use super::node::Node;
-use super::pull_rules::quoted;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Need, Read, Route};

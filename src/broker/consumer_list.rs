@@ -1,8 +1,8 @@
 //! Who consumes in a group, as its members ask before they share out the queues: they must all get one answer,
 //! whichever node they ask.
 
+use super::errors::quoted;
 use super::node::Node;
-use super::pull_rules::quoted;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Need, Route};

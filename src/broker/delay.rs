@@ -8,8 +8,8 @@ use quorumlog_raft::Weight;
 use tokio::time::sleep;
 
 use super::delivery::{self, LOOK_EVERY, PAUSE, PIPELINE};
+use super::errors::unreadable;
 use super::node::Node;
-use super::pull::unreadable;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::wait_for_change;
 use crate::protocol::filter::Filter;

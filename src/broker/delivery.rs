@@ -11,14 +11,14 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::errors::unreadable;
 use super::node::Node;
-use super::pull::unreadable;
-use super::send_rules::PERM_READ_WRITE;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::REPLY_WITHIN;
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::message::{Record, property, push_property};
 use crate::protocol::names;
+use crate::protocol::permission::PERM_READ_WRITE;
 use crate::store::{Command, ReadLimits, StoreError, TopicConfig, Waiting};
 
 /// How often the leader looks whether something is due. RocketMQ's own lateness is 50 to 300 ms.

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use quorumlog_raft::Weight;
 
+use super::errors::quoted;
 use super::node::Node;
-use super::pull_rules::quoted;
-use super::topics::{QUEUES_MAX, page_asked_for};
+use super::topic_settings::QUEUES_MAX;
+use super::topics::page_asked_for;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Need, Prepared, Route};

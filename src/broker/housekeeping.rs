@@ -7,11 +7,11 @@ use quorumlog_raft::Weight;
 use tokio::time::Instant;
 
 use super::node::Node;
-use super::send_rules::{PERM_INHERIT, PERM_READ_WRITE};
 use crate::cluster::request::REPLY_WITHIN;
 use crate::cluster::wait_for_change;
 use crate::config::Config;
 use crate::protocol::names;
+use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
 use crate::store::{Command, NodeInfo, TopicConfig};
 
 /// How long until the next look while something is to be done, and when all is done.
@@ -141,7 +141,7 @@ fn system_topics(config: &Config) -> Vec<TopicConfig> {
     }
     let trace = config.trace_topic.iter();
     topics.extend(trace.map(|name| TopicConfig::plain(name, 1, PERM_READ_WRITE)));
-    topics.extend(super::send_rules::template(
+    topics.extend(super::topic_settings::template(
         names::AUTO_CREATE_TOPIC,
         config,
     ));

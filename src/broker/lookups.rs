@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::errors::unreadable;
 use super::node::Node;
-use super::pull::unreadable;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, Request};
 use crate::cluster::route::{Audience, Need, Route};

@@ -13,10 +13,11 @@ use tokio::time::Instant;
 
 use super::clients::Clients;
 use super::disk_reads::DiskReads;
+use super::errors::Refused;
+use super::errors::unreadable;
 use super::held_pulls::HeldPulls;
 use super::offset_commits::OffsetCommits;
 use super::pop_turns::PopTurns;
-use super::send_rules::{PERM_READ_WRITE, Refused};
 use super::traffic::Traffic;
 use crate::cluster::Cluster;
 use crate::cluster::refusal::Refusal;
@@ -27,7 +28,8 @@ use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::SentExt;
 use crate::protocol::names;
-use crate::store::{Command, GroupConfig, Store, TopicConfig};
+use crate::protocol::permission::PERM_READ_WRITE;
+use crate::store::{Command, GroupConfig, ReadOutcome, Store, StoreError, TopicConfig, Wait};
 
 /// By then each client has sent its heartbeat to a node that has just started, or was cut off: they do so every 30 s, to
 /// the addresses of a route that they ask for every 30 s. Before, the node knows a part of the members only.
@@ -254,4 +256,23 @@ impl Node {
         let topic = self.store.topic(names::SCHEDULE_TOPIC);
         topic.map_or(0, |topic| topic.write_queues)
     }
+}
+
+/// Reads what is in memory on this task, and what is not on a thread that may wait for the disk.
+pub async fn read_queue(
+    node: &Node,
+    request: &Request,
+    read: impl Fn(Wait) -> Result<ReadOutcome, StoreError> + Send + 'static,
+) -> Result<ReadOutcome, Refusal> {
+    let outcome = match read(Wait::No) {
+        Ok(ReadOutcome::WouldBlock) => {
+            let read = move || read(Wait::Yes);
+            let begun = Instant::now();
+            let outcome = node.disk_reads.run(request, read).await?;
+            node.traffic.read_took(begun.elapsed());
+            outcome
+        }
+        outcome => outcome,
+    };
+    outcome.map_err(unreadable)
 }

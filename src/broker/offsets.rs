@@ -4,10 +4,9 @@ use quorumlog_raft::Weight;
 #[cfg(feature = "sabotage")]
 use quorumlog_raft::sabotage::{self, Sabotage};
 
+use super::errors::{quoted, unreadable};
 use super::node::Node;
 use super::offset_commits::OffsetKey;
-use super::pull::unreadable;
-use super::pull_rules::quoted;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Need, Prepared, Route};

@@ -11,11 +11,13 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::errors::unreadable;
 use super::held_pulls::{ANY_QUEUE, HeldPull};
 use super::node::Node;
+use super::node::read_queue;
 use super::pop_rules::{self as rules, Given};
 use super::pop_turns::{Line, Turn};
-use super::pull::{HELD_FRAME_BYTES_MAX, TIME_LIMIT, read_queue, unreadable};
+use super::pull::{HELD_FRAME_BYTES_MAX, TIME_LIMIT};
 use super::pull_rules::{check_access, check_queue};
 use super::subscription::compile;
 use crate::cluster::refusal::Refusal;
@@ -26,7 +28,8 @@ use crate::protocol::filter::Filter;
 use crate::protocol::frame::Reply;
 use crate::protocol::message::split_records;
 use crate::protocol::pop::PopRequest;
-use crate::store::popped::{Available, Pop, Take};
+use crate::store::pop::{Pop, Take};
+use crate::store::popped::Available;
 use crate::store::{Command, CommandOutcome, ReadLimits, ReadOutcome, Wait};
 
 pub const ROUTES: &[Route<Node>] = &[

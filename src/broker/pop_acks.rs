@@ -2,9 +2,10 @@
 
 use quorumlog_raft::Weight;
 
+use super::errors::quoted;
 use super::node::Node;
 use super::pop_rules::invisible_ms;
-use super::pull_rules::{check_queue, quoted};
+use super::pull_rules::check_queue;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Prepare, Prepared, Route};
@@ -13,7 +14,8 @@ use crate::protocol::body::from_json;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::pop::{BatchAcks, ExtraInfo};
-use crate::store::popped::{Receipt, UNACKNOWLEDGED_MAX};
+use crate::store::pop::Receipt;
+use crate::store::popped::UNACKNOWLEDGED_MAX;
 use crate::store::{Command, CommandOutcome, WriteOutcome};
 
 pub const ROUTES: &[Route<Node>] = &[

@@ -9,7 +9,8 @@ use crate::protocol::header::Ext;
 use crate::protocol::message::{Record, set_reconsume_times};
 use crate::protocol::names;
 use crate::store::ReadLimits;
-use crate::store::popped::{POP_MESSAGES_MAX, Pop, Take};
+use crate::store::pop::{Pop, Take};
+use crate::store::popped::POP_MESSAGES_MAX;
 
 /// Bytes of messages in a reply. A single message may be larger.
 const REPLY_BYTES_MAX: usize = 256 * 1024;

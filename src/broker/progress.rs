@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::json;
 
+use super::errors::{quoted, unreadable};
 use super::node::Node;
-use super::pull::{read_queue, unreadable};
-use super::pull_rules::quoted;
+use super::node::read_queue;
 use super::rates::{own_rate, served_by_others};
 use super::traffic::Of;
 use crate::cluster::refusal::Refusal;

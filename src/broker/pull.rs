@@ -8,7 +8,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::time::{Instant, sleep_until};
 
+use super::errors::unreadable;
 use super::node::Node;
+use super::node::read_queue;
 use super::offset_commits::OffsetKey;
 use super::pull_rules::{PullAnswer, PullRefusal, answer, check, hold_time, limits};
 use super::subscription::{filter_of, is_late};
@@ -199,25 +201,6 @@ async fn read(
     Ok(answer(outcome, from))
 }
 
-/// Reads what is in memory on this task, and what is not on a thread that may wait for the disk.
-pub async fn read_queue(
-    node: &Node,
-    request: &Request,
-    read: impl Fn(Wait) -> Result<ReadOutcome, StoreError> + Send + 'static,
-) -> Result<ReadOutcome, Refusal> {
-    let outcome = match read(Wait::No) {
-        Ok(ReadOutcome::WouldBlock) => {
-            let read = move || read(Wait::Yes);
-            let begun = Instant::now();
-            let outcome = node.disk_reads.run(request, read).await?;
-            node.traffic.read_took(begun.elapsed());
-            outcome
-        }
-        outcome => outcome,
-    };
-    outcome.map_err(unreadable)
-}
-
 /// Waits for a message, as long as the client lets it: for its queue to grow, for its time to be up, or for this node to
 /// lose the right to say that there is nothing.
 async fn hold(
@@ -316,10 +299,4 @@ fn is_nothing(found: &PullAnswer) -> bool {
 
 fn outdated() -> Refusal {
     Refusal::NoQuorum("this node may no longer lead the group".to_string())
-}
-
-/// Bytes that could not be read. An operator must know; the client comes again.
-pub fn unreadable(error: StoreError) -> Refusal {
-    tracing::error!(%error, "a queue cannot be read");
-    (response::SYSTEM_ERROR, error.to_string()).into()
 }

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::errors::quoted;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::HOLD_MAX;
 use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
+use crate::protocol::permission::PERM_READ;
 use crate::protocol::request::{PULL_SUSPEND, Pull};
 use crate::store::{GroupConfig, ReadLimits, ReadOutcome, TopicConfig};
 
@@ -19,9 +21,6 @@ const MESSAGES_MAX: i32 = 1024;
 /// nothing. A single message may be larger.
 const REPLY_BYTES_MIN: i64 = 256 * 1024;
 const REPLY_BYTES_MAX: i64 = 4 * 1024 * 1024;
-pub const PERM_READ: u32 = 4;
-/// Longest part of a name that a remark quotes, bytes.
-const QUOTED_BYTES_MAX: usize = 512;
 
 /// A pull that is refused, in RocketMQ's words.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -204,12 +203,6 @@ pub fn check_queue(queue: i32, topic: &TopicConfig, peer: &dyn Display) -> Resul
         topic.name, topic.read_queues
     );
     Err(PullRefusal::new(response::INVALID_PARAMETER, remark))
-}
-
-/// A name as remarks quote it: the start of it, if it is longer than any that is allowed.
-pub fn quoted(name: &str) -> &str {
-    let end = name.floor_char_boundary(QUOTED_BYTES_MAX);
-    &name[..end]
 }
 
 /// How much a pull gets. 0 and less messages are one (the Go pull consumer). `passed`: another node passed it on. It may

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::errors::quoted;
 use super::node::Node;
-use super::pull_rules::quoted;
 use super::traffic::Of;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, Request};

@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
+use super::errors::quoted;
 use super::lookups::message_at;
 use super::node::Node;
-use super::pull_rules::quoted;
 use super::send::with_region;
 use super::send_rules as rules;
 use crate::cluster::client::Client;

@@ -9,13 +9,13 @@ use tokio::time::Instant;
 
 use super::health::{self, GroupReport, Member, NodeReport, Replica};
 use super::node::Node;
-use super::send_rules::PERM_READ_WRITE;
 use crate::cluster::Freshness;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, NO_CLIENT, Request};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::SentExt;
+use crate::protocol::permission::PERM_READ_WRITE;
 
 pub const FIELD: &str = "report";
 

@@ -3,9 +3,8 @@
 
 use quorumlog_raft::Weight;
 
+use super::errors::{quoted, unreadable};
 use super::node::Node;
-use super::pull::unreadable;
-use super::pull_rules::quoted;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, Request};
 use crate::cluster::route::{Audience, Prepared, Route};

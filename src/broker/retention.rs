@@ -9,8 +9,8 @@ use quorumlog_raft::{Position, Weight};
 use tokio::time::{Instant, sleep};
 
 use super::delivery::{self, PIPELINE};
+use super::errors::unreadable;
 use super::node::Node;
-use super::pull::unreadable;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::REPLY_WITHIN;
 use crate::cluster::route::{Audience, Prepared, Route};

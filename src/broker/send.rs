@@ -8,11 +8,12 @@ use bytes::Bytes;
 use quorumlog_raft::{NodeId, Weight};
 use smallvec::SmallVec;
 
+use super::errors::Refused;
 use super::housekeeping::delay_topic;
 use super::naming::front_node;
 use super::node::Node;
 use super::retention::check_room_to_wait;
-use super::send_rules::{self as rules, Destination, Hold, QueueChoice, Refused};
+use super::send_rules::{self as rules, Destination, Hold, QueueChoice};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, REPLY_WITHIN, Request};
 use crate::cluster::route::{Audience, Prepared, Route};

@@ -5,6 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorumlog_raft::NodeId;
 
+use super::errors::Refused;
+use super::topic_settings::template;
 use crate::cluster::proposer::WRITE_BYTES_MAX;
 use crate::cluster::refusal::Refusal;
 use crate::config::{Config, TimerKeys};
@@ -14,6 +16,8 @@ use crate::protocol::message::{
     SYS_FLAG_TRANSACTION_MASK, property, push_property,
 };
 use crate::protocol::names;
+use crate::protocol::names::REGION;
+use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
 use crate::protocol::request::Send;
 use crate::store::entry::RECORD_PREFIX_BYTES;
 use crate::store::{GroupConfig, TopicConfig};
@@ -27,13 +31,6 @@ const OPEN_MAX: usize = 200_000;
 const VERSION_WITH_MAX_RECONSUME: i32 = 121;
 /// Topics made by a send have no more queues than this, whatever the request says.
 const QUEUES_MAX: u32 = 1024;
-
-pub const PERM_INHERIT: u32 = 1;
-pub const PERM_READ_WRITE: u32 = 6;
-pub const REGION: &str = "DefaultRegion";
-
-/// Why a message is not stored: a response code and its remark.
-pub type Refused = (i32, String);
 
 /// Checks the topic's name and kind.
 pub fn check_topic(topic: &str) -> Result<(), Refused> {
@@ -74,13 +71,6 @@ pub fn topic_to_make(
         queues.clamp(1, QUEUES_MAX),
         perm,
     ))
-}
-
-/// The template of new topics by its name, as the configuration says it is.
-pub fn template(name: &str, config: &Config) -> Option<TopicConfig> {
-    let perm = PERM_READ_WRITE | PERM_INHERIT;
-    (name == names::AUTO_CREATE_TOPIC && config.auto_create_topic)
-        .then(|| TopicConfig::plain(name, config.default_topic_queues, perm))
 }
 
 /// Which queue a send means.

@@ -3,15 +3,15 @@
 use quorumlog_raft::Weight;
 use serde_json::json;
 
+use super::errors::quoted;
 use super::node::Node;
-use super::pull_rules::{PERM_READ, quoted};
-use super::send_rules::PERM_READ_WRITE;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Need, Prepare, Prepared, Route};
 use crate::config::live::{Values, as_properties, read_changes};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
+use crate::protocol::permission::{PERM_READ, PERM_READ_WRITE};
 use crate::store::Command;
 
 /// Of namespace, key and value together; and of all of them.

@@ -4,8 +4,9 @@ use quorumlog_raft::Weight;
 use serde::Deserialize;
 
 use super::attributes;
+use super::errors::Refused;
 use super::node::Node;
-use super::send_rules::Refused;
+use super::topic_settings::{QUEUES_MAX, settings};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::route::{Audience, Need, Prepared, Route};
@@ -18,8 +19,6 @@ use crate::protocol::names;
 use crate::protocol::request::CreateTopic;
 use crate::store::{Command, TopicConfig, WriteOutcome};
 
-/// More queues than this in one topic are refused: each costs memory on every node.
-pub(super) const QUEUES_MAX: i32 = 16 * 1024;
 /// All permission bits: read 4, write 2, inherit 1.
 const PERM_BITS: u32 = 7;
 /// Longest text of a topic's attributes, bytes: every look at the topic copies it.
@@ -174,22 +173,6 @@ pub(super) fn page_asked_for(
         count(known)?.unwrap_or(0),
         count(most)?.unwrap_or(usize::MAX),
     ))
-}
-
-pub(super) fn settings(topic: &TopicConfig) -> TopicSettings {
-    let added = attributes::read(&topic.attributes).into_iter();
-    TopicSettings {
-        attributes: added
-            .map(|(key, value)| (key.to_string(), value.to_string()))
-            .collect(),
-        order: topic.order,
-        perm: topic.perm,
-        read_queue_nums: topic.read_queues,
-        topic_filter_type: "SINGLE_TAG".to_string(),
-        topic_name: topic.name.clone(),
-        topic_sys_flag: topic.sys_flag,
-        write_queue_nums: topic.write_queues,
-    }
 }
 
 /// Whether a topic belongs to the system, so that it is neither made nor deleted by request.

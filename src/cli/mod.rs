@@ -9,6 +9,7 @@ mod cluster;
 mod config;
 mod doctor;
 mod drill;
+mod error;
 mod log;
 mod logging;
 mod manual;
@@ -27,26 +28,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use tokio::runtime::{Builder, Runtime};
 
-/// What ends a command early: a sentence for the operator.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct CliError(pub String);
-
-impl CliError {
-    fn new(text: impl Into<String>) -> CliError {
-        CliError(text.into())
-    }
-}
-
-/// Starts what a command's asynchronous part runs on.
-fn runtime(builder: &mut Builder) -> Result<Runtime, CliError> {
-    let built = builder.enable_all().build();
-    built.map_err(|error| CliError::new(format!("the runtime cannot be started: {error}")))
-}
-
-type CliResult = Result<ExitCode, CliError>;
+pub use self::error::CliError;
+use self::error::{CliResult, runtime};
 
 #[cfg(not(feature = "sabotage"))]
 const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -10,6 +10,7 @@ pub mod frame;
 pub mod header;
 pub mod message;
 pub mod names;
+pub mod permission;
 pub mod pop;
 pub mod recall;
 pub mod request;

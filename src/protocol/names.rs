@@ -8,6 +8,9 @@ pub const RETRY_TOPIC_CHARS_MAX: usize = 255;
 /// Longest group name, characters: with its retry prefix it is just a topic name.
 pub const GROUP_CHARS_MAX: usize = 120;
 
+/// The region that the broker reports in responses and message properties.
+pub const REGION: &str = "DefaultRegion";
+
 const RETRY_PREFIX: &str = "%RETRY%";
 const DLQ_PREFIX: &str = "%DLQ%";
 

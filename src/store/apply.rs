@@ -14,12 +14,12 @@ use super::counts::Kind;
 use super::dedup::{Key, KeyOf, StoredAt};
 use super::entry::{OutcomeWriter, WriteOutcome};
 use super::keys::Keys;
+use super::pending::Waiting;
 use super::queue::Queue;
 use super::queue_item::{Item, TimerItem};
 use super::send_id::SendId;
 use super::state::{State, Topic};
 use super::unit::{Placed, Unit, UnitError, UnitErrorKind, Units};
-use super::waiting::Waiting;
 use crate::protocol::message::{Record, property, tags_code};
 use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 

@@ -9,12 +9,12 @@ use quorumlog_raft::NodeName;
 use super::command::{
     Command, CommandOutcome, GroupConfig, LOCK_EXPIRY_MS, NodeInfo, QueueId, TopicConfig,
 };
+use super::pending::Waiting;
 use super::popped::Popped;
 use super::queue::Queue;
 use super::state::{
     ENDED_TOPICS_MAX, EPOCH_OFFSETS, EndedTopic, Lock, SETTING_CHANGES_MAX, State, Topic,
 };
-use super::waiting::Waiting;
 
 /// How often the expired locks of all groups go, at most: all replicas do it at the same command.
 const LOCK_SWEEP_MS: i64 = 10_000;

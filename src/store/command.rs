@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::popped::{Pop, Receipt, Take};
+use super::pop::{Pop, Receipt, Take};
 use super::queue_item::QueueKey;
 pub use crate::protocol::pop::RequestMode;
 

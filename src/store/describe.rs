@@ -2,8 +2,8 @@
 
 use super::command::Command;
 use super::entry::RECORD_PREFIX_BYTES;
+use super::pending::Waiting;
 use super::unit::{Placed, Unit, UnitError, Units};
-use super::waiting::Waiting;
 use crate::protocol::message::Record;
 
 /// One unit of a payload.

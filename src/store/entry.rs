@@ -8,8 +8,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::codec;
 use super::command::{Command, CommandOutcome};
+use super::pending::Waiting;
 use super::send_id::SendId;
-use super::waiting::Waiting;
 use crate::protocol::message::NewRecord;
 
 /// Version of the payload's layout.

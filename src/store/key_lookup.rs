@@ -7,8 +7,8 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 
 use super::key_item::{KeyKind, WantedKeys};
+use super::pending::Waiting;
 use super::shared::Shared;
-use super::waiting::Waiting;
 use super::{ReadLimits, StoreError, keys};
 use crate::protocol::message::Record;
 

@@ -7,12 +7,20 @@ use bytes::Bytes;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{AppliedMark, Committed, StateMachine};
 
-use super::Machine;
 use super::apply::{EntryContext, Grown};
 use super::checkpoint;
 use super::keeper::{Job, Keeper};
 use super::shared::Shared;
 use super::state::State;
+
+/// The state machine. Owns all changes.
+pub struct Machine {
+    shared: Arc<Shared>,
+    keeper: Keeper,
+    restored: Option<AppliedMark>,
+    /// Of the entry being applied; kept for its memory.
+    grown: Vec<Grown>,
+}
 
 impl Machine {
     pub(super) fn new(shared: Arc<Shared>, keeper: Keeper) -> Machine {

@@ -18,6 +18,7 @@ pub mod entry;
 mod error;
 mod figures;
 mod files;
+mod handle;
 mod hash;
 mod index_file;
 mod keeper;
@@ -28,6 +29,8 @@ mod locate;
 mod log_bytes;
 mod lookup;
 mod machine;
+mod pending;
+pub mod pop;
 pub mod popped;
 mod pops;
 mod queue;
@@ -57,10 +60,9 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quorumlog_raft::env::{Env, WriterMode};
-use quorumlog_raft::{AppliedMark, LogReader, Position};
+use quorumlog_raft::{LogReader, Position};
 
 use crate::protocol::filter::Filter;
-use apply::Grown;
 use keeper::Keeper;
 use log_bytes::LogBytes;
 use shared::Shared;
@@ -68,19 +70,22 @@ use tables::{Tables, Warm};
 
 use crate::protocol::message::Record;
 
+pub use self::pending::Waiting;
+pub use self::waiting::Half;
 pub use arriving::MessageArrivingListener;
 pub use command::{Command, CommandOutcome, GroupConfig, NodeInfo, TopicConfig};
 pub use entry::{EntryBuilder, WriteOutcome};
 pub use error::StoreError;
 pub use figures::QueueLag;
 pub use files::replace_file;
+pub use handle::{ReadLimits, ReadOutcome, Store, Wait};
 pub use key_item::KeyKind;
 pub use key_lookup::KeyQuery;
+pub use machine::Machine;
 pub use send_id::SendId;
 pub use sessions::OPEN_NUMBERS_MAX;
 pub use state::RUNNING_STEP_MS;
 pub use trim::WaitingQueue;
-pub use waiting::{Half, Waiting};
 
 /// Where and how the state is kept.
 #[derive(Clone)]
@@ -98,60 +103,6 @@ impl fmt::Debug for StoreOptions {
             .field("dir", &self.dir)
             .finish_non_exhaustive()
     }
-}
-
-/// May a read wait for the disk?
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
-    /// Only what is in memory; otherwise [`ReadOutcome::WouldBlock`].
-    No,
-    /// On a thread that may block.
-    Yes,
-}
-
-/// How much one read may return. At least one message is always returned when there is one.
-#[derive(Clone, Copy, Debug)]
-pub struct ReadLimits {
-    pub messages_max: usize,
-    pub bytes_max: usize,
-}
-
-/// Result of reading a queue. Offsets are queue offsets; `max` is the next one to be assigned.
-#[derive(Clone, Debug)]
-pub enum ReadOutcome {
-    /// Whole records, filled in (queue offset, position, store host), and where to go on.
-    Found {
-        records: Bytes,
-        count: usize,
-        next: i64,
-        min: i64,
-        max: i64,
-    },
-    /// Entries were examined, none matched the filter.
-    NoneMatched { next: i64, min: i64, max: i64 },
-    /// The offset is the queue's end.
-    AtEnd { min: i64, max: i64 },
-    /// The queue holds nothing and never did (or is not known).
-    Empty,
-    /// Before the first or behind the last.
-    OutOfRange { min: i64, max: i64 },
-    /// The bytes are not in memory; read again with [`Wait::Yes`] on a thread that may block.
-    WouldBlock,
-}
-
-/// The state as readers see it: always an applied prefix of the log. Cheap to clone.
-#[derive(Clone)]
-pub struct Store {
-    shared: Arc<Shared>,
-}
-
-/// The state machine. Owns all changes.
-pub struct Machine {
-    shared: Arc<Shared>,
-    keeper: Keeper,
-    restored: Option<AppliedMark>,
-    /// Of the entry being applied; kept for its memory.
-    grown: Vec<Grown>,
 }
 
 impl Store {

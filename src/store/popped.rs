@@ -2,6 +2,7 @@
 //!
 //! A message that becomes visible again is given out from where it is: nothing is copied to a retry topic.
 
+use super::pop::{Pop, Take};
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -10,20 +11,6 @@ use serde::{Deserialize, Serialize};
 pub const UNACKNOWLEDGED_MAX: usize = 10_000;
 /// Messages of one pop.
 pub const POP_MESSAGES_MAX: usize = 32;
-
-/// Who pops, when and how.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pop {
-    pub group: String,
-    pub topic: String,
-    /// By the state's clock. It stands in the receipts.
-    pub pop_ms: i64,
-    pub invisible_ms: i64,
-    /// Nothing of a queue is given out while one of its messages is invisible.
-    pub orderly: bool,
-    /// An orderly pop that is repeated under the same id gets the same messages.
-    pub attempt: Option<String>,
-}
 
 /// What a pop may get of one queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,26 +21,6 @@ pub enum Available {
     New { from: i64, count: usize },
     /// Nothing before this time, unless a message comes or is acknowledged.
     NotBefore(i64),
-}
-
-/// The messages that a pop has read of one queue.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Take {
-    pub queue: i32,
-    pub offsets: Vec<i64>,
-    /// For new messages the first offset that was looked at, and the one to go on from.
-    pub new: Option<(i64, i64)>,
-}
-
-/// Names popped messages of one queue.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Receipt {
-    pub group: String,
-    pub topic: String,
-    pub queue: i32,
-    pub offsets: Vec<i64>,
-    /// When they were popped, or their invisible time was changed.
-    pub pop_ms: i64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,8 @@ use std::ops::Range;
 
 use super::Store;
 use super::command::{CommandOutcome, RequestMode};
-use super::popped::{Available, Pop, Popped, Receipt, Take};
+use super::pop::{Pop, Receipt, Take};
+use super::popped::{Available, Popped};
 use super::state::{State, Topic};
 
 impl State {

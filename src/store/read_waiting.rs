@@ -4,9 +4,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::pending::Waiting;
 use super::queue_item::TimerItem;
 use super::sealed::Sealed;
-use super::waiting::{Half, Waiting};
+use super::waiting::Half;
 use super::{Store, StoreError};
 
 impl Store {

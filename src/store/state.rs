@@ -16,13 +16,14 @@ use super::counts::{Kind, Stored};
 use super::dedup::Window;
 use super::index_file::SealedContent;
 use super::keys::Keys;
+use super::pending::Waiting;
 use super::popped::Popped;
 use super::queue::Queue;
 use super::queue_item::{QueueKey, TimerItem};
 use super::sealed::Sealed;
 use super::sessions::Sessions;
 use super::settings::Settings;
-use super::waiting::{Halves, Waiting, WaitingTimers};
+use super::waiting::{Halves, WaitingTimers};
 use crate::protocol::names::{self, SCHEDULE_TOPIC};
 
 pub(super) struct Topic {

@@ -6,9 +6,9 @@ use quorumlog_raft::Position;
 
 use super::command::{Command, CommandOutcome};
 use super::index_file::{IndexFile, partition_point};
+use super::pending::Waiting;
 use super::queue_item::QueueKey;
 use super::state::State;
-use super::waiting::Waiting;
 use super::{Store, StoreError, checkpoint};
 use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 

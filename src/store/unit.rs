@@ -10,8 +10,8 @@ use super::entry::{
     PAYLOAD_HEADER_BYTES, PAYLOAD_VERSION, RECORD_PREFIX_BYTES, SEND_DEDUPLICATE, SEND_NUMBERED,
     UNIT_HEADER_BYTES,
 };
+use super::pending::Waiting;
 use super::send_id::SendId;
-use super::waiting::Waiting;
 
 /// Why a payload cannot be read, and where (byte in the payload).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -7,10 +7,10 @@ use futures_util::future::select_ok;
 use tokio::time::timeout;
 
 use crate::broker::node::Node;
-use crate::broker::pull_rules::PERM_READ;
-use crate::broker::topics::QUEUES_MAX;
+use crate::broker::topic_settings::QUEUES_MAX;
 use crate::client::{Connector, TopicRoute};
 use crate::protocol::body::MessageQueue;
+use crate::protocol::permission::PERM_READ;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 

@@ -1,11 +1,11 @@
 //! What a node tells RocketMQ's own name servers of itself: the group's broker name at its address, and its write front.
 
 use super::Surroundings;
-use super::route::PERM_WRITE;
 use crate::broker::node::Node;
-use crate::broker::topics::settings;
+use crate::broker::topic_settings::settings;
 use crate::config::Part;
 use crate::protocol::body::{self, TopicSettings};
+use crate::protocol::permission::PERM_WRITE;
 use crate::store::TopicConfig;
 
 /// One broker name as a name server is to know it.

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::SILENT_AFTER;
-use super::route::PERM_WRITE;
 use crate::protocol::body::{RegisteredTopic, RegisteredTopics, RouteBroker};
 use crate::protocol::names::FRONT;
+use crate::protocol::permission::PERM_WRITE;
 
 /// As RocketMQ's: a broker that has not registered for so long is gone. One whose connection ends is gone at once.
 const EXPIRES_AFTER: Duration = Duration::from_secs(120);

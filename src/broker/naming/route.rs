@@ -12,11 +12,9 @@ use quorumlog_raft::{NodeId, View};
 use crate::config::Config;
 use crate::protocol::body::RouteBroker;
 use crate::protocol::names::{self, FRONT};
+use crate::protocol::permission::{PERM_INHERIT, PERM_READ, PERM_WRITE};
 use crate::store::{NodeInfo, TopicConfig};
 
-const PERM_READ: u32 = 4;
-pub const PERM_WRITE: u32 = 2;
-const PERM_INHERIT: u32 = 1;
 /// The address that producers send to, and consumers pull from.
 const LEADER_ID: u64 = 0;
 

@@ -6,7 +6,8 @@ use super::fake_log::FakeLog;
 use super::world::{HOST, Message, Node, stored, topic};
 use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 use crate::store::log_bytes::LogBytes;
-use crate::store::popped::{Available, Pop, Take};
+use crate::store::pop::{Pop, Take};
+use crate::store::popped::Available;
 use crate::store::*;
 
 fn node() -> Node {

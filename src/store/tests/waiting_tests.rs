@@ -2,7 +2,8 @@
 
 use super::world::{Message, Node, stored, topic};
 use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
-use crate::store::popped::{Available, Pop, Receipt, Take};
+use crate::store::pop::{Pop, Receipt, Take};
+use crate::store::popped::Available;
 use crate::store::*;
 
 fn node(segment_bytes: u64) -> Node {

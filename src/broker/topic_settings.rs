@@ -1,0 +1,35 @@
+//! Topic limits, the template for automatically created topics, and the wire form of a topic's
+//! settings.
+
+use super::attributes;
+use crate::config::Config;
+use crate::protocol::body::TopicSettings;
+use crate::protocol::names;
+use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
+use crate::store::TopicConfig;
+
+/// More queues than this in one topic are refused: each costs memory on every node.
+pub(crate) const QUEUES_MAX: i32 = 16 * 1024;
+
+pub(crate) fn settings(topic: &TopicConfig) -> TopicSettings {
+    let added = attributes::read(&topic.attributes).into_iter();
+    TopicSettings {
+        attributes: added
+            .map(|(key, value)| (key.to_string(), value.to_string()))
+            .collect(),
+        order: topic.order,
+        perm: topic.perm,
+        read_queue_nums: topic.read_queues,
+        topic_filter_type: "SINGLE_TAG".to_string(),
+        topic_name: topic.name.clone(),
+        topic_sys_flag: topic.sys_flag,
+        write_queue_nums: topic.write_queues,
+    }
+}
+
+/// The template of new topics by its name, as the configuration says it is.
+pub fn template(name: &str, config: &Config) -> Option<TopicConfig> {
+    let perm = PERM_READ_WRITE | PERM_INHERIT;
+    (name == names::AUTO_CREATE_TOPIC && config.auto_create_topic)
+        .then(|| TopicConfig::plain(name, config.default_topic_queues, perm))
+}

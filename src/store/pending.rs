@@ -1,0 +1,28 @@
+//! Identifies a delayed, timer or half message in its system topic.
+
+use crate::protocol::message::Record;
+use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+
+/// A message that waits or did, by its queue offset in its system topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Waiting {
+    Delayed { level: u32, offset: i64 },
+    Timer(i64),
+    Half(i64),
+}
+
+impl Waiting {
+    /// Of a record that was read; `None` for one of an ordinary topic.
+    pub fn of(record: &Record<'_>) -> Option<Waiting> {
+        let offset = record.queue_offset();
+        match record.topic() {
+            SCHEDULE_TOPIC => Some(Waiting::Delayed {
+                level: record.queue_id() as u32 + 1,
+                offset,
+            }),
+            TIMER_TOPIC => Some(Waiting::Timer(offset)),
+            TRANSACTION_HALF_TOPIC => Some(Waiting::Half(offset)),
+            _ => None,
+        }
+    }
+}
