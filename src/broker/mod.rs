@@ -3,63 +3,22 @@
 //! A handler decides and answers. Which node it runs on, and how a write gets its outcome, is `cluster`'s; sockets are the
 //! server's.
 
-mod assignment;
-mod attributes;
-pub mod clients;
-mod connections;
-mod consumer_list;
-mod controller;
-mod delay;
-mod delivery;
-mod disk_reads;
-mod errors;
-mod groups;
-pub mod health;
-mod heartbeat;
-pub mod held_pulls;
-mod housekeeping;
-pub mod lag;
-mod locks;
-mod lookups;
-mod memory;
+pub mod admin;
+mod consume;
+pub mod context;
 pub mod naming;
-pub mod node;
-mod offset_commits;
-mod offsets;
-mod pop;
-mod pop_acks;
-mod pop_rules;
-mod pop_turns;
-mod progress;
-mod pull;
-mod pull_rules;
-mod rates;
-mod relay;
-mod replicas;
-pub mod report;
-mod reset;
-mod retention;
-mod runtime;
-mod runtime_keys;
-mod send;
-mod send_back;
-mod send_rules;
-pub mod settings;
-mod subscription;
-mod timers;
-mod topic_settings;
-mod topics;
-pub mod traffic;
-mod transactions;
+mod produce;
+mod scheduled;
+pub mod status;
 
 use std::sync::Arc;
 
 use quorumlog_raft::Group;
 
-pub use self::heartbeat::connection_closed;
-use self::held_pulls::HeldPulls;
-use self::node::Node;
-use crate::cluster::route::Routes;
+pub use self::consume::heartbeat::connection_closed;
+use self::context::long_poll::HeldPulls;
+use self::context::node::Node;
+use crate::cluster::endpoint::Routes;
 use crate::cluster::router::Router;
 use crate::cluster::{Cluster, joining};
 use crate::config::Config;
@@ -68,33 +27,36 @@ use crate::store::Store;
 /// All requests that are answered.
 pub fn routes() -> Routes<Node> {
     let broker = [
-        send::ROUTES,
-        pull::ROUTES,
-        offsets::ROUTES,
-        heartbeat::ROUTES,
-        consumer_list::ROUTES,
-        relay::ROUTES,
-        reset::ROUTES,
-        locks::ROUTES,
-        send_back::ROUTES,
-        transactions::ROUTES,
-        timers::ROUTES,
-        retention::ROUTES,
-        assignment::ROUTES,
-        pop::ROUTES,
-        pop_acks::ROUTES,
-        topics::ROUTES,
-        groups::ROUTES,
-        lookups::ROUTES,
-        connections::ROUTES,
-        progress::ROUTES,
-        rates::ROUTES,
-        settings::ROUTES,
-        replicas::ROUTES,
-        controller::ROUTES,
-        runtime::ROUTES,
+        produce::send::ROUTES,
+        consume::pull::ROUTES,
+        consume::offsets::ROUTES,
+        consume::heartbeat::ROUTES,
+        consume::consumer_list::ROUTES,
+        admin::client_calls::ROUTES,
+        admin::reset::ROUTES,
+        consume::locks::ROUTES,
+        produce::send_back::ROUTES,
+        scheduled::transactions::ROUTES,
+        scheduled::timers::ROUTES,
+        scheduled::retention::ROUTES,
+        consume::assignment::ROUTES,
+        consume::pop::ROUTES,
+        consume::pop_acks::ROUTES,
+        admin::topics::ROUTES,
+        admin::groups::ROUTES,
+        admin::query_message::ROUTES,
+        admin::connections::ROUTES,
+        admin::consume_stats::ROUTES,
+        admin::rates::ROUTES,
+        admin::settings::ROUTES,
+        admin::ha::ROUTES,
+        admin::controller::ROUTES,
+        status::runtime_info::ROUTES,
     ];
-    Routes::new(&broker, &[naming::ROUTES, settings::NAME_SERVER_ROUTES])
+    Routes::new(
+        &broker,
+        &[naming::ROUTES, admin::settings::NAME_SERVER_ROUTES],
+    )
 }
 
 /// Makes the broker over a running group and starts its background tasks, on the current runtime. Set it in the group's
@@ -114,12 +76,12 @@ pub fn start(
     let cluster = Cluster::new(&config, group, store);
     tokio::spawn(joining::run(cluster.clone()));
     let node = Arc::new(Node::new(config, cluster.clone(), held_pulls));
-    tokio::spawn(housekeeping::run(node.clone()));
-    tokio::spawn(runtime_keys::run(node.clone()));
-    tokio::spawn(delay::run(node.clone()));
-    tokio::spawn(retention::run(node.clone()));
-    tokio::spawn(timers::run(node.clone()));
-    tokio::spawn(transactions::run(node.clone()));
-    tokio::spawn(heartbeat::expire_clients(node.clone()));
+    tokio::spawn(naming::system_topics::run(node.clone()));
+    tokio::spawn(status::runtime_keys::run(node.clone()));
+    tokio::spawn(scheduled::delay::run(node.clone()));
+    tokio::spawn(scheduled::retention::run(node.clone()));
+    tokio::spawn(scheduled::timers::run(node.clone()));
+    tokio::spawn(scheduled::transactions::run(node.clone()));
+    tokio::spawn(consume::heartbeat::expire_clients(node.clone()));
     Router::new(node, cluster, routes(), write_hold)
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::CliError;
-use crate::broker::health::GroupReport;
-use crate::broker::report;
+use crate::broker::status::health::GroupReport;
+use crate::broker::status::report;
 use crate::client::{ClientError, Connection, Connector, Request, split_addresses};
 use crate::protocol::codes::request as code;
 use crate::protocol::names::FRONT;

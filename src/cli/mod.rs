@@ -2,27 +2,21 @@
 //!
 //! A command returns its exit code, or one sentence for the operator that says what is wrong and what helps.
 
+mod admin;
 mod bench;
-mod bundle;
 mod client;
 mod cluster;
-mod config;
-mod doctor;
+mod diagnostics;
 mod drill;
 mod error;
-mod log;
 mod logging;
 mod manual;
 mod namesrv;
 mod node;
-mod people;
 mod promote;
-mod query;
 mod serve;
 mod slave;
-mod status;
 mod table;
-mod voter;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -68,7 +62,7 @@ enum Command {
     /// Make a slave the master, after the master is gone
     Promote(promote::PromoteArgs),
     /// Add a voter to a running cluster, or remove one
-    Voter(voter::VoterArgs),
+    Voter(admin::voter::VoterArgs),
     /// Not needed: brokers with enableControllerMode=true elect their leader themselves
     #[command(hide = true, disable_help_flag = true)]
     Controller {
@@ -77,23 +71,23 @@ enum Command {
     },
     /// Look at a configuration file without starting anything
     #[command(subcommand)]
-    Config(config::ConfigCommand),
+    Config(diagnostics::config::ConfigCommand),
     /// Run a cluster of nodes on this machine, check it with 1,000 messages, and keep it running
     Cluster(cluster::ClusterArgs),
     /// Show who leads a running cluster, and how far each node is
-    Status(status::StatusArgs),
+    Status(admin::status::StatusArgs),
     /// List, create, show and delete topics
     #[command(subcommand)]
-    Topic(people::topic::TopicCommand),
+    Topic(admin::topic::TopicCommand),
     /// Send messages to a topic
-    Send(people::send::SendArgs),
+    Send(admin::send::SendArgs),
     /// Print the messages of a topic; with --group, as a consumer group
-    Read(people::read::ReadArgs),
+    Read(admin::read::ReadArgs),
     /// List consumer groups, show their lag, reset them
     #[command(subcommand)]
-    Group(people::group::GroupCommand),
+    Group(admin::group::GroupCommand),
     /// Say whether a message is stored, and where
-    Query(query::QueryArgs),
+    Query(admin::query::QueryArgs),
     /// Measure a broker, or the disk
     #[command(subcommand)]
     Bench(bench::BenchCommand),
@@ -104,9 +98,9 @@ enum Command {
     #[command(subcommand)]
     Log(LogCommand),
     /// Check a node's configuration, disk, clock, limits, ports and peers, before its start or while it runs
-    Doctor(doctor::DoctorArgs),
+    Doctor(diagnostics::doctor::DoctorArgs),
     /// Put a node's configuration (without secrets), logs, metrics and status into one archive, for whoever helps
-    Bundle(bundle::BundleArgs),
+    Bundle(diagnostics::bundle::BundleArgs),
     /// Print the manual page
     Man {
         /// Write a page for each command there instead, such as /usr/local/share/man/man1
@@ -150,7 +144,7 @@ impl Cli {
             Command::Serve(args) => serve::run(&args),
             Command::Namesrv(args) => namesrv::run(&args),
             Command::Promote(args) => promote::run(&args),
-            Command::Voter(args) => voter::run(&args),
+            Command::Voter(args) => admin::voter::run(&args),
             Command::Controller { .. } => {
                 println!(
                     "no controller is needed: brokers with enableControllerMode=true elect their leader themselves (docs/modes.md)"
@@ -158,23 +152,25 @@ impl Cli {
                 Ok(ExitCode::SUCCESS)
             }
             Command::Cluster(args) => cluster::run(&args),
-            Command::Config(command) => config::run(&command),
-            Command::Status(args) => status::run(&args),
-            Command::Topic(command) => people::topic::run(command).map(|()| ExitCode::SUCCESS),
-            Command::Send(args) => people::send::run(&args).map(|()| ExitCode::SUCCESS),
-            Command::Read(args) => people::read::run(&args).map(|()| ExitCode::SUCCESS),
-            Command::Group(command) => people::group::run(command).map(|()| ExitCode::SUCCESS),
-            Command::Query(args) => Ok(query::run(&args)),
+            Command::Config(command) => diagnostics::config::run(&command),
+            Command::Status(args) => admin::status::run(&args),
+            Command::Topic(command) => admin::topic::run(command).map(|()| ExitCode::SUCCESS),
+            Command::Send(args) => admin::send::run(&args).map(|()| ExitCode::SUCCESS),
+            Command::Read(args) => admin::read::run(&args).map(|()| ExitCode::SUCCESS),
+            Command::Group(command) => admin::group::run(command).map(|()| ExitCode::SUCCESS),
+            Command::Query(args) => Ok(admin::query::run(&args)),
             Command::Bench(command) => bench::run(command),
             Command::Drill(command) => drill::run(command),
-            Command::Doctor(args) => Ok(doctor::run(&args)),
-            Command::Bundle(args) => bundle::run(&args),
+            Command::Doctor(args) => Ok(diagnostics::doctor::run(&args)),
+            Command::Bundle(args) => diagnostics::bundle::run(&args),
             Command::Man { dir } => manual::man(Cli::command(), dir.as_deref()),
             Command::Completions { shell } => manual::completions(Cli::command(), shell),
             Command::Log(LogCommand::Dump { place, messages }) => {
-                log::dump(&place.dir, place.force, messages)
+                diagnostics::log::dump(&place.dir, place.force, messages)
             }
-            Command::Log(LogCommand::Verify { place }) => log::verify(&place.dir, place.force),
+            Command::Log(LogCommand::Verify { place }) => {
+                diagnostics::log::verify(&place.dir, place.force)
+            }
         }
     }
 }

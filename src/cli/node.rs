@@ -8,10 +8,10 @@ use quorumlog_raft::group::{FlushMode, Timers};
 use quorumlog_raft::{Group, GroupConfig, LogReader};
 
 use super::{CliError, slave};
-use crate::broker::held_pulls::HeldPulls;
-use crate::broker::node::Node;
-use crate::cluster::peer_slot::PeerSlot;
+use crate::broker::context::long_poll::HeldPulls;
+use crate::broker::context::node::Node;
 use crate::cluster::router::Router;
+use crate::cluster::router::peer_slot::PeerSlot;
 use crate::config::{Config, Part};
 use crate::store::{Machine, Store, StoreOptions};
 

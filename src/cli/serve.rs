@@ -17,8 +17,8 @@ use tokio::task::JoinSet;
 
 use super::node::{self, StartArgs};
 use super::{CliError, CliResult, logging, runtime};
+use crate::broker::context::node::Node;
 use crate::broker::naming::BrokerName;
-use crate::broker::node::Node;
 use crate::cluster::request::Listener;
 use crate::cluster::router::Router;
 use crate::config::{CONTROLLERS_FILE, Config};

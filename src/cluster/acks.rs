@@ -276,5 +276,4 @@ fn names(nodes: impl IntoIterator<Item = impl std::borrow::Borrow<NodeId>>) -> V
 }
 
 #[cfg(test)]
-#[path = "acks_tests.rs"]
 mod tests;

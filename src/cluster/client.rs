@@ -379,5 +379,4 @@ fn request_ended(buffer: &mut SendBuffer) {
 }
 
 #[cfg(test)]
-#[path = "client_tests.rs"]
 mod tests;

@@ -1,6 +1,8 @@
 //! Asking other nodes: a client's request passed on as it came, and commands for whoever leads. Bounds how much is under way,
 //! and remembers how new a state this node's clients were shown that way.
 
+pub(super) mod wire;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,10 +13,10 @@ use quorumlog_raft::{CALL_BYTES_MAX, CALLS_PER_LINK, CallError, Group, NodeId, N
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
+use self::wire::{PeerAnswer, PeerRequest, REQUEST_HEAD_BYTES_MAX};
 use super::clock::PeerTime;
 use super::refusal::Refusal;
 use super::request::{Listener, NO_CLIENT, Request};
-use super::wire::{PeerAnswer, PeerRequest, REQUEST_HEAD_BYTES_MAX};
 use crate::protocol::codes::response;
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame};
 use crate::store::Command;

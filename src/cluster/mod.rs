@@ -7,20 +7,15 @@ pub mod acks;
 mod barrier;
 pub mod client;
 mod clock;
-mod decision;
-pub mod figures;
+pub mod endpoint;
 mod forwarding;
 pub mod joining;
-pub mod metrics;
-pub mod peer_slot;
 pub mod proposer;
 pub mod refusal;
 pub mod request;
-pub mod route;
 pub mod router;
-mod send_times;
 mod session;
-mod wire;
+pub mod stats;
 pub mod write;
 
 use std::collections::BTreeSet;
@@ -34,12 +29,12 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use self::acks::Acks;
 use self::barrier::Barrier;
 use self::clock::Clock;
-use self::figures::Figures;
 use self::forwarding::Forwarding;
 use self::proposer::Proposer;
 use self::refusal::Refusal;
 use self::request::Request;
 use self::session::{OpenNumber, Session};
+use self::stats::Figures;
 use crate::config::{Access, Config};
 use crate::protocol::frame::Frame;
 use crate::store::{Command, Store};
@@ -119,7 +114,7 @@ impl Cluster {
         tokio::spawn(watch_freshness(cluster.clone(), outdated));
         let watched = cluster.clone();
         let can_write = move || watched.can_write();
-        tokio::spawn(figures::watch(
+        tokio::spawn(stats::watch(
             cluster.figures.clone(),
             cluster.group.view(),
             can_write,

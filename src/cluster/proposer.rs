@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::acks::{Acknowledged, Acks};
 use super::refusal::Refusal;
 use super::write::Write;
-use crate::store::entry::decode_outcomes;
+use crate::store::format::entry::decode_outcomes;
 use crate::store::{Command, CommandOutcome, EntryBuilder, SendId, WriteOutcome};
 
 /// Entries handed to the log whose outcome is not known yet.
@@ -500,5 +500,4 @@ fn deliver(result: &Bytes, writes: Vec<Option<Queued>>, acknowledged: Acknowledg
 }
 
 #[cfg(test)]
-#[path = "proposer_tests.rs"]
 mod tests;

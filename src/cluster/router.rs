@@ -1,6 +1,8 @@
 //! The way of every request: its route is looked up, the node that can serve it is found, its handler runs there, and the
 //! reply goes back. Generic over the node that handlers get. What only reads or only writes need is in the files below.
 
+pub(super) mod decision;
+pub mod peer_slot;
 mod peers;
 mod reads;
 mod writes;
@@ -14,12 +16,12 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{CallError, NodeId, NodeName, Weight, poll_once};
 use tokio::time::sleep;
 
+use self::decision::{Access, Decision, decide};
 use super::Cluster;
-use super::decision::{Access, Decision, decide};
+use super::endpoint::{Handler, Need, Route, Routes};
 use super::forwarding::Ticket;
 use super::refusal::Refusal;
 use super::request::{PeerReply, ReplyTo, Request};
-use super::route::{Handler, Need, Route, Routes};
 use super::session::OpenNumber;
 use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply};

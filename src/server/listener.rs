@@ -14,12 +14,12 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-use super::connection::run_connection;
 use super::log_rate_limit::LogRateLimit;
-use super::partial_frames::{PartialFrames, PartialFramesShare};
-use super::read::Handler;
+use super::remoting::connection::run_connection;
+use super::remoting::partial_frames::{PartialFrames, PartialFramesShare};
+use super::remoting::read::Handler;
 use crate::broker::connection_closed;
-use crate::broker::node::Node;
+use crate::broker::context::node::Node;
 use crate::cluster::client::Client;
 use crate::cluster::request::{Listener, ReplyTo, Request};
 use crate::cluster::router::Router;
@@ -220,5 +220,4 @@ fn is_fatal(error: &io::Error) -> bool {
 }
 
 #[cfg(test)]
-#[path = "server_tests.rs"]
 mod tests;

@@ -5,17 +5,13 @@
 //! does not complete a frame in that time, and, with a log line, when it sends what is no frame, lets its replies
 //! grow beyond the bound, or takes a descriptor that the node keeps for itself.
 
-mod activity;
-mod connection;
 pub mod listener;
 mod log_rate_limit;
 pub mod name_server;
-mod partial_frames;
 mod proxy;
-mod read;
 pub mod registration;
+mod remoting;
 pub mod web;
-mod write;
 
 #[cfg(test)]
-mod node_tests;
+mod tests;

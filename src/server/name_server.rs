@@ -7,9 +7,9 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
 use super::listener::{LIMITS, serve_with, stored_address};
-use super::read::Handler;
+use super::remoting::read::Handler;
+use crate::broker::admin::settings::{name_server_config, topics_changed};
 use crate::broker::naming::{ALL_TOPICS, Registrant, Registry, with_ids_for};
-use crate::broker::settings::{name_server_config, topics_changed};
 use crate::cluster::client::Client;
 use crate::cluster::request::{Listener, ReplyTo, Request};
 use crate::config::Access;

@@ -7,23 +7,23 @@ use bytes::Bytes;
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{AppliedMark, Committed, StateMachine};
 
-use super::apply::{EntryContext, Grown};
-use super::checkpoint;
-use super::keeper::{Job, Keeper};
-use super::shared::Shared;
+use super::persist::checkpoint;
+use super::persist::checkpointer::{Job, Keeper};
+use super::persist::shared::Shared;
 use super::state::State;
+use super::state::apply::{EntryContext, Grown};
 
 /// The state machine. Owns all changes.
 pub struct Machine {
     shared: Arc<Shared>,
     keeper: Keeper,
-    restored: Option<AppliedMark>,
+    pub(super) restored: Option<AppliedMark>,
     /// Of the entry being applied; kept for its memory.
     grown: Vec<Grown>,
 }
 
 impl Machine {
-    pub(super) fn new(shared: Arc<Shared>, keeper: Keeper) -> Machine {
+    pub(crate) fn new(shared: Arc<Shared>, keeper: Keeper) -> Machine {
         let restored = shared.read().mark.clone();
         Machine {
             shared,

@@ -4,53 +4,14 @@
 //! [`Store`]. Message bytes stay in the log; here are only their places. It knows the raft crate's
 //! state-machine trait and the protocol's message layout, nothing of requests or connections.
 
-mod apply;
-mod apply_command;
 mod arriving;
-mod changes;
-mod checkpoint;
-mod codec;
-pub mod command;
-pub mod counts;
-mod dedup;
-pub mod describe;
-pub mod entry;
 mod error;
-mod figures;
-mod files;
-mod handle;
-mod hash;
-mod index_file;
-mod keeper;
-mod key_item;
-mod key_lookup;
-mod keys;
-mod locate;
-mod log_bytes;
-mod lookup;
+pub mod format;
+mod index;
 mod machine;
-mod pending;
-pub mod pop;
-pub mod popped;
-mod pops;
-mod queue;
-mod queue_item;
+mod persist;
 mod read;
-mod read_waiting;
-mod rebuild;
-mod resets;
-mod restore;
-mod run_cache;
-mod sealed;
-mod send_id;
-mod sessions;
-mod settings;
-mod shared;
-mod state;
-mod tables;
-mod trim;
-mod unit;
-mod waiting;
+pub mod state;
 
 use std::fmt;
 use std::net::SocketAddrV4;
@@ -62,30 +23,29 @@ use bytes::Bytes;
 use quorumlog_raft::env::{Env, WriterMode};
 use quorumlog_raft::{LogReader, Position};
 
+use self::persist::checkpointer::Keeper;
+use self::persist::log_bytes::LogBytes;
+use self::persist::route_cache::{Tables, Warm};
+use self::persist::shared::Shared;
 use crate::protocol::filter::Filter;
-use keeper::Keeper;
-use log_bytes::LogBytes;
-use shared::Shared;
-use tables::{Tables, Warm};
-
 use crate::protocol::message::Record;
 
-pub use self::pending::Waiting;
-pub use self::waiting::Half;
+pub use self::format::command::{Command, CommandOutcome, GroupConfig, NodeInfo, TopicConfig};
+pub use self::format::entry::{EntryBuilder, WriteOutcome};
+pub use self::format::pending::Waiting;
+pub use self::format::send_id::SendId;
+pub use self::index::key_item::KeyKind;
+pub use self::persist::files::replace_file;
+pub use self::read::handle::{ReadLimits, ReadOutcome, Store, Wait};
+pub use self::read::key_lookup::KeyQuery;
+pub use self::read::stats::QueueLag;
+pub use self::read::trim::WaitingQueue;
+pub use self::state::sessions::OPEN_NUMBERS_MAX;
+pub use self::state::waiting::Half;
 pub use arriving::MessageArrivingListener;
-pub use command::{Command, CommandOutcome, GroupConfig, NodeInfo, TopicConfig};
-pub use entry::{EntryBuilder, WriteOutcome};
 pub use error::StoreError;
-pub use figures::QueueLag;
-pub use files::replace_file;
-pub use handle::{ReadLimits, ReadOutcome, Store, Wait};
-pub use key_item::KeyKind;
-pub use key_lookup::KeyQuery;
 pub use machine::Machine;
-pub use send_id::SendId;
-pub use sessions::OPEN_NUMBERS_MAX;
 pub use state::RUNNING_STEP_MS;
-pub use trim::WaitingQueue;
 
 /// Where and how the state is kept.
 #[derive(Clone)]
@@ -117,14 +77,14 @@ impl Store {
     ) -> Result<(Store, Machine), StoreError> {
         let StoreOptions { dir, env } = options;
         let checkpoints = dir.join("checkpoint");
-        let mut state =
-            restore::restore(&*env.files, &*log, &checkpoints).map_err(StoreError::io(&dir))?;
+        let mut state = persist::restore::restore(&*env.files, &*log, &checkpoints)
+            .map_err(StoreError::io(&dir))?;
         let (tables, warm) = match env.writer {
             WriterMode::Thread => Tables::open(&dir),
             WriterMode::Task => (None, Warm::default()),
         };
         if tables.is_some() && state.mark.is_some() {
-            state.changes = changes::Changes::all();
+            state.changes = state::changes::Changes::all();
         }
         let shared = Arc::new(Shared::new(
             state,
@@ -203,7 +163,7 @@ impl Store {
     }
 
     /// The queues that a client of a group has locked.
-    pub fn locked_by(&self, group: &str, client: &str) -> Vec<command::QueueId> {
+    pub fn locked_by(&self, group: &str, client: &str) -> Vec<format::command::QueueId> {
         let state = self.shared.read();
         let locks = state.small.locks.get(group).into_iter().flatten();
         let held = locks.filter(|(_, lock)| *lock.client == *client);
@@ -214,12 +174,12 @@ impl Store {
     pub fn holds_locks(&self, group: &str, now_ms: i64) -> bool {
         let state = self.shared.read();
         let mut locks = state.small.locks.get(group).into_iter().flatten();
-        locks.any(|(_, lock)| !apply_command::expired(lock, now_ms))
+        locks.any(|(_, lock)| !state::apply_command::expired(lock, now_ms))
     }
 
     /// Who holds the lock of (group, topic, queue), and when it was last renewed (ms, by the state's clock).
     pub fn lock_holder(&self, group: &str, topic: &str, queue: i32) -> Option<(String, i64)> {
-        let queue = command::QueueId {
+        let queue = format::command::QueueId {
             topic: topic.to_string(),
             queue,
         };

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorumlog::broker::held_pulls::HeldPulls;
-use quorumlog::broker::node::Node;
-use quorumlog::cluster::peer_slot::PeerSlot;
+use quorumlog::broker::context::long_poll::HeldPulls;
+use quorumlog::broker::context::node::Node;
 use quorumlog::cluster::request::{Listener, PeerReply, ReplyTo, Request};
 use quorumlog::cluster::router::Router;
+use quorumlog::cluster::router::peer_slot::PeerSlot;
 pub use quorumlog::config::Config;
 use quorumlog::protocol::filter::Filter;
 use quorumlog::protocol::frame::Frame;

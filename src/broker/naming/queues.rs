@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::future::select_ok;
 use tokio::time::timeout;
 
-use crate::broker::node::Node;
-use crate::broker::topic_settings::QUEUES_MAX;
+use crate::broker::context::node::Node;
+use crate::broker::context::topic_settings::QUEUES_MAX;
 use crate::client::{Connector, TopicRoute};
 use crate::protocol::body::MessageQueue;
 use crate::protocol::permission::PERM_READ;

@@ -1,8 +1,8 @@
 //! What a node tells RocketMQ's own name servers of itself: the group's broker name at its address, and its write front.
 
 use super::Surroundings;
-use crate::broker::node::Node;
-use crate::broker::topic_settings::settings;
+use crate::broker::context::node::Node;
+use crate::broker::context::topic_settings::settings;
 use crate::config::Part;
 use crate::protocol::body::{self, TopicSettings};
 use crate::protocol::permission::PERM_WRITE;

@@ -251,5 +251,4 @@ fn queues(count: u32) -> i32 {
 }
 
 #[cfg(test)]
-#[path = "route_tests.rs"]
 mod tests;

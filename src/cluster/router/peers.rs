@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 use super::Router;
 use crate::cluster::forwarding::WAY_BACK;
+use crate::cluster::forwarding::wire::{PeerAnswer, PeerRequest};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, PeerReply, REPLY_WITHIN, ReplyTo, Request};
-use crate::cluster::wire::{PeerAnswer, PeerRequest};
 use crate::protocol::frame::Frame;
 use crate::store::Command;
 

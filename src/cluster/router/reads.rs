@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::decision::Decision;
 use super::{Passed, Pending, Served, no_leader};
-use crate::cluster::decision::Decision;
+use crate::cluster::endpoint::{Handler, Merge, Need};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
-use crate::cluster::route::{Handler, Merge, Need};
 use crate::cluster::{OTHERS_WITHIN, wait_for_change};
 use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;

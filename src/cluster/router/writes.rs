@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::decision::Decision;
 use super::{Passed, Pending, Router, begin, no_leader};
-use crate::cluster::decision::Decision;
+use crate::cluster::endpoint::{Handler, Prepared};
 use crate::cluster::proposer::Written;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::PeerReply;
-use crate::cluster::route::{Handler, Prepared};
 use crate::cluster::wait_for_change;
 use crate::cluster::write::Write;
 use crate::store::WriteOutcome;

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::broker::health::{GroupReport, Health, NodeReport, State};
-use crate::broker::node::Node;
-use crate::broker::report;
+use crate::broker::context::node::Node;
+use crate::broker::status::health::{GroupReport, Health, NodeReport, State};
+use crate::broker::status::report;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(2);
 /// Five minutes.

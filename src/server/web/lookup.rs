@@ -5,7 +5,7 @@ use std::net::ToSocketAddrs;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use crate::broker::node::Node;
+use crate::broker::context::node::Node;
 use crate::protocol::message::{
     Record, SYS_FLAG_COMPRESSED, offset_message_id, parse_offset_message_id,
 };

@@ -15,10 +15,10 @@ use tokio::sync::Mutex;
 use super::history::History;
 use super::scrape::Scraper;
 use super::{lookup, tables};
-use crate::broker::health::{GroupReport, State};
-use crate::broker::node::Node;
-use crate::broker::report;
-use crate::cluster::metrics::Metrics;
+use crate::broker::context::node::Node;
+use crate::broker::status::health::{GroupReport, State};
+use crate::broker::status::report;
+use crate::cluster::stats::metrics::Metrics;
 use crate::config::WebKeys;
 
 const TEXT: &str = "text/plain; charset=utf-8";

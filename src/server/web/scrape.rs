@@ -7,14 +7,14 @@ use std::time::Instant;
 use super::bounded::Bounded;
 use super::series::{Labels, Series};
 use super::tables::{self, Lag};
-use crate::broker::health::NodeReport;
-use crate::broker::node::Node;
-use crate::cluster::figures::UNKNOWN;
-use crate::cluster::metrics::{Event, Metrics, OTHER};
+use crate::broker::context::node::Node;
+use crate::broker::status::health::NodeReport;
+use crate::cluster::stats::UNKNOWN;
+use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
 use crate::config::WebKeys;
 use crate::protocol::codes::{request, response};
 use crate::protocol::names;
-use crate::store::counts::{Kind, SIZE_BOUNDS, Stored};
+use crate::store::state::counts::{Kind, SIZE_BOUNDS, Stored};
 
 const STORAGE: Labels<'_> = &[("storage_medium", "disk"), ("storage_type", "local")];
 /// Messages, bytes, those that were timer messages, and messages by size.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::broker::node::Node;
+use crate::broker::context::node::Node;
 use crate::protocol::names;
 use crate::store::QueueLag;
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorumlog_raft::log::{ReadError, ScannedEntry};
 use quorumlog_raft::{AppliedMark, Checkpoint, Committed, EntryId, Members, Position};
 
-use crate::store::log_bytes::LogBytes;
+use crate::store::persist::log_bytes::LogBytes;
 
 /// Bytes in front of each payload: like the real log's, they are not the store's business.
 const FRAME_BYTES: u64 = 40;

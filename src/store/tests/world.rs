@@ -12,6 +12,8 @@ use super::fake_log::FakeLog;
 use super::mem_files::MemFiles;
 use crate::protocol::filter::Filter;
 use crate::protocol::message::{NewRecord, push_property};
+use crate::store::format::entry;
+use crate::store::persist::checkpoint;
 use crate::store::*;
 
 pub const HOST: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 1), 10911);

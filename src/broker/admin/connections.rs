@@ -1,0 +1,147 @@
+//! Who is connected, and who consumes a topic, for tools. Each node tells of its own clients, and the lists are united.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::broker::context::clients::Connected;
+use crate::broker::context::errors::quoted;
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::{Audience, Need, Read, Route};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::Request;
+use crate::protocol::body::connections::{self, Connection};
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::protocol::header::language_name;
+
+pub const ROUTES: &[Route<Node>] = &[
+    route(
+        code::GET_CONSUMER_CONNECTION_LIST,
+        "GET_CONSUMER_CONNECTION_LIST",
+        |node, request| Box::pin(async { consumers(node, request) }),
+    ),
+    route(
+        code::GET_PRODUCER_CONNECTION_LIST,
+        "GET_PRODUCER_CONNECTION_LIST",
+        |node, request| Box::pin(async { producers(node, request) }),
+    ),
+    route(
+        code::GET_ALL_PRODUCER_INFO,
+        "GET_ALL_PRODUCER_INFO",
+        |node, _| Box::pin(async { Ok(all_producers(node)) }),
+    ),
+    route(
+        code::QUERY_TOPIC_CONSUME_BY_WHO,
+        "QUERY_TOPIC_CONSUME_BY_WHO",
+        |node, request| Box::pin(async { groups_of_topic(node, request) }),
+    ),
+];
+
+const fn route(code: i32, name: &'static str, read: Read<Node>) -> Route<Node> {
+    Route::read(code, name, Need::EachNode(merge), Audience::Observer, read)
+}
+
+fn reply(body: Value) -> Reply {
+    Reply::new(response::SUCCESS).with_body(body.to_string())
+}
+
+fn connection(member: &Connected) -> Connection {
+    Connection {
+        client_addr: member.channel.peer.to_string(),
+        client_id: member.id.clone(),
+        language: language_name(member.version.language).to_string(),
+        version: member.version.version,
+    }
+}
+
+fn consumers(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let group = quoted(request.frame.header.ext.required("consumerGroup")?);
+    let Some(data) = node.clients.consumer(group) else {
+        return Err((
+            response::CONSUMER_NOT_ONLINE,
+            format!("the consumer group[{group}] not online"),
+        )
+            .into());
+    };
+    let members = Vec::from_iter(
+        node.clients
+            .connected_consumers(group)
+            .iter()
+            .map(connection),
+    );
+    Ok(reply(connections::of_consumers(&data, &members)))
+}
+
+fn producers(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let group = quoted(request.frame.header.ext.required("producerGroup")?);
+    let members = Vec::from_iter(
+        node.clients
+            .connected_producers(group)
+            .iter()
+            .map(connection),
+    );
+    match members.is_empty() {
+        true => Err((
+            response::SYSTEM_ERROR,
+            format!("the producer group[{group}] not exist"),
+        )
+            .into()),
+        false => Ok(reply(json!({"connectionSet": members}))),
+    }
+}
+
+fn all_producers(node: &Node) -> Reply {
+    let ago = |time: Duration| node.wall_ms() - time.as_millis() as i64;
+    let producer = |member: &Connected| {
+        connections::producer(&connection(member), ago(member.renewed.elapsed()))
+    };
+    let groups = node.clients.producer_groups().into_iter().map(|group| {
+        let members = Vec::from_iter(
+            node.clients
+                .connected_producers(&group)
+                .iter()
+                .map(producer),
+        );
+        (group, members)
+    });
+    reply(json!({"data": BTreeMap::from_iter(groups)}))
+}
+
+fn groups_of_topic(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let topic = request.frame.header.ext.required("topic")?;
+    let mut groups = node.store.groups_in(topic);
+    groups.extend(node.clients.subscribers(topic));
+    Ok(reply(json!({"groupList": groups})))
+}
+
+fn merge(_: &Request, mut replies: Vec<Reply>) -> Reply {
+    let mut bodies = replies
+        .iter()
+        .filter_map(|reply| serde_json::from_slice(&reply.body).ok());
+    let Some(mut all) = bodies.next() else {
+        return replies.swap_remove(0);
+    };
+    bodies.for_each(|more| unite(&mut all, more));
+    reply(all)
+}
+
+/// Adds what is not there yet. A client that is connected to several nodes is listed once.
+fn unite(all: &mut Value, more: Value) {
+    match (all, more) {
+        (all @ Value::Null, more) => *all = more,
+        (Value::Object(all), Value::Object(more)) => {
+            for (name, more) in more {
+                unite(all.entry(name).or_insert(Value::Null), more);
+            }
+        }
+        (Value::Array(all), Value::Array(more)) => {
+            let key = |one: &Value| one.get("clientId").unwrap_or(one).to_string();
+            all.extend(more);
+            all.sort_by_cached_key(key);
+            all.dedup_by_key(|one| key(one));
+        }
+        _ => {}
+    }
+}

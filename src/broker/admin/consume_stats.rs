@@ -1,0 +1,305 @@
+//! Queues as tools are shown them: where they begin and end, what their index says, and how far groups have come.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::json;
+
+use super::rates::{own_rate, served_by_others};
+use crate::broker::context::errors::{quoted, unreadable};
+use crate::broker::context::node::{Node, read_queue};
+use crate::broker::context::traffic::Of;
+use crate::cluster::endpoint::{Audience, Need, Read, Route};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::{Listener, Request};
+use crate::protocol::body::stats::{self, ConsumeStats, Progress, QueueEnds};
+use crate::protocol::body::{MessageQueue, connections};
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::filter::Filter;
+use crate::protocol::frame::Reply;
+use crate::protocol::message::{Record, split_records, tags_code};
+use crate::store::{QueueLag, ReadLimits, ReadOutcome};
+
+/// A message of each queue is read for its time. `mqadmin` waits for 20 s.
+const TIME_LIMIT: Duration = Duration::from_secs(15);
+/// So many queues fit a frame, whatever their names.
+const QUEUES_MAX: usize = 25_000;
+/// Topics whose rates are asked for at a time: other requests need the links between the nodes, too.
+const ASKED_TOGETHER: usize = 16;
+/// What is read to show a queue's index.
+const INDEX_LIMITS: ReadLimits = ReadLimits {
+    messages_max: 1024,
+    bytes_max: 16 * 1024 * 1024,
+};
+
+pub const ROUTES: &[Route<Node>] = &[
+    route(
+        code::GET_TOPIC_STATS_INFO,
+        "GET_TOPIC_STATS_INFO",
+        |node, request| Box::pin(topic_stats(node, request)),
+    ),
+    route(
+        code::GET_CONSUME_STATS,
+        "GET_CONSUME_STATS",
+        |node, request| Box::pin(one_group(node, request)),
+    ),
+    route(
+        code::GET_BROKER_CONSUME_STATS,
+        "GET_BROKER_CONSUME_STATS",
+        |node, request| Box::pin(all_groups(node, request)),
+    ),
+    route(
+        code::QUERY_CONSUME_QUEUE,
+        "QUERY_CONSUME_QUEUE",
+        |node, request| Box::pin(queue_index(node, request)),
+    ),
+];
+
+const fn route(code: i32, name: &'static str, read: Read<Node>) -> Route<Node> {
+    Route {
+        time_limit: TIME_LIMIT,
+        ..Route::read(code, name, Need::FreshOrLastKnown, Audience::Observer, read)
+    }
+}
+
+fn named(node: &Node, queue: &QueueLag) -> MessageQueue {
+    MessageQueue {
+        broker_name: node.config.broker_name.clone(),
+        queue_id: queue.queue,
+        topic: queue.topic.to_string(),
+    }
+}
+
+/// For each queue, when the last message before the offset was stored; 0 where there is none.
+async fn times_before(
+    node: &Node,
+    request: &Request,
+    places: Vec<(MessageQueue, i64)>,
+) -> Result<Vec<i64>, Refusal> {
+    let store = node.store.clone();
+    let time = move |(queue, offset): (MessageQueue, i64)| {
+        Ok(store
+            .store_time_before(&queue.topic, queue.queue_id, offset)?
+            .unwrap_or(0))
+    };
+    let read = move || places.into_iter().map(time).collect::<Result<_, _>>();
+    node.disk_reads
+        .run(request, read)
+        .await?
+        .map_err(unreadable)
+}
+
+async fn topic_stats(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let topic = quoted(request.frame.header.ext.required("topic")?);
+    if node.store.topic(topic).is_none() {
+        return Err((
+            response::TOPIC_NOT_EXIST,
+            format!("topic[{topic}] not exist"),
+        )
+            .into());
+    }
+    // A group without offsets has all before it.
+    let queues = node.store.lag("", topic);
+    let ends = queues.iter().map(|queue| (named(node, queue), queue.end));
+    let times = times_before(node, request, ends.collect()).await?;
+    let rows = queues.iter().zip(times).map(|(queue, time)| {
+        let ends = QueueEnds {
+            last_update_timestamp: time,
+            max_offset: queue.end,
+            min_offset: queue.min,
+            messages: (queue.lag != queue.end - queue.min).then_some(queue.lag),
+        };
+        (named(node, queue), ends)
+    });
+    let rate = match request.listener {
+        Listener::WriteFront => 0.0,
+        _ => own_rate(node, Of::Topic(topic)),
+    };
+    Ok(Reply::new(response::SUCCESS).with_body(stats::of_topic(&Vec::from_iter(rows), rate)))
+}
+
+/// Without times. Tools subtract the offsets, so those that were left out at a change of master do not count here.
+fn consume_stats(node: &Node, group: &str, queues: &[QueueLag]) -> ConsumeStats {
+    let progress = |queue: &QueueLag| Progress {
+        broker_offset: queue.next
+            + node
+                .store
+                .messages_from(&queue.topic, queue.queue, queue.next),
+        consumer_offset: queue.next,
+        last_timestamp: 0,
+        pull_offset: queue.next + queue.in_flight,
+    };
+    let topics = queues.chunk_by(|a, b| a.topic == b.topic);
+    ConsumeStats {
+        per_second: topics.fold(0.0, |sum, queues| {
+            sum + own_rate(node, Of::Group(group, &queues[0].topic))
+        }),
+        queues: queues
+            .iter()
+            .map(|queue| (named(node, queue), progress(queue)))
+            .collect(),
+    }
+}
+
+async fn add_times(
+    node: &Node,
+    request: &Request,
+    stats: &mut ConsumeStats,
+) -> Result<(), Refusal> {
+    let places = stats
+        .queues
+        .iter()
+        .map(|(queue, progress)| (queue.clone(), progress.consumer_offset));
+    let times = times_before(node, request, places.collect()).await?;
+    for ((_, progress), time) in stats.queues.iter_mut().zip(times) {
+        progress.last_timestamp = time;
+    }
+    Ok(())
+}
+
+fn check_count(queues: usize) -> Result<(), Refusal> {
+    if queues <= QUEUES_MAX {
+        return Ok(());
+    }
+    let remark =
+        format!("more than {QUEUES_MAX} queues do not fit one reply: ask for one group and topic");
+    Err((response::SYSTEM_ERROR, remark).into())
+}
+
+/// Looks no further than the first queue that is too many.
+fn for_one_reply<T>(queues: impl IntoIterator<Item = T>) -> Result<Vec<T>, Refusal> {
+    let queues = Vec::from_iter(queues.into_iter().take(QUEUES_MAX + 1));
+    check_count(queues.len())?;
+    Ok(queues)
+}
+
+async fn sum_of_rates<'a, F: Future<Output = f64>>(
+    topics: &[&'a str],
+    rate: impl Fn(&'a str) -> F,
+) -> f64 {
+    let mut sum = 0.0;
+    for some in topics.chunks(ASKED_TOGETHER) {
+        let rates = join_all(some.iter().map(|topic| rate(topic)));
+        sum += rates.await.iter().sum::<f64>();
+    }
+    sum
+}
+
+/// The group that a 208 names, in the topics that it names, or else in all of its own.
+fn asked_for<'a>(node: &Node, request: &'a Request) -> Result<(&'a str, ConsumeStats), Refusal> {
+    let ext = &request.frame.header.ext;
+    let group = quoted(ext.required("consumerGroup")?);
+    let given = |name| ext.text(name).filter(|text| !text.trim().is_empty());
+    let queues = match given("topicList").or_else(|| given("topic")) {
+        Some(list) => {
+            let topics = BTreeSet::from_iter(list.splitn(QUEUES_MAX, ';'));
+            for_one_reply(topics.iter().flat_map(|topic| node.lag_in(group, topic)))?
+        }
+        None => for_one_reply(node.lag_of(group))?,
+    };
+    Ok((group, consume_stats(node, group, &queues)))
+}
+
+async fn one_group(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let (group, mut stats) = asked_for(node, request)?;
+    add_times(node, request, &mut stats).await?;
+    if request.listener == Listener::WriteFront {
+        stats.per_second = 0.0;
+    } else if node.config.slave_read {
+        let topics = BTreeSet::from_iter(stats.queues.iter().map(|(queue, _)| &*queue.topic));
+        let rate = |topic| served_by_others(node, request, group, topic);
+        stats.per_second += sum_of_rates(&Vec::from_iter(topics), rate).await;
+    }
+    Ok(Reply::new(response::SUCCESS).with_body(stats.encode()))
+}
+
+async fn all_groups(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let only_ordered = request.frame.header.ext.bool("isOrder")?.unwrap_or(false);
+    let (mut groups, mut count) = (Vec::new(), 0);
+    for group in node.store.groups() {
+        let mut queues = node.lag_of(&group.name);
+        queues.retain(|queue| {
+            !only_ordered
+                || node
+                    .store
+                    .topic(&queue.topic)
+                    .is_some_and(|topic| topic.order)
+        });
+        count += queues.len().max(1);
+        check_count(count)?;
+        let mut stats = consume_stats(node, &group.name, &queues);
+        add_times(node, request, &mut stats).await?;
+        groups.push((group.name, stats));
+    }
+    Ok(Reply::new(response::SUCCESS).with_body(stats::of_groups(&node.config.address(), &groups)))
+}
+
+async fn queue_index(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let ext = &request.frame.header.ext;
+    let (topic, queue) = (quoted(ext.required("topic")?), ext.required_i32("queueId")?);
+    let (from, count) = (
+        ext.required_i64("index")?,
+        ext.required_i32("count")?.max(0) as usize,
+    );
+    let Some((min, max)) = node.store.queue_bounds(topic, queue) else {
+        return Err((
+            response::SYSTEM_ERROR,
+            format!("{queue}@{topic} is not exist!"),
+        )
+            .into());
+    };
+    let limits = ReadLimits {
+        messages_max: count.min(INDEX_LIMITS.messages_max),
+        ..INDEX_LIMITS
+    };
+    let (store, host, name) = (node.store.clone(), node.address(), topic.to_string());
+    let read = move |wait| store.read(&name, queue, from, limits, &Filter::All, host, wait);
+    let found = match read_queue(node, request, read).await? {
+        ReadOutcome::Found { records, .. } => records,
+        _ => bytes::Bytes::new(),
+    };
+    let items = split_records(found).take(count).map(|message| {
+        let record = Record::stored(&message);
+        let tags = tags_code(record.properties().hot().tags);
+        json!({"eval": false, "physicOffset": record.physical_offset(), "physicSize": record.len(), "tagsCode": tags})
+    });
+    let mut body =
+        json!({"maxQueueIndex": max, "minQueueIndex": min, "queueData": Vec::from_iter(items)});
+    if let Some(group) = ext.text("consumerGroup").map(quoted) {
+        match node.clients.subscription(group, topic) {
+            Some(data) => body["subscriptionData"] = connections::subscription(&data),
+            None => body["filterData"] = format!("{group}@{topic} is not online!").into(),
+        }
+    }
+    Ok(Reply::new(response::SUCCESS).with_body(body.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn too_many_queues_are_refused_without_a_look_at_the_rest() {
+        assert_eq!(for_one_reply(0..QUEUES_MAX).unwrap().len(), QUEUES_MAX);
+        let mut queues = 0..2 * QUEUES_MAX;
+        assert!(for_one_reply(&mut queues).is_err());
+        assert_eq!(queues.next(), Some(QUEUES_MAX + 1));
+    }
+
+    #[tokio::test]
+    async fn other_nodes_are_asked_for_a_few_rates_at_a_time() {
+        let (open, most) = (Cell::new(0), Cell::new(0));
+        let rate = |_| async {
+            open.set(open.get() + 1);
+            most.set(most.get().max(open.get()));
+            tokio::task::yield_now().await;
+            open.set(open.get() - 1);
+            1.0
+        };
+        let sum = sum_of_rates(&["t"; 100], rate).await;
+        assert_eq!((sum, most.get()), (100.0, ASKED_TOGETHER));
+    }
+}

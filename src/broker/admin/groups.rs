@@ -1,0 +1,182 @@
+//! The settings of subscription groups, set and read by request. Groups that a consumer makes have the defaults.
+
+use std::collections::BTreeMap;
+
+use quorumlog_raft::Weight;
+
+use super::topics::page_asked_for;
+use crate::broker::context::errors::quoted;
+use crate::broker::context::node::Node;
+use crate::broker::context::topic_settings::QUEUES_MAX;
+use crate::cluster::endpoint::{Audience, Need, Prepared, Route};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::Request;
+use crate::protocol::body::groups::{GroupSettings, group_table};
+use crate::protocol::body::json;
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::protocol::names;
+use crate::store::{Command, GroupConfig};
+
+/// Longest JSON of a group's settings, bytes: every pull copies them.
+const SETTINGS_BYTES_MAX: usize = 4 * 1024;
+const DEFAULT_RETRY_POLICY: &str = r#"{"type":"CUSTOMIZED"}"#;
+
+pub const ROUTES: &[Route<Node>] = &[
+    Route::write(
+        code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP,
+        "UPDATE_AND_CREATE_SUBSCRIPTIONGROUP",
+        Weight::State,
+        Audience::Admin,
+        update,
+        |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
+    ),
+    Route::write(
+        code::DELETE_SUBSCRIPTIONGROUP,
+        "DELETE_SUBSCRIPTIONGROUP",
+        Weight::State,
+        Audience::Admin,
+        delete,
+        |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
+    ),
+    Route::read(
+        code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG,
+        "GET_ALL_SUBSCRIPTIONGROUP_CONFIG",
+        Need::StaleRead,
+        Audience::Observer,
+        |node, request| Box::pin(async { all_groups(node, request) }),
+    ),
+    Route::read(
+        code::GET_SUBSCRIPTIONGROUP_CONFIG,
+        "GET_SUBSCRIPTIONGROUP_CONFIG",
+        Need::FreshRead,
+        Audience::Client,
+        |node, request| Box::pin(async { one_group(node, request) }),
+    ),
+];
+
+fn update(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    if request.frame.body.is_empty() {
+        return Ok(Reply::new(response::SUCCESS).into());
+    }
+    let asked = GroupSettings::parse(&request.frame.body)
+        .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
+    let before = asked
+        .group_name
+        .as_ref()
+        .and_then(|name| node.store.group(name));
+    let attributes = before.map(|group| group.attributes).unwrap_or_default();
+    let group =
+        group_asked_for(asked, attributes).map_err(|why| (response::INVALID_PARAMETER, why))?;
+    Ok(Command::PutGroup(group).into())
+}
+
+fn delete(_: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    let ext = &request.frame.header.ext;
+    let name = ext.required("groupName")?.to_string();
+    names::check_group(&name)
+        .map_err(|problem| (response::INVALID_PARAMETER, problem.to_string()))?;
+    // RocketMQ 4 has another name for it.
+    let with_offsets = ext
+        .bool("cleanOffset")?
+        .or(ext.bool("removeOffset")?)
+        .unwrap_or(false);
+    Ok(Command::DeleteGroup { name, with_offsets }.into())
+}
+
+fn one_group(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let name = request.frame.header.ext.required("group");
+    let name = name.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
+    let group = node.group_or_new(name)?;
+    Ok(Reply::new(response::SUCCESS).with_body(json(&settings(group))))
+}
+
+fn all_groups(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let (known, most) = page_asked_for(request, "groupSeq", "maxGroupNum")?;
+    let all: Vec<_> = node.store.groups().into_iter().map(settings).collect();
+    let reply = Reply::new(response::SUCCESS).with("totalGroupNum", all.len());
+    Ok(reply.with_body(group_table(&all, known, most)))
+}
+
+/// What is left out gets its default; only the `attributes` that the group has are kept.
+fn group_asked_for(
+    asked: GroupSettings,
+    mut attributes: BTreeMap<String, String>,
+) -> Result<GroupConfig, String> {
+    let name = asked.group_name.unwrap_or_default();
+    names::check_group(&name).map_err(|problem| problem.to_string())?;
+    for (key, value) in asked.attributes.unwrap_or_default() {
+        match key.split_at_checked(1) {
+            Some(("+", key)) => attributes.insert(key.to_string(), value),
+            Some(("-", key)) => attributes.remove(key),
+            _ => {
+                return Err(format!(
+                    "attribute {} begins with neither + nor -",
+                    quoted(&key)
+                ));
+            }
+        };
+    }
+    let usual = GroupConfig::new(&name);
+    let broker_id = in_range("brokerId", asked.broker_id, u32::MAX)?;
+    let when_slow = asked.which_broker_when_consume_slowly;
+    let when_slow = in_range("whichBrokerWhenConsumeSlowly", when_slow, u32::MAX)?;
+    let retry_queues = in_range("retryQueueNums", asked.retry_queue_nums, QUEUES_MAX as u32)?;
+    let notify_changes = asked.notify_consumer_ids_changed_enable;
+    let group = GroupConfig {
+        name,
+        consume_enable: asked.consume_enable.unwrap_or(usual.consume_enable),
+        broadcast_enable: asked
+            .consume_broadcast_enable
+            .unwrap_or(usual.broadcast_enable),
+        retry_queues: retry_queues.unwrap_or(usual.retry_queues),
+        retry_max_times: asked.retry_max_times.unwrap_or(usual.retry_max_times),
+        notify_changes: notify_changes.unwrap_or(usual.notify_changes),
+        broker_id: broker_id.map_or(usual.broker_id, u64::from),
+        broker_id_when_slow: when_slow.map_or(usual.broker_id_when_slow, u64::from),
+        consume_from_min: asked
+            .consume_from_min_enable
+            .unwrap_or(usual.consume_from_min),
+        orderly: asked.consume_message_orderly.unwrap_or(usual.orderly),
+        timeout_minutes: asked
+            .consume_timeout_minute
+            .unwrap_or(usual.timeout_minutes),
+        sys_flag: asked.group_sys_flag.unwrap_or(usual.sys_flag),
+        retry_policy: asked.group_retry_policy.map(|policy| policy.to_string()),
+        attributes,
+    };
+    match json(&group).len() {
+        ..=SETTINGS_BYTES_MAX => Ok(group),
+        bytes => Err(format!(
+            "a group's settings may have {SETTINGS_BYTES_MAX} bytes, but have {bytes}: shorten attributes or groupRetryPolicy"
+        )),
+    }
+}
+
+fn in_range(name: &str, asked: Option<i64>, most: u32) -> Result<Option<u32>, String> {
+    let checked = |asked: i64| {
+        let fits = u32::try_from(asked).ok().filter(|asked| *asked <= most);
+        fits.ok_or_else(|| format!("{name} must be from 0 to {most}, but is {asked}"))
+    };
+    asked.map(checked).transpose()
+}
+
+fn settings(group: GroupConfig) -> GroupSettings {
+    let policy = group.retry_policy.as_deref();
+    GroupSettings {
+        attributes: Some(group.attributes),
+        broker_id: group.broker_id.try_into().ok(),
+        consume_broadcast_enable: Some(group.broadcast_enable),
+        consume_enable: Some(group.consume_enable),
+        consume_from_min_enable: Some(group.consume_from_min),
+        consume_message_orderly: Some(group.orderly),
+        consume_timeout_minute: Some(group.timeout_minutes),
+        group_name: Some(group.name),
+        group_retry_policy: policy.unwrap_or(DEFAULT_RETRY_POLICY).parse().ok(),
+        group_sys_flag: Some(group.sys_flag),
+        notify_consumer_ids_changed_enable: Some(group.notify_changes),
+        retry_max_times: Some(group.retry_max_times),
+        retry_queue_nums: Some(group.retry_queues.into()),
+        which_broker_when_consume_slowly: group.broker_id_when_slow.try_into().ok(),
+    }
+}

@@ -1,0 +1,144 @@
+//! The replicas: a slave asks its master for the log (906), and the slaves of a leader, for operators (907).
+
+use std::collections::BTreeMap;
+
+use quorumlog_raft::{NodeId, NodeName, Role};
+
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::{Audience, Need, Route};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::Request;
+use crate::config::{Part, check_address};
+use crate::protocol::body::json;
+use crate::protocol::body::replicas::{HaConnection, HaStatus};
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+
+pub const ROUTES: &[Route<Node>] = &[
+    Route::read(
+        code::EXCHANGE_BROKER_HA_INFO,
+        "EXCHANGE_BROKER_HA_INFO",
+        Need::FreshRead,
+        Audience::Admin,
+        |node, request| Box::pin(take_slave(node, request)),
+    ),
+    Route::read(
+        code::GET_BROKER_HA_STATUS,
+        "GET_BROKER_HA_STATUS",
+        Need::ThisNode,
+        Audience::Observer,
+        |node, _| Box::pin(ha_status(node)),
+    ),
+];
+
+/// Most slaves of a master. Each that comes anew, and each stranger, is remembered.
+const SLAVES_MAX: usize = 32;
+
+/// A master takes slaves, and a leader in controller mode those brokers that name the same `controllers`.
+fn check_mode(node: &Node, controllers: Option<&str>) -> Result<(), String> {
+    let why = match (node.config.controllers.as_deref(), controllers) {
+        (Some(ours), Some(theirs)) if ours == theirs => return Ok(()),
+        (None, None) if node.config.part == Some(Part::Master) => return Ok(()),
+        (Some(ours), _) => {
+            &format!("takes only brokers with enableControllerMode=true and controllerAddr={ours}")
+        }
+        (None, Some(_)) => "is not in controller mode: remove enableControllerMode",
+        (None, None) => {
+            "takes no slaves: its configuration names no replicas (brokerRole, haListenPort)"
+        }
+    };
+    Err(format!("{} {why}", node.address()))
+}
+
+/// Gives a slave an id the first time, and then sends it the log. One that followed another master has another log's name.
+async fn take_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let refuse = |remark: String| (response::SYSTEM_ERROR, remark);
+    let ext = &request.frame.header.ext;
+    let own = &node.config.group;
+    check_mode(node, ext.text("controllerAddr")).map_err(refuse)?;
+    let name = ext
+        .required("brokerName")
+        .map_err(|e| refuse(e.to_string()))?;
+    let address = ext
+        .required("slaveHaAddress")
+        .map_err(|e| refuse(e.to_string()))?;
+    check_address(address).map_err(|why| refuse(format!("slaveHaAddress: {why}")))?;
+    if name != node.config.broker_name {
+        let ours = &node.config.broker_name;
+        return Err(refuse(format!("this is the master of {ours}, not of {name}")).into());
+    }
+    let group = &node.cluster.group;
+    let slave = match (ext.text("group"), ext.i64("slaveNode")) {
+        (Some(theirs), _) if theirs != own.name => {
+            return Err(refuse(format!(
+                "the master at {} has another log ({}) than this slave ({theirs}): one of them was founded anew. To go on with \
+                 this slave's messages, make it the master; to go on with the master's, empty this slave's directory",
+                node.address(),
+                own.name
+            ))
+            .into());
+        }
+        (Some(_), Ok(Some(slave))) => {
+            let slave = NodeId::try_from(slave).unwrap_or_default();
+            if own.peers.contains_key(&slave) || !group.view().borrow().members.contains(&slave) {
+                return Err(refuse(format!(
+                    "the master at {} has no slave {}: it was forgotten, or its directory is a copy. Empty it, and it joins anew",
+                    node.address(),
+                    NodeName(slave)
+                ))
+                .into());
+            }
+            slave
+        }
+        _ if group.view().borrow().members.len() > SLAVES_MAX => {
+            return Err(refuse(format!(
+                "{SLAVES_MAX} slaves are known: forget those that are gone"
+            ))
+            .into());
+        }
+        _ => {
+            let known = node.store.nodes().into_iter().map(|node| node.node).max();
+            group.new_id(known.unwrap_or_default())
+        }
+    };
+    let joined = group.add_learner(slave, address).await;
+    joined.map_err(Refusal::Busy)?;
+    Ok(Reply::new(response::SUCCESS)
+        .with("group", &own.name)
+        .with("masterNode", own.node)
+        .with("masterHaAddress", &own.peers[&own.node])
+        .with("masterAddress", node.address())
+        .with("slaveNode", slave))
+}
+
+/// Where clients reach each node that has said so.
+pub(crate) fn addresses(node: &Node) -> BTreeMap<NodeId, String> {
+    let nodes = node.store.nodes().into_iter();
+    nodes.map(|node| (node.node, node.address)).collect()
+}
+
+async fn ha_status(node: &Node) -> Result<Reply, Refusal> {
+    let group = &node.cluster.group;
+    let status = group.status().await;
+    let in_sync = node.cluster.acks.in_sync();
+    let addresses = addresses(node);
+    let slaves = status.replicas.iter().map(|replica| {
+        let lag = group.lag(replica.node);
+        let has = status.end_position.saturating_sub(lag);
+        HaConnection {
+            addr: addresses.get(&replica.node).cloned().unwrap_or_default(),
+            diff: lag,
+            in_sync: in_sync.contains(&replica.node),
+            slave_ack_offset: has,
+            transfer_from_where: has,
+            transferred_byte_in_second: 0,
+        }
+    });
+    let body = HaStatus {
+        ha_connection_info: slaves.collect(),
+        in_sync_slave_nums: in_sync.len().saturating_sub(1),
+        master: status.role == Role::Leader,
+        master_commit_log_max_offset: status.end_position,
+    };
+    Ok(Reply::new(response::SUCCESS).with_body(json(&body)))
+}

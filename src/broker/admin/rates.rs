@@ -1,0 +1,117 @@
+//! How much went into a topic and out to a group in the last minute, hour and day, at all nodes together.
+
+use std::time::Duration;
+
+use crate::broker::context::errors::quoted;
+use crate::broker::context::node::Node;
+use crate::broker::context::traffic::Of;
+use crate::cluster::endpoint::{Audience, Need, Route};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::{Listener, Request};
+use crate::protocol::body::json;
+use crate::protocol::body::stats::{Rate, Rates};
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+
+pub const ROUTES: &[Route<Node>] = &[Route::read(
+    code::VIEW_BROKER_STATS_DATA,
+    "VIEW_BROKER_STATS_DATA",
+    Need::EachNode(merge),
+    Audience::Observer,
+    |node, request| Box::pin(async { rates(node, request) }),
+)];
+
+pub const MINUTE: Duration = Duration::from_secs(60);
+
+fn rates(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let ext = &request.frame.header.ext;
+    let (name, key) = (
+        quoted(ext.required("statsName")?),
+        quoted(ext.required("statsKey")?),
+    );
+    let has = |topic| node.store.topic(topic).is_some();
+    let of = match (name, key.split_once('@')) {
+        ("TOPIC_PUT_NUMS" | "TOPIC_PUT_SIZE", _) if has(key) => Of::Topic(key),
+        ("GROUP_GET_NUMS" | "GROUP_GET_SIZE", Some((topic, group))) if has(topic) => {
+            Of::Group(group, topic)
+        }
+        ("BROKER_PUT_NUMS", _) => Of::Stored,
+        ("BROKER_GET_NUMS", _) => Of::Served,
+        _ => {
+            return Err((
+                response::SYSTEM_ERROR,
+                format!("The stats <{name}> <{key}> not exist"),
+            )
+                .into());
+        }
+    };
+    let rate = |window| {
+        let (count, time) = node.traffic.during(&node.store, window, of);
+        let sum = if name.ends_with("_SIZE") {
+            count.bytes
+        } else {
+            count.messages
+        };
+        Rate {
+            avgpt: sum as f64 / count.times.max(1) as f64,
+            sum,
+            tps: per_second(sum, time),
+        }
+    };
+    Ok(reply(match request.listener {
+        // Tools ask every broker name of a route, and add the answers up.
+        Listener::WriteFront => Rates::default(),
+        _ => Rates {
+            stats_day: rate(24 * 60 * MINUTE),
+            stats_hour: rate(60 * MINUTE),
+            stats_minute: rate(MINUTE),
+        },
+    }))
+}
+
+pub fn per_second(count: u64, time: Duration) -> f64 {
+    count as f64 / time.as_secs_f64().max(1.0)
+}
+
+/// Messages a second at this node, over the last minute.
+pub fn own_rate(node: &Node, of: Of<'_>) -> f64 {
+    let (count, time) = node.traffic.during(&node.store, MINUTE, of);
+    per_second(count.messages, time)
+}
+
+/// Messages a second that the other nodes have served a group, over the last minute.
+pub async fn served_by_others(node: &Node, request: &Request, group: &str, topic: &str) -> f64 {
+    let fields = [
+        ("statsName", "GROUP_GET_NUMS"),
+        ("statsKey", &format!("{topic}@{group}")),
+    ];
+    let replies = node
+        .ask_others(request, code::VIEW_BROKER_STATS_DATA, &fields)
+        .await;
+    total(&replies).unwrap_or_default().stats_minute.tps
+}
+
+fn reply(rates: Rates) -> Reply {
+    Reply::new(response::SUCCESS).with_body(json(&rates))
+}
+
+fn merge(_: &Request, mut replies: Vec<Reply>) -> Reply {
+    total(&replies).map_or_else(|| replies.swap_remove(0), reply)
+}
+
+fn total(replies: &[Reply]) -> Option<Rates> {
+    let times = |rate: Rate| rate.sum as f64 / rate.avgpt.max(1.0);
+    let add = |a: Rate, b: Rate| Rate {
+        avgpt: (a.sum + b.sum) as f64 / (times(a) + times(b)).max(1.0),
+        sum: a.sum + b.sum,
+        tps: a.tps + b.tps,
+    };
+    let each = replies
+        .iter()
+        .filter_map(|reply| serde_json::from_slice(&reply.body).ok());
+    each.reduce(|a: Rates, b| Rates {
+        stats_day: add(a.stats_day, b.stats_day),
+        stats_hour: add(a.stats_hour, b.stats_hour),
+        stats_minute: add(a.stats_minute, b.stats_minute),
+    })
+}

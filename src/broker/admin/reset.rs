@@ -1,0 +1,169 @@
+//! Setting a group's offsets while its consumers run. They hear of it in the reply to their next pull, or by a request of
+//! the leader (`useServerSideResetOffset=false`).
+
+use quorumlog_raft::Weight;
+
+use crate::broker::context::errors::{quoted, unreadable};
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::{Audience, Prepared, Route};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::{Listener, Request};
+use crate::cluster::write::{Change, Write};
+use crate::protocol::body::{MessageQueue, offsets};
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::protocol::header::{LANGUAGE_CPP, SentExt};
+use crate::protocol::request::ResetOffset;
+use crate::store::{Command, CommandOutcome, StoreError, WriteOutcome};
+
+pub const ROUTES: &[Route<Node>] = &[Route::read_then_write(
+    code::INVOKE_BROKER_TO_RESET_OFFSET,
+    "INVOKE_BROKER_TO_RESET_OFFSET",
+    Weight::State,
+    Audience::Admin,
+    |node, request| Box::pin(prepare(node, request)),
+    answer,
+)];
+
+async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    let asked = ResetOffset::read(&request.frame.header.ext)?;
+    // Tools ask every broker name of a route: consumers would be set back once for each.
+    if request.listener == Listener::WriteFront {
+        return Ok(reply(&[]).into());
+    }
+    let queues = queues(node, &asked)?;
+    let mut offsets = match (asked.queue_id, asked.offset) {
+        (Some(queue), Some(offset)) => {
+            let (min, max) = node
+                .store
+                .queue_bounds(asked.topic, queue)
+                .unwrap_or((0, 0));
+            if !(min..=max).contains(&offset) {
+                let remark =
+                    format!("Target offset {offset} not in consume queue range [{min}-{max}]");
+                return Err((response::SYSTEM_ERROR, remark).into());
+            }
+            vec![(queue, offset)]
+        }
+        _ => offsets_by_time(node, &asked, queues).await?,
+    };
+    let by_pull = node.live().reset_by_pull;
+    if !by_pull && !asked.force {
+        for (queue, offset) in &mut offsets {
+            let consumed = node.store.consumer_offset(asked.group, asked.topic, *queue);
+            *offset = consumed.unwrap_or(*offset).min(*offset);
+        }
+    }
+    let (group, topic) = (asked.group.to_string(), asked.topic.to_string());
+    Ok(Command::ResetOffsets {
+        group,
+        topic,
+        offsets,
+        by_pull,
+    }
+    .into())
+}
+
+/// The queues that are meant, if topic and group exist.
+fn queues(node: &Node, asked: &ResetOffset<'_>) -> Result<Vec<i32>, (i32, String)> {
+    let Some(topic) = node.store.topic(asked.topic) else {
+        let remark = format!("Topic {} does not exist", quoted(asked.topic));
+        return Err((response::TOPIC_NOT_EXIST, remark));
+    };
+    if node.store.group(asked.group).is_none() {
+        let remark = format!("Group {} does not exist", quoted(asked.group));
+        return Err((response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));
+    }
+    match asked.queue_id {
+        None if topic.read_queues == 0 => {
+            Err((response::SYSTEM_ERROR, "No queues to reset.".into()))
+        }
+        None => Ok((0..topic.read_queues as i32).collect()),
+        Some(queue) if (queue as u32) < topic.read_queues.max(topic.write_queues) => {
+            Ok(vec![queue])
+        }
+        Some(queue) => {
+            let remark = format!("queueId[{queue}] is illegal, topic:[{}]", topic.name);
+            Err((response::INVALID_PARAMETER, remark))
+        }
+    }
+}
+
+async fn offsets_by_time(
+    node: &Node,
+    asked: &ResetOffset<'_>,
+    queues: Vec<i32>,
+) -> Result<Vec<(i32, i64)>, Refusal> {
+    let (topic, time) = (asked.topic.to_string(), asked.timestamp);
+    let found = node.blocking(move |store| {
+        let offset = |queue| match store.queue_bounds(&topic, queue) {
+            None => Ok(0),
+            Some((_, end)) if time < 0 => Ok(end),
+            Some(_) => store.offset_by_time(&topic, queue, time, false),
+        };
+        let offsets = queues.into_iter().map(|queue| Ok((queue, offset(queue)?)));
+        offsets.collect::<Result<_, StoreError>>()
+    });
+    found.await?.map_err(unreadable)
+}
+
+fn answer(
+    node: &Node,
+    request: &Request,
+    write: &Write,
+    outcome: WriteOutcome,
+) -> Result<Reply, Refusal> {
+    let Change::Command(Command::ResetOffsets {
+        topic,
+        offsets,
+        by_pull,
+        ..
+    }) = &write.change
+    else {
+        unreachable!("a reset is made of its command");
+    };
+    if !matches!(outcome, WriteOutcome::Command(CommandOutcome::Done)) {
+        let remark = "the topic, one of its queues or the group was deleted meanwhile";
+        return Err((response::TOPIC_NOT_EXIST, remark.to_string()).into());
+    }
+    let mut table = Vec::new();
+    for &(queue_id, offset) in offsets {
+        node.held_pulls.wake(topic, queue_id);
+        let (broker_name, topic) = (node.config.broker_name.clone(), topic.clone());
+        table.push((
+            MessageQueue {
+                broker_name,
+                queue_id,
+                topic,
+            },
+            offset,
+        ));
+    }
+    if !by_pull {
+        notify_members(node, &ResetOffset::read(&request.frame.header.ext)?, &table);
+    }
+    Ok(reply(&table))
+}
+
+fn reply(table: &[(MessageQueue, i64)]) -> Reply {
+    Reply::new(response::SUCCESS).with_body(offsets::of_reset(table))
+}
+
+fn notify_members(node: &Node, asked: &ResetOffset<'_>, table: &[(MessageQueue, i64)]) {
+    let mut ext = SentExt::new();
+    ext.push("topic", asked.topic);
+    ext.push("group", asked.group);
+    ext.push("timestamp", asked.timestamp);
+    ext.push("isForce", asked.force);
+    let (map, list) = (offsets::of_reset(table), offsets::of_reset_as_list(table));
+    for id in node.clients.members(asked.group) {
+        if let Some((member, version)) = node.clients.member(asked.group, &id) {
+            let body = if version.language == LANGUAGE_CPP {
+                &list
+            } else {
+                &map
+            };
+            member.notify(code::RESET_CONSUMER_CLIENT_OFFSET, &ext, body.as_bytes());
+        }
+    }
+}

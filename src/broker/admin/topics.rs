@@ -1,0 +1,246 @@
+//! Topics made, deleted and listed by request. Those made by a first send are `send`'s.
+
+use quorumlog_raft::Weight;
+use serde::Deserialize;
+
+use crate::broker::context::attributes;
+use crate::broker::context::errors::Refused;
+use crate::broker::context::node::Node;
+use crate::broker::context::topic_settings::{QUEUES_MAX, settings};
+use crate::cluster::endpoint::{Audience, Need, Prepared, Route};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::Request;
+use crate::cluster::write::Write;
+use crate::config::Config;
+use crate::protocol::body::{TopicSettings, from_json, json, topic_list, topic_table};
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::protocol::names;
+use crate::protocol::request::CreateTopic;
+use crate::store::{Command, TopicConfig, WriteOutcome};
+
+/// All permission bits: read 4, write 2, inherit 1.
+const PERM_BITS: u32 = 7;
+/// Longest text of a topic's attributes, bytes: every look at the topic copies it.
+const ATTRIBUTES_BYTES_MAX: usize = 4 * 1024;
+
+pub const ROUTES: &[Route<Node>] = &[
+    Route::write(
+        code::UPDATE_AND_CREATE_TOPIC,
+        "UPDATE_AND_CREATE_TOPIC",
+        Weight::State,
+        Audience::Admin,
+        create,
+        done,
+    ),
+    Route::write(
+        code::DELETE_TOPIC_IN_BROKER,
+        "DELETE_TOPIC_IN_BROKER",
+        Weight::State,
+        Audience::Admin,
+        delete,
+        done,
+    ),
+    Route::write(
+        code::UPDATE_AND_CREATE_TOPIC_LIST,
+        "UPDATE_AND_CREATE_TOPIC_LIST",
+        Weight::State,
+        Audience::Admin,
+        create_all,
+        done,
+    ),
+    // A topic's queues are deleted with it: none is ever left over.
+    Route::read(
+        code::CLEAN_UNUSED_TOPIC,
+        "CLEAN_UNUSED_TOPIC",
+        Need::ThisNode,
+        Audience::Admin,
+        |_, _| Box::pin(async { Ok(Reply::new(response::SUCCESS)) }),
+    ),
+    Route::read(
+        code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER,
+        "GET_SYSTEM_TOPIC_LIST_FROM_BROKER",
+        Need::StaleRead,
+        Audience::Observer,
+        |node, _| Box::pin(async { Ok(system_topics(node)) }),
+    ),
+    Route::read(
+        code::GET_ALL_TOPIC_CONFIG,
+        "GET_ALL_TOPIC_CONFIG",
+        Need::StaleRead,
+        Audience::Observer,
+        |node, request| Box::pin(async { all_topics(node, request) }),
+    ),
+    Route::read(
+        code::GET_TOPIC_CONFIG,
+        "GET_TOPIC_CONFIG",
+        Need::FreshOrLastKnown,
+        Audience::Client,
+        |node, request| Box::pin(async { one_topic(node, request) }),
+    ),
+];
+
+fn create(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    let asked = CreateTopic::read(&request.frame.header.ext)
+        .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
+    let topic = topic_asked_for(&asked, node.store.topic(asked.topic), &node.config)?;
+    Ok(Command::PutTopic(topic).into())
+}
+
+/// All topics of a list, or none.
+fn create_all(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct List {
+        topic_config_list: Vec<TopicSettings>,
+    }
+    let list: List = from_json("a list of topics", &request.frame.body)?;
+    let topics = list.topic_config_list.iter().map(|topic| {
+        let attributes = topic
+            .attributes
+            .iter()
+            .map(|(key, value)| match value.is_empty() {
+                true => key.clone(),
+                false => format!("{key}={value}"),
+            });
+        let asked = CreateTopic {
+            topic: &topic.topic_name,
+            read_queue_nums: topic.read_queue_nums as i32,
+            write_queue_nums: topic.write_queue_nums as i32,
+            perm: topic.perm as i32,
+            topic_sys_flag: topic.topic_sys_flag,
+            order: topic.order,
+            multi_tag: false,
+            attributes: &Vec::from_iter(attributes).join(","),
+        };
+        topic_asked_for(&asked, node.store.topic(asked.topic), &node.config)
+    });
+    Ok(Command::PutTopics(topics.collect::<Result<_, _>>()?).into())
+}
+
+fn system_topics(node: &Node) -> Reply {
+    let mut names = node.store.topic_names();
+    names.retain(|name| is_system_topic(name, &node.config));
+    Reply::new(response::SUCCESS).with_body(topic_list(&names))
+}
+
+fn delete(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    let name = request.frame.header.ext.text("topic").unwrap_or_default();
+    deletable(name, &node.config)?;
+    let name = name.to_string();
+    Ok(Command::DeleteTopic { name }.into())
+}
+
+fn done(_: &Node, _: &Request, _: &Write, _: WriteOutcome) -> Result<Reply, Refusal> {
+    Ok(Reply::new(response::SUCCESS))
+}
+
+/// RocketMQ's proxy learns from this which type of message a topic is for.
+fn one_topic(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let name = request.frame.header.ext.required("topic");
+    let name = name.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
+    let topic = node.store.topic(name).ok_or_else(|| {
+        let remark = format!("No topic in this broker. topic: {name}");
+        (response::TOPIC_NOT_EXIST, remark)
+    })?;
+    Ok(Reply::new(response::SUCCESS).with_body(json(&settings(&topic))))
+}
+
+/// The settings of all topics, or of as many as are asked for: `topicSeq` says how many the client has.
+fn all_topics(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let (known, most) = page_asked_for(request, "topicSeq", "maxTopicNum")?;
+    let topics = node.store.topics();
+    // A client begins again when the version differs between two pages.
+    let version = crc32c::crc32c(&json(&topics));
+    let page: Vec<_> = topics.iter().skip(known).take(most).map(settings).collect();
+    let body = topic_table(&page, version.into(), 0);
+    let reply = Reply::new(response::SUCCESS).with("totalTopicNum", topics.len());
+    Ok(reply.with_body(body))
+}
+
+/// How many rows of a table the client has, and how many more it takes, by the names of the two fields.
+pub(crate) fn page_asked_for(
+    request: &Request,
+    known: &'static str,
+    most: &'static str,
+) -> Result<(usize, usize), Refused> {
+    let count = |field| {
+        let asked = request.frame.header.ext.i32(field);
+        let asked = asked.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
+        Ok::<_, Refused>(asked.and_then(|count| usize::try_from(count).ok()))
+    };
+    Ok((
+        count(known)?.unwrap_or(0),
+        count(most)?.unwrap_or(usize::MAX),
+    ))
+}
+
+/// Whether a topic belongs to the system, so that it is neither made nor deleted by request.
+fn is_system_topic(topic: &str, config: &Config) -> bool {
+    names::is_system_topic(topic)
+        || topic == config.cluster
+        || topic == config.broker_name
+        || topic == names::reply_topic(&config.cluster)
+}
+
+fn topic_asked_for(
+    asked: &CreateTopic<'_>,
+    before: Option<TopicConfig>,
+    config: &Config,
+) -> Result<TopicConfig, Refused> {
+    let invalid = |remark: String| (response::INVALID_PARAMETER, remark);
+    names::check_topic(asked.topic).map_err(|problem| invalid(problem.to_string()))?;
+    if is_system_topic(asked.topic, config) {
+        return Err(invalid(names::system_topic_remark(asked.topic)));
+    }
+    let queues = |name: &str, asked: i32| match u32::try_from(asked) {
+        Ok(queues) if asked <= QUEUES_MAX => Ok(queues),
+        _ => Err(invalid(format!(
+            "{name} must be from 0 to {QUEUES_MAX}, but is {asked}"
+        ))),
+    };
+    let perm = u32::try_from(asked.perm)
+        .ok()
+        .filter(|perm| perm & !PERM_BITS == 0)
+        .ok_or_else(|| {
+            invalid(format!(
+                "perm must be a sum of 4 (read), 2 (write) and 1 (inherit), but is {}",
+                asked.perm
+            ))
+        })?;
+    Ok(TopicConfig {
+        name: asked.topic.to_string(),
+        read_queues: queues("readQueueNums", asked.read_queue_nums)?,
+        write_queues: queues("writeQueueNums", asked.write_queue_nums)?,
+        perm,
+        sys_flag: asked.topic_sys_flag,
+        order: asked.order,
+        attributes: changed_attributes(before, asked.attributes)?,
+    })
+}
+
+fn changed_attributes(before: Option<TopicConfig>, attributes: &str) -> Result<String, Refused> {
+    if attributes.len() > ATTRIBUTES_BYTES_MAX {
+        let remark = format!(
+            "attributes may have {ATTRIBUTES_BYTES_MAX} bytes at most, but have {}",
+            attributes.len()
+        );
+        return Err((response::INVALID_PARAMETER, remark));
+    }
+    let before = before.map(|topic| topic.attributes);
+    attributes::changed(before.as_deref(), attributes).map_err(|why| (response::SYSTEM_ERROR, why))
+}
+
+fn deletable(topic: &str, config: &Config) -> Result<(), Refused> {
+    // No topic has a name that may not be given, and a long one is not worth a place in the log.
+    names::check_topic(topic)
+        .map_err(|problem| (response::INVALID_PARAMETER, problem.to_string()))?;
+    if is_system_topic(topic, config) {
+        let remark = names::system_topic_remark(topic);
+        return Err((response::INVALID_PARAMETER, remark));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

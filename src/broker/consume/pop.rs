@@ -1,0 +1,498 @@
+//! POP: any member of a group takes the next messages of any queue, which are invisible to the others for a time.
+//!
+//! A pop waits for messages, reads them, and gets them once the log says so: the next leader knows what is invisible. What it may
+//! get is decided in `store::popped`; acknowledgements are `pop_acks`.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::pop_rules::{self as rules, Given};
+use super::pull::{HELD_FRAME_BYTES_MAX, TIME_LIMIT};
+use super::pull_rules::{check_access, check_queue};
+use crate::broker::context::errors::unreadable;
+use crate::broker::context::long_poll::{ANY_QUEUE, HeldPull};
+use crate::broker::context::node::{Node, read_queue};
+use crate::broker::context::pop_claims::{Line, Turn};
+use crate::broker::context::subscription::compile;
+use crate::cluster::endpoint::{Audience, Need, Route};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::{HOLD_MAX, REPLY_WITHIN, Request};
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::filter::Filter;
+use crate::protocol::frame::Reply;
+use crate::protocol::message::split_records;
+use crate::protocol::pop::PopRequest;
+use crate::store::format::pop::{Pop, Take};
+use crate::store::state::popped::Available;
+use crate::store::{Command, CommandOutcome, ReadLimits, ReadOutcome, Wait};
+
+pub const ROUTES: &[Route<Node>] = &[
+    Route::read(
+        code::POP_MESSAGE,
+        "POP_MESSAGE",
+        Need::Leader,
+        Audience::Client,
+        |node, request| Box::pin(pop(node, request)),
+    )
+    .held(hold_wanted, TIME_LIMIT)
+    .refusing(|_, _, refusal| Some(rules::without_pop(refusal.of_read(), 0))),
+    Route::read(
+        code::PEEK_MESSAGE,
+        "PEEK_MESSAGE",
+        Need::FreshRead,
+        Audience::Client,
+        |node, request| Box::pin(peek(node, request)),
+    )
+    .refusing(|_, _, refusal| Some(rules::without_pop(refusal.of_read(), 0))),
+    Route::read(
+        code::NOTIFICATION,
+        "NOTIFICATION",
+        Need::Leader,
+        Audience::Client,
+        |node, request| Box::pin(notification(node, request)),
+    )
+    .held(hold_wanted, TIME_LIMIT),
+];
+
+/// `initMode` of a group that begins with the first message.
+const FROM_FIRST: i32 = 0;
+
+fn hold_wanted(request: &Request) -> Duration {
+    let poll_ms = PopRequest::read(&request.frame.header.ext).map_or(0, |asked| asked.poll_ms);
+    Duration::from_millis(poll_ms.max(0) as u64).min(HOLD_MAX)
+}
+
+/// A request whose group, topic and queue passed their checks.
+struct Plan<'a> {
+    node: &'a Node,
+    request: &'a Request,
+    asked: PopRequest<'a>,
+    queues: Range<i32>,
+    /// The end of the time that it may be held.
+    until: Instant,
+}
+
+async fn pop(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let ext = &request.frame.header.ext;
+    let limits = rules::limits(ext)?;
+    let plan = Plan::check(node, request).await?;
+    let invisible_ms = rules::invisible_ms(ext)?;
+    let filter = filter_of(node, request)?;
+    plan.ensure_offsets(ext.i32("initMode")?.unwrap_or(FROM_FIRST))
+        .await?;
+    let Some(held) = plan.hold() else {
+        return Err((
+            response::POLLING_FULL,
+            "too many requests wait for messages".to_string(),
+        )
+            .into());
+    };
+    let mut turn = node.pop_turns.enter(&node.held_pulls, &plan.asked);
+    while let Some(claims) = plan.claim(&mut turn, &held, limits.messages_max).await {
+        // Others wait for the queues that it has claimed.
+        let Ok(read) = timeout(REPLY_WITHIN, plan.read(claims, limits, &filter)).await else {
+            break;
+        };
+        let (takes, messages) = read?;
+        let pop = plan.pop_now(invisible_ms);
+        let given = match take(node, &pop, takes, messages).await {
+            Ok(given) => given,
+            // After an error the client would wait for 3 s. What was taken becomes visible again.
+            Err(Refusal::NotLeader { .. } | Refusal::Unknown(_)) => break,
+            Err(refusal) => return Err(refusal),
+        };
+        turn.release();
+        if !given.is_empty() {
+            let bytes = given.iter().map(|given| given.message.len()).sum();
+            node.traffic
+                .count(&pop.group, &pop.topic, given.len(), bytes, None);
+        }
+        if !given.is_empty() || Instant::now() >= plan.until {
+            return Ok(rules::reply(&pop, &given, plan.rest()));
+        }
+    }
+    Ok(rules::reply(&plan.pop_now(invisible_ms), &[], plan.rest()))
+}
+
+fn filter_of(node: &Node, request: &Request) -> Result<Filter, Refusal> {
+    let ext = &request.frame.header.ext;
+    let Some(expression) = ext.text("exp").filter(|text| !text.is_empty()) else {
+        return Ok(Filter::All);
+    };
+    let filter = compile(
+        ext.text("expType").unwrap_or_default(),
+        expression,
+        node.live().property_filter,
+    );
+    filter.map_err(|refusal| (refusal.code, refusal.remark).into())
+}
+
+/// Writes the pop into the log; the messages that it has got.
+async fn take(
+    node: &Node,
+    pop: &Pop,
+    takes: Vec<Take>,
+    messages: Vec<Bytes>,
+) -> Result<Vec<Given>, Refusal> {
+    let command = Command::Pop(pop.clone(), takes);
+    let outcome = node
+        .cluster
+        .proposer
+        .command(Instant::now() + REPLY_WITHIN, &command)
+        .await?;
+    let CommandOutcome::Popped(retries) = outcome else {
+        unreachable!("a pop ended as {outcome:?}");
+    };
+    assert_eq!(
+        retries.len(),
+        messages.len(),
+        "each message of a pop has an outcome"
+    );
+    let given = messages.into_iter().zip(retries);
+    Ok(given
+        .filter_map(|(message, retries)| {
+            Some(Given {
+                message,
+                retries: retries?,
+            })
+        })
+        .collect())
+}
+
+/// The messages that no pop has taken yet. Changes nothing.
+async fn peek(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let limits = rules::limits(&request.frame.header.ext)?;
+    let plan = Plan::check(node, request).await?;
+    let new = |queue| {
+        (
+            queue,
+            Available::New {
+                from: plan.offset(queue),
+                count: limits.messages_max,
+            },
+        )
+    };
+    let (_, messages) = plan
+        .read(plan.queues.clone().map(new).collect(), limits, &Filter::All)
+        .await?;
+    let reply = match messages.is_empty() {
+        true => Reply::new(response::PULL_NOT_FOUND).with_remark("NO_MESSAGE_IN_QUEUE"),
+        false => Reply::new(response::SUCCESS)
+            .with_remark("FOUND")
+            .with_body(messages.concat()),
+    };
+    Ok(rules::without_pop(reply, plan.rest()))
+}
+
+/// Waits until a pop would get something.
+async fn notification(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let plan = Plan::check(node, request).await?;
+    let PopRequest { group, topic, .. } = plan.asked;
+    let look = || {
+        let is_new = |queue: &i32| node.store.pop_offset(group, topic, *queue).is_none();
+        if plan
+            .queues
+            .clone()
+            .filter(is_new)
+            .any(|queue| node.store.messages_from(topic, queue, 0) > 0)
+        {
+            return Ok(());
+        }
+        let mut visible_ms = i64::MAX;
+        for (_, available) in plan.available() {
+            let Available::NotBefore(ms) = available else {
+                return Ok(());
+            };
+            visible_ms = visible_ms.min(ms);
+        }
+        Err(visible_ms)
+    };
+    let turn = node.pop_turns.enter(&node.held_pulls, &plan.asked);
+    let held = plan.hold();
+    let has_message = match &held {
+        Some(held) => plan.wait_for(&turn.line, held, look).await.is_some(),
+        None => look().is_ok(),
+    };
+    Ok(Reply::new(response::SUCCESS)
+        .with("hasMsg", has_message)
+        .with("pollingFull", held.is_none()))
+}
+
+/// The queues that a request means, if its group may consume them.
+fn queues_of(
+    node: &Node,
+    request: &Request,
+    asked: &PopRequest<'_>,
+) -> Result<Range<i32>, Refusal> {
+    let (group, topic) = (node.store.group(asked.group), node.store.topic(asked.topic));
+    let (_, topic) = check_access(asked.group, asked.topic, group, topic)?;
+    let queues = match asked.queue {
+        ..0 => 0..topic.read_queues as i32,
+        queue => {
+            check_queue(queue, &topic, &request.client_address)?;
+            queue..queue + 1
+        }
+    };
+    Ok(queues)
+}
+
+impl<'a> Plan<'a> {
+    async fn check(node: &'a Node, request: &'a Request) -> Result<Plan<'a>, Refusal> {
+        let asked = PopRequest::read(&request.frame.header.ext)?;
+        node.ensure_group(asked.group, request).await?;
+        let queues = queues_of(node, request, &asked)?;
+        let hold = match request.frame.raw.len() <= HELD_FRAME_BYTES_MAX {
+            true => hold_wanted(request).min(request.hold_max),
+            false => Duration::ZERO,
+        };
+        Ok(Plan {
+            node,
+            request,
+            asked,
+            queues,
+            until: request.arrived + hold,
+        })
+    }
+
+    fn hold(&self) -> Option<HeldPull> {
+        self.node
+            .held_pulls
+            .hold(&self.asked.topic.into(), self.asked.queue.max(ANY_QUEUE))
+    }
+
+    fn pop_now(&self, invisible_ms: i64) -> Pop {
+        Pop {
+            group: self.asked.group.to_string(),
+            topic: self.asked.topic.to_string(),
+            pop_ms: self.node.now_ms(),
+            invisible_ms,
+            orderly: self.asked.orderly,
+            attempt: self.asked.attempt.map(str::to_string),
+        }
+    }
+
+    /// Each millisecond another queue comes first, so that none is left behind.
+    fn available(&self) -> Vec<(i32, Available)> {
+        let pop = self.pop_now(0);
+        let mut available = self.node.store.available(&pop, self.queues.clone());
+        let first = pop.pop_ms as usize % available.len().max(1);
+        available.rotate_left(first);
+        available
+    }
+
+    /// The first message of a queue that no pop of the group has taken.
+    fn offset(&self, queue: i32) -> i64 {
+        let (store, PopRequest { group, topic, .. }) = (&self.node.store, self.asked);
+        let first = || store.queue_bounds(topic, queue).map_or(0, |(min, _)| min);
+        store.pop_offset(group, topic, queue).unwrap_or_else(first)
+    }
+
+    /// How many such messages there are.
+    fn rest(&self) -> i64 {
+        let of = |queue| {
+            self.node
+                .store
+                .messages_from(self.asked.topic, queue, self.offset(queue))
+        };
+        self.queues.clone().map(of).sum()
+    }
+
+    /// A new group begins at the first message, if it asks for that or the queue is young; else at the last (RocketMQ).
+    async fn ensure_offsets(&self, init_mode: i32) -> Result<(), Refusal> {
+        let (store, PopRequest { group, topic, .. }) = (&self.node.store, self.asked);
+        let new = self.queues.clone().filter(|&queue| {
+            let end = || store.queue_bounds(topic, queue).map_or(0, |(_, end)| end);
+            store
+                .consumer_offset(group, topic, queue)
+                .is_none_or(|offset| offset > end())
+        });
+        let first_offset = |queue| {
+            let (min, end) = store.queue_bounds(topic, queue).unwrap_or((0, 0));
+            let behind = store.bytes_behind(topic, queue, min).unwrap_or(0);
+            let is_young = store.is_untrimmed(topic, queue) && behind <= self.node.recent_bytes();
+            (
+                queue,
+                if init_mode == FROM_FIRST || is_young {
+                    min
+                } else {
+                    min.max(end - 1)
+                },
+            )
+        };
+        let offsets: Vec<_> = new.map(first_offset).collect();
+        if !offsets.is_empty() {
+            let command = Command::EnsureOffsets {
+                group: group.to_string(),
+                topic: topic.to_string(),
+                offsets,
+            };
+            self.node
+                .cluster
+                .proposer
+                .command(self.request.deadline, &command)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for queues that have something for this pop.
+    async fn claim(
+        &self,
+        turn: &mut Turn<'_>,
+        held: &HeldPull,
+        wanted: usize,
+    ) -> Option<Vec<(i32, Available)>> {
+        let line = turn.line.clone();
+        self.wait_for(&line, held, || {
+            // Its offsets are gone where the topic was deleted and made again.
+            let has_offset = self.queues.clone().take(1).all(|queue| {
+                self.node
+                    .store
+                    .pop_offset(self.asked.group, self.asked.topic, queue)
+                    .is_some()
+            });
+            match has_offset {
+                true => turn.claim(wanted, || self.available()).map(Some),
+                false => Ok(None),
+            }
+        })
+        .await?
+    }
+
+    /// Whether the checks would come to the same now, and the client reads: what it does not would be invisible to the others.
+    fn is_current(&self) -> bool {
+        queues_of(self.node, self.request, &self.asked).is_ok_and(|queues| queues == self.queues)
+            && !self
+                .request
+                .client
+                .as_ref()
+                .is_some_and(|client| client.is_backlogged())
+    }
+
+    /// Looks once. As the first in its line it looks again whenever a queue has changed, and at the time that `look` has named.
+    async fn wait_for<T>(
+        &self,
+        line: &Line,
+        held: &HeldPull,
+        mut look: impl FnMut() -> Result<T, i64>,
+    ) -> Option<T> {
+        let waiting = async {
+            if let Some(client) = &self.request.client {
+                client.wait_drained().await;
+            }
+            if let Ok(found) = look() {
+                return Some(found);
+            }
+            let _first = line.lock().await;
+            while self.is_current() {
+                let changed = held.grown();
+                let wait_ms = match look() {
+                    Ok(found) => return Some(found),
+                    Err(visible_ms) => visible_ms.saturating_sub(self.node.now_ms()).max(1),
+                };
+                tokio::select! {
+                    () = changed => {}
+                    () = sleep(Duration::from_millis(wait_ms as u64).min(HOLD_MAX)) => {}
+                }
+            }
+            None
+        };
+        self.while_held(waiting).await?
+    }
+
+    /// `None`: its time is up, or the client should ask another node.
+    async fn while_held<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        // One that comes so late is held as long as its connection is open.
+        let stopping = self.node.stopping().now_or_never().is_some();
+        let mut view = self.node.cluster.group.view();
+        let deposed = async { drop(view.wait_for(|view| view.leader != Some(view.node)).await) };
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = sleep_until(self.until) => None,
+            () = self.node.stopping(), if !stopping => None,
+            () = deposed => None,
+            () = self.node.cluster.becomes_outdated() => None,
+        }
+    }
+
+    /// Reads queue after queue, as far as the limits go.
+    async fn read(
+        &self,
+        claims: Vec<(i32, Available)>,
+        mut left: ReadLimits,
+        filter: &Filter,
+    ) -> Result<(Vec<Take>, Vec<Bytes>), Refusal> {
+        let (mut takes, mut all) = (Vec::new(), Vec::new());
+        for (queue, available) in claims {
+            let (mut messages, new) = match available {
+                _ if left.messages_max == 0 || left.bytes_max == 0 => break,
+                Available::Again(offsets) => (self.read_again(queue, offsets, left).await?, None),
+                Available::New { from, count } => {
+                    let limits = ReadLimits {
+                        messages_max: left.messages_max.min(count),
+                        ..left
+                    };
+                    let (messages, next) = self.read_new(queue, from, limits, filter).await?;
+                    (messages, Some((from, next)))
+                }
+                Available::NotBefore(_) => continue,
+            };
+            let take = rules::take(queue, &mut messages, new);
+            let bytes: usize = messages.iter().map(Bytes::len).sum();
+            // A message beyond the limit travels alone.
+            if bytes > left.bytes_max && !all.is_empty() {
+                break;
+            }
+            left.messages_max -= messages.len();
+            left.bytes_max = left.bytes_max.saturating_sub(bytes);
+            takes.push(take);
+            all.extend(messages);
+        }
+        Ok((takes, all))
+    }
+
+    async fn read_again(
+        &self,
+        queue: i32,
+        mut offsets: Vec<i64>,
+        limits: ReadLimits,
+    ) -> Result<Vec<Bytes>, Refusal> {
+        offsets.truncate(limits.messages_max);
+        let (store, host, topic) = (
+            self.node.store.clone(),
+            self.node.address(),
+            self.asked.topic.to_string(),
+        );
+        let read =
+            move || store.messages_at_offsets(&topic, queue, &offsets, limits.bytes_max, host);
+        self.node
+            .disk_reads
+            .run(self.request, read)
+            .await?
+            .map_err(unreadable)
+    }
+
+    /// The messages, and the offset to go on from.
+    async fn read_new(
+        &self,
+        queue: i32,
+        from: i64,
+        limits: ReadLimits,
+        filter: &Filter,
+    ) -> Result<(Vec<Bytes>, i64), Refusal> {
+        let (store, host, filter) = (self.node.store.clone(), self.node.address(), filter.clone());
+        let topic: Arc<str> = self.asked.topic.into();
+        let read = move |wait: Wait| store.read(&topic, queue, from, limits, &filter, host, wait);
+        Ok(match read_queue(self.node, self.request, read).await? {
+            ReadOutcome::Found { records, next, .. } => (split_records(records).collect(), next),
+            ReadOutcome::NoneMatched { next, .. } => (Vec::new(), next),
+            _ => (Vec::new(), from),
+        })
+    }
+}

@@ -1,0 +1,309 @@
+//! Who is connected: producers and consumers by group, their subscriptions, and telling the members of a
+//! group that it changed. Each node keeps its own view: clients send heartbeats to every node.
+//!
+//! Here is what can be asked and said. What is kept is in `state`, how much of it a client may cause in `bounds`.
+
+mod bounds;
+mod group;
+mod state;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use self::bounds::check_bounds;
+pub use self::bounds::{
+    ClientsError, GROUPS_PER_CLIENT_MAX, NAME_BYTES_MAX, REGISTRATIONS_MAX, TOPICS_PER_GROUP_MAX,
+    check_name,
+};
+pub use self::group::{Channel, ClientVersion};
+use self::group::{Member, MemberConnection};
+use self::state::{Kind, Registration, State, registrations_of};
+use super::subscription::Registered;
+use crate::cluster::client::Client;
+use crate::protocol::body::{ConsumerData, Heartbeat, MessageModel, Subscription};
+
+/// A client that sent no heartbeat for this long is forgotten (RocketMQ: `CHANNEL_EXPIRED_TIMEOUT`).
+pub const EXPIRE_AFTER: Duration = Duration::from_secs(120);
+
+/// A member of a group, on the connection that it renewed last.
+pub struct Connected<C = Arc<Client>> {
+    pub id: String,
+    pub channel: C,
+    pub version: ClientVersion,
+    pub renewed: Instant,
+}
+
+fn connected<C: Channel>(members: Option<&BTreeMap<String, Member<C>>>) -> Vec<Connected<C>> {
+    let one = |(id, member): (&String, &Member<C>)| {
+        let newest = member.newest()?;
+        Some(Connected {
+            id: id.clone(),
+            channel: newest.channel.clone(),
+            version: newest.version,
+            renewed: newest.renewed,
+        })
+    };
+    members.into_iter().flatten().filter_map(one).collect()
+}
+
+/// The connected clients of this node.
+pub struct Clients<C = Arc<Client>> {
+    state: RwLock<State<C>>,
+}
+
+impl<C> Default for Clients<C> {
+    fn default() -> Self {
+        Clients {
+            state: RwLock::new(State {
+                consumers: BTreeMap::new(),
+                producers: BTreeMap::new(),
+                producer_groups: BTreeMap::new(),
+                registrations: BTreeMap::new(),
+                registrations_count: 0,
+            }),
+        }
+    }
+}
+
+impl<C: Channel> Clients<C> {
+    fn read(&self) -> RwLockReadGuard<'_, State<C>> {
+        // No code panics while it holds the lock for writing: a poisoned one is whole.
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, State<C>> {
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Registers what a heartbeat says. Returns the groups whose members or topics changed, sorted; a new
+    /// version or expression alone is no change.
+    pub fn heartbeat(
+        &self,
+        channel: &C,
+        version: ClientVersion,
+        heartbeat: &Heartbeat,
+    ) -> Result<Vec<String>, ClientsError> {
+        check_bounds(heartbeat)?;
+        let now = Instant::now();
+        let client = &heartbeat.client_id;
+        let mut state = self.write();
+        let mut wanted = registrations_of(heartbeat);
+        if heartbeat.without_subscriptions {
+            for (registration, cost) in &mut wanted {
+                *cost = state.cost(registration).unwrap_or(*cost);
+            }
+        }
+        state.register(channel.id(), wanted)?;
+        let connection = || MemberConnection {
+            channel: channel.clone(),
+            version,
+            renewed: now,
+        };
+        for group in &heartbeat.producer_groups {
+            let members = state.producers.entry(group.clone()).or_default();
+            let member = members.entry(client.clone()).or_default();
+            member.connections.insert(channel.id(), connection());
+            let groups = state.producer_groups.entry(client.clone()).or_default();
+            groups.insert(group.clone());
+        }
+        let mut changed = BTreeSet::new();
+        for data in &heartbeat.consumers {
+            if state.consume(data, heartbeat, connection()) {
+                changed.insert(data.group.clone());
+            }
+        }
+        Ok(changed.into_iter().collect())
+    }
+
+    /// Whether the heartbeat after this one, which is not registered yet, must carry the subscriptions (`IS_SUB_CHANGE`).
+    pub fn needs_subscriptions(&self, heartbeat: &Heartbeat) -> bool {
+        let state = self.read();
+        let is_outdated = |data: &ConsumerData| {
+            let group = state.consumers.get(&data.group)?;
+            let known = group.members.get(&heartbeat.client_id)?.fingerprint?;
+            let mut topics = group.topics.values();
+            Some(
+                known != heartbeat.fingerprint
+                    || topics.any(|topic| topic.subscription.is_outdated()),
+            )
+        };
+        let mut groups = heartbeat.consumers.iter().take(GROUPS_PER_CLIENT_MAX);
+        heartbeat.fingerprint == 0
+            || groups.any(|data| is_outdated(data).unwrap_or(heartbeat.without_subscriptions))
+    }
+
+    /// When a group is to be told that it has just changed; `None` if it is about to be told anyway.
+    pub fn plan_notification(&self, group: &str) -> Option<Instant> {
+        self.write()
+            .consumers
+            .get_mut(group)?
+            .plan_notification(Instant::now())
+    }
+
+    /// A client leaves a group on one of its connections; `consumer` says in which role. Returns whether
+    /// a consumer group changed.
+    pub fn unregister(
+        &self,
+        connection_id: u64,
+        client_id: &str,
+        group: &str,
+        consumer: bool,
+    ) -> bool {
+        let registration = Registration {
+            kind: if consumer {
+                Kind::Consumer
+            } else {
+                Kind::Producer
+            },
+            group: group.to_string(),
+            client: client_id.to_string(),
+        };
+        self.write().leave(connection_id, &registration)
+    }
+
+    /// A connection is gone: removes everything that was only reachable through it. Returns the consumer
+    /// groups that changed, sorted.
+    pub fn closed(&self, connection_id: u64) -> Vec<String> {
+        let mut state = self.write();
+        let registrations = state.registrations.get(&connection_id).cloned();
+        state.leave_all(
+            connection_id,
+            registrations.into_iter().flatten().map(|(p, _)| p),
+        )
+    }
+
+    /// Forgets the clients that have been silent for [`EXPIRE_AFTER`]. Returns the consumer groups that
+    /// changed, sorted.
+    pub fn expire_clients(&self, now: Instant) -> Vec<String> {
+        let mut state = self.write();
+        let mut silent = Vec::new();
+        for (&connection_id, registrations) in &state.registrations {
+            for registration in registrations.keys() {
+                let connection = state
+                    .member(registration)
+                    .and_then(|m| m.connections.get(&connection_id));
+                if connection
+                    .is_none_or(|connection| now.duration_since(connection.renewed) >= EXPIRE_AFTER)
+                {
+                    silent.push((connection_id, registration.clone()));
+                }
+            }
+        }
+        let mut changed = BTreeSet::new();
+        for (connection_id, registration) in silent {
+            changed.extend(state.leave_all(connection_id, [registration]));
+        }
+        changed.into_iter().collect()
+    }
+
+    /// Client ids of a consumer group, sorted.
+    pub fn members(&self, group: &str) -> Vec<String> {
+        let state = self.read();
+        let group = state.consumers.get(group);
+        group.map_or_else(Vec::new, |group| group.members.keys().cloned().collect())
+    }
+
+    /// What is known here of a group's subscription to a topic.
+    pub fn registered(&self, group: &str, topic: &str) -> Registered {
+        let state = self.read();
+        let Some(group) = state.consumers.get(group) else {
+            return Registered::default();
+        };
+        Registered {
+            group: true,
+            awaits_subscriptions: group.awaits_subscriptions,
+            broadcasting: group.message_model == MessageModel::Broadcasting,
+            subscription: group.topics.get(topic).map(|t| t.subscription.clone()),
+        }
+    }
+
+    /// A group's subscription for a topic, as its consumers announced it; newest version wins.
+    pub fn subscription(&self, group: &str, topic: &str) -> Option<Subscription> {
+        let known = self.registered(group, topic).subscription;
+        known.map(|known| known.data.clone())
+    }
+
+    /// A connected consumer group as its members announced it.
+    pub fn consumer(&self, group: &str) -> Option<ConsumerData> {
+        let state = self.read();
+        let known = state.consumers.get(group)?;
+        Some(ConsumerData {
+            group: group.to_string(),
+            consume_type: known.consume_type,
+            message_model: known.message_model,
+            consume_from_where: known.consume_from_where,
+            subscriptions: known
+                .topics
+                .values()
+                .map(|topic| topic.subscription.data.clone())
+                .collect(),
+        })
+    }
+
+    /// One connection per member of the group, to tell it something: the open one that was renewed last.
+    pub fn connections(&self, group: &str) -> Vec<C> {
+        let state = self.read();
+        let members = state
+            .consumers
+            .get(group)
+            .map(|group| group.members.values());
+        let members = members.into_iter().flatten();
+        members.filter_map(Member::connection).collect()
+    }
+
+    /// One connection per member of a producer group, sorted by client id.
+    pub fn producers(&self, group: &str) -> Vec<C> {
+        let state = self.read();
+        let members = state.producers.get(group).into_iter().flatten();
+        members
+            .filter_map(|(_, member)| member.connection())
+            .collect()
+    }
+
+    pub fn connected_consumers(&self, group: &str) -> Vec<Connected<C>> {
+        connected(self.read().consumers.get(group).map(|group| &group.members))
+    }
+
+    pub fn connected_producers(&self, group: &str) -> Vec<Connected<C>> {
+        connected(self.read().producers.get(group))
+    }
+
+    pub fn producer_groups(&self) -> Vec<String> {
+        self.read().producers.keys().cloned().collect()
+    }
+
+    /// The groups that subscribe to a topic.
+    pub fn subscribers(&self, topic: &str) -> Vec<String> {
+        let state = self.read();
+        let groups = state
+            .consumers
+            .iter()
+            .filter(|(_, group)| group.topics.contains_key(topic));
+        groups.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The connection of a producer, in whichever group.
+    pub fn producer(&self, client_id: &str) -> Option<C> {
+        let state = self.read();
+        let mut groups = state.producer_groups.get(client_id)?.iter();
+        groups.find_map(|group| state.producers.get(group)?.get(client_id)?.connection())
+    }
+
+    /// The connection of one member of a consumer group, with its language.
+    pub fn member(&self, group: &str, client_id: &str) -> Option<(C, ClientVersion)> {
+        let state = self.read();
+        let connection = state
+            .consumers
+            .get(group)?
+            .members
+            .get(client_id)?
+            .newest()?;
+        Some((connection.channel.clone(), connection.version))
+    }
+}
+
+#[cfg(test)]
+mod tests;

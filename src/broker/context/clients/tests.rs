@@ -1,0 +1,368 @@
+//! Who is a member when: heartbeats, several connections of one client, leaving, silence.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::broker::context::subscription::EXPRESSION_BYTES_MAX;
+
+/// A connection that can be closed.
+#[derive(Clone, Debug)]
+struct Line {
+    id: u64,
+    closed: Rc<Cell<bool>>,
+}
+
+impl Channel for Line {
+    fn id(&self) -> u64 {
+        self.id
+    }
+
+    fn is_closed(&self) -> bool {
+        self.closed.get()
+    }
+}
+
+fn line(id: u64) -> Line {
+    Line {
+        id,
+        closed: Rc::default(),
+    }
+}
+
+fn subscription(topic: &str, expression: &str, version: i64) -> Subscription {
+    Subscription {
+        topic: topic.into(),
+        expression: expression.into(),
+        expression_type: "TAG".into(),
+        version,
+    }
+}
+
+fn consumer(group: &str, subscriptions: Vec<Subscription>) -> ConsumerData {
+    ConsumerData {
+        group: group.into(),
+        subscriptions,
+        ..ConsumerData::default()
+    }
+}
+
+fn heartbeat(client: &str, consumers: Vec<ConsumerData>) -> Heartbeat {
+    Heartbeat {
+        client_id: client.into(),
+        producer_groups: vec!["pg".into()],
+        consumers,
+        ..Heartbeat::default()
+    }
+}
+
+const JAVA: ClientVersion = ClientVersion {
+    language: 0,
+    version: 479,
+};
+
+/// One heartbeat of `client` for group `g`; the groups that changed.
+fn beat(
+    clients: &Clients<Line>,
+    line: &Line,
+    client: &str,
+    subscriptions: Vec<Subscription>,
+) -> Vec<String> {
+    let heartbeat = heartbeat(client, vec![consumer("g", subscriptions)]);
+    clients.heartbeat(line, JAVA, &heartbeat).unwrap()
+}
+
+fn any(topic: &str) -> Vec<Subscription> {
+    vec![subscription(topic, "*", 1)]
+}
+
+#[test]
+fn only_members_and_topics_are_changes() {
+    let clients = Clients::default();
+    let (a, b) = (line(1), line(2));
+    assert_eq!(beat(&clients, &a, "a", any("t")), ["g"], "first member");
+    assert_eq!(beat(&clients, &b, "b", any("t")), ["g"], "second member");
+    assert_eq!(clients.members("g"), ["a", "b"]);
+    let nothing: [&str; 0] = [];
+    assert_eq!(beat(&clients, &b, "b", any("t")), nothing, "the same again");
+    let newer = vec![subscription("t", "*", 9)];
+    assert_eq!(beat(&clients, &b, "b", newer), nothing, "a newer version");
+    let tags = vec![subscription("t", "A", 11)];
+    assert_eq!(beat(&clients, &b, "b", tags), nothing, "other tags");
+    assert_eq!(clients.subscription("g", "t").unwrap().expression, "A");
+    let two = vec![subscription("t", "A", 11), subscription("u", "*", 1)];
+    assert_eq!(beat(&clients, &b, "b", two), ["g"], "one more topic");
+    let one = vec![subscription("u", "*", 1)];
+    assert_eq!(
+        beat(&clients, &b, "b", one),
+        nothing,
+        "the other member still wants it"
+    );
+    assert!(clients.subscription("g", "t").is_some());
+    assert_eq!(
+        beat(&clients, &a, "a", any("u")),
+        ["g"],
+        "nobody wants it now"
+    );
+    assert_eq!(clients.subscription("g", "t"), None);
+}
+
+#[test]
+fn a_subscription_is_replaced_by_a_newer_one_only() {
+    let clients = Clients::default();
+    let a = line(1);
+    beat(&clients, &a, "a", vec![subscription("t", "A", 5)]);
+    beat(&clients, &a, "a", vec![subscription("t", "B", 5)]);
+    assert_eq!(clients.subscription("g", "t").unwrap().expression, "A");
+    beat(&clients, &a, "a", vec![subscription("t", "C", 4)]);
+    assert_eq!(clients.subscription("g", "t").unwrap().expression, "A");
+    beat(&clients, &a, "a", vec![subscription("t", "D", 6)]);
+    assert_eq!(clients.subscription("g", "t").unwrap().expression, "D");
+}
+
+#[test]
+fn members_with_different_topics_do_not_undo_each_other() {
+    let clients = Clients::default();
+    let (a, b) = (line(1), line(2));
+    beat(&clients, &a, "a", any("t"));
+    assert_eq!(beat(&clients, &b, "b", any("u")), ["g"]);
+    for _ in 0..3 {
+        assert!(beat(&clients, &a, "a", any("t")).is_empty());
+        assert!(beat(&clients, &b, "b", any("u")).is_empty());
+    }
+    assert_eq!(clients.consumer("g").unwrap().subscriptions.len(), 2);
+    assert_eq!(clients.closed(2), ["g"]);
+    assert_eq!(
+        clients.subscription("g", "u"),
+        None,
+        "its topic went with it"
+    );
+}
+
+/// What a client does on one of its connections: a heartbeat with these topics, or leaving.
+#[derive(Clone, Debug)]
+enum Act {
+    Beat(BTreeSet<u8>),
+    Unregister,
+    Close,
+}
+
+fn act() -> impl Strategy<Value = Act> {
+    prop_oneof![
+        4 => prop::collection::btree_set(0..4u8, 0..4).prop_map(Act::Beat),
+        1 => Just(Act::Unregister),
+        1 => Just(Act::Close),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn a_topic_is_there_exactly_while_a_member_subscribes_to_it(
+        acts in prop::collection::vec((0..3u64, 0..2u64, act()), 1..60)
+    ) {
+        let clients = Clients::default();
+        // By client: its connections, and the topics that it named last.
+        let mut members: BTreeMap<u64, (BTreeSet<u64>, BTreeSet<u8>)> = BTreeMap::new();
+        for (client, connection, act) in acts {
+            let name = format!("c{client}");
+            let id = client * 2 + connection;
+            let member = members.entry(client).or_default();
+            member.0.remove(&connection);
+            match act {
+                Act::Beat(topics) => {
+                    let data = topics.iter().map(|topic| subscription(&topic.to_string(), "*", 1));
+                    beat(&clients, &line(id), &name, data.collect());
+                    member.0.insert(connection);
+                    member.1 = topics;
+                }
+                Act::Unregister => {
+                    clients.unregister(id, &name, "g", true);
+                }
+                Act::Close => {
+                    clients.closed(id);
+                }
+            }
+            members.retain(|_, (connections, _)| !connections.is_empty());
+            let wanted: BTreeSet<u8> = members.values().flat_map(|m| m.1.clone()).collect();
+            let known: BTreeSet<u8> = (0..4)
+                .filter(|topic| clients.subscription("g", &topic.to_string()).is_some())
+                .collect();
+            prop_assert_eq!(known, wanted);
+        }
+    }
+}
+
+/// Else a few thousand small heartbeats keep a node busy for minutes.
+#[test]
+fn a_heartbeat_costs_no_look_at_the_topics_of_others() {
+    let clients = Clients::default();
+    let topics = (0..TOPICS_PER_GROUP_MAX).map(|n| subscription(&format!("t{n}"), "*", 1));
+    beat(&clients, &line(0), "wide", topics.collect());
+    // Milliseconds; minutes if each compared all topics with all members.
+    let started = std::time::Instant::now();
+    let in_time = || assert!(started.elapsed() < Duration::from_secs(10));
+    for n in 1..=1_000 {
+        beat(&clients, &line(n), &format!("c{n}"), any("t0"));
+        in_time();
+    }
+    for n in 1..=1_000 {
+        clients.closed(n);
+        in_time();
+    }
+    assert_eq!(clients.members("g"), ["wide"]);
+}
+
+#[test]
+fn a_client_with_two_connections_is_one_member_until_the_last_is_gone() {
+    let clients = Clients::default();
+    let (door, front) = (line(1), line(2));
+    assert_eq!(beat(&clients, &door, "a", any("t")), ["g"]);
+    assert!(beat(&clients, &front, "a", any("t")).is_empty());
+    assert_eq!(clients.members("g"), ["a"]);
+    assert_eq!(clients.connections("g").len(), 1);
+    assert!(clients.closed(1).is_empty());
+    assert_eq!(clients.members("g"), ["a"]);
+    assert_eq!(clients.connections("g")[0].id, 2);
+    assert_eq!(clients.closed(2), ["g"]);
+    assert!(clients.members("g").is_empty());
+    assert!(!clients.registered("g", "t").group);
+}
+
+#[test]
+fn leaving_takes_the_place_on_that_connection_only() {
+    let clients = Clients::default();
+    let (door, front) = (line(1), line(2));
+    beat(&clients, &door, "a", any("t"));
+    beat(&clients, &front, "a", any("t"));
+    assert!(!clients.unregister(1, "a", "g", true));
+    assert_eq!(clients.members("g"), ["a"]);
+    assert!(clients.unregister(2, "a", "g", true));
+    assert!(clients.members("g").is_empty());
+    assert!(!clients.unregister(2, "a", "g", true), "already gone");
+    assert!(!clients.unregister(2, "never-seen", "no-group", true));
+    assert!(
+        !clients.unregister(1, "a", "pg", false),
+        "producers change no consumer group"
+    );
+}
+
+#[test]
+fn a_member_is_told_on_its_newest_open_connection() {
+    let clients = Clients::default();
+    let (door, front) = (line(1), line(2));
+    beat(&clients, &door, "a", any("t"));
+    beat(&clients, &front, "a", any("t"));
+    front.closed.set(true);
+    let told: Vec<u64> = clients
+        .connections("g")
+        .iter()
+        .map(|line| line.id)
+        .collect();
+    assert_eq!(told, [1]);
+    door.closed.set(true);
+    assert!(clients.connections("g").is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_clients_are_forgotten_after_two_minutes() {
+    let clients = Clients::default();
+    let (a, b) = (line(1), line(2));
+    beat(&clients, &a, "a", any("t"));
+    tokio::time::advance(Duration::from_secs(60)).await;
+    beat(&clients, &b, "b", any("t"));
+    tokio::time::advance(Duration::from_secs(59)).await;
+    assert!(clients.expire_clients(Instant::now()).is_empty());
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert_eq!(clients.expire_clients(Instant::now()), ["g"]);
+    assert_eq!(clients.members("g"), ["b"]);
+    assert!(clients.producer("a").is_none(), "the producer went too");
+    assert!(clients.producer("b").is_some());
+    assert!(clients.closed(1).is_empty(), "nothing is left of it");
+}
+
+#[test]
+fn what_is_beyond_the_bounds_is_not_registered() {
+    let clients = Clients::default();
+    let a = line(1);
+    let refused = |heartbeat: &Heartbeat| clients.heartbeat(&a, JAVA, heartbeat).unwrap_err();
+    let mut many = heartbeat("a", Vec::new());
+    many.producer_groups = vec!["p".into(); GROUPS_PER_CLIENT_MAX + 1];
+    assert_eq!(refused(&many), ClientsError::Groups);
+    let long = heartbeat(&"a".repeat(NAME_BYTES_MAX + 1), Vec::new());
+    assert_eq!(refused(&long), ClientsError::Name);
+    let topics = (0..=TOPICS_PER_GROUP_MAX).map(|n| subscription(&format!("t{n}"), "*", 1));
+    let wide = heartbeat("a", vec![consumer("g", topics.collect())]);
+    assert_eq!(refused(&wide), ClientsError::Topics);
+    let subscribed = |said| heartbeat("a", vec![consumer("g", vec![said])]);
+    let topic = subscribed(subscription(&"t".repeat(NAME_BYTES_MAX + 1), "*", 1));
+    assert_eq!(refused(&topic), ClientsError::Name);
+    let tags = "a".repeat(EXPRESSION_BYTES_MAX + 1);
+    let expression = subscribed(subscription("t", &tags, 1));
+    assert_eq!(refused(&expression), ClientsError::Expression);
+    assert!(clients.closed(1).is_empty());
+    assert!(clients.members("g").is_empty());
+}
+
+#[test]
+fn a_full_node_refuses_new_clients_and_takes_them_again_when_others_left() {
+    let clients = Clients::default();
+    let groups: Vec<String> = (0..GROUPS_PER_CLIENT_MAX)
+        .map(|n| format!("p{n}"))
+        .collect();
+    let heartbeat = |client: usize| Heartbeat {
+        client_id: format!("c{client}"),
+        producer_groups: groups.clone(),
+        consumers: Vec::new(),
+        ..Heartbeat::default()
+    };
+    let full = REGISTRATIONS_MAX / GROUPS_PER_CLIENT_MAX;
+    for client in 0..full {
+        let line = line(client as u64);
+        clients.heartbeat(&line, JAVA, &heartbeat(client)).unwrap();
+    }
+    let late = line(9_999);
+    let refused = clients.heartbeat(&late, JAVA, &heartbeat(full));
+    assert_eq!(refused, Err(ClientsError::Full));
+    let again = clients.heartbeat(&line(0), JAVA, &heartbeat(0));
+    assert_eq!(again, Ok(Vec::new()), "those that are in stay in");
+    clients.closed(0);
+    clients.heartbeat(&late, JAVA, &heartbeat(full)).unwrap();
+}
+
+#[test]
+fn subscriptions_take_room_of_a_node_and_give_it_back() {
+    let clients = Clients::default();
+    let tags = "a".repeat(EXPRESSION_BYTES_MAX);
+    let heavy = |group: usize| {
+        let topics = (0..60).map(|n| subscription(&format!("t{n}"), &tags, 1));
+        heartbeat("a", vec![consumer(&format!("g{group}"), topics.collect())])
+    };
+    let line = line(1);
+    let mut groups = 0;
+    while clients.heartbeat(&line, JAVA, &heavy(groups)).is_ok() {
+        groups += 1;
+        assert!(groups < 100, "hundreds of MiB are kept");
+    }
+    let refused = clients.heartbeat(&line, JAVA, &heavy(groups));
+    assert_eq!(refused, Err(ClientsError::Full));
+    clients.heartbeat(&line, JAVA, &heavy(0)).unwrap();
+    clients.closed(1);
+    assert_eq!(clients.read().registrations_count, 0);
+}
+
+#[test]
+fn producers_are_found_by_group_and_by_id_while_they_have_a_connection() {
+    let clients = Clients::default();
+    for (id, client) in [(1, "a"), (2, "a"), (3, "b")] {
+        beat(&clients, &line(id), client, any("t"));
+    }
+    assert_eq!(clients.producers("pg").len(), 2);
+    clients.closed(2);
+    assert_eq!(clients.producer("a").map(|line| line.id), Some(1));
+    clients.closed(1);
+    clients.unregister(3, "b", "pg", false);
+    assert!(clients.producers("pg").is_empty() && clients.producer("a").is_none());
+    assert!(clients.read().producer_groups.is_empty());
+}

@@ -1,0 +1,323 @@
+//! What this node has served to which consumer group, and samples of that and of what it has stored, for rates.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+use tokio::time::Instant;
+
+use crate::store::Store;
+use crate::store::state::counts::Count;
+
+pub const SAMPLE_EVERY: Duration = Duration::from_secs(10);
+/// Every how many samples one is kept, and how many of those: for a minute, an hour and a day.
+const KEPT: [(u64, usize); 3] = [(1, 7), (60, 7), (360, 25)];
+/// Threads that count without meeting each other.
+const SHARDS: usize = 64;
+
+/// Group and topic.
+pub type Consumed = (Arc<str>, Arc<str>);
+
+/// What a rate is asked of.
+#[derive(Clone, Copy, Debug)]
+pub enum Of<'a> {
+    Stored,
+    Served,
+    /// Pulls that found nothing.
+    Missed,
+    /// Timer messages that were delivered or recalled.
+    TimersEnded,
+    Topic(&'a str),
+    /// Group and topic.
+    Group(&'a str, &'a str),
+}
+
+#[derive(Default)]
+struct Served {
+    count: Count,
+    /// By queue: when it was pulled last, and up to where.
+    pulled: BTreeMap<i32, (Instant, i64)>,
+}
+
+/// What one thread has counted since it was last collected, by group and topic.
+#[derive(Default)]
+#[repr(align(128))]
+struct Shard(Mutex<HashMap<String, HashMap<String, Served, FixedState>, FixedState>>);
+
+#[derive(Default)]
+struct Collected {
+    groups: BTreeMap<Consumed, Served>,
+    total: Count,
+}
+
+/// All counts at one time. The lists are sorted.
+#[derive(Default)]
+struct Sample {
+    stored: Count,
+    served: Count,
+    missed: Count,
+    timers_ended: Count,
+    topics: Vec<(Arc<str>, Count)>,
+    groups: Vec<(Consumed, Count)>,
+}
+
+/// Samples with their times, oldest first, a list for each row of [`KEPT`].
+#[derive(Default)]
+struct History([VecDeque<(Instant, Arc<Sample>)>; KEPT.len()]);
+
+/// The messages that were counted when a day began.
+#[derive(Clone, Copy, Default)]
+pub struct Morning {
+    /// The number of the local day; 0 before the first sample.
+    day: i32,
+    pub stored: u64,
+    pub served: u64,
+}
+
+pub struct Traffic {
+    missed: AtomicU64,
+    longest_read_ms: AtomicU64,
+    /// Yesterday's and today's.
+    mornings: Mutex<[Morning; 2]>,
+    shards: Vec<Shard>,
+    collected: Mutex<Collected>,
+    history: Mutex<History>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Default for Traffic {
+    fn default() -> Traffic {
+        let mut history = History::default();
+        history.keep(0, Instant::now(), Sample::default());
+        Traffic {
+            shards: (0..SHARDS).map(|_| Shard::default()).collect(),
+            missed: AtomicU64::new(0),
+            longest_read_ms: AtomicU64::new(0),
+            mornings: Mutex::default(),
+            collected: Mutex::default(),
+            history: Mutex::new(history),
+        }
+    }
+}
+
+impl Traffic {
+    /// Counts one reply. `pulled`: the queue of a pull, and where its next one begins.
+    pub fn count(
+        &self,
+        group: &str,
+        topic: &str,
+        messages: usize,
+        bytes: usize,
+        pulled: Option<(i32, i64)>,
+    ) {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        thread_local!(static SHARD: usize = THREADS.fetch_add(1, Ordering::Relaxed) % SHARDS);
+        let mut shard = lock(&self.shards[SHARD.with(|shard| *shard)].0);
+        let served = shard
+            .entry_ref(group)
+            .or_default()
+            .entry_ref(topic)
+            .or_default();
+        served.count += Count {
+            messages: messages as u64,
+            bytes: bytes as u64,
+            times: 1,
+        };
+        if let Some((queue, next)) = pulled {
+            served.pulled.insert(queue, (Instant::now(), next));
+        }
+    }
+
+    /// Counts a pull that found nothing.
+    pub fn count_miss(&self) {
+        self.missed.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn missed(&self) -> Count {
+        Count {
+            times: self.missed.load(Ordering::Relaxed),
+            ..Count::default()
+        }
+    }
+
+    /// Takes note of a read that had to wait for the disk.
+    pub fn read_took(&self, time: Duration) {
+        self.longest_read_ms
+            .fetch_max(time.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    pub fn longest_read_ms(&self) -> u64 {
+        self.longest_read_ms.load(Ordering::Relaxed)
+    }
+
+    pub fn mornings(&self) -> [Morning; 2] {
+        *lock(&self.mornings)
+    }
+
+    fn collect(&self) -> MutexGuard<'_, Collected> {
+        let mut all = lock(&self.collected);
+        let counted = self
+            .shards
+            .iter()
+            .flat_map(|shard| std::mem::take(&mut *lock(&shard.0)));
+        for (group, topics) in counted {
+            let group = Arc::<str>::from(group);
+            for (topic, new) in topics {
+                all.total += new.count;
+                let known = all.groups.entry((group.clone(), topic.into())).or_default();
+                known.count += new.count;
+                for (queue, pulled) in new.pulled {
+                    let last = known.pulled.entry(queue).or_insert(pulled);
+                    *last = pulled.max(*last);
+                }
+            }
+        }
+        all
+    }
+
+    /// Since this node started, sorted.
+    pub fn served(&self) -> Vec<(Consumed, Count)> {
+        let all = self.collect();
+        all.groups
+            .iter()
+            .map(|(key, served)| (key.clone(), served.count))
+            .collect()
+    }
+
+    /// To all groups, deleted ones too.
+    pub fn served_total(&self) -> Count {
+        self.collect().total
+    }
+
+    /// Up to where a group has pulled each queue from this node.
+    pub fn pulled(&self, group: &str, topic: &str) -> BTreeMap<i32, i64> {
+        let all = self.collect();
+        let served = all.groups.get(&(group.into(), topic.into()));
+        let pulled = served.into_iter().flat_map(|served| &served.pulled);
+        pulled.map(|(queue, (_, next))| (*queue, *next)).collect()
+    }
+
+    /// What was counted since the sample that is nearest to `window` ago, and how long ago that was.
+    pub fn during(&self, store: &Store, window: Duration, of: Of<'_>) -> (Count, Duration) {
+        let (age, before) = lock(&self.history).nearest(Instant::now(), window);
+        let count = match of {
+            Of::Stored => store.stored_total().count.since(before.stored),
+            Of::Served => self.served_total().since(before.served),
+            Of::Missed => self.missed().since(before.missed),
+            Of::TimersEnded => store.timers_ended().since(before.timers_ended),
+            Of::Topic(topic) => store
+                .stored_in(topic)
+                .count
+                .since(find(&before.topics, &topic.into())),
+            Of::Group(group, topic) => {
+                let key = (group.into(), topic.into());
+                let now = self.collect().groups.get(&key).map(|served| served.count);
+                now.unwrap_or_default().since(find(&before.groups, &key))
+            }
+        };
+        (count, age)
+    }
+
+    /// Takes a sample, and forgets deleted groups and topics.
+    pub(crate) fn sample(&self, store: &Store, number: u64, day: i32) {
+        let exists = |(group, topic): &Consumed| {
+            store.group(group).is_some() && store.topic(topic).is_some()
+        };
+        self.collect().groups.retain(|key, _| exists(key));
+        let topics = store.stored();
+        let sample = Sample {
+            stored: store.stored_total().count,
+            served: self.served_total(),
+            missed: self.missed(),
+            timers_ended: store.timers_ended(),
+            topics: topics
+                .iter()
+                .map(|(topic, stored)| (topic.clone(), stored.count))
+                .collect(),
+            groups: self.served(),
+        };
+        let now = Morning {
+            day,
+            stored: sample.stored.messages,
+            served: sample.served.messages,
+        };
+        match &mut *lock(&self.mornings) {
+            [_, today] if today.day == 0 => today.day = now.day,
+            [yesterday, today] if today.day != now.day => {
+                *yesterday = std::mem::replace(today, now)
+            }
+            _ => {}
+        }
+        lock(&self.history).keep(number, Instant::now(), sample);
+    }
+}
+
+fn find<K: Ord>(sorted: &[(K, Count)], key: &K) -> Count {
+    let at = sorted.binary_search_by(|(other, _)| other.cmp(key));
+    at.map(|at| sorted[at].1).unwrap_or_default()
+}
+
+impl History {
+    fn keep(&mut self, number: u64, at: Instant, sample: Sample) {
+        let sample = Arc::new(sample);
+        for (kept, (every, count)) in self.0.iter_mut().zip(KEPT) {
+            if number.is_multiple_of(every) {
+                kept.push_back((at, sample.clone()));
+                kept.drain(..kept.len().saturating_sub(count));
+            }
+        }
+    }
+
+    /// The sample whose age is nearest to `window`, with that age.
+    fn nearest(&self, now: Instant, window: Duration) -> (Duration, Arc<Sample>) {
+        let aged = self
+            .0
+            .iter()
+            .flatten()
+            .map(|(at, sample)| (now - *at, sample.clone()));
+        aged.min_by_key(|(age, _)| age.abs_diff(window))
+            .unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_threads_count_adds_up_and_the_last_pull_counts() {
+        let traffic = Traffic::default();
+        for next in [7, 9, 3] {
+            std::thread::scope(|threads| {
+                threads.spawn(|| traffic.count("g", "t", 2, 100, Some((1, next))));
+            });
+        }
+        let count = Count {
+            messages: 6,
+            bytes: 300,
+            times: 3,
+        };
+        assert_eq!(traffic.served(), [(("g".into(), "t".into()), count)]);
+        assert_eq!(traffic.served_total(), count);
+        assert_eq!(traffic.pulled("g", "t"), [(1, 3)].into());
+    }
+
+    #[test]
+    fn few_samples_serve_every_window() {
+        let (mut history, mut now) = (History::default(), Instant::now());
+        for number in 0..=3 * 8640 {
+            now += SAMPLE_EVERY;
+            history.keep(number, now, Sample::default());
+        }
+        assert_eq!(history.0.iter().flatten().count(), 39);
+        for window in [10, 60, 600, 3600, 86_400].map(Duration::from_secs) {
+            assert_eq!(history.nearest(now, window).0, window);
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! Handlers that store messages.
+
+pub(super) mod send;
+pub(super) mod send_back;
+pub(super) mod send_rules;

@@ -1,0 +1,391 @@
+//! Sends: one message, a batch, and what a message must be to be stored.
+//!
+//! The decisions are in `send_rules`; here they are put in RocketMQ's order.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use quorumlog_raft::{NodeId, Weight};
+use smallvec::SmallVec;
+
+use super::send_rules::{self as rules, Destination, Hold, QueueChoice};
+use crate::broker::context::errors::Refused;
+use crate::broker::context::node::Node;
+use crate::broker::context::topic_settings::template;
+use crate::broker::naming::front_node;
+use crate::broker::naming::system_topics::delay_topic;
+use crate::broker::scheduled::retention::check_room_to_wait;
+use crate::cluster::endpoint::{Audience, Prepared, Route};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::{Listener, REPLY_WITHIN, Request};
+use crate::cluster::write::{Change, Message, Messages, Write};
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::protocol::message::{
+    NewRecord, Properties, SYS_FLAG_TRANSACTION_MASK, new_unique_key, offset_message_id, property,
+    split_batch, unique_key_of,
+};
+use crate::protocol::names;
+use crate::protocol::names::REGION;
+use crate::protocol::permission::PERM_READ_WRITE;
+use crate::protocol::recall::RecallHandle;
+use crate::protocol::request::Send;
+use crate::store::format::entry::RECORD_PREFIX_BYTES;
+use crate::store::{Command, GroupConfig, TopicConfig, WriteOutcome};
+
+pub const ROUTES: &[Route<Node>] = &[
+    route(code::SEND_MESSAGE, "SEND_MESSAGE"),
+    route(code::SEND_MESSAGE_V2, "SEND_MESSAGE_V2"),
+    route(code::SEND_BATCH_MESSAGE, "SEND_BATCH_MESSAGE"),
+];
+
+const fn route(code: i32, name: &'static str) -> Route<Node> {
+    let weight = Weight::Messages;
+    Route::write(code, name, weight, Audience::Client, prepare, answer)
+        .refusing(|_, _, refusal| Some(with_region(refusal.of_write())))
+}
+
+/// Adds what clients expect in every reply to a send, errors included.
+pub fn with_region(reply: Reply) -> Reply {
+    reply
+        .with(property::MSG_REGION, REGION)
+        .with(property::TRACE_ON, "true")
+}
+
+/// Where the messages of a send go.
+struct Target<'a> {
+    topic: Cow<'a, str>,
+    queue: i32,
+    /// It was tried too often and is not to be delayed again.
+    given_up: bool,
+    /// What must exist first.
+    ensure: Vec<Command>,
+}
+
+/// The topics where messages wait are made for the first one.
+pub fn ensure_waiting_topic(node: &Node, messages: &Messages, ensure: &mut Vec<Command>) {
+    if names::is_waiting_topic(&messages.topic) && node.store.topic(&messages.topic).is_none() {
+        ensure.push(Command::EnsureTopic(match messages.topic.as_str() {
+            names::SCHEDULE_TOPIC => delay_topic(&node.config),
+            topic => TopicConfig::plain(topic, 1, PERM_READ_WRITE),
+        }));
+    }
+}
+
+fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    let send = Send::read(&request.frame.header)
+        .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
+    let mut target = target(node, &send, request)?;
+    let messages = match send.batch {
+        true => batch(node, &send, request, &target)?,
+        false => one(node, &send, request, &target)?,
+    };
+    ensure_waiting_topic(node, &messages, &mut target.ensure);
+    Ok(Prepared::Write(Write {
+        first: target.ensure,
+        ..Change::Messages(messages).into()
+    }))
+}
+
+/// Finds topic and queue, in RocketMQ's order of checks.
+fn target<'a>(node: &Node, send: &Send<'a>, request: &Request) -> Result<Target<'a>, Refused> {
+    rules::check_topic(send.topic)?;
+    let mut ensure = Vec::new();
+    let group = group_of_retry(node, send, &mut ensure)?;
+    let topic = match node.store.topic(send.topic) {
+        Some(topic) => topic,
+        None => {
+            let auto = node.live().auto_create_topic;
+            let template = node
+                .store
+                .topic(send.default_topic)
+                // The first send may be earlier than the new leader's housekeeping.
+                .or_else(|| template(send.default_topic, &node.live()));
+            let made = rules::topic_to_make(send, template.as_ref(), group.as_ref(), auto)?;
+            ensure.push(Command::EnsureTopic(made.clone()));
+            made
+        }
+    };
+    let queue = match rules::choose_queue(send.queue_id, front(node, send, request), &topic) {
+        QueueChoice::Queue(queue) => queue,
+        QueueChoice::Any => match request.id {
+            // The same for each copy.
+            Some(id) => (id.number % u64::from(topic.write_queues.max(1))) as i32,
+            None => node.next_queue(topic.write_queues),
+        },
+        QueueChoice::Closed => {
+            let remark = format!(
+                "topic[{}] has no write queues: sending to it is forbidden",
+                topic.name
+            );
+            return Err((response::NO_PERMISSION, remark));
+        }
+        QueueChoice::Illegal => return Err(illegal_queue(send.queue_id, &topic, request)),
+    };
+    if let Some(group) = group
+        // An orderly consumer sends only what it has given up.
+&& (node.store.holds_locks(&group.name, node.now_ms()) || rules::is_exhausted(send, request.frame.header.version, &group))
+    {
+        return Ok(Target {
+            topic: Cow::Owned(ensure_dlq(node, &group, &mut ensure)),
+            queue: 0,
+            given_up: true,
+            ensure,
+        });
+    }
+    Ok(Target {
+        topic: Cow::Borrowed(send.topic),
+        queue,
+        given_up: false,
+        ensure,
+    })
+}
+
+/// The node whose write front the client means: this one may stand in for it. Not every client names it.
+fn front(node: &Node, send: &Send<'_>, request: &Request) -> Option<NodeId> {
+    let named = || front_node(&node.config, send.broker_name?);
+    let here = || request.forwarded_by.unwrap_or(node.id());
+    (request.listener == Listener::WriteFront).then(|| named().unwrap_or_else(here))
+}
+
+/// The consumer group whose retry topic is sent to; made when it is new.
+fn group_of_retry(
+    node: &Node,
+    send: &Send<'_>,
+    ensure: &mut Vec<Command>,
+) -> Result<Option<GroupConfig>, Refused> {
+    if !names::is_retry_topic(send.topic) {
+        return Ok(None);
+    }
+    let name = names::group_of(send.topic).unwrap_or_default();
+    let group = node.group_or_new(name)?;
+    if node.store.group(name).is_none() {
+        ensure.push(Command::EnsureGroup(group.clone()));
+    }
+    Ok(Some(group))
+}
+
+/// A group's dead-letter topic; made when it is new.
+pub fn ensure_dlq(node: &Node, group: &GroupConfig, ensure: &mut Vec<Command>) -> String {
+    let dlq = names::dlq_topic(&group.name);
+    if node.store.topic(&dlq).is_none() {
+        let topic = TopicConfig::plain(&dlq, 1, PERM_READ_WRITE);
+        ensure.push(Command::EnsureTopic(topic));
+    }
+    dlq
+}
+
+fn illegal_queue(asked: i32, topic: &TopicConfig, request: &Request) -> Refused {
+    let remark = format!(
+        "request queueId[{asked}] is illegal, TopicConfig [topicName={}, readQueueNums={}, writeQueueNums={}, perm={}] Producer: {}",
+        topic.name, topic.read_queues, topic.write_queues, topic.perm, request.client_address
+    );
+    (response::INVALID_PARAMETER, remark)
+}
+
+fn one(
+    node: &Node,
+    send: &Send<'_>,
+    request: &Request,
+    target: &Target<'_>,
+) -> Result<Messages, Refusal> {
+    let body = &request.frame.body;
+    let found = rules::scan(send.properties.as_bytes());
+    let mut common = common(node, send, request);
+    let unique_key = match (found.unique_key, request.id) {
+        (Some(key), _) => key.to_string(),
+        // The same for each copy.
+        (None, Some(id)) => {
+            unique_key_of(request.client_address, send.born_ms, id.session, id.number)
+        }
+        (None, None) => new_unique_key(node.address(), common.store_ms),
+    };
+    let now_ms = common.store_ms;
+    let came_ms = request.id.map_or(now_ms, |id| {
+        now_ms.min(id.latest_ms - REPLY_WITHIN.as_millis() as i64)
+    });
+    let hold = match target.given_up {
+        true => None,
+        false => rules::hold(send, &found, &node.config, came_ms, now_ms)?,
+    };
+    // One that may be in a log already is found there by its number.
+    if matches!(hold, Some(Hold::Level(_) | Hold::Timer { .. })) && !request.is_retry {
+        check_room_to_wait(node)?;
+    }
+    rules::check_body(body, node.config.message_bytes_max)?;
+    rules::check_properties(send.properties.as_bytes())?;
+    let destination = Destination {
+        topic: &target.topic,
+        queue: target.queue,
+        hold,
+    };
+    let properties = rules::stored_properties(
+        send.properties,
+        &unique_key,
+        &node.config.cluster,
+        &destination,
+        target.given_up,
+    );
+    rules::check_properties(&properties)?;
+    if let Some(Hold::Half { group }) = hold {
+        rules::check_half(&properties, node.store.open_transactions(group))?;
+        common.sys_flag &= !SYS_FLAG_TRANSACTION_MASK;
+    }
+    let (topic, queue_id) = destination.stored_at();
+    Ok(Messages {
+        topic: topic.into(),
+        common: NewRecord { queue_id, ..common },
+        each: SmallVec::from_iter([Message {
+            flag: send.flag,
+            properties: Bytes::from(properties),
+            body: body.clone(),
+        }]),
+        deduplicate: rules::deduplicates(&destination, found.pulled, &node.config),
+        waits: found.waits,
+        queue: target.queue,
+        transaction_id: Some(unique_key),
+    })
+}
+
+fn batch(
+    node: &Node,
+    send: &Send<'_>,
+    request: &Request,
+    target: &Target<'_>,
+) -> Result<Messages, Refused> {
+    let body = &request.frame.body;
+    let max = node.config.message_bytes_max;
+    let found = rules::scan(send.properties.as_bytes());
+    rules::check_not_held(&found, send.sys_flag)?;
+    rules::check_not_delayed(&found, &node.config.delay_levels)?;
+    rules::check_body(body, max)?;
+    let items = split_batch(body).map_err(|error| {
+        let remark = format!("the batch is illegal: {error}");
+        (response::MESSAGE_ILLEGAL, remark)
+    })?;
+    let pulled = rules::check_batch(send.topic, &items, max, &node.config.delay_levels)?;
+    let destination = Destination {
+        topic: &target.topic,
+        queue: target.queue,
+        hold: None,
+    };
+    let each = items.iter().map(|item| Message {
+        flag: item.flag,
+        // An item's own, as it came: nothing is added to the messages of a batch.
+        properties: rules::without_receipt(body.slice_ref(item.properties)),
+        body: body.slice_ref(item.body),
+    });
+    let messages = Messages {
+        topic: target.topic.as_ref().into(),
+        common: NewRecord {
+            queue_id: target.queue,
+            ..common(node, send, request)
+        },
+        each: each.collect(),
+        deduplicate: rules::deduplicates(&destination, pulled, &node.config),
+        waits: found.waits,
+        queue: target.queue,
+        transaction_id: found.unique_key.map(str::to_string),
+    };
+    rules::check_stored_bytes(messages.records())?;
+    Ok(messages)
+}
+
+/// What all messages of a send share.
+fn common(node: &Node, send: &Send<'_>, request: &Request) -> NewRecord<'static> {
+    NewRecord {
+        topic: "",
+        queue_id: 0,
+        flag: 0,
+        sys_flag: send.sys_flag,
+        born_ms: send.born_ms,
+        born_host: request.client_address,
+        store_ms: node.now_ms(),
+        store_host: node.address(),
+        reconsume_times: send.reconsume_times,
+        prepared_transaction_offset: 0,
+        body: &[],
+        properties: &[],
+    }
+}
+
+fn answer(
+    node: &Node,
+    _: &Request,
+    write: &Write,
+    outcome: WriteOutcome,
+) -> Result<Reply, Refusal> {
+    let Change::Messages(messages) = &write.change else {
+        unreachable!("a send is made of messages");
+    };
+    match outcome {
+        WriteOutcome::Stored {
+            queue,
+            queue_offset,
+            position,
+            duplicate: _,
+        } => {
+            // A retry that is recognised may have asked for another queue than the send that landed; a delayed message's
+            // place in its level is none of the client's business.
+            let queue = match names::is_waiting_topic(&messages.topic) {
+                true => messages.queue,
+                false => queue,
+            };
+            let reply = Reply::new(response::SUCCESS)
+                .with("msgId", message_ids(node, messages, position))
+                .with("queueId", queue)
+                .with("queueOffset", queue_offset);
+            let reply = match recall_handle(node, messages, queue_offset) {
+                Some(handle) => reply.with("recallHandle", handle.encode()),
+                None => reply,
+            };
+            Ok(with_region(match &messages.transaction_id {
+                Some(id) => reply.with("transactionId", id),
+                None => reply,
+            }))
+        }
+        WriteOutcome::NoSuchTopic => {
+            let remark = format!("topic[{}] not exist, apply first please!", messages.topic);
+            Err((response::TOPIC_NOT_EXIST, remark).into())
+        }
+        WriteOutcome::NoSuchQueue => {
+            let remark = format!(
+                "request queueId[{}] is illegal: topic {} has fewer queues now",
+                messages.queue, messages.topic
+            );
+            Err((response::INVALID_PARAMETER, remark).into())
+        }
+        other => unreachable!("a send had the outcome of something else: {other:?}"),
+    }
+}
+
+/// Of a timer message that was stored at `offset`.
+fn recall_handle(node: &Node, messages: &Messages, offset: i64) -> Option<RecallHandle> {
+    let timer = messages
+        .each
+        .first()
+        .filter(|_| messages.topic == names::TIMER_TOPIC)?;
+    let properties = Properties(&timer.properties);
+    Some(RecallHandle {
+        topic: properties.value(property::REAL_TOPIC)?.to_string(),
+        broker_name: node.config.broker_name.clone(),
+        due_ms: properties.number(property::TIMER_OUT_MS)?,
+        unique_key: properties.value(property::UNIQ_KEY)?.to_string(),
+        offset,
+    })
+}
+
+/// The ids of stored messages, by the places of their records.
+fn message_ids(node: &Node, messages: &Messages, first: u64) -> String {
+    let host = node.address();
+    let mut ids = offset_message_id(host, first);
+    if messages.each.len() > 1 {
+        let mut at = first;
+        for record in messages.records().take(messages.each.len() - 1) {
+            at += (record.encoded_len() + RECORD_PREFIX_BYTES) as u64;
+            ids.push(',');
+            ids.push_str(&offset_message_id(host, at));
+        }
+    }
+    ids
+}

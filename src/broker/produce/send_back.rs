@@ -1,0 +1,176 @@
+//! Consumers that give a message back: the retry topic, and the dead-letter topic after too many tries.
+
+use bytes::Bytes;
+use quorumlog_raft::Weight;
+
+use super::send::{ensure_dlq, ensure_waiting_topic};
+use super::send_rules::{self as rules, Destination, Hold};
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::{Audience, Prepared, Route};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::Request;
+use crate::cluster::write::{Change, Messages, Write};
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::protocol::message::{Properties, Record, offset_message_id, property, push_property};
+use crate::protocol::names;
+use crate::protocol::permission::PERM_READ_WRITE;
+use crate::protocol::request::SendBack;
+use crate::store::{Command, GroupConfig, TopicConfig, WriteOutcome};
+
+pub const ROUTES: &[Route<Node>] = &[Route::read_then_write(
+    code::CONSUMER_SEND_MSG_BACK,
+    "CONSUMER_SEND_MSG_BACK",
+    Weight::Messages,
+    Audience::Client,
+    |node, request| Box::pin(prepare(node, request)),
+    answer,
+)];
+
+/// The level of a first retry when the client leaves it to the broker; each further one is a level higher.
+const FIRST_RETRY_LEVEL: i32 = 3;
+
+/// What becomes of a message that is given back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RetryDecision {
+    Retry { level: u32 },
+    DeadLetter,
+}
+
+/// Decides by the tries so far and what the client asks for. `>=`, as RocketMQ here.
+fn decide(tried: i32, max: i32, asked_level: i32, levels: usize) -> RetryDecision {
+    if tried >= max || asked_level < 0 {
+        return RetryDecision::DeadLetter;
+    }
+    let level = match asked_level {
+        0 => FIRST_RETRY_LEVEL.saturating_add(tried.max(0)),
+        asked => asked,
+    };
+    RetryDecision::Retry {
+        level: (level as u32).min(levels as u32),
+    }
+}
+
+async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    let header = &request.frame.header;
+    let back =
+        SendBack::read(&header.ext).map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
+    let group = node.group_or_new(back.group)?;
+    if group.retry_queues == 0 {
+        // A group without retries: the message counts as consumed.
+        return Ok(Reply::new(response::SUCCESS).into());
+    }
+    let message = look_up(node, back.offset).await?;
+    let record =
+        Record::parse(&message).map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
+    let max = rules::tries_max(back.max_reconsume_times, header.version, &group);
+    let levels = node.config.delay_levels.len();
+    let decision = decide(record.reconsume_times(), max, back.delay_level, levels);
+    let mut ensure = Vec::new();
+    let (topic, queue, level) = destination_of(node, &group, decision, &mut ensure);
+    let destination = Destination {
+        topic: &topic,
+        queue,
+        hold: level.map(Hold::Level),
+    };
+    let origin_id = offset_message_id(node.address(), back.offset as u64);
+    let properties = given_back_properties(&record, &origin_id, &destination);
+    rules::check_properties(&properties)?;
+    let (stored_topic, queue_id) = destination.stored_at();
+    let mut messages =
+        Messages::copy_of(&message, stored_topic, queue_id, properties, node.now_ms());
+    messages.common.reconsume_times = record.reconsume_times().saturating_add(1);
+    messages.common.prepared_transaction_offset = 0;
+    ensure_waiting_topic(node, &messages, &mut ensure);
+    Ok(Prepared::Write(Write {
+        first: ensure,
+        ..Change::Messages(messages).into()
+    }))
+}
+
+async fn look_up(node: &Node, offset: i64) -> Result<Bytes, Refusal> {
+    let host = node.address();
+    let read = node.blocking(move |store| {
+        let position = u64::try_from(offset).ok()?;
+        store.message_at(position, host).transpose()
+    });
+    let why = match read.await? {
+        Some(Ok(message)) => return Ok(message),
+        None => format!("look message by offset failed, {offset}"),
+        Some(Err(error)) => format!("look message by offset failed, {offset}: {error}"),
+    };
+    Err((response::SYSTEM_ERROR, why).into())
+}
+
+fn destination_of(
+    node: &Node,
+    group: &GroupConfig,
+    decision: RetryDecision,
+    ensure: &mut Vec<Command>,
+) -> (String, i32, Option<u32>) {
+    if node.store.group(&group.name).is_none() {
+        ensure.push(Command::EnsureGroup(group.clone()));
+    }
+    match decision {
+        RetryDecision::DeadLetter => (ensure_dlq(node, group, ensure), 0, None),
+        RetryDecision::Retry { level } => {
+            let retry = names::retry_topic(&group.name);
+            let topic = node.store.topic(&retry).unwrap_or_else(|| {
+                let topic = TopicConfig::plain(&retry, group.retry_queues, PERM_READ_WRITE);
+                ensure.push(Command::EnsureTopic(topic.clone()));
+                topic
+            });
+            let queue = node.next_queue(topic.write_queues);
+            (retry, queue, (level > 0).then_some(level))
+        }
+    }
+}
+
+fn answer(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Result<Reply, Refusal> {
+    match outcome {
+        WriteOutcome::Stored { .. } => Ok(Reply::new(response::SUCCESS)),
+        _ => {
+            let remark = "the retry topic was deleted meanwhile".to_string();
+            Err((response::SYSTEM_ERROR, remark).into())
+        }
+    }
+}
+
+/// The properties of a message that is given back: its own, where it came from, and where it goes.
+fn given_back_properties(
+    record: &Record<'_>,
+    origin_id: &str,
+    destination: &Destination<'_>,
+) -> Vec<u8> {
+    let old: Properties<'_> = record.properties();
+    let mut out = Vec::with_capacity(512);
+    for (name, value) in old.iter() {
+        if !matches!(
+            name,
+            property::DELAY
+                | property::REAL_TOPIC
+                | property::REAL_QID
+                | property::WAIT
+                | property::RETRY_TOPIC
+                | property::ORIGIN_MESSAGE_ID
+                | property::DLQ_ORIGIN_TOPIC
+                | property::DLQ_ORIGIN_MESSAGE_ID
+        ) {
+            push_property(&mut out, name, value);
+        }
+    }
+    let origin_topic = old.value(property::RETRY_TOPIC).unwrap_or(record.topic());
+    let origin_id = old.value(property::ORIGIN_MESSAGE_ID).unwrap_or(origin_id);
+    push_property(&mut out, property::RETRY_TOPIC, origin_topic);
+    push_property(&mut out, property::ORIGIN_MESSAGE_ID, origin_id);
+    push_property(&mut out, property::WAIT, "false");
+    if names::is_dlq_topic(destination.topic) {
+        push_property(&mut out, property::DLQ_ORIGIN_TOPIC, origin_topic);
+        push_property(&mut out, property::DLQ_ORIGIN_MESSAGE_ID, origin_id);
+    }
+    rules::push_hold(&mut out, destination);
+    out
+}
+
+#[cfg(test)]
+mod tests;

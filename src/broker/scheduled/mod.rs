@@ -1,0 +1,7 @@
+//! Background work on the leader: delayed, timer and transactional messages, and retention.
+
+pub(super) mod delay;
+pub(super) mod delivery;
+pub(super) mod retention;
+pub(super) mod timers;
+pub(super) mod transactions;

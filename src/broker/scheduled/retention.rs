@@ -1,0 +1,250 @@
+//! Retention: the leader decides how much of the log is to go, and says so in an entry, so that every replica forgets the same
+//! messages. What that entry does is the store's; files are removed by each node.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use chrono::{Local, TimeZone, Timelike};
+use quorumlog_raft::{Position, Weight};
+use tokio::time::{Instant, sleep};
+
+use super::delivery::{self, PIPELINE};
+use crate::broker::context::errors::unreadable;
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::{Audience, Prepared, Route};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::REPLY_WITHIN;
+use crate::config::RetentionKeys;
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::protocol::message::Record;
+use crate::store::{Command, RUNNING_STEP_MS, Store};
+
+pub const ROUTES: &[Route<Node>] = &[Route::read_then_write(
+    code::DELETE_EXPIRED_COMMITLOG,
+    "DELETE_EXPIRED_COMMITLOG",
+    Weight::State,
+    Audience::Admin,
+    |node, _| Box::pin(delete_expired(node)),
+    |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
+)];
+
+/// Segments whose waiting messages one round appends again: their copies need room before it is freed.
+const MOVED_SEGMENTS_MAX: usize = 4;
+const TOO_MUCH_WAITS: &str = "more than half of the log is messages that wait for their time, and it must shrink: \
+               no delayed ones are taken until they are due, or the disks or fileReservedBytes are larger";
+/// An entry that does nothing but tell the time.
+const NO_TRIM: Command = Command::Trim {
+    position: 0,
+    mins: Vec::new(),
+};
+
+/// The position up to which segments must go whatever their age, or 0. `ends`: of the sealed segments; `end`: of the log.
+fn forced(keys: &RetentionKeys, disk_percent: u8, ends: &[Position], end: Position) -> Position {
+    let by_size = keys
+        .bytes
+        .map_or(0, |kept| ends.partition_point(|at| end - at >= kept));
+    // A hundredth at a time: then the disks are looked at again.
+    let by_disk = match keys.forces && disk_percent > keys.forced_percent {
+        true => ends.len().div_ceil(100),
+        false => 0,
+    };
+    ends[..by_size.max(by_disk)].last().copied().unwrap_or(0)
+}
+
+/// Whether expired messages are deleted now.
+fn deletes_expired(keys: &RetentionKeys, disk_percent: u8, hour: u32) -> bool {
+    keys.delete_hours.contains(&hour) || disk_percent > keys.expired_percent
+}
+
+/// Whether one more message may wait for its time. Such messages alone could fill the disks, and so stop all others.
+pub(crate) fn check_room_to_wait(node: &Node) -> Result<(), Refusal> {
+    match node.too_much_waits.load(Ordering::Relaxed) {
+        true => Err(Refusal::Busy(TOO_MUCH_WAITS.into())),
+        false => Ok(()),
+    }
+}
+
+/// Runs until the process ends.
+pub(crate) async fn run(node: Arc<Node>) {
+    let mut said = None;
+    loop {
+        sleep(node.config.retention.interval).await;
+        // Until what the last round gave up is purged, the disks would ask for more than is needed.
+        let reader = node.cluster.group.reader();
+        let is_purged = reader
+            .segment_at(reader.first_position())
+            .is_some_and(|(_, end)| end > node.store.trimmed());
+        if !node.cluster.takes(Weight::State) {
+            node.too_much_waits.store(false, Ordering::Relaxed);
+            continue;
+        }
+        let percent = if is_purged {
+            node.cluster.group.disk_percent()
+        } else {
+            0
+        };
+        let why = round(&node, percent).await.err().map(|why| why.to_string());
+        if let Some(why) = why.as_ref().filter(|_| why != said) {
+            tracing::warn!("old messages cannot be deleted now: {why}");
+        }
+        said = why;
+    }
+}
+
+async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
+    let keys = &node.live().retention;
+    if node.cluster.group.reader().first_position() > node.store.trimmed()
+        && let Some(command) = node
+            .blocking(Store::trim_purged)
+            .await?
+            .map_err(unreadable)?
+    {
+        node.cluster
+            .write(&command, Instant::now() + REPLY_WITHIN)
+            .await?;
+    }
+    let (ends, end) = node.store.segment_ends();
+    let Some(&oldest) = ends.first() else {
+        node.too_much_waits.store(false, Ordering::Relaxed);
+        return Ok(());
+    };
+    let forced = forced(keys, disk_percent, &ends, end);
+    let now = Local.timestamp_millis_opt(node.wall_ms()).earliest();
+    let expired = deletes_expired(keys, disk_percent, now.map_or(0, |now| now.hour()));
+    let moved = match forced {
+        0 => Ok(()),
+        _ => {
+            move_waiting(
+                node,
+                forced.min(ends[ends.len().min(MOVED_SEGMENTS_MAX) - 1]),
+                end - node.store.trimmed(),
+            )
+            .await
+        }
+    };
+    node.too_much_waits.store(
+        matches!(&moved, Err(Refusal::Busy(why)) if why == TOO_MUCH_WAITS),
+        Ordering::Relaxed,
+    );
+    let command = match trim(node, forced, expired).await? {
+        Some(command) => command,
+        // Messages grow older only by entries.
+        None if node.now_ms() - node.store.now_ms() > RUNNING_STEP_MS / 3 => NO_TRIM,
+        None => return moved,
+    };
+    node.cluster
+        .write(&command, Instant::now() + REPLY_WITHIN)
+        .await?;
+    let position = node.store.trimmed();
+    if position >= oldest && keys.forces && disk_percent > keys.forced_percent {
+        tracing::warn!(
+            position,
+            disk_percent,
+            "the oldest messages are deleted, expired or not (diskSpaceCleanForciblyRatio)"
+        );
+    } else if position >= oldest {
+        tracing::info!(position, "old messages are deleted");
+    }
+    Ok(())
+}
+
+/// The command that forgets what lies before `forced` and, if asked, what has expired.
+async fn trim(node: &Node, forced: Position, expired: bool) -> Result<Option<Command>, Refusal> {
+    if forced == 0 && !expired {
+        return Ok(None);
+    }
+    let (age_ms, now_ms) = (
+        i64::from(node.live().retention.hours) * 3_600_000,
+        node.now_ms(),
+    );
+    let command = node.blocking(move |store| match expired {
+        true => store.trim_up_to(forced.max(store.older_than(age_ms, now_ms)?)),
+        false => store.trim_up_to(forced),
+    });
+    command.await?.map_err(unreadable)
+}
+
+async fn delete_expired(node: &Node) -> Result<Prepared, Refusal> {
+    Ok(trim(node, 0, true).await?.unwrap_or(NO_TRIM).into())
+}
+
+/// Appends the messages that wait before a position again, at the ends of their queues: they keep its segments from going.
+async fn move_waiting(node: &Node, before: Position, log_bytes: u64) -> Result<(), Refusal> {
+    loop {
+        let (mut moves, mut waiting_bytes, host) = (Vec::new(), 0, node.address());
+        for waiting in node.store.waiting_queues(PIPELINE.messages_max) {
+            let count = waiting.count;
+            let read = node.blocking(move |store| {
+                store.messages_at_offsets(
+                    waiting.topic,
+                    waiting.queue,
+                    &waiting.offsets,
+                    PIPELINE.bytes_max,
+                    host,
+                )
+            });
+            let messages = read.await?.map_err(unreadable)?;
+            let bytes: usize = messages.iter().map(|message| message.len()).sum();
+            waiting_bytes += count * (bytes / messages.len().max(1)) as u64;
+            let old = messages
+                .iter()
+                .filter(|message| (Record::stored(message).physical_offset() as u64) < before);
+            moves.extend(old.map(delivery::to_end_of_queue));
+        }
+        if moves.is_empty() {
+            return Ok(());
+        }
+        // Else they would be written again and again, and free nothing.
+        if waiting_bytes > log_bytes / 2 {
+            return Err(Refusal::Busy(TOO_MUCH_WAITS.into()));
+        }
+        delivery::deliver(node, moves).await?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+
+    fn keys(text: &str) -> RetentionKeys {
+        Config::parse(text, "test").unwrap().retention
+    }
+
+    #[test]
+    fn what_goes_whatever_its_age() {
+        let ends: Vec<Position> = (1..=200).map(|number| number << 20).collect();
+        for (text, disk_percent, expected) in [
+            ("", 85, 0),
+            ("", 86, 2),
+            ("cleanFileForciblyEnable=false", 100, 0),
+            ("fileReservedBytes=10485760", 0, 190),
+            ("fileReservedBytes=10485762", 0, 189),
+            ("fileReservedBytes=1073741824", 86, 2),
+        ] {
+            assert_eq!(
+                forced(&keys(text), disk_percent, &ends, (200 << 20) + 1),
+                expected << 20,
+                "{text} at {disk_percent}"
+            );
+        }
+    }
+
+    #[test]
+    fn when_expired_messages_go() {
+        for (text, disk_percent, hour, expected) in [
+            ("", 75, 3, false),
+            ("", 0, 4, true),
+            ("", 76, 3, true),
+            ("deleteWhen=01;16", 0, 16, true),
+            ("deleteWhen=01;16", 0, 4, false),
+        ] {
+            assert_eq!(
+                deletes_expired(&keys(text), disk_percent, hour),
+                expected,
+                "{text} at {disk_percent}, {hour}"
+            );
+        }
+    }
+}

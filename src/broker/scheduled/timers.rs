@@ -1,0 +1,172 @@
+//! Timer messages: the leader delivers each when its time has passed, unless its sender has recalled it.
+
+use std::sync::Arc;
+
+use quorumlog_raft::Weight;
+use tokio::time::sleep;
+
+use super::delivery::{self, LOOK_EVERY, PAUSE, PIPELINE};
+use crate::broker::context::errors::{quoted, unreadable};
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::{Audience, Prepared, Route};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::Request;
+use crate::cluster::write::Write;
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::protocol::message::{Record, property};
+use crate::protocol::names::REGION;
+use crate::protocol::names::TIMER_TOPIC;
+use crate::protocol::recall::RecallHandle;
+use crate::store::{Command, CommandOutcome, KeyKind, KeyQuery, Waiting, WriteOutcome};
+
+pub const ROUTES: &[Route<Node>] = &[Route::read_then_write(
+    code::RECALL_MESSAGE,
+    "RECALL_MESSAGE",
+    Weight::State,
+    Audience::Client,
+    |node, request| Box::pin(recall(node, request)),
+    recalled,
+)
+.refusing(|_, _, refusal| Some(refusal.of_write().with(property::MSG_REGION, REGION)))];
+
+/// More than two leaders' estimates of the state's clock differ by.
+const CLOCKS_APART_MS: i64 = 3_000;
+
+/// Runs until the process ends.
+pub(crate) async fn run(node: Arc<Node>) {
+    loop {
+        match deliver_due(&node).await {
+            Ok(true) => {}
+            Ok(false) => sleep(LOOK_EVERY).await,
+            Err(why) => {
+                tracing::warn!(%why, "cannot deliver timer messages, retrying");
+                sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+/// `true`: more may be due.
+async fn deliver_due(node: &Node) -> Result<bool, Refusal> {
+    if node.store.waiting_timers() == 0 {
+        return Ok(false);
+    }
+    // A follower looks, too: when it comes to lead, it need not pass over all that was delivered since its start.
+    let leads = node.cluster.takes(Weight::Messages);
+    let (now_ms, limit) = (node.now_ms(), if leads { PIPELINE.messages_max } else { 1 });
+    let due = node.blocking(move |store| store.due_timers(now_ms, limit));
+    let due = due.await?.map_err(unreadable)?;
+    if !leads || due.is_empty() {
+        return Ok(false);
+    }
+    let count = due.len();
+    let messages = delivery::read(node, TIMER_TOPIC, due).await?;
+    let deliveries = messages
+        .iter()
+        .map(|message| delivery::when_due(node, message));
+    delivery::deliver(node, deliveries.collect()).await?;
+    Ok(count == limit || messages.len() < count)
+}
+
+fn failed(code: i32, why: &str) -> Refusal {
+    (code, format!("recall failed, {why}")).into()
+}
+
+fn too_late() -> Refusal {
+    failed(
+        response::ILLEGAL_OPERATION,
+        "the message was delivered or recalled already",
+    )
+}
+
+fn overtaken() -> Refusal {
+    Refusal::Busy("the message has just been delivered, recalled or moved: ask again".to_string())
+}
+
+fn handle_of(request: &Request) -> Result<RecallHandle, Refusal> {
+    let handle = RecallHandle::decode(request.frame.header.ext.required("recallHandle")?);
+    handle.ok_or_else(|| failed(response::ILLEGAL_OPERATION, "recallHandle is invalid"))
+}
+
+async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    if !node.live().timers.recall {
+        let why = "operation is forbidden: set recallMessageEnable=true on all nodes";
+        return Err(failed(response::NO_PERMISSION, why));
+    }
+    let topic = request.frame.header.ext.required("topic")?;
+    if node.store.topic(topic).is_none() {
+        let why = format!("the topic[{}] not exist", quoted(topic));
+        return Err(failed(response::TOPIC_NOT_EXIST, &why));
+    }
+    let handle = handle_of(request)?;
+    let waited = node.store.is_waiting(Waiting::Timer(handle.offset));
+    let offset = match waited {
+        true => handle.offset,
+        false => moved_to(node, &handle).await?.unwrap_or(handle.offset),
+    };
+    let found = delivery::read(node, TIMER_TOPIC, vec![offset]).await?;
+    let was_waiting = waited || offset != handle.offset;
+    // Retention may have moved it since, and forgotten the old place.
+    if was_waiting && found.is_empty() {
+        return Err(overtaken());
+    }
+    let record = found
+        .first()
+        .map(|message| Record::stored(message))
+        .filter(|record| {
+            (record.real_topic(), &*handle.topic) == (topic, topic)
+                && handle.broker_name == node.config.broker_name
+                && record.properties().hot().unique_key == Some(&handle.unique_key)
+        });
+    let Some(record) = record else {
+        let why = "recallHandle names no timer message of this topic and broker";
+        return Err(failed(response::ILLEGAL_OPERATION, why));
+    };
+    if was_waiting {
+        return Ok(Command::Recall(offset).into());
+    }
+    // What waits no more well before its time was recalled.
+    let due_ms: Option<i64> = record.properties().number(property::TIMER_OUT_MS);
+    match due_ms > Some(node.now_ms() + CLOCKS_APART_MS) {
+        true => Ok(success(&handle).into()),
+        false => Err(too_late()),
+    }
+}
+
+/// The offset at which the message waits now, if retention has moved it.
+async fn moved_to(node: &Node, handle: &RecallHandle) -> Result<Option<i64>, Refusal> {
+    let query = KeyQuery {
+        topic: Some(handle.topic.clone()),
+        kind: KeyKind::Key,
+        key: handle.unique_key.clone(),
+        stored_ms: 0..=i64::MAX,
+        limits: PIPELINE,
+    };
+    let host = node.address();
+    let found = node.blocking(move |store| store.messages_by_key(&query, host));
+    let found = found.await?.map_err(unreadable)?;
+    let mut records = found.iter().map(|message| Record::stored(message));
+    let moved = records.find(|record| {
+        record.topic() == TIMER_TOPIC && delivery::first_offset(record) == handle.offset
+    });
+    Ok(moved.map(|record| record.queue_offset()))
+}
+
+fn recalled(
+    _: &Node,
+    request: &Request,
+    _: &Write,
+    outcome: WriteOutcome,
+) -> Result<Reply, Refusal> {
+    if outcome != WriteOutcome::Command(CommandOutcome::Done) {
+        return Err(overtaken());
+    }
+    Ok(success(&handle_of(request)?))
+}
+
+fn success(handle: &RecallHandle) -> Reply {
+    Reply::new(response::SUCCESS)
+        .with("msgId", &handle.unique_key)
+        .with(property::MSG_REGION, REGION)
+}

@@ -1,0 +1,348 @@
+//! Transactions: their end, and asking producers about those that stay open. Half messages are stored by `send`.
+//!
+//! The first outcome that is applied counts. Any node asks the producers that are connected to it; each check goes through the
+//! log first, so that one node makes it and the next leader counts on.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorumlog_raft::Weight;
+use tokio::time::{Instant, sleep};
+
+use super::delivery::{self, Delivery, PIPELINE};
+use crate::broker::context::node::Node;
+use crate::cluster::client::Client;
+use crate::cluster::endpoint::{Audience, Prepared, Route};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::{REPLY_WITHIN, Request};
+use crate::cluster::stats::metrics::Event;
+use crate::cluster::write::Write;
+use crate::config::TransactionKeys;
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::protocol::header::SentExt;
+use crate::protocol::message::{
+    Record, SYS_FLAG_COMMIT, SYS_FLAG_ROLLBACK, offset_message_id, property, push_property,
+};
+use crate::protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_HALF_TOPIC};
+use crate::store::{Command, CommandOutcome, Half, WriteOutcome};
+
+pub const ROUTES: &[Route<Node>] = &[Route::read_then_write(
+    code::END_TRANSACTION,
+    "END_TRANSACTION",
+    Weight::Messages,
+    Audience::Client,
+    |node, request| Box::pin(end(node, request)),
+    ended,
+)];
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// A follower leaves a check to the leader for so long.
+const FOLLOWER_WAITS_MS: i64 = 1_000;
+/// A transaction is given up when no producer of its group could be asked for so long: RocketMQ's 72 hours of retention.
+const UNASKED_MAX_MS: i64 = 72 * 3_600_000;
+const PRODUCERS_BACK_WITHIN: Duration = Duration::from_secs(600);
+const IMMUNITY_MAX: Duration = Duration::from_millis(UNASKED_MAX_MS as u64);
+
+/// What is counted when the end of a transaction has been written.
+struct Ending {
+    event: Event,
+    topic: String,
+    begun_ms: i64,
+}
+
+async fn end(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    let ext = &request.frame.header.ext;
+    let commits = match ext.required_i32("commitOrRollback")? {
+        0 => return Ok(Reply::new(response::SUCCESS).into()),
+        SYS_FLAG_COMMIT => true,
+        SYS_FLAG_ROLLBACK => false,
+        other => {
+            let remark = format!(
+                "commitOrRollback is 0 (unknown), 8 (commit) or 12 (rollback), not {other}"
+            );
+            return Err((response::SYSTEM_ERROR, remark).into());
+        }
+    };
+    let message = half_message(node, request).await?;
+    let record = Record::stored(&message);
+    let half = node
+        .store
+        .half(record.queue_offset())
+        .ok_or_else(has_ended)?;
+    let ending = |event, write| {
+        let ending = Ending {
+            event,
+            topic: record.real_topic().to_string(),
+            begun_ms: record.store_ms(),
+        };
+        Ok(Prepared::Write(Write {
+            until_done: Some(Box::new(ending)),
+            ..write
+        }))
+    };
+    if !commits {
+        return ending(
+            Event::Rollback,
+            Command::RollBack(record.queue_offset()).into(),
+        );
+    }
+    let mut delivery = Delivery::of(&record);
+    delivery.sys_flag |= SYS_FLAG_COMMIT;
+    delivery.prepared_transaction_offset = record.physical_offset();
+    push_checks(&mut delivery.properties, half.checks);
+    ending(Event::Commit, delivery.write(node, &message))
+}
+
+/// The half message that all fields of the request agree on.
+async fn half_message(node: &Node, request: &Request) -> Result<Bytes, Refusal> {
+    let ext = &request.frame.header.ext;
+    let group = ext.required("producerGroup")?;
+    let offset = ext.required_i64("tranStateTableOffset")?;
+    let position = ext.required_i64("commitLogOffset")?;
+    let wrong = |field: &str| {
+        let remark = format!("Find prepared transaction message failed: {field} is wrong");
+        Refusal::from((response::SYSTEM_ERROR, remark))
+    };
+    let mut found = delivery::read(node, TRANSACTION_HALF_TOPIC, vec![offset]).await?;
+    let message = found.pop().ok_or_else(|| wrong("tranStateTableOffset"))?;
+    let record = Record::stored(&message);
+    if record.physical_offset() != position {
+        return Err(wrong("commitLogOffset or tranStateTableOffset"));
+    }
+    if record.properties().value(property::PGROUP) != Some(group) {
+        return Err(wrong("producerGroup"));
+    }
+    Ok(message)
+}
+
+fn ended(node: &Node, _: &Request, write: &Write, outcome: WriteOutcome) -> Result<Reply, Refusal> {
+    match outcome {
+        WriteOutcome::Stored { .. } | WriteOutcome::Command(CommandOutcome::Done) => {
+            let ending = write
+                .until_done
+                .as_ref()
+                .and_then(|kept| kept.downcast_ref::<Ending>());
+            if let Some((metrics, ending)) = node.cluster.figures.metrics.get().zip(ending) {
+                metrics.count(
+                    ending.event,
+                    &ending.topic,
+                    "",
+                    node.now_ms() - ending.begun_ms,
+                );
+            }
+            Ok(Reply::new(response::SUCCESS))
+        }
+        WriteOutcome::NoSuchTopic | WriteOutcome::NoSuchQueue => Err(Refusal::Busy(
+            "its topic has just changed: the transaction stays open".to_string(),
+        )),
+        _ => Err(has_ended()),
+    }
+}
+
+fn has_ended() -> Refusal {
+    let remark = "the transaction has ended already: its first outcome counts";
+    (response::ILLEGAL_OPERATION, remark.to_string()).into()
+}
+
+fn push_checks(properties: &mut Vec<u8>, checks: u32) {
+    if checks > 0 {
+        push_property(
+            properties,
+            property::TRANSACTION_CHECK_TIMES,
+            &checks.to_string(),
+        );
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Wait,
+    Check,
+    CheckOrGiveUp,
+    GiveUp,
+}
+
+/// What is to be done about an open transaction. Only checks that a producer was sent count.
+fn next_step(half: &Half, keys: &TransactionKeys, now_ms: i64) -> Step {
+    let wait = match (half.checks, half.immunity_s) {
+        (0, Some(seconds)) => Duration::from_secs(seconds.into()).min(IMMUNITY_MAX),
+        (0, None) => keys.timeout,
+        _ => keys.check_interval,
+    };
+    match now_ms - half.since_ms - wait.as_millis() as i64 {
+        ..=0 => Step::Wait,
+        _ if half.checks >= keys.checks_max => Step::GiveUp,
+        late_ms if late_ms > UNASKED_MAX_MS => Step::CheckOrGiveUp,
+        _ => Step::Check,
+    }
+}
+
+/// Runs until the process ends.
+pub(crate) async fn run(node: Arc<Node>) {
+    node.cluster.clock.becomes_known().await;
+    loop {
+        sleep(LOOK_EVERY).await;
+        let mut halves = node.store.halves(0, PIPELINE.messages_max);
+        while let Some(&(last, _)) = halves.last().filter(|_| !node.cluster.has_lost_majority()) {
+            if let Err(why) = attend(&node, &halves).await {
+                tracing::warn!(%why, "cannot check open transactions, retrying");
+                break;
+            }
+            tokio::task::yield_now().await;
+            halves = node.store.halves(last + 1, PIPELINE.messages_max);
+        }
+    }
+}
+
+async fn attend(node: &Node, halves: &[(i64, Half)]) -> Result<(), Refusal> {
+    let leads = node.cluster.takes(Weight::Messages);
+    let now_ms = node.now_ms() - if leads { 0 } else { FOLLOWER_WAITS_MS };
+    let (mut to_check, mut to_give_up) = (Vec::new(), Vec::new());
+    for (offset, half) in halves {
+        match next_step(half, &node.live().transactions, now_ms) {
+            Step::Check | Step::CheckOrGiveUp if producer_for(node, *offset, half).is_some() => {
+                to_check.push((*offset, half.checks))
+            }
+            // After a long outage producers must have had the time to come back.
+            Step::CheckOrGiveUp
+                if leads && !node.cluster.group.changed_within(PRODUCERS_BACK_WITHIN) =>
+            {
+                to_give_up.push(*offset)
+            }
+            Step::GiveUp if leads => to_give_up.push(*offset),
+            _ => {}
+        }
+    }
+    if !to_give_up.is_empty() {
+        give_up(node, to_give_up).await?;
+    }
+    if !to_check.is_empty() {
+        check(node, to_check).await?;
+    }
+    Ok(())
+}
+
+/// Each check goes to another member of the group.
+fn producer_for(node: &Node, offset: i64, half: &Half) -> Option<Arc<Client>> {
+    let mut producers = node.clients.producers(&half.group);
+    producers.retain(|producer| !producer.is_backlogged());
+    let turn = (offset as usize + half.checks as usize).checked_rem(producers.len())?;
+    Some(producers.swap_remove(turn))
+}
+
+async fn give_up(node: &Node, offsets: Vec<i64>) -> Result<(), Refusal> {
+    let messages = delivery::read(node, TRANSACTION_HALF_TOPIC, offsets).await?;
+    let deliveries = messages.iter().filter_map(|message| {
+        let record = Record::stored(message);
+        let Half { group, checks, .. } = node.store.half(record.queue_offset())?;
+        let id = record.properties().hot().unique_key;
+        tracing::warn!(
+            group,
+            id,
+            checks,
+            "a transaction without an outcome is moved to {TRANSACTION_GIVEN_UP_TOPIC}"
+        );
+        let mut delivery = Delivery::of(&record);
+        push_checks(&mut delivery.properties, checks);
+        delivery.keep_in(TRANSACTION_GIVEN_UP_TOPIC);
+        Some(delivery.write(node, message))
+    });
+    delivery::deliver(node, deliveries.collect()).await
+}
+
+/// `halves`: queue offsets, and the checks that each has had.
+async fn check(node: &Node, mut halves: Vec<(i64, u32)>) -> Result<(), Refusal> {
+    let offsets = halves.iter().map(|(offset, _)| *offset).collect();
+    let messages = delivery::read(node, TRANSACTION_HALF_TOPIC, offsets).await?;
+    halves.truncate(messages.len());
+    let command = Command::CheckHalves {
+        node: node.id(),
+        halves: halves.clone(),
+    };
+    let applied = node
+        .cluster
+        .write(&command, Instant::now() + REPLY_WITHIN)
+        .await?;
+    node.cluster.group.wait_applied(applied, REPLY_WITHIN).await;
+    // All at once: the first checks make their producer look as if it did not read.
+    let mut asking = Vec::new();
+    for (message, (offset, checks)) in messages.iter().zip(halves) {
+        if let Some(half) = node.store.half(offset)
+            && (half.checks, half.checked_by) == (checks + 1, node.id())
+            && let Some(producer) = producer_for(node, offset, &half)
+        {
+            asking.push((producer, message, half.checks));
+        }
+    }
+    for (producer, message, checks) in asking {
+        ask(node, &producer, &Record::stored(message), checks);
+    }
+    Ok(())
+}
+
+/// The producer answers with an END_TRANSACTION of its own.
+fn ask(node: &Node, producer: &Client, record: &Record<'_>, checks: u32) {
+    let (offset, position) = (record.queue_offset(), record.physical_offset());
+    let id = record.properties().hot().unique_key.unwrap_or_default();
+    let mut ext = SentExt::new();
+    ext.push("topic", TRANSACTION_HALF_TOPIC);
+    ext.push("bname", &node.config.broker_name);
+    ext.push("tranStateTableOffset", offset);
+    ext.push("commitLogOffset", position);
+    ext.push("msgId", id);
+    ext.push("transactionId", id);
+    ext.push(
+        "offsetMsgId",
+        offset_message_id(node.address(), position as u64),
+    );
+    let mut properties = record.properties().0.to_vec();
+    push_checks(&mut properties, checks);
+    producer.notify(
+        code::CHECK_TRANSACTION_STATE,
+        &ext,
+        &record.in_real_topic(offset, &properties),
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transaction_is_checked_and_given_up_as_the_table_says() {
+        let keys = crate::config::Config::parse("", "test")
+            .unwrap()
+            .transactions;
+        let table = [
+            // checks so far, its own immunity, ms since it was stored or checked
+            (0, None, 6_000, Step::Wait),
+            (0, None, 6_001, Step::Check),
+            (0, Some(60), 60_000, Step::Wait),
+            (0, Some(1), 1_001, Step::Check),
+            (1, Some(1), 30_000, Step::Wait),
+            (14, None, 30_001, Step::Check),
+            // The last check has its time for an answer, too.
+            (15, None, 30_000, Step::Wait),
+            (15, None, 30_001, Step::GiveUp),
+            (0, None, UNASKED_MAX_MS, Step::Check),
+            (0, None, UNASKED_MAX_MS + 6_001, Step::CheckOrGiveUp),
+            (0, Some(u32::MAX), UNASKED_MAX_MS + 1, Step::Check),
+        ];
+        for (checks, immunity_s, now_ms, step) in table {
+            let half = Half {
+                group: "g".into(),
+                since_ms: 0,
+                immunity_s,
+                checks,
+                checked_by: 0,
+            };
+            assert_eq!(
+                next_step(&half, &keys, now_ms),
+                step,
+                "{half:?} at {now_ms}"
+            );
+        }
+    }
+}

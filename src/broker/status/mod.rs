@@ -1,0 +1,6 @@
+//! Health reports and runtime information.
+
+pub mod health;
+pub mod report;
+pub(super) mod runtime_info;
+pub(super) mod runtime_keys;

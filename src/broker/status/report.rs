@@ -1,0 +1,186 @@
+//! Makes this node's report, and gathers those of the others. They travel as runtime info (28) with the field `report`.
+
+use std::collections::BTreeSet;
+
+use bytes::BytesMut;
+use quorumlog_raft::{NodeId, NodeName, ReplicaStatus, Role};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::health::{self, GroupReport, Member, NodeReport, Replica};
+use crate::broker::context::node::Node;
+use crate::cluster::Freshness;
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::{Listener, NO_CLIENT, Request};
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::{Frame, Reply, encode_request};
+use crate::protocol::header::SentExt;
+use crate::protocol::permission::PERM_READ_WRITE;
+
+pub const FIELD: &str = "report";
+
+/// Clients for which the other nodes are asked at a time.
+static GATHERING: Semaphore = Semaphore::const_new(8);
+
+/// `of`: `node` or `group`.
+pub(crate) async fn answer(node: &Node, of: &str) -> Result<Reply, Refusal> {
+    let body = match of {
+        "node" => serde_json::to_vec(&of_node(node).await),
+        "group" => {
+            let _place = GATHERING
+                .try_acquire()
+                .map_err(|_| Refusal::Busy("too many ask for the group's report".into()))?;
+            serde_json::to_vec(&of_group(node).await)
+        }
+        _ => {
+            return Err((
+                response::INVALID_PARAMETER,
+                format!("{FIELD} is node or group"),
+            )
+                .into());
+        }
+    };
+    Ok(Reply::new(response::SUCCESS).with_body(body.expect("texts and numbers are JSON")))
+}
+
+fn name(node: NodeId) -> String {
+    NodeName(node).to_string()
+}
+
+pub async fn of_node(node: &Node) -> NodeReport {
+    let cluster = &node.cluster;
+    let status = cluster.group.status().await;
+    let metrics = cluster.figures.metrics.get();
+    if let Some(metrics) = metrics {
+        metrics.log_ends_at(status.end_position);
+    }
+    let in_sync = cluster.acks.in_sync();
+    let replica = |replica: &ReplicaStatus| {
+        let lag_bytes = replica.matched.map(|_| cluster.group.lag(replica.node));
+        let has = lag_bytes.map(|lag| status.end_position.saturating_sub(lag));
+        Replica {
+            name: name(replica.node),
+            in_sync: in_sync.contains(&replica.node),
+            lag_bytes,
+            lag_seconds: metrics
+                .zip(has)
+                .map(|(metrics, has)| metrics.longer_since(has).as_secs_f64()),
+            last_answer_ms: replica.last_answer.map(|age| age.as_millis() as u64),
+            matched: replica.matched,
+        }
+    };
+    let send_results = cluster.figures.results().into_iter();
+    NodeReport {
+        name: name(status.node),
+        version: env!("CARGO_PKG_VERSION").to_string(),
+        process: std::process::id(),
+        web: metrics.map(|metrics| metrics.address.to_string()),
+        started_ms: node.boot_ms,
+        now_ms: node.wall_ms(),
+        role: format!("{:?}", status.role).to_lowercase(),
+        term: status.term,
+        leader: status.leader.map(name),
+        serves_reads: cluster.freshness() == Freshness::Current
+            || (status.role == Role::Leader && cluster.follower_serves()),
+        first_position: status.first_position,
+        applied_position: status.applied_position,
+        durable_position: status.durable_position,
+        end_position: status.end_position,
+        disk_free: status.disk_free,
+        disk_bytes: (status.disk_bytes > 0).then_some(status.disk_bytes),
+        disk_full: status.disk_full,
+        damaged_segments: cluster.group.reader().damaged_segments() as u64,
+        refuses: refusal(node).filter(|_| status.role == Role::Leader),
+        lease_left_ms: status
+            .since_quorum
+            .map(|since| status.lease.saturating_sub(since).as_millis() as u64),
+        replicas: status.replicas.iter().map(replica).collect(),
+        messages_in: node.store.stored_total().count.messages,
+        messages_out: node.traffic.served_total().messages,
+        refused: cluster.figures.refusals(),
+        seconds_without_writes: cluster.figures.unwritable().as_secs_f64(),
+        group: status.group.clone(),
+        ready: status.ready,
+        appended: status.appended,
+        durable: status.durable,
+        committed: status.committed,
+        applied: status.applied,
+        lease_ms: status.lease.as_millis() as u64,
+        since_quorum_ms: status.since_quorum.map(|since| since.as_millis() as u64),
+        in_sync: (status.role == Role::Leader).then_some(in_sync.len()),
+        send_results: send_results
+            .map(|(name, count)| (name.into(), count))
+            .collect(),
+        setting_changes: node.store.setting_changes(),
+        in_sync_changes: cluster.acks.changes(),
+        addresses: Vec::from_iter(node.store.nodes().into_iter().map(|node| node.address)),
+    }
+}
+
+/// Why producers cannot send to this node as their leader.
+fn refusal(node: &Node) -> Option<String> {
+    match node.cluster.takes_sends() {
+        Err(Refusal::NotLeader { .. }) => Some("the leader is changing".into()),
+        Err(refusal) => Some(refusal.to_string()),
+        Ok(()) if node.live().permission & PERM_READ_WRITE != PERM_READ_WRITE => {
+            Some("brokerPermission lets no route offer a queue to write to (mqadmin addWritePerm ends that)".into())
+        }
+        Ok(()) => None,
+    }
+}
+
+/// Waits for the others for half a second at most.
+pub async fn of_group(node: &Node) -> GroupReport {
+    let replies = node.cluster.ask_others(&question()).await;
+    let others = replies
+        .iter()
+        .filter_map(|reply| serde_json::from_slice(&reply.body).ok());
+    let mut reports: Vec<NodeReport> = others.collect();
+    reports.push(of_node(node).await);
+    let group = &node.cluster.group;
+    let mut view = group.view().borrow().clone();
+    // A group that has not formed yet is as it was configured.
+    if view.voters.is_empty() && !group.is_learner() {
+        view.voters.extend(node.config.group.peers.keys());
+    }
+    let ids: BTreeSet<NodeId> = view
+        .members
+        .iter()
+        .chain(&view.voters)
+        .copied()
+        .chain([node.id()])
+        .collect();
+    let known = node.store.nodes();
+    let member = |id: NodeId| {
+        let info = known
+            .iter()
+            .chain(node.store.cached_nodes())
+            .find(|info| info.node == id);
+        Member {
+            name: name(id),
+            address: info.map(|info| info.address.clone()),
+            votes: view.voters.contains(&id),
+            report: reports
+                .iter()
+                .find(|report| report.name == name(id))
+                .cloned(),
+        }
+    };
+    let members: Vec<Member> = ids.into_iter().map(member).collect();
+    GroupReport {
+        health: health::judge(&members),
+        cluster: node.config.cluster.clone(),
+        group: node.config.broker_name.clone(),
+        seen_from: name(node.id()),
+        leader: health::leader(&members).map(|leader| leader.name.clone()),
+        members,
+    }
+}
+
+fn question() -> Request {
+    let (mut ext, mut frame) = (SentExt::new(), BytesMut::new());
+    ext.push(FIELD, "node");
+    encode_request(code::GET_BROKER_RUNTIME_INFO, 0, 0, &ext, &[], &mut frame);
+    let frame = Frame::decode_whole(frame.freeze()).expect("what was just written can be read");
+    Request::new(frame, Listener::Broker, NO_CLIENT, Instant::now())
+}

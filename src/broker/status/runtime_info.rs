@@ -1,0 +1,194 @@
+//! What this node tells of itself: runtime info (28).
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::time::Duration;
+
+use quorumlog_raft::{NodeName, ReplicaStatus, Role, Status, Weight};
+
+use super::report;
+use super::runtime_keys;
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::{Audience, Need, Route};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::Request;
+use crate::protocol::body::runtime_info;
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::protocol::names::SCHEDULE_TOPIC;
+
+pub const ROUTES: &[Route<Node>] = &[Route::read(
+    code::GET_BROKER_RUNTIME_INFO,
+    "GET_BROKER_RUNTIME_INFO",
+    Need::ThisNode,
+    Audience::Observer,
+    |node, request| match request.frame.header.ext.text(report::FIELD) {
+        Some(of) => Box::pin(report::answer(node, of)),
+        None => Box::pin(runtime_info_of(node, request)),
+    },
+)];
+
+async fn runtime_info_of(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let status = node.cluster.group.status().await;
+    let mut table = raft_table(&status);
+    add_own(node, &mut table);
+    // Drills ask twenty times a second, and record each answer.
+    if request.frame.header.ext.bool("brief")? != Some(true) {
+        table.extend(runtime_keys::of(node, &status).await);
+    }
+    Ok(Reply::new(response::SUCCESS).with_body(runtime_info(&table)))
+}
+
+fn add_own(node: &Node, table: &mut BTreeMap<String, String>) {
+    let mut put = |name: &str, value: String| table.insert(name.to_string(), value);
+    put("brokerVersionDesc", "V5_3_3".to_string());
+    put("bootTimestamp", node.boot_ms.to_string());
+    put("runtime", since(node.wall_ms() - node.boot_ms));
+    let active = node.cluster.takes(Weight::Messages);
+    put("brokerActive", active.to_string());
+    put("processId", std::process::id().to_string());
+    put("quorumlogVersion", env!("CARGO_PKG_VERSION").to_string());
+    // What a client can hold this node to depends on these.
+    put("slaveReadEnable", node.config.slave_read.to_string());
+    put("brokerDeduplication", node.config.deduplicate.to_string());
+    let figures = &node.cluster.figures;
+    put(
+        "secondsWithoutWrites",
+        figures.unwritable().as_secs_f64().to_string(),
+    );
+    let results = figures.results().into_iter();
+    let results = results.map(|(status, count)| format!("{status}={count}"));
+    put("sendResults", results.collect::<Vec<_>>().join(";"));
+    let group = &node.cluster.group;
+    if group.view().borrow().role == Role::Leader {
+        let behind = group
+            .others()
+            .into_iter()
+            .map(|other| group.lag(other))
+            .max();
+        put("slaveFallBehind", behind.unwrap_or_default().to_string());
+        put(
+            "inSyncReplicas",
+            node.cluster.acks.in_sync().len().to_string(),
+        );
+    }
+    put("inSyncChanges", node.cluster.acks.changes().join("; "));
+    let changes = node.store.setting_changes().into_iter();
+    put("settingChanges", changes.collect::<Vec<_>>().join("; "));
+    let nodes = node.store.nodes().into_iter();
+    let nodes = nodes.map(|node| format!("{}={}", NodeName(node.node), node.address));
+    put("raftAddresses", nodes.collect::<Vec<_>>().join(";"));
+    put("timerCongestNum", node.store.waiting_timers().to_string());
+    put(
+        "openTransactions",
+        node.store.open_transactions("").1.to_string(),
+    );
+    for level in 1..=node.delay_queues() {
+        let bounds = node.store.queue_bounds(SCHEDULE_TOPIC, level as i32 - 1);
+        if let Some((_, end)) = bounds {
+            let progress = node.store.delay_progress(level);
+            let name = format!("scheduleMessageOffset_{level}");
+            put(&name, format!("{progress},{end}"));
+        }
+    }
+}
+
+/// RocketMQ's way to write how long it runs.
+fn since(ms: i64) -> String {
+    let seconds = ms.max(0) / 1000;
+    format!(
+        "[ {} days, {} hours, {} minutes, {} seconds ]",
+        seconds / 86_400,
+        seconds / 3600 % 24,
+        seconds / 60 % 60,
+        seconds % 60
+    )
+}
+
+/// The figures of the log. What is not known is left empty, never made up.
+fn raft_table(status: &Status) -> BTreeMap<String, String> {
+    let known = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
+    let name = |node: Option<u64>| {
+        node.map(|node| NodeName(node).to_string())
+            .unwrap_or_default()
+    };
+    let ms = |span: Duration| span.as_millis().to_string();
+    let table = [
+        ("raftGroup", status.group.clone()),
+        ("raftNode", name(Some(status.node))),
+        ("raftRole", role_name(status.role).to_string()),
+        ("raftTerm", status.term.to_string()),
+        ("raftVotedFor", name(status.voted_for)),
+        ("raftLeader", name(status.leader)),
+        ("raftReady", status.ready.to_string()),
+        ("raftAppended", known(status.appended)),
+        ("raftDurable", known(status.durable)),
+        ("raftCommitted", known(status.committed)),
+        ("raftApplied", known(status.applied)),
+        ("raftEndPosition", status.end_position.to_string()),
+        ("raftLeaseMs", ms(status.lease)),
+        (
+            "raftSinceQuorumMs",
+            status.since_quorum.map(ms).unwrap_or_default(),
+        ),
+        ("raftReplicas", replicas(&status.replicas)),
+        ("commitLogMinOffset", status.first_position.to_string()),
+        ("commitLogMaxOffset", status.applied_position.to_string()),
+    ];
+    table
+        .into_iter()
+        .map(|(name, value)| (name.to_string(), value))
+        .collect()
+}
+
+fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Leader => "leader",
+        Role::Follower => "follower",
+        Role::Candidate => "candidate",
+        Role::Learner => "learner",
+        Role::Stopped => "stopped",
+    }
+}
+
+/// `name:matched:lastAnswerMs;...`, with nothing in the place of what is not known.
+fn replicas(replicas: &[ReplicaStatus]) -> String {
+    let mut text = String::new();
+    for replica in replicas {
+        let matched = replica.matched.map(|index| index.to_string());
+        let answer = replica.last_answer.map(|span| span.as_millis().to_string());
+        // Writing to a text cannot fail.
+        let _ = write!(
+            text,
+            "{}:{}:{};",
+            NodeName(replica.node),
+            matched.unwrap_or_default(),
+            answer.unwrap_or_default()
+        );
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicas_are_told_with_what_is_known_of_them() {
+        let replica = |node, matched, answer: Option<u64>| ReplicaStatus {
+            node,
+            address: "ignored".to_string(),
+            matched,
+            last_answer: answer.map(Duration::from_millis),
+        };
+        let told = replicas(&[replica(2, Some(17), Some(9)), replica(3, None, None)]);
+        assert_eq!(told, "n1:17:9;n2::;");
+    }
+
+    #[test]
+    fn running_time_is_written_as_rocketmq_does() {
+        let ms = ((2 * 24 + 3) * 60 + 4) * 60_000 + 5_999;
+        assert_eq!(since(ms), "[ 2 days, 3 hours, 4 minutes, 5 seconds ]");
+        assert_eq!(since(-1), "[ 0 days, 0 hours, 0 minutes, 0 seconds ]");
+    }
+}

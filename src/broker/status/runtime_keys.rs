@@ -1,0 +1,273 @@
+//! The keys of RocketMQ's runtime info that `mqadmin`, its exporter and its dashboard read without asking whether they are there.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chrono::{Datelike, Local, TimeZone};
+use quorumlog_raft::Status;
+use tokio::time::{sleep, timeout};
+
+use crate::broker::admin::rates::{own_rate, per_second};
+use crate::broker::context::node::Node;
+use crate::broker::context::traffic::{Of, SAMPLE_EVERY};
+use crate::config::live::{Values, values};
+use crate::protocol::frame::VERSION;
+use crate::protocol::names::TIMER_TOPIC;
+use crate::store::state::counts::Count;
+
+/// A slow disk must not keep a node from telling how it is.
+const DISK_WITHIN: Duration = Duration::from_millis(100);
+/// Sizes and waiting times of what does not exist here.
+const NOT_HERE: [&str; 6] = [
+    "dispatchMaxBuffer",
+    "pageCacheLockTimeMills",
+    "remainTransientStoreBufferNumbs",
+    "startAcceptSendRequestTimeStamp",
+    "EndTransactionQueueSize",
+    "EndTransactionThreadPoolQueueCapacity",
+];
+/// The classes of `putMessageDistributeTime`, with the milliseconds that each begins at.
+const TIMES: [(&str, u64); 13] = [
+    ("<=0ms", 0),
+    ("0~10ms", 1),
+    ("10~50ms", 10),
+    ("50~100ms", 50),
+    ("100~200ms", 100),
+    ("200~500ms", 200),
+    ("500ms~1s", 500),
+    ("1~2s", 1000),
+    ("2~3s", 2000),
+    ("3~4s", 3000),
+    ("4~5s", 4000),
+    ("5~10s", 5000),
+    ("10s~", 10_000),
+];
+
+/// Takes the samples for rates. Runs until the process ends.
+pub(crate) async fn run(node: Arc<Node>) {
+    for number in 1.. {
+        sleep(SAMPLE_EVERY).await;
+        let now = Local.timestamp_millis_opt(node.wall_ms()).earliest();
+        node.traffic.sample(
+            &node.store,
+            number,
+            now.map_or(0, |now| now.num_days_from_ce()),
+        );
+        if (number * SAMPLE_EVERY.as_secs()).is_multiple_of(60) {
+            node.cluster.figures.send_times.end_minute();
+        }
+    }
+}
+
+pub(crate) async fn of(node: &Node, status: &Status) -> Values {
+    let mut all = values(&[
+        ("brokerVersion", &VERSION),
+        (
+            "dispatchBehindBytes",
+            &status.end_position.saturating_sub(status.applied_position),
+        ),
+        (
+            "remainHowManyDataToFlush",
+            &size(node.cluster.group.reader().unsynced_bytes()),
+        ),
+        ("remainHowManyDataToCommit", &size(0)),
+    ]);
+    let pools = ["send", "pull", "litePull", "query", "ack"].into_iter();
+    let pools = pools.flat_map(|pool| {
+        ["Size", "Capacity", "HeadWaitTimeMills"].map(|what| format!("{pool}ThreadPoolQueue{what}"))
+    });
+    all.extend(
+        pools
+            .chain(NOT_HERE.map(String::from))
+            .map(|key| (key, "0".to_string())),
+    );
+    all.extend(
+        [
+            totals(node),
+            rates(node),
+            times(node),
+            disk(node),
+            ages(node).await,
+        ]
+        .into_iter()
+        .flatten(),
+    );
+    all
+}
+
+fn totals(node: &Node) -> Values {
+    let (stored, served) = (node.store.stored_total().count, node.traffic.served_total());
+    let [yesterday, today] = node.traffic.mornings();
+    let results = node.cluster.figures.results();
+    values(&[
+        ("msgPutTotalYesterdayMorning", &yesterday.stored),
+        ("msgPutTotalTodayMorning", &today.stored),
+        ("msgPutTotalTodayNow", &stored.messages),
+        ("msgGetTotalYesterdayMorning", &yesterday.served),
+        ("msgGetTotalTodayMorning", &today.served),
+        ("msgGetTotalTodayNow", &served.messages),
+        ("putMessageTimesTotal", &stored.messages),
+        ("putMessageSizeTotal", &stored.bytes),
+        (
+            "putMessageAverageSize",
+            &(stored.bytes as f64 / stored.messages.max(1) as f64),
+        ),
+        (
+            "putMessageFailedTimes",
+            &(results["REFUSED"] + results["UNKNOWN"] + results["OTHER"]),
+        ),
+    ])
+}
+
+fn rates(node: &Node) -> Values {
+    let rates = |of: &[Of<'_>], part: fn(Count) -> u64| {
+        let over = |seconds| {
+            let counts = of.iter().map(|of| {
+                node.traffic
+                    .during(&node.store, Duration::from_secs(seconds), *of)
+            });
+            format!(
+                "{:.2}",
+                counts
+                    .map(|(count, time)| per_second(part(count), time))
+                    .sum::<f64>()
+            )
+        };
+        [10, 60, 600].map(over).join(" ")
+    };
+    let served = rates(&[Of::Served], |count| count.messages);
+    values(&[
+        ("putTps", &rates(&[Of::Stored], |count| count.messages)),
+        ("getTransferredTps", &served),
+        // As RocketMQ 4 spells it.
+        ("getTransferedTps", &served),
+        ("getFoundTps", &rates(&[Of::Served], |count| count.times)),
+        ("getMissTps", &rates(&[Of::Missed], |count| count.times)),
+        (
+            "getTotalTps",
+            &rates(&[Of::Served, Of::Missed], |count| count.times),
+        ),
+        ("timerEnqueueTps", &own_rate(node, Of::Topic(TIMER_TOPIC))),
+        ("timerDequeueTps", &own_rate(node, Of::TimersEnded)),
+    ])
+}
+
+fn times(node: &Node) -> Values {
+    let sends = &node.cluster.figures.send_times;
+    let counted = sends.last_minute();
+    values(&[
+        ("putMessageDistributeTime", &distribution(&counted)),
+        ("putLatency99", &format!("{}.00", quantile(&counted, 0.99))),
+        (
+            "putLatency999",
+            &format!("{}.00", quantile(&counted, 0.999)),
+        ),
+        ("putMessageEntireTimeMax", &sends.longest_ms()),
+        ("getMessageEntireTimeMax", &node.traffic.longest_read_ms()),
+    ])
+}
+
+fn distribution(counted: &[(u64, u32)]) -> String {
+    let mut classes = [0; TIMES.len()];
+    for (ms, count) in counted {
+        classes[TIMES.partition_point(|(_, from)| from <= ms) - 1] += count;
+    }
+    TIMES
+        .iter()
+        .zip(classes)
+        .map(|((name, _), count)| format!("[{name}]:{count} "))
+        .collect()
+}
+
+fn quantile(counted: &[(u64, u32)], part: f64) -> u64 {
+    let mut left = part
+        * counted
+            .iter()
+            .map(|(_, count)| f64::from(*count))
+            .sum::<f64>();
+    let reached = counted.iter().find(|(_, count)| {
+        left -= f64::from(*count);
+        left <= 0.0
+    });
+    reached.map_or(0, |(ms, _)| *ms)
+}
+
+fn disk(node: &Node) -> Values {
+    let Ok(disk) = rustix::fs::statvfs(&node.config.dir) else {
+        return Values::new();
+    };
+    let used = disk.f_blocks.saturating_sub(disk.f_bfree);
+    let ratio = format!("{:.4}", used as f64 / (used + disk.f_bavail).max(1) as f64);
+    let [total, free] = [disk.f_blocks, disk.f_bavail].map(|blocks| size(blocks * disk.f_frsize));
+    values(&[
+        ("commitLogDiskRatio", &ratio),
+        (
+            &format!("commitLogDiskRatio_{}", node.config.dir.display()),
+            &ratio,
+        ),
+        ("consumeQueueDiskRatio", &ratio),
+        (
+            "commitLogDirCapacity",
+            &format!("Total : {total}, Free : {free}."),
+        ),
+    ])
+}
+
+fn size(bytes: u64) -> String {
+    match bytes.max(1).ilog(1024) {
+        0 => format!("{bytes} B"),
+        unit => format!(
+            "{:.1} {}iB",
+            bytes as f64 / 1024_u64.pow(unit) as f64,
+            b" KMGTPE"[unit as usize] as char
+        ),
+    }
+}
+
+/// What messages must be read for; -1 where that cannot be done now.
+async fn ages(node: &Node) -> Values {
+    let now_ms = node.now_ms();
+    let read = async {
+        let turn = node.reading_ages.clone().lock_owned().await;
+        let read = node.blocking(move |store| {
+            let _turn = turn;
+            (
+                store.earliest_store_time().ok().flatten(),
+                store.overdue_timers(now_ms).ok(),
+            )
+        });
+        read.await.ok()
+    };
+    let (earliest, overdue) = timeout(DISK_WITHIN, read)
+        .await
+        .ok()
+        .flatten()
+        .unwrap_or_default();
+    let (count, seconds) = overdue.map_or((-1, -1), |(count, ms)| (count as i64, ms / 1000));
+    values(&[
+        ("earliestMessageTimeStamp", &earliest.unwrap_or(-1)),
+        ("timerOffsetBehind", &count),
+        ("timerReadBehind", &seconds),
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_and_sizes_are_written_as_rocketmq_does() {
+        let counted = [(0, 900), (9, 95), (10, 4), (10_000, 1)];
+        let text = distribution(&counted);
+        assert!(
+            text.starts_with("[<=0ms]:900 [0~10ms]:95 [10~50ms]:4 [50~100ms]:0 "),
+            "{text}"
+        );
+        assert!(text.ends_with(" [5~10s]:0 [10s~]:1 "), "{text}");
+        assert_eq!([0.99, 0.999].map(|part| quantile(&counted, part)), [9, 10]);
+        assert_eq!(
+            [0, 1023, 1536, 5 << 30].map(size),
+            ["0 B", "1023 B", "1.5 KiB", "5.0 GiB"]
+        );
+    }
+}

@@ -1,0 +1,217 @@
+//! `quorumlog bundle`: one archive about a node for whoever helps. It holds no message and no secret.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::time::{Duration, UNIX_EPOCH};
+
+use super::doctor::{Examined, examine};
+use crate::cli::logging;
+use crate::cli::{CliError, CliResult};
+use crate::config::without_secrets;
+
+#[derive(clap::Args, Debug)]
+pub(in crate::cli) struct BundleArgs {
+    /// The node's configuration file
+    #[arg(short = 'c', long = "config", value_name = "FILE")]
+    config: PathBuf,
+    /// The archive to make; it must not be there
+    #[arg(long, value_name = "FILE", default_value = "quorumlog-bundle.tar")]
+    out: PathBuf,
+    /// Where the node's standard error goes, if neither logFile is set nor the journal has it
+    #[arg(long, value_name = "FILE")]
+    log: Option<PathBuf>,
+}
+
+/// Of the end of each log file.
+const LOG_BYTES_MAX: u64 = 8 << 20;
+const TIMEOUT: Duration = Duration::from_secs(10);
+const OF_THE_MACHINE: [&str; 5] = ["version", "loadavg", "meminfo", "diskstats", "pressure/io"];
+
+/// A file of the archive, or why it is missing.
+type Part = (String, io::Result<String>);
+
+pub(in crate::cli) fn run(args: &BundleArgs) -> CliResult {
+    let text =
+        std::fs::read(&args.config).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let text = text.map_err(|error| {
+        CliError::new(format!(
+            "{} cannot be read: {error}. Check -c",
+            args.config.display()
+        ))
+    })?;
+    let out = args.out.display();
+    let unwritten = |error| {
+        CliError::new(format!(
+            "{out} cannot be made: {error}. Name a new file with --out"
+        ))
+    };
+    let file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&args.out)
+        .map_err(unwritten)?;
+    let (config, hidden) = without_secrets(&text);
+    let mut files = vec![("broker.conf".to_string(), config)];
+    let mut notes = format!("quorumlog {}\n", env!("CARGO_PKG_VERSION"));
+    for (name, part) in parts(args, &examine(&args.config)) {
+        match part {
+            Ok(text) => files.push((name, without_keys(&text, &hidden))),
+            Err(why) => notes.push_str(&format!("without {name}: {why}\n")),
+        }
+    }
+    files.push(("notes.txt".to_string(), notes.clone()));
+    archive(file, &files).map_err(unwritten)?;
+    println!(
+        "{notes}{out}: {} files. They name addresses, topics and groups; they hold no message",
+        files.len()
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+fn parts(args: &BundleArgs, examined: &Examined) -> Vec<Part> {
+    let group = || {
+        examined
+            .group
+            .as_ref()
+            .ok_or_else(|| io::Error::other("the node does not answer"))
+    };
+    let web = || {
+        group()?
+            .own()
+            .and_then(|own| own.web.as_ref())
+            .ok_or_else(|| io::Error::other("the node has no HTTP port"))
+    };
+    let findings = examined
+        .findings
+        .iter()
+        .map(|finding| format!("{finding}\n"));
+    let mut parts = vec![
+        ("doctor.txt".into(), Ok(findings.collect())),
+        (
+            "status.json".into(),
+            group().and_then(|group| Ok(serde_json::to_string_pretty(group)?)),
+        ),
+        (
+            "metrics.txt".into(),
+            web().and_then(|address| metrics(address)),
+        ),
+    ];
+    let config = examined.config.as_ref();
+    match args
+        .log
+        .as_ref()
+        .or(config.and_then(|config| config.log.file.as_ref()))
+    {
+        Some(path) => {
+            parts.push(("broker.log".into(), tail(path)));
+            let before = logging::numbered(path, 1);
+            parts.extend(
+                before
+                    .exists()
+                    .then(|| ("broker.log.1".into(), tail(&before))),
+            );
+        }
+        None => {
+            let journal = output(Command::new("journalctl").args([
+                "--unit=quorumlog",
+                "--lines=20000",
+                "--quiet",
+            ]));
+            parts.push((
+                "broker.log".into(),
+                journal.map_err(|error| {
+                    io::Error::other(format!("{error}; name the file with --log"))
+                }),
+            ));
+        }
+    }
+    if let Some(config) = config {
+        parts.push((
+            "disk.txt".into(),
+            output(Command::new("df").arg("-PTk").arg(&config.dir)),
+        ));
+        parts.push((
+            "files.txt".into(),
+            output(Command::new("ls").arg("-lR").arg(&config.dir)),
+        ));
+    }
+    parts.extend(OF_THE_MACHINE.map(|name| {
+        (
+            format!("proc/{name}"),
+            std::fs::read_to_string(format!("/proc/{name}")),
+        )
+    }));
+    parts
+}
+
+fn metrics(address: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+    match io::read_to_string(stream)?.split_once("\r\n\r\n") {
+        Some((head, body)) if head.starts_with("HTTP/1.0 200") => Ok(body.to_string()),
+        _ => Err(io::Error::other(format!("{address} gave none"))),
+    }
+}
+
+fn tail(path: &Path) -> io::Result<String> {
+    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    let from = file.seek(SeekFrom::Start(
+        file.metadata()?.len().saturating_sub(LOG_BYTES_MAX),
+    ))?;
+    file.take(LOG_BYTES_MAX).read_to_end(&mut bytes)?;
+    // Half a line may be a value without its key.
+    Ok(String::from_utf8_lossy(&bytes)
+        .split_inclusive('\n')
+        .skip(usize::from(from > 0))
+        .collect())
+}
+
+fn output(command: &mut Command) -> io::Result<String> {
+    match command.output() {
+        Ok(output) if !output.stdout.is_empty() => {
+            Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        }
+        _ => Err(io::Error::other(format!(
+            "{} tells nothing",
+            command.get_program().display()
+        ))),
+    }
+}
+
+/// Warnings name keys: such a line ends before its key.
+fn without_keys(text: &str, keys: &[String]) -> String {
+    let in_json = |key: &str| {
+        let quoted = serde_json::Value::from(key).to_string();
+        quoted[1..quoted.len() - 1].to_string()
+    };
+    let spellings = keys.iter().flat_map(|key| [key.clone(), in_json(key)]);
+    let marks =
+        Vec::from_iter(spellings.flat_map(|key| [format!(": {key}="), format!(": {key} ")]));
+    let line = |line: &str| match marks.iter().filter_map(|mark| line.find(mark)).min() {
+        Some(end) => format!("{}: (hidden)\n", &line[..end]),
+        None => format!("{line}\n"),
+    };
+    text.lines().map(line).collect()
+}
+
+fn archive(file: File, files: &[(String, String)]) -> io::Result<()> {
+    let mut archive = tar::Builder::new(file);
+    for (name, text) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(text.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+        archive.append_data(
+            &mut header,
+            format!("quorumlog-bundle/{name}"),
+            text.as_bytes(),
+        )?;
+    }
+    archive.finish()
+}

@@ -1,0 +1,428 @@
+//! `quorumlog doctor`: looks at what a node needs of its machine, before its start or while it runs. One line a check.
+
+use std::fmt;
+use std::io;
+use std::net::{TcpListener, TcpStream, ToSocketAddrs};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::time::{Duration, Instant};
+
+use procfs::process::{LimitValue, Process};
+use quorumlog_raft::log::identity_of;
+
+use crate::broker::status::health::{GroupReport, State};
+use crate::cli::bench;
+use crate::cli::client::group_report;
+use crate::cli::serve;
+use crate::config::Config;
+
+#[derive(clap::Args, Debug)]
+#[command(
+    after_help = "Run it on the node's machine, as the node's user. Exit status: 0 nothing failed, 1 something did."
+)]
+pub(in crate::cli) struct DoctorArgs {
+    /// The node's configuration file
+    #[arg(short = 'c', long = "config", value_name = "FILE")]
+    config: PathBuf,
+    /// Let warnings fail, too
+    #[arg(long)]
+    strict: bool,
+}
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+const SYNC_FOR: Duration = Duration::from_secs(1);
+/// For 10,000 clients and the node's own files.
+const OPEN_FILES_WANTED: u64 = 16_384;
+/// More than gathering the nodes' reports takes.
+const CLOCKS_APART_MS: u64 = 1000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Level {
+    Ok,
+    Warn,
+    Fail,
+}
+
+pub(in crate::cli) struct Finding {
+    level: Level,
+    check: &'static str,
+    text: String,
+}
+
+impl Level {
+    fn when(self, is_so: bool) -> Level {
+        if is_so { self } else { Level::Ok }
+    }
+
+    /// `advice` is left out where all is well.
+    fn found(self, check: &'static str, fact: impl fmt::Display, advice: &str) -> Finding {
+        let text = match self == Level::Ok || advice.is_empty() {
+            true => fact.to_string(),
+            false => format!("{fact}. {advice}"),
+        };
+        Finding {
+            level: self,
+            check,
+            text,
+        }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let level = ["ok", "WARN", "FAIL"][self.level as usize];
+        write!(f, "{level:<5} {:<14} {}", self.check, self.text)
+    }
+}
+
+/// All that was found, and on the way: the configuration if it can be read, the group if the node runs.
+pub(in crate::cli) struct Examined {
+    pub findings: Vec<Finding>,
+    pub config: Option<Config>,
+    pub group: Option<GroupReport>,
+}
+
+pub(in crate::cli) fn run(args: &DoctorArgs) -> ExitCode {
+    let findings = examine(&args.config).findings;
+    for finding in &findings {
+        serve::say(io::stdout(), &finding.to_string());
+    }
+    let fails = if args.strict {
+        Level::Warn
+    } else {
+        Level::Fail
+    };
+    ExitCode::from(u8::from(
+        findings.iter().any(|finding| finding.level >= fails),
+    ))
+}
+
+pub(in crate::cli) fn examine(file: &Path) -> Examined {
+    let owner_of = |dir: &Path| identity_of(dir).map(|identity| identity.node);
+    let config = match Config::load(file, "", &owner_of) {
+        Ok(config) => config,
+        Err(errors) => {
+            let findings = errors
+                .0
+                .iter()
+                .map(|error| Level::Fail.found("configuration", error, ""));
+            return Examined {
+                findings: findings.collect(),
+                config: None,
+                group: None,
+            };
+        }
+    };
+    // Another node may have the port.
+    let name = owner_of(&config.dir).map(|node| quorumlog_raft::NodeName(node).to_string());
+    let group = group_report(&format!("127.0.0.1:{}", config.listen_port), TIMEOUT).ok();
+    let group = group.filter(|group| {
+        group.group == config.broker_name && Some(&group.seen_from) == name.as_ref()
+    });
+    let live = group.as_ref();
+    let runs = if live.is_some() {
+        "it runs"
+    } else {
+        "it does not serve now"
+    };
+    let node = format!(
+        "{} of {}; {runs}",
+        name.as_deref().unwrap_or(config.node_name()),
+        config.broker_name
+    );
+    let mut findings = vec![Level::Ok.found("configuration", node, "")];
+    findings.extend(
+        config
+            .warnings
+            .iter()
+            .map(|warning| Level::Warn.found("configuration", warning, "")),
+    );
+    findings.extend(disk(&config));
+    findings.extend([clock(live), open_files(live), ports(&config, live)]);
+    findings.extend(peers(&config));
+    findings.extend(live.map(|GroupReport { health, .. }| match health.state {
+        State::Healthy => Level::Ok.found("group", health, ""),
+        State::Degraded => Level::Warn.found("group", health, ""),
+        State::Unavailable => Level::Fail.found("group", health, ""),
+    }));
+    Examined {
+        findings,
+        config: Some(config),
+        group,
+    }
+}
+
+fn disk(config: &Config) -> Vec<Finding> {
+    const TMPFS: u32 = 0x0102_1994;
+    const ELSEWHERE: &str = "Name another place in storePathRootDir";
+    // Before the first start the directory is not there.
+    let there = config
+        .dir
+        .ancestors()
+        .find(|dir| dir.exists())
+        .unwrap_or(Path::new("."));
+    let dir = config.dir.display();
+    let looked =
+        tempfile::tempfile_in(there).and_then(|file| Ok((rustix::fs::fstatfs(&file)?, file)));
+    let (system, file) = match looked {
+        Ok(looked) => looked,
+        Err(error) => {
+            let fact = format!("{dir} cannot be written: {error}");
+            return vec![Level::Fail.found(
+                "directory",
+                fact,
+                "Give this user room and the right to write there, or change storePathRootDir",
+            )];
+        }
+    };
+    let (level, fact) = match () {
+        () if serve::holds_rocketmq(&config.dir) => (Level::Fail, "holds a RocketMQ store"),
+        () if system.f_type as u32 == TMPFS => {
+            (Level::Warn, "is in memory (tmpfs): a power cut loses it")
+        }
+        () if config.dir.starts_with("/tmp") => {
+            (Level::Warn, "is emptied by many systems when they start")
+        }
+        () => (Level::Ok, "can be written"),
+    };
+    let syncs = match bench::sync_p99(&file, SYNC_FOR) {
+        Ok(p99) => syncs(p99, config),
+        Err(error) => Level::Fail.found(
+            "fsync",
+            error,
+            "Make room, or look for errors of the disk in the kernel's log",
+        ),
+    };
+    let free = system.f_bavail * system.f_frsize as u64;
+    let used = system.f_blocks.saturating_sub(system.f_bfree) * system.f_frsize as u64;
+    vec![
+        level.found("directory", format!("{dir} {fact}"), ELSEWHERE),
+        space(used, free, config),
+        syncs,
+    ]
+}
+
+fn space(used: u64, free: u64, config: &Config) -> Finding {
+    let (needed, keys) = (
+        config.disk_reserve + config.segment_bytes,
+        &config.retention,
+    );
+    let percent = (used * 100).div_ceil((used + free).max(1)) as u8;
+    let level = Level::Fail
+        .when(free < needed || percent > keys.refused_percent)
+        .max(Level::Warn.when(free / 2 < needed || percent > keys.expired_percent));
+    let fact = format!(
+        "{percent} % used, {} MiB free; sends are refused above {} % or below {} MiB",
+        free >> 20,
+        keys.refused_percent,
+        needed >> 20
+    );
+    level.found("disk space", fact, "Make room, or lower fileReservedTime")
+}
+
+/// An election syncs a vote on two nodes, one after the other, and must be over before the next one begins.
+fn syncs(p99: Duration, config: &Config) -> Finding {
+    let needed = config.election_min / 2;
+    let fails = p99 >= needed && config.group.peers.len() > 1;
+    let level = Level::Fail
+        .when(fails)
+        .max(Level::Warn.when(p99 >= needed / 3));
+    let fact = format!(
+        "p99 {:.2} ms; elections need less than {} ms",
+        p99.as_secs_f64() * 1000.0,
+        needed.as_millis()
+    );
+    level.found("fsync", fact, "Take a faster disk that nothing else uses, or raise raftElectionTimeoutMin and raftElectionTimeoutMax")
+}
+
+fn clock(group: Option<&GroupReport>) -> Finding {
+    let times: Vec<i64> = group
+        .iter()
+        .flat_map(|group| group.reports())
+        .map(|report| report.now_ms)
+        .collect();
+    let asked = Command::new("timedatectl")
+        .args(["show", "--property=NTPSynchronized", "--value"])
+        .output();
+    let answer = asked.ok().filter(|output| output.status.success());
+    clocks(
+        &times,
+        answer.map(|output| output.stdout.starts_with(b"yes")),
+    )
+}
+
+/// `times`: of the nodes that answer.
+fn clocks(times: &[i64], is_synchronised: Option<bool>) -> Finding {
+    let apart = times
+        .iter()
+        .max()
+        .zip(times.iter().min())
+        .filter(|_| times.len() > 1);
+    let (is_well, fact) = match (
+        apart.map(|(last, first)| last.abs_diff(*first)),
+        is_synchronised,
+    ) {
+        (Some(ms @ CLOCKS_APART_MS..), _) => {
+            (false, format!("the nodes' clocks are {ms} ms apart"))
+        }
+        (_, Some(false)) => (false, "not synchronised".into()),
+        (Some(_), _) => (
+            true,
+            "the nodes' clocks are less than a second apart".into(),
+        ),
+        (None, Some(true)) => (true, "synchronised".into()),
+        (None, None) => (
+            false,
+            "timedatectl does not say whether it is synchronised".into(),
+        ),
+    };
+    Level::Warn.when(!is_well).found(
+        "clock",
+        fact,
+        "Run NTP on all nodes: no message is lost by a wrong clock, but timers are due by it",
+    )
+}
+
+/// The hard limit, to which a node raises its own.
+fn open_files(group: Option<&GroupReport>) -> Finding {
+    let of_node = || {
+        let process = Process::new(group?.own()?.process.cast_signed()).ok()?;
+        match process.limits().ok()?.max_open_files.hard_limit {
+            LimitValue::Value(limit) => Some(limit),
+            LimitValue::Unlimited => Some(u64::MAX),
+        }
+    };
+    let own = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
+    let limit = of_node().or(own).unwrap_or(u64::MAX);
+    let level = Level::Fail
+        .when(limit < 256)
+        .max(Level::Warn.when(limit < OPEN_FILES_WANTED));
+    let advice = format!(
+        "Each client takes one: allow {OPEN_FILES_WANTED} (ulimit -Hn, or LimitNOFILE in the unit)"
+    );
+    level.found("limits", format!("{limit} open files"), &advice)
+}
+
+fn ports(config: &Config, group: Option<&GroupReport>) -> Finding {
+    if let Some(own) = group.and_then(GroupReport::own) {
+        let web = own.web.as_ref().map_or("no web page".into(), |address| {
+            format!("web page at http://{address}/")
+        });
+        let level = Level::Warn.when(own.web.is_none() && config.web.is_some());
+        return level.found(
+            "ports",
+            format!("clients at {}, {web}", config.listen_port),
+            "Name a free port in metricsPromExporterPort",
+        );
+    }
+    let mut bound: Vec<_> = serve::ports(config)
+        .into_iter()
+        .map(|(key, port, _)| {
+            (
+                format!("{port} ({key})"),
+                TcpListener::bind(("0.0.0.0", port)),
+            )
+        })
+        .collect();
+    let peers = config.peer_listen();
+    if !peers.ends_with(":0") {
+        bound.push((
+            format!("{peers} (for the other nodes)"),
+            TcpListener::bind(&peers),
+        ));
+    }
+    if let Some(web) = &config.web
+        && let Some(port) = web.port
+    {
+        bound.push((
+            format!("{port} (metricsPromExporterPort)"),
+            TcpListener::bind((web.host.as_str(), port)),
+        ));
+    }
+    let taken: Vec<_> = bound
+        .iter()
+        .filter_map(|(port, bound)| Some(format!("{port}: {}", bound.as_ref().err()?)))
+        .collect();
+    match taken.is_empty() {
+        true => Level::Ok.found("ports", format!("all {} are free", bound.len()), ""),
+        false => Level::Fail.found(
+            "ports",
+            taken.join("; "),
+            "See who has it with `ss -ltnp`, or change the key",
+        ),
+    }
+}
+
+fn peers(config: &Config) -> Vec<Finding> {
+    let group = &config.group;
+    let nodes = group.peers.iter().filter(|(node, _)| **node != group.node);
+    let nodes =
+        nodes.map(|(node, address)| (group.names[node].as_str(), address, config.heartbeat));
+    let servers = config
+        .name_servers
+        .iter()
+        .map(|address| ("name server", address, TIMEOUT));
+    let look = |(name, address, within): (&str, &String, Duration)| match round_trip(address) {
+        Ok(took) => {
+            let fact = format!(
+                "{name} at {address}: round trip {:.1} ms",
+                took.as_secs_f64() * 1000.0
+            );
+            let advice = "Set raftHeartbeatInterval to twice that, and the election timeouts to three and six times the interval";
+            Level::Warn
+                .when(took * 2 > within)
+                .found("peer", fact, advice)
+        }
+        Err(error) => Level::Warn.found(
+            "peer",
+            format!("{name} at {address}: {error}"),
+            "Start it, or check the address and the firewall",
+        ),
+    };
+    nodes.chain(servers).map(look).collect()
+}
+
+fn round_trip(address: &str) -> io::Result<Duration> {
+    let mut outcome = Err(io::ErrorKind::NotFound.into());
+    for address in address.to_socket_addrs()? {
+        let begun = Instant::now();
+        outcome = outcome
+            .or_else(|_| TcpStream::connect_timeout(&address, TIMEOUT).map(|_| begun.elapsed()));
+    }
+    outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn figures_are_judged_by_what_the_group_needs() {
+        let text = include_str!("../../../conf/broker-n0.conf");
+        let group = Config::parse(text, "f").unwrap();
+        let slow = Config::parse(
+            &format!("{text}raftElectionTimeoutMin=900\nraftElectionTimeoutMax=1800"),
+            "f",
+        )
+        .unwrap();
+        let ms = Duration::from_millis;
+        for (finding, level) in [
+            (syncs(ms(24), &group), Level::Ok),
+            (syncs(ms(25), &group), Level::Warn),
+            (syncs(ms(75), &group), Level::Fail),
+            (syncs(ms(75), &slow), Level::Ok),
+            (space(0, 2 << 30, &group), Level::Ok),
+            (space(0, 1 << 30, &group), Level::Warn),
+            (space(0, 1 << 29, &group), Level::Fail),
+            (space(80 << 30, 20 << 30, &group), Level::Warn),
+            (space(91 << 30, 9 << 30, &group), Level::Fail),
+            (clocks(&[5, 900], None), Level::Ok),
+            (clocks(&[5, 900, -900], Some(true)), Level::Warn),
+            (clocks(&[5, 6], Some(false)), Level::Warn),
+            (clocks(&[5], None), Level::Warn),
+            (clocks(&[], Some(true)), Level::Ok),
+        ] {
+            assert_eq!(finding.level, level, "{finding}");
+        }
+    }
+}

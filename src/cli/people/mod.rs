@@ -1,9 +1,0 @@
-//! Small commands for people: topics, consumer groups, and messages sent and read by hand.
-
-mod broker;
-pub(super) mod group;
-mod output;
-pub(super) mod read;
-pub(super) mod send;
-pub(super) mod topic;
-mod when;

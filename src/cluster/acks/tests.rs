@@ -1,0 +1,99 @@
+use super::*;
+use crate::config::ReplicaKeys;
+
+const KEYS: ReplicaKeys = ReplicaKeys {
+    in_sync: 1,
+    min_in_sync: 1,
+    auto: false,
+    controller: false,
+    all: false,
+};
+
+/// `inSyncReplicas` and `minInSyncReplicas`.
+fn keys(in_sync: usize, min_in_sync: usize) -> ReplicaKeys {
+    ReplicaKeys {
+        in_sync,
+        min_in_sync,
+        ..KEYS
+    }
+}
+
+fn adaptive(in_sync: usize, min_in_sync: usize) -> ReplicaKeys {
+    ReplicaKeys {
+        auto: true,
+        ..keys(in_sync, min_in_sync)
+    }
+}
+
+fn controller(in_sync: usize, min_in_sync: usize) -> ReplicaKeys {
+    ReplicaKeys {
+        controller: true,
+        ..keys(in_sync, min_in_sync)
+    }
+}
+
+fn need(keys: ReplicaKeys, in_sync: usize, waits: bool) -> Need {
+    let (copies, in_sync_min) = keys.policy();
+    needed(copies, in_sync_min, in_sync, waits)
+}
+
+fn read(text: &str) -> ReplicaKeys {
+    let mut keys = KEYS;
+    for pair in text.split_whitespace() {
+        let (key, value) = pair.split_once('=').unwrap();
+        match key {
+            "inSyncReplicas" => keys.in_sync = value.parse().unwrap(),
+            "minInSyncReplicas" => keys.min_in_sync = value.parse().unwrap(),
+            "enableAutoInSyncReplicas" => keys.auto = value == "true",
+            "enableControllerMode" => keys.controller = value == "true",
+            "allAckInSyncStateSet" => keys.all = value == "true",
+            "haMaxGapNotInSync" | "slaveTimeout" => {}
+            other => panic!("{other}"),
+        }
+    }
+    keys
+}
+
+/// What RocketMQ 5.5.0 does with these keys; the table and `docs/modes.md` name the rows in which this decision differs.
+/// `tests/cluster/truth_table.rs` has the same rows with real brokers.
+#[test]
+fn the_keys_mean_what_they_mean_to_rocketmq() {
+    let table = include_str!("../../../tests/conf/truth-table.txt");
+    let rows = table.lines().filter(|line| !line.starts_with('#'));
+    let mut checked = 0;
+    for row in rows {
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        let [keys, in_sync, waits, expected, ..] = cells[..] else {
+            panic!("{row}")
+        };
+        let expected = match expected {
+            "refuse" => Need::Refuse,
+            "all" => Need::AllInSync,
+            copies => Need::Copies(copies.parse().unwrap()),
+        };
+        let found = need(read(keys), in_sync.parse().unwrap(), waits == "yes");
+        assert_eq!(found, expected, "{row}");
+        checked += 1;
+    }
+    assert!(checked > 20);
+    // `minInSyncReplicas` counts only where it is adaptive. `config::tests` has the error that says so.
+    assert_eq!(need(keys(1, 2), 1, true), Need::Copies(1));
+}
+
+#[test]
+fn more_replicas_in_sync_never_refuse_more_and_nobody_waits_for_whom_there_is_not() {
+    for (in_sync, min, of) in (0..27).map(|n| (n / 9 + 1, n / 3 % 3 + 1, n % 3)) {
+        let keys = [keys, adaptive, controller][of](in_sync, min);
+        let mut refused = true;
+        for there in 1..=5 {
+            let now = need(keys, there, true);
+            assert!(refused || now != Need::Refuse, "{keys:?}, {there}");
+            refused = now == Need::Refuse;
+            if let (true, Need::Copies(copies)) = (keys.auto, now) {
+                assert!(copies <= there, "{keys:?}, {there}");
+            }
+            assert_eq!(need(keys, there, false), Need::Copies(1));
+        }
+        assert!(!refused, "{keys:?}");
+    }
+}

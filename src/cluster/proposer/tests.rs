@@ -1,0 +1,293 @@
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use quorumlog_raft::{EntryId, Refusal as LogRefusal};
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::store::format::entry::encode_outcomes;
+
+/// A log whose entries are settled by the test.
+struct FakeLog {
+    refuse: Mutex<Option<LogRefusal>>,
+    /// Takes no entry, and does not refuse it either.
+    stuck: Mutex<bool>,
+    proposed: mpsc::UnboundedSender<Proposed>,
+}
+
+struct Proposed {
+    payload: Bytes,
+    settle: oneshot::Sender<Result<Bytes, ProposeError>>,
+}
+
+impl Log for FakeLog {
+    fn propose(&self, payload: Bytes, _: Weight) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
+        if let Some(refusal) = self.refuse.lock().unwrap().clone() {
+            return async move { Err(ProposeError::Refused(refusal)) }.boxed();
+        }
+        if *self.stuck.lock().unwrap() {
+            return std::future::pending().boxed();
+        }
+        let (settle, settled) = oneshot::channel();
+        self.proposed.send(Proposed { payload, settle }).unwrap();
+        let outcome = settled.map(|result| {
+            let id = EntryId::default();
+            let stopped = || Err(ProposeError::Unknown("the node stopped".to_string()));
+            let result = result.unwrap_or_else(|_| stopped())?;
+            Ok(Done { id, result })
+        });
+        async move { Ok(outcome.boxed()) }.boxed()
+    }
+}
+
+struct Rig {
+    log: Arc<FakeLog>,
+    proposer: Proposer,
+    proposed: mpsc::UnboundedReceiver<Proposed>,
+}
+
+fn rig() -> Rig {
+    let (tell, proposed) = mpsc::unbounded_channel();
+    let log = Arc::new(FakeLog {
+        refuse: Mutex::new(None),
+        stuck: Mutex::new(false),
+        proposed: tell,
+    });
+    Rig {
+        proposer: Proposer::over(log.clone(), Box::new(|| 0), None),
+        log,
+        proposed,
+    }
+}
+
+type PendingOutcome = oneshot::Receiver<Result<WriteOutcome, Refusal>>;
+
+impl Rig {
+    fn submit_until(&self, deadline: Instant, name: &str) -> PendingOutcome {
+        let command = Command::DeleteTopic {
+            name: name.to_string(),
+        };
+        let (tell, told) = oneshot::channel();
+        // A test may not look at every outcome.
+        let done = move |_, written: Result<Written, _>| {
+            drop(tell.send(written.map(|written| written.outcome)));
+        };
+        self.proposer.submit(command.into(), None, deadline, done);
+        told
+    }
+
+    fn submit(&self, name: &str) -> PendingOutcome {
+        self.submit_until(Instant::now() + Duration::from_secs(60), name)
+    }
+
+    async fn next(&mut self) -> Proposed {
+        let next = tokio::time::timeout(Duration::from_secs(20), self.proposed.recv());
+        next.await.expect("an entry is proposed").unwrap()
+    }
+}
+
+/// Outcomes that can be told apart.
+fn stored(offsets: impl IntoIterator<Item = i64>) -> Bytes {
+    let outcomes: Vec<WriteOutcome> = offsets
+        .into_iter()
+        .map(|queue_offset| WriteOutcome::Stored {
+            queue: 0,
+            queue_offset,
+            position: 0,
+            duplicate: false,
+        })
+        .collect();
+    encode_outcomes(&outcomes)
+}
+
+async fn offset_of(told: PendingOutcome) -> i64 {
+    match told.await.unwrap() {
+        Ok(WriteOutcome::Stored { queue_offset, .. }) => queue_offset,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn in_ms(ms: u64) -> Instant {
+    Instant::now() + Duration::from_millis(ms)
+}
+
+#[tokio::test]
+async fn the_first_unit_goes_out_alone_and_the_next_ones_gather_while_places_are_taken() {
+    let mut rig = rig();
+    let mut alone = Vec::new();
+    let mut taken = Vec::new();
+    for n in 0..IN_FLIGHT_MAX {
+        alone.push(rig.submit(&format!("alone{n}")));
+        taken.push(rig.next().await);
+    }
+    let gathered: Vec<PendingOutcome> = (0..3).map(|n| rig.submit(&format!("g{n}"))).collect();
+    assert!(rig.proposed.recv().now_or_never().is_none());
+    for (n, entry) in taken.into_iter().enumerate() {
+        entry.settle.send(Ok(stored([n as i64]))).unwrap();
+    }
+    for (n, told) in alone.into_iter().enumerate() {
+        assert_eq!(offset_of(told).await, n as i64);
+    }
+    let entry = rig.next().await;
+    entry.settle.send(Ok(stored([10, 11, 12]))).unwrap();
+    for (n, told) in gathered.into_iter().enumerate() {
+        assert_eq!(offset_of(told).await, 10 + n as i64, "in the units' order");
+    }
+}
+
+#[tokio::test]
+async fn a_batch_ends_at_its_bound_of_units() {
+    let mut rig = rig();
+    let mut first = Vec::new();
+    for n in 0..IN_FLIGHT_MAX {
+        drop(rig.submit(&format!("f{n}")));
+        first.push(rig.next().await);
+    }
+    let told: Vec<PendingOutcome> = (0..BATCH_WRITES + 1).map(|_| rig.submit("t")).collect();
+    for entry in first {
+        // Settled as unknown: only their places matter here.
+        drop(entry);
+    }
+    let entry = rig.next().await;
+    entry
+        .settle
+        .send(Ok(stored(0..BATCH_WRITES as i64)))
+        .unwrap();
+    let last = rig.next().await;
+    last.settle.send(Ok(stored([-1]))).unwrap();
+    let mut offsets = Vec::new();
+    for told in told {
+        offsets.push(offset_of(told).await);
+    }
+    let mut wanted: Vec<i64> = (0..BATCH_WRITES as i64).collect();
+    wanted.push(-1);
+    assert_eq!(offsets, wanted);
+}
+
+#[tokio::test]
+async fn a_refused_proposal_refuses_its_units_and_frees_the_place() {
+    let mut rig = rig();
+    *rig.log.refuse.lock().unwrap() = Some(LogRefusal::NotLeader { leader: Some(2) });
+    for n in 0..IN_FLIGHT_MAX + 1 {
+        let outcome = rig.submit(&format!("r{n}")).await.unwrap();
+        assert!(matches!(outcome, Err(Refusal::NotLeader { .. })));
+    }
+    *rig.log.refuse.lock().unwrap() = None;
+    let told = rig.submit("after");
+    rig.next().await.settle.send(Ok(stored([5]))).unwrap();
+    assert_eq!(offset_of(told).await, 5);
+}
+
+#[tokio::test]
+async fn an_unknown_entry_makes_all_its_units_unknown() {
+    let mut rig = rig();
+    let told = rig.submit("u");
+    let lost = ProposeError::Unknown("leadership was lost".to_string());
+    rig.next().await.settle.send(Err(lost)).unwrap();
+    let outcome = told.await.unwrap();
+    let refusal = outcome.unwrap_err();
+    assert!(!refusal.is_definite());
+    assert_eq!(refusal.to_string(), "leadership was lost");
+}
+
+#[tokio::test]
+async fn a_deadline_makes_a_proposed_unit_unknown_and_a_gathering_one_refused() {
+    let mut rig = rig();
+    let patient = rig.submit("patient");
+    let mut taken = vec![rig.next().await];
+    let proposed = rig.submit_until(in_ms(50), "proposed");
+    taken.push(rig.next().await);
+    while taken.len() < IN_FLIGHT_MAX {
+        drop(rig.submit_until(in_ms(60_000), "filler"));
+        taken.push(rig.next().await);
+    }
+    let gathering = rig.submit_until(in_ms(100), "gathering");
+    assert!(matches!(proposed.await.unwrap(), Err(Refusal::Unknown(_))));
+    assert!(matches!(
+        gathering.await.unwrap(),
+        Err(Refusal::NoQuorum(_))
+    ));
+    taken.remove(0).settle.send(Ok(stored([7]))).unwrap();
+    assert_eq!(offset_of(patient).await, 7, "a late entry still settles");
+    assert!(
+        rig.proposed.recv().now_or_never().is_none(),
+        "what was refused is never proposed"
+    );
+}
+
+#[tokio::test]
+async fn what_a_stuck_log_does_not_take_is_refused_at_its_deadline() {
+    let mut rig = rig();
+    *rig.log.stuck.lock().unwrap() = true;
+    let first = rig.submit_until(in_ms(50), "first");
+    let second = rig.submit_until(in_ms(60), "second");
+    for told in [first, second] {
+        assert!(matches!(told.await.unwrap(), Err(Refusal::NoQuorum(_))));
+    }
+    *rig.log.stuck.lock().unwrap() = false;
+    let after = rig.submit("after");
+    rig.next().await.settle.send(Ok(stored([3]))).unwrap();
+    assert_eq!(offset_of(after).await, 3);
+}
+
+#[tokio::test]
+async fn writes_are_refused_as_busy_beyond_the_waiting_bytes() {
+    let mut rig = rig();
+    let mut taken = Vec::new();
+    for _ in 0..IN_FLIGHT_MAX {
+        drop(rig.submit("f"));
+        taken.push(rig.next().await);
+    }
+    let big = "x".repeat(1024 * 1024);
+    let mut waiting: Vec<PendingOutcome> = (0..66).map(|_| rig.submit(&big)).collect();
+    let refused: Vec<_> = waiting
+        .iter_mut()
+        .filter_map(|told| told.try_recv().ok())
+        .collect();
+    assert!(!refused.is_empty());
+    for outcome in refused {
+        assert!(matches!(outcome, Err(Refusal::Busy(_))), "{outcome:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_unit_that_no_entry_can_hold_is_refused_alone() {
+    let mut rig = rig();
+    let mut taken = Vec::new();
+    for _ in 0..IN_FLIGHT_MAX {
+        drop(rig.submit("f"));
+        taken.push(rig.next().await);
+    }
+    let before = rig.submit("before");
+    let larger = rig.submit(&"x".repeat(MAX_PAYLOAD_BYTES));
+    let after = rig.submit("after");
+    let refused = larger.await.unwrap();
+    assert!(
+        matches!(refused, Err(Refusal::TooLarge { .. })),
+        "{refused:?}"
+    );
+    drop(taken);
+    let entry = rig.next().await;
+    assert!(entry.payload.len() < 100, "only the other two are in it");
+    entry.settle.send(Ok(stored([1, 2]))).unwrap();
+    assert_eq!(offset_of(before).await, 1);
+    assert_eq!(offset_of(after).await, 2);
+}
+
+#[tokio::test]
+async fn a_command_waits_for_its_outcome() {
+    let mut rig = rig();
+    let deadline = in_ms(60_000);
+    let command = Command::DeleteTopic {
+        name: "t".to_string(),
+    };
+    let asked = rig.proposer.command(deadline, &command);
+    let settle = async {
+        let entry = rig.proposed.recv().await.unwrap();
+        assert!(!entry.payload.is_empty());
+        let outcome = WriteOutcome::Command(CommandOutcome::NoSuchTopic);
+        entry.settle.send(Ok(encode_outcomes(&[outcome]))).unwrap();
+    };
+    let (outcome, ()) = tokio::join!(asked, settle);
+    assert_eq!(outcome.unwrap(), CommandOutcome::NoSuchTopic);
+}

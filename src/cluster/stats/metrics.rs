@@ -1,0 +1,238 @@
+//! What is counted only for `/metrics`: how long requests take, and rare events by topic. Counting takes no lock.
+
+use std::collections::VecDeque;
+use std::hash::{BuildHasher, Hash};
+use std::net::SocketAddr;
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use foldhash::fast::FixedState;
+use prometheus::{Histogram, HistogramOpts};
+use tokio::time::Instant;
+
+use crate::cluster::write::{Change, Write};
+use crate::protocol::codes::{request, response};
+use crate::protocol::message::{Properties, property};
+use crate::protocol::names;
+use crate::store::WriteOutcome;
+
+/// Stands for the topics and groups that have no series of their own. No name can be like it.
+pub const OTHER: &str = "(other)";
+
+/// RocketMQ's buckets.
+const CALL_MS: &[f64] = &[1., 3., 5., 7., 10., 100., 1000., 2000., 3000.];
+const CREATE_MS: &[f64] = &[10., 100., 1000., 3000., 5000.];
+const TIMER_SECONDS: &[f64] = &[60., 600., 3600., 43_200., 86_400., 259_200.];
+const TRANSACTION_SECONDS: &[f64] = &[5., 60., 600., 3600., 43_200., 86_400.];
+/// Of syncs and commits.
+const DISK_SECONDS: &[f64] = &[
+    0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1., 2.5,
+];
+
+/// More than the routes have different replies.
+const CALLS_MAX: usize = 2048;
+/// Slots that a key may take, from the one of its hash on.
+const PROBES: usize = 32;
+const ENDS_MAX: usize = 1024;
+
+/// A request and its reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Call {
+    pub request: i32,
+    pub response: i32,
+    pub long_polling: bool,
+    pub one_way: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Event {
+    /// With the seconds until it is due.
+    TimerSet,
+    /// With the seconds since its half message.
+    Commit,
+    Rollback,
+    DeadLetter,
+}
+
+/// Event, topic, and the group if it has one.
+pub type Happened = (Event, String, String);
+
+pub struct Metrics {
+    /// Where they are shown.
+    pub address: SocketAddr,
+    pub syncs: Histogram,
+    pub commits: Histogram,
+    pub calls: Histograms<Call>,
+    /// By request code and success.
+    pub creations: Histograms<(i32, bool)>,
+    events: Histograms<Happened>,
+    other_events: Histograms<Happened>,
+    /// Ends that the log had, and when each was first seen.
+    ends: Mutex<VecDeque<(u64, Instant)>>,
+}
+
+/// Histograms by key, in a table that never grows and never forgets, and so needs no lock.
+pub struct Histograms<K>(Box<[OnceLock<(K, Histogram)>]>);
+
+fn histogram(bounds: &[f64]) -> Histogram {
+    let options = HistogramOpts::new("unnamed", "It gets its name when it is shown.");
+    Histogram::with_opts(options.buckets(bounds.to_vec())).expect("the bounds ascend")
+}
+
+impl<K: Clone + Eq + Hash> Histograms<K> {
+    fn new(keys_max: usize) -> Histograms<K> {
+        Histograms((0..keys_max).map(|_| OnceLock::new()).collect())
+    }
+
+    /// `false`: there is no room for this key.
+    fn observe(&self, key: &K, bounds: &[f64], value: f64) -> bool {
+        let first = FixedState::default().hash_one(key) as u32 as usize;
+        let found = (first..first + PROBES.min(self.0.len()))
+            .map(|at| self.0[at % self.0.len()].get_or_init(|| (key.clone(), histogram(bounds))))
+            .find(|(owner, _)| owner == key);
+        found
+            .inspect(|(_, histogram)| histogram.observe(value))
+            .is_some()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &(K, Histogram)> {
+        self.0.iter().filter_map(OnceLock::get)
+    }
+}
+
+impl Metrics {
+    pub fn new(address: SocketAddr, topics_max: usize) -> Metrics {
+        Metrics {
+            address,
+            syncs: histogram(DISK_SECONDS),
+            commits: histogram(DISK_SECONDS),
+            calls: Histograms::new(CALLS_MAX),
+            creations: Histograms::new(PROBES),
+            events: Histograms::new(topics_max),
+            other_events: Histograms::new(PROBES),
+            ends: Mutex::default(),
+        }
+    }
+
+    /// Not inlined, so that a profile shows what it costs.
+    #[inline(never)]
+    pub(in crate::cluster) fn answered(&self, call: Call, took: Duration) {
+        let ms = took.as_secs_f64() * 1000.0;
+        self.calls.observe(&call, CALL_MS, ms);
+        if let request::UPDATE_AND_CREATE_TOPIC | request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP =
+            call.request
+        {
+            self.creations.observe(
+                &(call.request, call.response == response::SUCCESS),
+                CREATE_MS,
+                ms,
+            );
+        }
+    }
+
+    /// Counts timer messages and dead letters.
+    #[inline(never)]
+    pub(in crate::cluster) fn written(&self, write: &Write, outcome: &WriteOutcome) {
+        let (
+            Change::Messages(messages),
+            WriteOutcome::Stored {
+                duplicate: false, ..
+            },
+        ) = (&write.change, outcome)
+        else {
+            return;
+        };
+        let properties =
+            || Properties(messages.each.first().map_or(&[], |first| &first.properties));
+        let topic = |name| properties().value(name).unwrap_or(&messages.topic);
+        if messages.topic == names::TIMER_TOPIC {
+            let due_ms: i64 = properties().number(property::TIMER_OUT_MS).unwrap_or(0);
+            let ahead_ms = due_ms.saturating_sub(messages.common.store_ms);
+            self.count(Event::TimerSet, topic(property::REAL_TOPIC), "", ahead_ms);
+        } else if names::is_dlq_topic(&messages.topic) {
+            // A client may write anything there.
+            let origin = Some(topic(property::RETRY_TOPIC))
+                .filter(|topic| names::check_topic(topic).is_ok());
+            let group = names::group_of(&messages.topic).unwrap_or_default();
+            self.count(Event::DeadLetter, origin.unwrap_or(OTHER), group, 0);
+        }
+    }
+
+    pub fn count(&self, event: Event, topic: &str, group: &str, ms: i64) {
+        let bounds = match event {
+            Event::TimerSet => TIMER_SECONDS,
+            _ => TRANSACTION_SECONDS,
+        };
+        let seconds = ms.max(0) as f64 / 1000.0;
+        if !self
+            .events
+            .observe(&(event, topic.into(), group.into()), bounds, seconds)
+        {
+            self.other_events
+                .observe(&(event, OTHER.into(), OTHER.into()), bounds, seconds);
+        }
+    }
+
+    pub fn events(&self) -> impl Iterator<Item = &(Happened, Histogram)> {
+        self.events.iter().chain(self.other_events.iter())
+    }
+
+    /// Takes note of where the log ends now.
+    pub fn log_ends_at(&self, end: u64) {
+        let mut ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
+        // A follower's log may have been cut.
+        while ends.pop_back_if(|(before, _)| *before > end).is_some() {}
+        if ends.len() == ENDS_MAX {
+            // The older, the coarser.
+            let kept = ends
+                .iter()
+                .enumerate()
+                .filter(|(at, _)| at % 2 == 0 || *at >= ENDS_MAX / 2);
+            *ends = kept.map(|(_, end)| *end).collect();
+        }
+        if ends.back().is_none_or(|(before, _)| *before < end) {
+            ends.push_back((end, Instant::now()));
+        }
+    }
+
+    /// For how long the log has been longer than this, at least.
+    pub fn longer_since(&self, position: u64) -> Duration {
+        let ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
+        let first = ends.get(ends.partition_point(|(end, _)| *end <= position));
+        first.map_or(Duration::ZERO, |(_, at)| at.elapsed())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn metrics(topics_max: usize) -> Metrics {
+        Metrics::new(([127, 0, 0, 1], 1).into(), topics_max)
+    }
+
+    #[test]
+    fn events_of_too_many_topics_are_counted_together() {
+        for topics_max in [0, 5] {
+            let metrics = metrics(topics_max);
+            (0..200).for_each(|n| metrics.count(Event::Commit, &format!("t{}", n % 100), "", 1));
+            let counts: Vec<u64> = metrics
+                .events()
+                .map(|(_, seen)| seen.get_sample_count())
+                .collect();
+            assert_eq!((counts.len(), counts.iter().sum()), (topics_max + 1, 200));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_replica_lags_by_the_age_of_the_first_byte_that_it_lacks() {
+        let metrics = metrics(0);
+        for end in 1..=5000 {
+            metrics.log_ends_at(end);
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        let lags = [0, 4990, 5000].map(|position| metrics.longer_since(position).as_secs());
+        assert_eq!(lags, [5000, 10, 0]);
+        assert!(metrics.ends.lock().unwrap().len() <= ENDS_MAX);
+    }
+}

@@ -1,0 +1,180 @@
+//! What operators watch all the time: how long nobody could write, and what senders were told.
+
+pub mod metrics;
+pub(super) mod send_times;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use quorumlog_raft::View;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch::Receiver;
+use tokio::time::{Instant, sleep};
+
+use self::metrics::{Call, Metrics};
+use self::send_times::SendTimes;
+use super::refusal::Refusal;
+use super::request::{NO_CLIENT, Request};
+use crate::protocol::codes::response;
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// Codes that are counted by themselves; all others are one.
+const CODES: [i32; 5] = [
+    response::SUCCESS,
+    response::FLUSH_SLAVE_TIMEOUT,
+    response::SLAVE_NOT_AVAILABLE,
+    response::SYSTEM_ERROR,
+    response::RPC_TIME_OUT,
+];
+
+/// The one reason that is no refusal: such a send may appear.
+pub const UNKNOWN: &str = "unknown";
+const REASONS: [&str; 5] = [
+    "in_sync_replicas_not_enough",
+    "disk_full",
+    "busy",
+    "invalid",
+    UNKNOWN,
+];
+const WHY_CHARS_MAX: usize = 300;
+
+/// The sends that failed for one reason.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Refused {
+    pub reason: String,
+    pub count: u64,
+    /// Of the last one: what its sender was told, and how long ago.
+    pub why: Option<String>,
+    pub age_ms: Option<u64>,
+}
+
+/// Since this process began.
+#[derive(Default)]
+pub struct Figures {
+    pub send_times: SendTimes,
+    unwritable_ms: AtomicU64,
+    results: [AtomicU64; CODES.len() + 1],
+    refused: [AtomicU64; REASONS.len()],
+    last_refused: [Mutex<Option<(Instant, String)>>; REASONS.len()],
+    leader_changes: AtomicU64,
+    /// Set where somebody can ask for them.
+    pub metrics: OnceLock<Metrics>,
+}
+
+impl Figures {
+    /// A sender was told this code by this node, its leader.
+    pub(super) fn told(&self, code: i32) {
+        let at = CODES.iter().position(|known| *known == code);
+        let count = &self.results[at.unwrap_or(CODES.len())];
+        count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// This node has served a request. `hold`: how long its client lets it be held.
+    pub(super) fn answered(
+        &self,
+        request: &Request,
+        hold: fn(&Request) -> Duration,
+        code: i32,
+        took: Duration,
+    ) {
+        if let Some(metrics) = self.metrics.get()
+            && request.client_address != NO_CLIENT
+        {
+            let header = &request.frame.header;
+            let call = Call {
+                request: header.code,
+                response: code,
+                long_polling: !hold(request).is_zero(),
+                one_way: header.is_oneway(),
+            };
+            metrics.answered(call, took);
+        }
+    }
+
+    /// A send has failed at this node.
+    pub(super) fn refused(&self, refusal: &Refusal) {
+        let at = match refusal {
+            Refusal::NoQuorum(_) | Refusal::NotLeader { .. } => 0,
+            Refusal::DiskFull { .. } | Refusal::ReplicasFull => 1,
+            Refusal::Busy(_) => 2,
+            Refusal::Invalid { .. } | Refusal::NotHere(_) | Refusal::TooLarge { .. } => 3,
+            Refusal::Unknown(_) => 4,
+        };
+        self.refused[at].fetch_add(1, Ordering::Relaxed);
+        // Nobody waits for it: one example is as good as another.
+        if let Ok(mut last) = self.last_refused[at].try_lock() {
+            *last = Some((
+                Instant::now(),
+                refusal.to_string().chars().take(WHY_CHARS_MAX).collect(),
+            ));
+        }
+    }
+
+    pub fn refusals(&self) -> Vec<Refused> {
+        let of = |at: usize| {
+            let last = self.last_refused[at]
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            let (when, why) = last.clone().unzip();
+            Refused {
+                reason: REASONS[at].to_string(),
+                count: self.refused[at].load(Ordering::Relaxed),
+                why,
+                age_ms: when.map(|when| when.elapsed().as_millis() as u64),
+            }
+        };
+        (0..REASONS.len()).map(of).collect()
+    }
+
+    pub fn leader_changes(&self) -> u64 {
+        self.leader_changes.load(Ordering::Relaxed)
+    }
+
+    /// For how long the group took no messages, as far as this node could tell.
+    pub fn unwritable(&self) -> Duration {
+        Duration::from_millis(self.unwritable_ms.load(Ordering::Relaxed))
+    }
+
+    /// How many sends got which status.
+    pub fn results(&self) -> BTreeMap<&'static str, u64> {
+        let names = [
+            "SEND_OK",
+            "FLUSH_SLAVE_TIMEOUT",
+            "SLAVE_NOT_AVAILABLE",
+            "REFUSED",
+            "UNKNOWN",
+            "OTHER",
+        ];
+        let counts = self
+            .results
+            .iter()
+            .map(|count| count.load(Ordering::Relaxed));
+        names.into_iter().zip(counts).collect()
+    }
+}
+
+/// Counts the time without writes, and the changes of the leader. Runs until the process ends.
+pub(super) async fn watch(
+    figures: Arc<Figures>,
+    view: Receiver<View>,
+    can_write: impl Fn() -> bool,
+) {
+    let mut last = Instant::now();
+    let mut led = None;
+    loop {
+        sleep(LOOK_EVERY).await;
+        let now = Instant::now();
+        if !can_write() {
+            let ms = (now - last).as_millis() as u64;
+            figures.unwritable_ms.fetch_add(ms, Ordering::Relaxed);
+        }
+        last = now;
+        let leader = view.borrow().last_leader;
+        if std::mem::replace(&mut led, leader).is_some_and(|before| Some(before) != leader) {
+            figures.leader_changes.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}

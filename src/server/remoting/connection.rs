@@ -1,0 +1,117 @@
+//! One connection: its two tasks, from the first byte to the end.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::activity::Activity;
+use super::partial_frames::PartialFramesShare;
+use super::read::{Handler, read_requests};
+use super::write::write_replies;
+use crate::cluster::client::Client;
+use crate::config::Access;
+use crate::server::log_rate_limit::LogRateLimit;
+use crate::server::proxy::read_header;
+
+/// Serves one connection until it ends, with two tasks: one that reads and one that writes.
+pub(in crate::server) async fn run_connection(
+    mut stream: TcpStream,
+    peer: SocketAddr,
+    handler: Arc<dyn Handler>,
+    idle_max: Duration,
+    part: PartialFramesShare,
+) {
+    let client = tokio::select! {
+    biased;
+    client = timeout(idle_max, identify(&mut stream, peer, handler.access())) => client,
+    () = handler.stopping() => return,
+    };
+    let Ok(Some(client)) = client else { return };
+    let connection = Arc::new(client);
+    let activity = Arc::new(Activity::new(idle_max));
+    let (read, write) = stream.into_split();
+    let writer = tokio::spawn(write_replies(write, connection.clone(), activity.clone()));
+    read_requests(read, &connection, handler.as_ref(), &activity, part).await;
+    connection.close();
+    // First, so that who sees the socket's end finds the client gone from its groups.
+    handler.closed(&connection);
+    // The writer ends by itself now; its end of the socket must be gone before the place is free.
+    let _ = writer.await;
+}
+
+/// Who is at the other end, once the first bytes have come.
+async fn identify(stream: &mut TcpStream, peer: SocketAddr, access: &Access) -> Option<Client> {
+    static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+    static LINES: LogRateLimit = LogRateLimit::new();
+    let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+    // IPv4 comes to a socket of IPv6 under a mapped address.
+    let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+    match read_header(stream).await {
+        // A balancer that does not say for whom it speaks lends nobody its own rights.
+        Ok(None) if access.is_proxy(peer.ip()) && !peer.ip().is_loopback() => {
+            Some(Client::behind(id, peer, ([0, 0, 0, 0], 0).into(), access))
+        }
+        Ok(None) => Some(Client::new(id, peer)),
+        Ok(Some(told)) => {
+            if !access.is_proxy(peer.ip())
+                && let Some(more) = LINES.line()
+            {
+                tracing::warn!(%peer, %told, more, "a PROXY header does not name the client: its sender is not in proxyProtocolFrom");
+            }
+            Some(Client::behind(id, peer, told, access))
+        }
+        Err(error) => {
+            if error.kind() == ErrorKind::InvalidData
+                && let Some(more) = LINES.line()
+            {
+                tracing::warn!(%peer, %error, more, "closing a connection with a malformed PROXY header");
+            }
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::config::Config;
+
+    #[tokio::test]
+    async fn a_balancer_that_names_no_client_is_no_admin() {
+        const FRAME: &str = "\0\0\0\x04";
+        const V2_LOCAL: &str = "\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
+        let keys = "adminWhitelist=203.0.113.0/24\nproxyProtocolFrom=203.0.113.1;127.0.0.1";
+        let access = Config::parse(keys, "test").unwrap().access;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        for (from, first, is_admin) in [
+            ("203.0.113.1", FRAME, false),
+            ("::ffff:203.0.113.1", FRAME, false),
+            ("203.0.113.1", V2_LOCAL, false),
+            (
+                "203.0.113.1",
+                "PROXY TCP4 203.0.113.7 10.0.0.1 9 1\r\n",
+                true,
+            ),
+            ("203.0.113.7", FRAME, true),
+            // Tools on this machine send no header.
+            ("127.0.0.1", FRAME, true),
+        ] {
+            let mut theirs = TcpStream::connect(address).await.unwrap();
+            theirs.write_all(first.as_bytes()).await.unwrap();
+            let (mut ours, _) = listener.accept().await.unwrap();
+            let peer = SocketAddr::new(from.parse().unwrap(), 4000);
+            let client = identify(&mut ours, peer, &access).await.unwrap();
+            let refusal = client.refusal_as_admin(&access);
+            assert_eq!(refusal.is_none(), is_admin, "{first:?} from {from}");
+        }
+    }
+}

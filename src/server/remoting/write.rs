@@ -1,0 +1,94 @@
+//! Writing a connection's replies. How much may wait is `connection`'s to say.
+
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use tokio::io::AsyncWriteExt;
+use tokio::net::tcp::OwnedWriteHalf;
+use tokio::time::timeout;
+
+use super::activity::Activity;
+use crate::cluster::client::{Client, Outgoing};
+
+/// Pieces handed to one vectored write.
+const SLICES_MAX: usize = 64;
+
+/// Writes what is queued, everything at once, until the connection ends.
+pub(in crate::server) async fn write_replies(
+    mut write: OwnedWriteHalf,
+    connection: Arc<Client>,
+    activity: Arc<Activity>,
+) {
+    loop {
+        match connection.take() {
+            Outgoing::Closed => return,
+            Outgoing::Nothing => connection.something_queued().await,
+            Outgoing::Chunks(chunks) => {
+                if write_chunks(&mut write, chunks, &connection, &activity)
+                    .await
+                    .is_err()
+                {
+                    connection.close();
+                    return;
+                }
+            }
+        }
+    }
+}
+
+async fn write_chunks(
+    write: &mut OwnedWriteHalf,
+    mut chunks: VecDeque<Bytes>,
+    connection: &Client,
+    activity: &Activity,
+) -> io::Result<()> {
+    while !chunks.is_empty() {
+        if connection.is_closed() {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        let n = {
+            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+            let count = chunks.len().min(SLICES_MAX);
+            for (slice, chunk) in slices.iter_mut().zip(&chunks) {
+                *slice = IoSlice::new(chunk);
+            }
+            timeout(activity.idle_max, write.write_vectored(&slices[..count])).await??
+        };
+        if n == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        activity.moved();
+        connection.written(n);
+        advance(&mut chunks, n);
+    }
+    Ok(())
+}
+
+/// Drops the first `n` bytes of the chunks.
+fn advance(chunks: &mut VecDeque<Bytes>, mut n: usize) {
+    while let Some(first) = chunks.front_mut() {
+        if n < first.len() {
+            first.advance(n);
+            return;
+        }
+        n -= first.len();
+        chunks.pop_front();
+    }
+    assert_eq!(n, 0, "more bytes were written than there were");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_written_is_taken_off_the_front() {
+        let mut chunks: VecDeque<Bytes> = [&b"abc"[..], b"de", b"f"].map(Bytes::from_static).into();
+        advance(&mut chunks, 4);
+        assert_eq!(chunks, ["e", "f"]);
+        advance(&mut chunks, 2);
+        assert!(chunks.is_empty());
+    }
+}

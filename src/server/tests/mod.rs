@@ -1,0 +1,631 @@
+//! A whole node with one voter, spoken to through its ports: what consumers do, from the first heartbeat to
+//! the closed connection.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use quorumlog_raft::env::Env;
+use quorumlog_raft::{Group, GroupConfig as RaftConfig, LogReader, Weight};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, timeout};
+
+use super::listener::serve;
+use crate::broker;
+use crate::broker::context::long_poll::HeldPulls;
+use crate::broker::context::node::Node;
+use crate::cluster::Freshness;
+use crate::cluster::endpoint::{Audience, Need, Route, Routes};
+use crate::cluster::request::{Listener, PeerReply, ReplyTo, Request};
+use crate::cluster::router::Router;
+use crate::cluster::router::peer_slot::PeerSlot;
+use crate::config::{Config, GroupKeys, Part};
+use crate::protocol::codes::request as code;
+use crate::protocol::frame::{Frame, Reply, encode_request};
+use crate::protocol::header::SentExt;
+use crate::protocol::message::records;
+use crate::store::{Store, StoreOptions};
+
+/// Longest wait for what must come.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+fn config(dir: &std::path::Path, lines: &str) -> Config {
+    let text = format!(
+        "brokerIP1=127.0.0.1\nstorePathRootDir={}\n{lines}",
+        dir.display()
+    );
+    let mut config = Config::parse(&text, "test.conf").unwrap();
+    config.broker_name = "b".into();
+    config.timers.recall = true;
+    config.disk_reserve = 0;
+    config.part = Some(Part::Master);
+    config.group = GroupKeys {
+        name: "b".into(),
+        node: 1,
+        names: BTreeMap::from([(1, "n0".into())]),
+        peers: BTreeMap::from([(1, "127.0.0.1:1".into())]),
+    };
+    config
+}
+
+struct Server {
+    node: Arc<Node>,
+    router: Arc<Router<Node>>,
+    door: SocketAddr,
+    naming: SocketAddr,
+    _dir: tempfile::TempDir,
+}
+
+impl Server {
+    async fn start() -> Server {
+        Server::with("").await
+    }
+
+    async fn with(lines: &str) -> Server {
+        let dir = tempfile::tempdir().unwrap();
+        let config = config(dir.path(), lines);
+        let held_pulls = Arc::new(HeldPulls::default());
+        let slot = PeerSlot::default();
+        let raft = RaftConfig {
+            segment_bytes: 1 << 20,
+            cache_bytes: 1 << 20,
+            ..RaftConfig::voter("b", 1, &config.group.peers, "127.0.0.1:0", &config.dir)
+        };
+        let env = Env::real();
+        let options = StoreOptions {
+            dir: config.dir.clone(),
+            env: env.clone(),
+        };
+        let (opened, store) = std::sync::mpsc::sync_channel(1);
+        let arrivals = held_pulls.clone();
+        let open = move |log: LogReader| -> Result<_, String> {
+            let (store, machine) = Store::open(options, log).map_err(|e| e.to_string())?;
+            store.set_arriving_listener(arrivals);
+            opened.send(store).unwrap();
+            Ok(machine)
+        };
+        let service = Arc::new(slot.clone());
+        let group = Group::start_over(raft, env, open, service).await.unwrap();
+        let router = broker::start(config, group, store.recv().unwrap(), held_pulls);
+        slot.set(&router);
+        let server = Server {
+            door: open_port(&router, Listener::Broker).await,
+            naming: open_port(&router, Listener::NameServer).await,
+            node: router.node.clone(),
+            router,
+            _dir: dir,
+        };
+        until("it leads", || {
+            let cluster = &server.node.cluster;
+            cluster.takes(Weight::State) && cluster.freshness() == Freshness::Current
+        })
+        .await;
+        server
+    }
+
+    async fn client(&self) -> Client {
+        Client::connect(self.door).await
+    }
+
+    /// Has a request handled that waited before, and returns its reply.
+    async fn delayed(&self, frame: BytesMut) -> Frame {
+        let frame = Frame::decode_whole(frame.freeze()).unwrap();
+        let request = Request::new(frame, Listener::Broker, self.node.address(), Instant::now());
+        let request = Request {
+            was_delayed: true,
+            ..request
+        };
+        let (back, replied) = oneshot::channel();
+        self.router.handle(request, ReplyTo::Peer(back));
+        match replied.await.unwrap() {
+            PeerReply::Frame(frame) => Frame::decode_whole(frame).unwrap(),
+            other => panic!("it leads: {other:?}"),
+        }
+    }
+}
+
+async fn open_port(router: &Arc<Router<Node>>, listener: Listener) -> SocketAddr {
+    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = socket.local_addr().unwrap();
+    tokio::spawn(serve(socket, listener, router.clone()));
+    address
+}
+
+async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let wait = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(PATIENCE, wait)
+        .await
+        .unwrap_or_else(|_| panic!("never: {what}"));
+}
+
+fn encoded(code: i32, opaque: i32, fields: &[(&str, &str)], body: &str) -> BytesMut {
+    let mut ext = SentExt::new();
+    for (name, value) in fields {
+        ext.push(name, value);
+    }
+    let mut frame = BytesMut::new();
+    encode_request(code, opaque, 0, &ext, body.as_bytes(), &mut frame);
+    frame
+}
+
+struct Client {
+    stream: TcpStream,
+    buffer: BytesMut,
+    opaque: i32,
+    /// Groups that the node said had changed.
+    told: Vec<String>,
+}
+
+impl Client {
+    async fn connect(to: SocketAddr) -> Client {
+        Client {
+            stream: TcpStream::connect(to).await.unwrap(),
+            buffer: BytesMut::new(),
+            opaque: 0,
+            told: Vec::new(),
+        }
+    }
+
+    async fn ask(&mut self, code: i32, fields: &[(&str, &str)], body: &str) -> i32 {
+        self.opaque += 1;
+        let frame = encoded(code, self.opaque, fields, body);
+        self.stream.write_all(&frame).await.unwrap();
+        self.opaque
+    }
+
+    async fn frame(&mut self) -> Frame {
+        let read = async {
+            loop {
+                if let Some(frame) = Frame::decode(&mut self.buffer).unwrap() {
+                    return frame;
+                }
+                assert!(self.stream.read_buf(&mut self.buffer).await.unwrap() > 0);
+            }
+        };
+        timeout(PATIENCE, read).await.expect("a frame")
+    }
+
+    async fn answer(&mut self, opaque: i32) -> Frame {
+        loop {
+            let frame = self.frame().await;
+            if frame.header.is_response() {
+                assert_eq!(frame.header.opaque, opaque);
+                return frame;
+            }
+            if frame.header.is_oneway() {
+                self.note(&frame);
+            } else {
+                let mut answer = BytesMut::new();
+                Reply::new(0)
+                    .answering(frame.header.opaque)
+                    .encode(&mut answer);
+                self.stream.write_all(&answer).await.unwrap();
+            }
+        }
+    }
+
+    fn note(&mut self, push: &Frame) {
+        assert_eq!(push.header.code, code::NOTIFY_CONSUMER_IDS_CHANGED);
+        assert!(push.header.is_oneway());
+        let group = push.header.ext.text("consumerGroup").unwrap();
+        self.told.push(group.to_string());
+    }
+
+    async fn call(&mut self, code: i32, fields: &[(&str, &str)], body: &str) -> Frame {
+        let opaque = self.ask(code, fields, body).await;
+        self.answer(opaque).await
+    }
+
+    async fn heartbeat(&mut self, client: &str, topic: &str, tags: &str) {
+        let body = format!(
+            "{{\"clientID\":\"{client}\",\"consumerDataSet\":[{{\"groupName\":\"g\",\
+             \"messageModel\":1,\"consumeType\":1,\"consumeFromWhere\":0,\
+             \"subscriptionDataSet\":[{{\"topic\":\"{topic}\",\"subString\":\"{tags}\",\
+             \"subVersion\":\"5\"}}]}}]}}"
+        );
+        let reply = self.call(code::HEART_BEAT, &[], &body).await;
+        assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
+    }
+
+    async fn send(&mut self, topic: &str, tag: &str) {
+        let properties = format!("TAGS\u{1}{tag}\u{2}");
+        self.send_to(topic, "0", &properties).await;
+    }
+
+    async fn send_to(&mut self, topic: &str, queue: &str, properties: &str) {
+        let fields = [
+            ("producerGroup", "pg"),
+            ("topic", topic),
+            ("defaultTopic", "TBW102"),
+            ("defaultTopicQueueNums", "4"),
+            ("queueId", queue),
+            ("sysFlag", "0"),
+            ("bornTimestamp", "1700000000000"),
+            ("flag", "0"),
+            ("properties", properties),
+            ("reconsumeTimes", "0"),
+        ];
+        let reply = self.call(code::SEND_MESSAGE, &fields, "body").await;
+        assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
+    }
+
+    /// The position of the first message of queue 0 of topic `t`.
+    async fn pull_one(&mut self) -> u64 {
+        let reply = self
+            .call(code::PULL_MESSAGE, &pull("0", "0", "5"), "")
+            .await;
+        let records = records(&reply.body);
+        records[0].as_ref().unwrap().physical_offset() as u64
+    }
+
+    async fn topic(&mut self, name: &str) {
+        let fields = [
+            ("topic", name),
+            ("readQueueNums", "2"),
+            ("writeQueueNums", "2"),
+            ("perm", "6"),
+            ("topicFilterType", "SINGLE_TAG"),
+        ];
+        let reply = self.call(code::UPDATE_AND_CREATE_TOPIC, &fields, "").await;
+        assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
+    }
+
+    async fn offset(&mut self, code: i32, fields: &[(&str, &str)]) -> (i32, Option<i64>) {
+        let mut all = vec![("topic", "t"), ("queueId", "0"), ("consumerGroup", "g")];
+        all.extend(fields);
+        let reply = self.call(code, &all, "").await;
+        let offset = reply.header.ext.i64("offset").unwrap();
+        (reply.header.code, offset)
+    }
+}
+
+/// A pull of group `g` on queue 0 of topic `t`, as a Java push consumer sends it.
+fn pull<'a>(offset: &'a str, sys_flag: &'a str, version: &'a str) -> Vec<(&'a str, &'a str)> {
+    vec![
+        ("consumerGroup", "g"),
+        ("topic", "t"),
+        ("queueId", "0"),
+        ("queueOffset", offset),
+        ("maxMsgNums", "32"),
+        ("sysFlag", sys_flag),
+        ("commitOffset", offset),
+        ("suspendTimeoutMillis", "15000"),
+        ("subVersion", version),
+        ("expressionType", "TAG"),
+    ]
+}
+
+/// Code, `nextBeginOffset` and the queue offsets of the records.
+fn pulled(frame: &Frame) -> (i32, i64, Vec<i64>) {
+    let next = frame.header.ext.i64("nextBeginOffset").unwrap();
+    let records = records(&frame.body);
+    let offsets = records
+        .iter()
+        .map(|record| record.as_ref().unwrap().queue_offset());
+    (frame.header.code, next.unwrap_or(-1), offsets.collect())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_consumer_joins_pulls_waits_commits_and_leaves() {
+    let server = Server::start().await;
+    let mut consumer = server.client().await;
+    let mut producer = server.client().await;
+    producer.topic("t").await;
+
+    // Joining makes the group and its retry topic, before the reply.
+    let fresh = consumer
+        .call(code::PULL_MESSAGE, &pull("0", "0", "0"), "")
+        .await;
+    assert_eq!(fresh.header.code, 24, "{:?}", fresh.header.remark);
+    consumer.heartbeat("c1", "t", "A").await;
+    assert_eq!(consumer.told, ["g"]);
+    assert!(server.node.store.topic("%RETRY%g").is_some());
+    consumer.heartbeat("c1", "t", "A").await;
+    assert_eq!(consumer.told.len(), 1, "nothing changed");
+    let list = [("consumerGroup", "g")];
+    let members = consumer
+        .call(code::GET_CONSUMER_LIST_BY_GROUP, &list, "")
+        .await;
+    assert_eq!(&members.body[..], b"{\"consumerIdList\":[\"c1\"]}");
+
+    // What the heartbeat subscribed to is what a pull without the bit gets.
+    assert_eq!(
+        consumer.offset(code::QUERY_CONSUMER_OFFSET, &[]).await,
+        (22, None)
+    );
+    for tag in ["A", "B", "A", "B"] {
+        producer.send("t", tag).await;
+    }
+    assert_eq!(
+        consumer.offset(code::QUERY_CONSUMER_OFFSET, &[]).await,
+        (0, Some(0))
+    );
+    let found = consumer
+        .call(code::PULL_MESSAGE, &pull("0", "0", "5"), "")
+        .await;
+    assert_eq!(pulled(&found), (0, 4, vec![0, 2]));
+    let none = consumer
+        .call(code::PULL_MESSAGE, &pull("3", "0", "5"), "")
+        .await;
+    assert_eq!(pulled(&none), (20, 4, Vec::new()));
+    let newer = consumer
+        .call(code::PULL_MESSAGE, &pull("0", "0", "6"), "")
+        .await;
+    assert_eq!(newer.header.code, 25);
+    let behind = consumer
+        .call(code::PULL_MESSAGE, &pull("9", "2", "5"), "")
+        .await;
+    assert_eq!(pulled(&behind), (21, 4, Vec::new()));
+
+    // A held pull is woken by what it waits for, and by nothing else; others go on meanwhile.
+    let held = consumer
+        .ask(code::PULL_MESSAGE, &pull("4", "2", "5"), "")
+        .await;
+    until("it is held", || server.node.held_pulls.len() == 1).await;
+    producer.send("t", "B").await;
+    producer.send("t", "A").await;
+    let woken = consumer.answer(held).await;
+    assert_eq!(pulled(&woken), (0, 6, vec![5]));
+
+    // Progress: by 15, by a pull.
+    let commit = [("commitOffset", "2")];
+    assert_eq!(
+        consumer.offset(code::UPDATE_CONSUMER_OFFSET, &commit).await,
+        (0, None)
+    );
+    assert_eq!(
+        consumer.offset(code::QUERY_CONSUMER_OFFSET, &[]).await,
+        (0, Some(2))
+    );
+    let again = consumer
+        .call(code::PULL_MESSAGE, &pull("4", "1", "5"), "")
+        .await;
+    assert_eq!(pulled(&again), (0, 6, vec![5]));
+    until("the pull's offset is stored", || {
+        server.node.store.consumer_offset("g", "t", 0) == Some(4)
+    })
+    .await;
+
+    // The last one leaves by closing: its held pull goes with it.
+    consumer
+        .ask(code::PULL_MESSAGE, &pull("6", "2", "5"), "")
+        .await;
+    until("it is held", || server.node.held_pulls.len() == 1).await;
+    drop(consumer);
+    until("it is gone", || server.node.held_pulls.is_empty()).await;
+    until("it has left", || {
+        server.node.clients.members("g").is_empty()
+    })
+    .await;
+    let nobody = producer
+        .call(code::GET_CONSUMER_LIST_BY_GROUP, &list, "")
+        .await;
+    assert_eq!(nobody.header.code, 1);
+    server.node.cluster.group.shutdown().await;
+}
+
+/// A Java program that sends one `Message` object again means another message, though its `UNIQ_KEY` stays the same.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_that_is_sent_again_is_stored_again() {
+    let server = Server::start().await;
+    let mut producer = server.client().await;
+    producer.topic("t").await;
+    let key = "UNIQ_KEY\u{1}7F000001000118B4AAC20000000000\u{2}";
+    for _ in 0..10 {
+        producer.send_to("t", "0", key).await;
+    }
+    for more in ["TAGS\u{1}A\u{2}", "TAGS\u{1}B\u{2}", "KEYS\u{1}k\u{2}"] {
+        producer.send_to("t", "1", &format!("{key}{more}")).await;
+    }
+    let ends = [0, 1].map(|queue| server.node.store.queue_bounds("t", queue));
+    assert_eq!(ends, [Some((0, 10)), Some((0, 3))]);
+    server.node.cluster.group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_settings_of_all_topics_are_told_page_by_page() {
+    let server = Server::start().await;
+    let mut client = server.client().await;
+    client.topic("t").await;
+    // The last one that the node makes by itself.
+    let store = &server.node.store;
+    until("all are there", || store.topic("TBW102").is_some()).await;
+    let total = store.topics().len();
+    let last = (total - 1).to_string();
+    let mut told = Vec::new();
+    for page in [("0", last.as_str()), (&last, "7")] {
+        let fields = [("topicSeq", page.0), ("maxTopicNum", page.1)];
+        let reply = client.call(code::GET_ALL_TOPIC_CONFIG, &fields, "").await;
+        let count = reply.header.ext.required_i32("totalTopicNum").unwrap();
+        assert_eq!(count as usize, total);
+        let body: serde_json::Value = serde_json::from_slice(&reply.body).unwrap();
+        let topics = body["topicConfigTable"].as_object().unwrap().clone();
+        told.extend(topics);
+    }
+    assert_eq!(told.len(), total);
+    let (_, made) = told.iter().find(|(name, _)| *name == "t").unwrap();
+    assert_eq!(
+        (&made["perm"], &made["readQueueNums"]),
+        (&6.into(), &2.into())
+    );
+    let one = client.call(code::GET_TOPIC_CONFIG, &[("topic", "t")], "");
+    let one: serde_json::Value = serde_json::from_slice(&one.await.body).unwrap();
+    assert_eq!(&one, made);
+    let none = client.call(code::GET_TOPIC_CONFIG, &[("topic", "absent")], "");
+    assert_eq!(none.await.header.code, 17);
+    server.node.cluster.group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_hear_of_each_other_and_share_the_queues() {
+    let server = Server::start().await;
+    let (mut one, mut two) = (server.client().await, server.client().await);
+    one.topic("t").await;
+    one.heartbeat("c1", "t", "*").await;
+    two.heartbeat("c2", "t", "*").await;
+    assert_eq!(two.told, ["g"]);
+    let push = one.frame().await;
+    one.note(&push);
+    assert_eq!(one.told, ["g", "g"], "joined, and was joined");
+
+    let queues = |client: &str| {
+        format!(
+            "{{\"clientId\":\"{client}\",\"consumerGroup\":\"g\",\"mqSet\":[\
+             {{\"brokerName\":\"b\",\"queueId\":0,\"topic\":\"t\"}},\
+             {{\"brokerName\":\"b\",\"queueId\":7,\"topic\":\"t\"}}]}}"
+        )
+    };
+    let locked = one.call(code::LOCK_BATCH_MQ, &[], &queues("c1")).await;
+    let mine = b"{\"lockOKMQSet\":[{\"brokerName\":\"b\",\"queueId\":0,\"topic\":\"t\"}]}";
+    assert_eq!(&locked.body[..], mine, "the queue that there is");
+    let locked = two.call(code::LOCK_BATCH_MQ, &[], &queues("c2")).await;
+    assert_eq!(&locked.body[..], b"{\"lockOKMQSet\":[]}");
+    one.call(code::UNLOCK_BATCH_MQ, &[], &queues("c1")).await;
+    let locked = two.call(code::LOCK_BATCH_MQ, &[], &queues("c2")).await;
+    assert_eq!(&locked.body[..], mine);
+
+    let leave = [
+        ("clientID", "c2"),
+        ("producerGroup", ""),
+        ("consumerGroup", "g"),
+    ];
+    assert_eq!(
+        two.call(code::UNREGISTER_CLIENT, &leave, "")
+            .await
+            .header
+            .code,
+        0
+    );
+    let push = one.frame().await;
+    one.note(&push);
+    two.heartbeat("c2", "t", "*").await;
+    let push = one.frame().await;
+    one.note(&push);
+    drop(two);
+    let push = one.frame().await;
+    one.note(&push);
+    assert_eq!(one.told.len(), 5);
+    assert_eq!(server.node.clients.members("g"), ["c1"]);
+    server.node.cluster.group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn queue_ends_times_and_routes_are_told() {
+    let server = Server::start().await;
+    let mut client = server.client().await;
+    client.topic("t").await;
+    for code in [code::GET_MAX_OFFSET, code::GET_MIN_OFFSET] {
+        assert_eq!(
+            client.offset(code, &[]).await,
+            (0, Some(0)),
+            "{code} of an empty queue"
+        );
+    }
+    for tag in ["A", "B", "C"] {
+        client.send("t", tag).await;
+    }
+    assert_eq!(client.offset(code::GET_MAX_OFFSET, &[]).await, (0, Some(3)));
+    assert_eq!(client.offset(code::GET_MIN_OFFSET, &[]).await, (0, Some(0)));
+    let search = code::SEARCH_OFFSET_BY_TIMESTAMP;
+    let late = ("timestamp", "4000000000000");
+    assert_eq!(
+        client.offset(search, &[("timestamp", "0")]).await,
+        (0, Some(0))
+    );
+    assert_eq!(client.offset(search, &[late]).await, (0, Some(3)));
+    let upper = [late, ("boundaryType", "UPPER")];
+    assert_eq!(client.offset(search, &upper).await, (0, Some(2)));
+    assert_eq!(client.offset(search, &[]).await.0, 1, "no timestamp");
+    let queue = [("topic", "t"), ("queueId", "0")];
+    let earliest = client
+        .call(code::GET_EARLIEST_MSG_STORETIME, &queue, "")
+        .await;
+    let time = earliest.header.ext.required_i64("timestamp").unwrap();
+    let now = Env::real().clock.wall_ms();
+    assert!((now - time).abs() < 60_000, "{time}");
+    let unknown = code::UPDATE_CONSUMER_OFFSET;
+    assert_eq!(client.offset(unknown, &[("commitOffset", "1")]).await.0, 26);
+
+    let mut naming = Client::connect(server.naming).await;
+    let mut route = async |topic: &str| {
+        let reply = naming
+            .call(code::GET_ROUTEINFO_BY_TOPIC, &[("topic", topic)], "")
+            .await;
+        let body = String::from_utf8(reply.body.to_vec()).unwrap();
+        (reply.header.code, body)
+    };
+    let (code, body) = route("t").await;
+    assert_eq!(code, 0);
+    let port = server.node.config.listen_port;
+    assert!(
+        body.contains(&format!("{{\"0\":\"127.0.0.1:{port}\"}}")),
+        "{body}"
+    );
+    assert_eq!(route("%RETRY%not-yet").await.0, 0);
+    assert_eq!(route("TBW102").await.0, 0);
+    assert_eq!(route("absent").await.0, 17);
+    let unknown = naming.call(103, &[], "").await;
+    assert_eq!(unknown.header.code, 3);
+    server.node.cluster.group.shutdown().await;
+}
+
+static READ_WAITS: Notify = Notify::const_new();
+static READ_GOES_ON: Notify = Notify::const_new();
+static SLOW_READ: [Route<Node>; 1] = [Route::read(
+    code::SEARCH_OFFSET_BY_TIMESTAMP,
+    "SEARCH_OFFSET_BY_TIMESTAMP",
+    Need::FreshRead,
+    Audience::Client,
+    |_, _| {
+        Box::pin(async {
+            READ_WAITS.notify_one();
+            READ_GOES_ON.notified().await;
+            Ok(Reply::new(0))
+        })
+    },
+)];
+
+/// As one that waits for the disk while another node is elected.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_that_waited_is_answered_only_by_a_node_that_still_leads() {
+    let server = Server::start().await;
+    let cluster = server.node.cluster.clone();
+    let routes = Routes::new(&[&SLOW_READ], &[]);
+    let router = Router::new(server.node.clone(), cluster, routes, Duration::ZERO);
+    let mut client = Client::connect(open_port(&router, Listener::Broker).await).await;
+    let asked = client.ask(code::SEARCH_OFFSET_BY_TIMESTAMP, &[], "").await;
+    READ_WAITS.notified().await;
+    server.node.cluster.group.shutdown().await;
+    READ_GOES_ON.notify_one();
+    let reply = client.answer(asked).await;
+    assert_eq!(reply.header.code, 2, "{:?}", reply.header.remark);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blank_setting_brings_back_the_value_of_the_file() {
+    let server = Server::with("fileReservedTime=500").await;
+    let mut client = server.client().await;
+    for blank in ["", " ", r"\u0020", r"\t"] {
+        for (value, hours) in [("600", 600), (blank, 500)] {
+            let text = format!("fileReservedTime={value}");
+            let reply = client.call(code::UPDATE_BROKER_CONFIG, &[], &text).await;
+            assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
+            assert_eq!(server.node.live().retention.hours, hours, "{text}");
+        }
+    }
+    server.node.cluster.group.shutdown().await;
+}
+
+mod access;
+mod limits;
+mod order;
+mod recall;
+mod routes;

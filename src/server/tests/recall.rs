@@ -1,0 +1,76 @@
+//! The recall of a timer message, taken step by step so that retention comes in between.
+
+use futures_util::FutureExt;
+use tokio::runtime::Builder;
+
+use super::routes::{message_named_by, valid};
+use super::*;
+use crate::cluster::endpoint::{Handler, Prepared};
+use crate::cluster::refusal::Refusal;
+use crate::protocol::names::TIMER_TOPIC;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recall_that_a_move_overtakes_is_told_to_ask_again_and_then_succeeds() {
+    const RECALL: i32 = code::RECALL_MESSAGE;
+    let keys =
+        "fileReservedBytes=1048576\ncleanResourceInterval=100\ncleanFileForciblyEnable=false";
+    let server = Server::with(keys).await;
+    let (node, mut client) = (&*server.node, server.client().await);
+    client.topic("t").await;
+    let (name, handle) = message_named_by(RECALL, &mut client).await.unwrap();
+    let fields = [("topic", "t"), (name, &handle)];
+
+    let frame = Frame::decode_whole(encoded(RECALL, 0, &fields, "").freeze()).unwrap();
+    let request = Request::new(frame, Listener::Broker, node.address(), Instant::now());
+    let route = server.router.routes().find(Listener::Broker, RECALL);
+    let Handler::ReadThenWrite(prepare, answer) = route.unwrap().handler else {
+        panic!("a recall reads first");
+    };
+    // One recall has read the message. Another one waits for a thread to read it on.
+    let Ok(Prepared::Write(recall)) = prepare(node, &request).await else {
+        panic!("the message waits");
+    };
+    let busy = Builder::new_current_thread()
+        .max_blocking_threads(1)
+        .build()
+        .unwrap();
+    let (free, freed) = oneshot::channel::<()>();
+    busy.spawn_blocking(|| freed.blocking_recv());
+    let mut reading = prepare(node, &request);
+    {
+        let _entered = busy.enter();
+        assert!((&mut reading).now_or_never().is_none());
+    }
+
+    // A segment each: the first one must go.
+    let (send, _) = valid(code::SEND_MESSAGE).unwrap();
+    for _ in 0..3 {
+        let reply = client
+            .call(code::SEND_MESSAGE, &send, &"x".repeat(600_000))
+            .await;
+        assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
+    }
+    until("it is moved, and its old place forgotten", || {
+        node.store.queue_bounds(TIMER_TOPIC, 0) == Some((1, 2))
+    })
+    .await;
+
+    let (tell, told) = oneshot::channel();
+    let proposer = &node.cluster.proposer;
+    proposer.submit(recall, None, Instant::now() + PATIENCE, |write, written| {
+        let _ = tell.send((write, written));
+    });
+    let (recall, written) = told.await.unwrap();
+    let answered = answer(node, &request, &recall, written.unwrap().outcome);
+    drop(free);
+    let refusals = [answered.err(), reading.await.err()];
+    busy.shutdown_background();
+    let is_busy = |refusal: &_| matches!(refusal, Some(Refusal::Busy(_)));
+    assert!(refusals.iter().all(is_busy), "{refusals:?}");
+    assert_eq!(node.store.waiting_timers(), 1);
+
+    let again = client.call(RECALL, &fields, "").await;
+    assert_eq!(again.header.code, 0, "{:?}", again.header.remark);
+    assert_eq!(node.store.waiting_timers(), 0);
+    node.cluster.group.shutdown().await;
+}

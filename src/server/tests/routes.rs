@@ -1,0 +1,331 @@
+//! Walks the table of routes: what holds for every request, those that are still to come included.
+
+use super::*;
+use crate::cluster::endpoint::{Handler, Need, Route};
+use crate::protocol::message::parse_offset_message_id;
+
+/// A request that is carried out, for each code: its fields and body. A route without one fails the walk.
+pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
+    let queue = [("topic", "t"), ("queueId", "0")];
+    let group = ("consumerGroup", "g");
+    let body = |text: &str| text.to_string();
+    let (fields, body) = match code {
+        10 | 310 | 320 | 324 | 325 => {
+            let fields = [
+                ("producerGroup", "pg"),
+                ("topic", "t"),
+                ("defaultTopic", "TBW102"),
+                ("defaultTopicQueueNums", "4"),
+                ("queueId", "0"),
+                ("sysFlag", "0"),
+                ("bornTimestamp", "1700000000000"),
+                ("flag", "0"),
+                ("properties", "REPLY_TO_CLIENT\u{1}c1"),
+                ("reconsumeTimes", "0"),
+            ];
+            let batch = "\0\0\0\u{18}\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\u{2}hi\0\0";
+            let text = if code == 320 { batch } else { "text" };
+            (fields.to_vec(), body(text))
+        }
+        11 | 361 => (pull("0", "0", "5"), body("")),
+        12 => {
+            let fields = [("topic", "t"), ("key", "A"), ("indexType", "T")];
+            let rest = [
+                ("maxNum", "64"),
+                ("beginTimestamp", "0"),
+                ("endTimestamp", "9223372036854775807"),
+            ];
+            ([&fields[..], &rest].concat(), body(""))
+        }
+        14 => ([&queue[..], &[group]].concat(), body("")),
+        15 => (
+            [&queue[..], &[group, ("commitOffset", "1")]].concat(),
+            body(""),
+        ),
+        17 => {
+            let counts = [
+                ("readQueueNums", "2"),
+                ("writeQueueNums", "2"),
+                ("perm", "6"),
+            ];
+            ([&[("topic", "t")], &counts[..]].concat(), body(""))
+        }
+        351 => (vec![("topic", "t")], body("")),
+        29 => ([&queue[..], &[("timestamp", "0")]].concat(), body("")),
+        30..=32 => (queue.to_vec(), body("")),
+        33 => (vec![("offset", "0")], body("")),
+        34 => {
+            let text = "{\"clientID\":\"c1\",\"producerDataSet\":[{\"groupName\":\"pg\"}],\
+                \"consumerDataSet\":[{\"groupName\":\"g\",\"messageModel\":1,\
+                \"consumeType\":1,\"consumeFromWhere\":0,\"subscriptionDataSet\":[{\"topic\":\"t\",\
+                \"subString\":\"*\",\"subVersion\":\"5\"}]}]}";
+            (Vec::new(), body(text))
+        }
+        35 => (vec![("clientID", "c2"), group], body("")),
+        36 => {
+            let fields = [("group", "g"), ("offset", "0"), ("delayLevel", "0")];
+            (fields.to_vec(), body(""))
+        }
+        37 => {
+            let offsets = [("tranStateTableOffset", "0"), ("commitLogOffset", "0")];
+            (
+                [
+                    &[("producerGroup", "pg"), ("commitOrRollback", "8")],
+                    &offsets[..],
+                ]
+                .concat(),
+                body(""),
+            )
+        }
+        329 => (Vec::new(), body("")),
+        370 => (vec![("topic", "t"), ("recallHandle", "")], body("")),
+        400 | 401 => {
+            let text = r#"{"topic":"t","consumerGroup":"g","clientId":"c1","messageModel":"CLUSTERING","strategyName":"AVG"}"#;
+            (Vec::new(), body(text))
+        }
+        200_050 | 200_052 | 200_054 => {
+            let fields = [
+                ("consumerGroup", "pops"),
+                ("maxMsgNums", "2"),
+                ("invisibleTime", "60000"),
+                ("initMode", "0"),
+                ("exp", "*"),
+                ("attemptId", "a"),
+            ];
+            ([&queue[..], &fields].concat(), body(""))
+        }
+        200_051 | 200_053 => {
+            let offset = if code == 200_051 { "0" } else { "1" };
+            let fields = [
+                ("consumerGroup", "pops"),
+                ("offset", offset),
+                ("extraInfo", "0 9000000000000 0 0 0 b 0 0"),
+                ("invisibleTime", "1"),
+            ];
+            ([&queue[..], &fields].concat(), body(""))
+        }
+        200_151 => (
+            Vec::new(),
+            body(r#"{"acks":[{"c":"pops","t":"t","q":0,"pt":0,"so":0,"b":"Aw=="}]}"#),
+        ),
+        38 => (vec![group], body("")),
+        41 | 42 => {
+            let text = "{\"clientId\":\"c1\",\"consumerGroup\":\"g\",\"mqSet\":[\
+                {\"brokerName\":\"b\",\"queueId\":0,\"topic\":\"t\"}]}";
+            (Vec::new(), body(text))
+        }
+        46 => (Vec::new(), body("{\"clientId\":\"c1\",\"group\":\"g\"}")),
+        222 | 223 => {
+            let fields = [
+                ("topic", "%RETRY%g"),
+                ("group", "g"),
+                ("timestamp", "0"),
+                ("queueId", "0"),
+                ("offset", "-1"),
+            ];
+            (fields.to_vec(), body(""))
+        }
+        307 | 309 => (vec![group, ("clientId", "c1"), ("msgId", "")], body("")),
+        105 => (vec![("topic", "t")], body("")),
+        21 | 28 | 106 | 206 | 216 | 907 | 1005 | 1007 => (Vec::new(), body("")),
+        906 => {
+            let fields = [("brokerName", "b"), ("slaveHaAddress", "h:1")];
+            (fields.to_vec(), body(""))
+        }
+        200 => (Vec::new(), body("{\"groupName\":\"g\"}")),
+        201 => (vec![("groupSeq", "0"), ("maxGroupNum", "5")], body("")),
+        352 => (vec![("group", "g")], body("")),
+        30001 => (vec![("node", "n0"), ("votes", "true")], body("")),
+        1002 => (vec![("brokerId", "1")], body("")),
+        1011 => (vec![("brokerControllerIdsToClean", ";")], body("")),
+        1006 => (Vec::new(), body("[\"broker-a\"]")),
+        215 => (vec![("topic", "nobodys")], body("")),
+        _ => return valid_of_tools(code),
+    };
+    Some((fields, body))
+}
+
+fn valid_of_tools(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
+    let fields = match code {
+        18 | 25 | 26 | 304 | 305 | 316 | 319 | 328 => Vec::new(),
+        100 | 101 | 219 => vec![("namespace", "n"), ("key", "k"), ("value", "v")],
+        102 => vec![("namespace", "n"), ("key", "other")],
+        202 | 300 => vec![("topic", "t")],
+        203 | 208 => vec![("consumerGroup", "g"), ("topic", "t")],
+        204 => vec![("producerGroup", "pg")],
+        205 | 327 => vec![("brokerName", "b")],
+        207 => vec![("groupName", "nobodys"), ("cleanOffset", "true")],
+        224 => vec![("cluster", "DefaultCluster")],
+        315 => vec![("statsName", "GROUP_GET_NUMS"), ("statsKey", "t@g")],
+        317 => vec![("isOrder", "false")],
+        321 => vec![
+            ("topic", "t"),
+            ("queueId", "0"),
+            ("index", "0"),
+            ("count", "2"),
+        ],
+        _ => return None,
+    };
+    let body = match code {
+        18 => {
+            r#"{"topicConfigList":[{"topicName":"l","readQueueNums":1,"writeQueueNums":1,"perm":6}]}"#
+        }
+        25 => "transactionCheckMax=20",
+        _ => "",
+    };
+    Some((fields, body.to_string()))
+}
+
+/// A node with topic `t`, which has a message, and group `g`, and a client.
+pub(super) async fn prepared() -> (Server, Client) {
+    let server = Server::start().await;
+    let mut client = server.client().await;
+    client.topic("t").await;
+    client.heartbeat("c1", "t", "*").await;
+    client.send("t", "A").await;
+    (server, client)
+}
+
+/// The field by which a request names a message that is there.
+pub(super) async fn message_named_by(
+    code: i32,
+    client: &mut Client,
+) -> Option<(&'static str, String)> {
+    let mut send = async |properties, field| {
+        let (mut fields, body) = valid(code::SEND_MESSAGE).unwrap();
+        fields.retain(|(field, _)| *field != "properties");
+        fields.push(("properties", properties));
+        let reply = client.call(code::SEND_MESSAGE, &fields, &body).await;
+        reply.header.ext.text(field).unwrap().to_string()
+    };
+    Some(match code {
+        code::END_TRANSACTION => {
+            let (_, position) =
+                parse_offset_message_id(&send("TRAN_MSG\u{1}true", "msgId").await).unwrap();
+            ("commitLogOffset", position.to_string())
+        }
+        code::RECALL_MESSAGE => (
+            "recallHandle",
+            send("TIMER_DELAY_SEC\u{1}600", "recallHandle").await,
+        ),
+        code::CONSUMER_SEND_MSG_BACK | code::VIEW_MESSAGE_BY_ID => {
+            ("offset", client.pull_one().await.to_string())
+        }
+        _ => return None,
+    })
+}
+
+fn all(server: &Server) -> Vec<&'static Route<Node>> {
+    server.router.routes().all()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_write_finds_the_next_leader_when_leadership_moves_between_gate_and_log() {
+    let (server, mut client) = prepared().await;
+    let mut writes = 0;
+    for route in all(&server) {
+        let Route { code, name, .. } = *route;
+        let (mut fields, body) =
+            valid(code).unwrap_or_else(|| panic!("no valid request for {code} {name}"));
+        let told = message_named_by(code, &mut client).await;
+        if let Some((name, value)) = &told {
+            fields.retain(|(field, _)| field != name);
+            fields.push((name, value));
+        }
+        let id;
+        if code == code::CONSUME_MESSAGE_DIRECTLY {
+            id = format!("{:032X}", client.pull_one().await);
+            fields.push(("msgId", &id));
+        }
+        let proposer = &server.node.cluster.proposer;
+        let is_write = !matches!(route.handler, Handler::Read(_));
+        if is_write {
+            proposer.lose_lead();
+            writes += 1;
+        }
+        let reply = client.call(code, &fields, &body).await;
+        // A single broker has no voters to change.
+        let expected = if code == code::SET_VOTER { 29 } else { 0 };
+        assert_eq!(
+            reply.header.code, expected,
+            "{code} {name}: {:?}",
+            reply.header.remark
+        );
+        assert!(
+            !is_write || proposer.has_lost_lead(),
+            "{code} {name} wrote nothing"
+        );
+    }
+    assert!(writes >= 9, "only {writes} writes");
+    server.node.cluster.group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_request_gets_a_reply_whatever_is_in_it() {
+    let (server, mut client) = prepared().await;
+    let texts = [
+        "",
+        "x",
+        "-1",
+        "0",
+        "2147483647",
+        "-9223372036854775808",
+        "\u{0}\u{1}\u{2}",
+    ];
+    let long = "x".repeat(70_000);
+    for route in all(&server) {
+        let Route { code, name, .. } = *route;
+        let (fields, body) = valid(code).expect("see the other walk");
+        let mut requests = vec![
+            (Vec::new(), String::new()),
+            (fields.clone(), "{".to_string()),
+        ];
+        for text in texts.iter().copied().chain([long.as_str()]) {
+            let garbled = fields.iter().map(|(field, _)| (*field, text)).collect();
+            requests.push((garbled, text.to_string()));
+            for at in 0..fields.len() {
+                let mut one = fields.clone();
+                one[at].1 = text;
+                requests.push((one, body.clone()));
+            }
+        }
+        for (fields, body) in requests {
+            let asked = client.ask(code, &fields, &body).await;
+            let reply = client.answer(asked).await;
+            let is_error = reply.header.code != 0 && reply.header.code != 19;
+            let remark = reply
+                .header
+                .remark
+                .map(|remark| remark.as_str().to_string());
+            let said = remark.is_some_and(|remark| !remark.is_empty());
+            assert!(
+                !is_error || said,
+                "{code} {name}: {} without a reason",
+                reply.header.code
+            );
+        }
+    }
+    server.node.cluster.group.shutdown().await;
+}
+
+#[test]
+fn every_route_is_documented_and_serves_whom_it_says() {
+    let routes = broker::routes();
+    let text = include_str!("../../../docs/protocol.md");
+    let rows = text.lines().filter_map(|line| {
+        let mut cells = line.strip_prefix("| ")?.split(" | ");
+        Some((cells.next()?, cells.next()?))
+    });
+    let listed = |cell: &str, wanted: &str| cell.split(", ").any(|listed| listed == wanted);
+    let rows: Vec<_> = rows.collect();
+    for route in routes.all() {
+        let (code, name) = (route.code.to_string(), route.name);
+        let documented = rows
+            .iter()
+            .any(|(codes, names)| listed(codes, &code) && listed(names, name));
+        assert!(documented, "docs/protocol.md has no row for {code} {name}");
+        let is_write = matches!(route.need, Need::Write(_));
+        let writes = !matches!(route.handler, Handler::Read(_));
+        assert_eq!(is_write, writes, "{code} {name}: need and handler differ");
+    }
+}

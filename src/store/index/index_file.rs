@@ -1,0 +1,443 @@
+//! The immutable index beside each sealed segment: the places of its messages by queue, by key and by due time.
+//!
+//! A header, then four tables (docs/format.md), each in blocks with a CRC32C. Nothing of it stays in memory, and a look-up reads
+//! a few blocks. Every queue that holds messages has a row, also one with none in this segment: so the segment of a queue offset
+//! is found by bisection. Until the file is written, its bytes are read in memory.
+
+use std::io;
+use std::marker::PhantomData;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorumlog_raft::Position;
+use quorumlog_raft::env::LogFile;
+
+use super::key_item::{KeyItem, WantedKeys};
+use super::queue_item::{Item, QueueKey, Run, TimerItem};
+
+pub(crate) const ENDING: &str = ".index";
+const MAGIC: [u8; 8] = *b"QLINDEX\n";
+const VERSION: u32 = 4;
+const HEADER_BYTES: usize = 72;
+const CRC_BYTES: usize = 4;
+/// Values of a block.
+const BLOCK: usize = 256;
+
+/// What the index of a segment that was just sealed is made of.
+pub(crate) struct SealedContent {
+    /// By the state's running time.
+    pub sealed_ms: i64,
+    /// Each queue, the offset of its first item or else its end, and its items.
+    pub queues: Vec<(QueueKey, i64, Vec<Item>)>,
+    pub keys: Vec<Arc<Vec<KeyItem>>>,
+    /// Sorted.
+    pub timers: Vec<TimerItem>,
+}
+
+/// One queue in a segment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Row {
+    pub queue: QueueKey,
+    /// Queue offset of its first item.
+    pub first: i64,
+    count: u32,
+    /// Of that item among those of all queues.
+    place: u32,
+}
+
+impl Row {
+    /// Where the queue ended when the segment did.
+    pub(crate) fn end(&self) -> i64 {
+        self.first + i64::from(self.count)
+    }
+}
+
+/// What a table holds.
+trait Value: Copy {
+    const BYTES: usize = 16;
+    fn put(&self, to: &mut Vec<u8>);
+    fn get(from: &[u8]) -> Self;
+}
+
+impl Value for Row {
+    const BYTES: usize = 28;
+
+    fn put(&self, to: &mut Vec<u8>) {
+        to.put_u64_le(self.queue.0);
+        to.put_i32_le(self.queue.1);
+        to.put_i64_le(self.first);
+        to.put_u32_le(self.count);
+        to.put_u32_le(self.place);
+    }
+
+    fn get(mut from: &[u8]) -> Row {
+        Row {
+            queue: (from.get_u64_le(), from.get_i32_le()),
+            first: from.get_i64_le(),
+            count: from.get_u32_le(),
+            place: from.get_u32_le(),
+        }
+    }
+}
+
+impl Value for Item {
+    fn put(&self, to: &mut Vec<u8>) {
+        to.put_u64_le(self.position);
+        to.put_u32_le(self.length);
+        to.put_i32_le(self.tags);
+    }
+
+    fn get(mut from: &[u8]) -> Item {
+        Item {
+            position: from.get_u64_le(),
+            length: from.get_u32_le(),
+            tags: from.get_i32_le(),
+        }
+    }
+}
+
+impl Value for KeyItem {
+    fn put(&self, to: &mut Vec<u8>) {
+        to.put_u64_le(self.hash);
+        to.put_u32_le(self.position);
+        to.put_u32_le(self.stored_s);
+    }
+
+    fn get(mut from: &[u8]) -> KeyItem {
+        KeyItem {
+            hash: from.get_u64_le(),
+            position: from.get_u32_le(),
+            stored_s: from.get_u32_le(),
+        }
+    }
+}
+
+impl Value for TimerItem {
+    fn put(&self, to: &mut Vec<u8>) {
+        to.put_i64_le(self.due_ms);
+        to.put_i64_le(self.offset);
+    }
+
+    fn get(mut from: &[u8]) -> TimerItem {
+        TimerItem {
+            due_ms: from.get_i64_le(),
+            offset: from.get_i64_le(),
+        }
+    }
+}
+
+/// Where a table is in the file.
+#[derive(Clone, Copy)]
+struct Table<T> {
+    offset: usize,
+    count: usize,
+    of: PhantomData<T>,
+}
+
+impl<T: Value> Table<T> {
+    fn new(offset: usize, count: usize) -> Table<T> {
+        Table {
+            offset,
+            count,
+            of: PhantomData,
+        }
+    }
+
+    fn blocks(self) -> usize {
+        self.count.div_ceil(BLOCK)
+    }
+
+    fn end(self) -> usize {
+        self.offset + self.count * T::BYTES + self.blocks() * CRC_BYTES
+    }
+}
+
+pub(crate) fn path(dir: &Path, segment: Position) -> PathBuf {
+    dir.join(format!("{segment:020}{ENDING}"))
+}
+
+/// The bytes of an index file: the same for the same content.
+pub(crate) fn encode(segment: Position, end: Position, content: SealedContent) -> Bytes {
+    let SealedContent {
+        sealed_ms,
+        mut queues,
+        keys: chunks,
+        timers,
+    } = content;
+    let mut keys = Vec::with_capacity(chunks.iter().map(|chunk| chunk.len()).sum());
+    chunks
+        .into_iter()
+        .for_each(|chunk| keys.extend_from_slice(&chunk));
+    keys.sort_unstable_by_key(|key| (key.hash, key.position_in(segment)));
+    queues.sort_unstable_by_key(|(queue, ..)| *queue);
+    let items = queues.iter().map(|(.., items)| items.len()).sum();
+    let counts = [queues.len(), items, keys.len(), timers.len()];
+    let mut bytes = Vec::with_capacity(
+        2 * HEADER_BYTES + 12 * queues.len() + 17 * counts.iter().sum::<usize>(),
+    );
+    bytes.put_slice(&MAGIC);
+    bytes.put_u32_le(VERSION);
+    bytes.put_u64_le(segment);
+    bytes.put_u64_le(end);
+    for count in counts {
+        bytes.put_u32_le(u32::try_from(count).expect("a segment holds fewer"));
+    }
+    bytes.put_i64_le(sealed_ms);
+    bytes.put_u64_le(keys.first().map_or(u64::MAX, |key| key.hash));
+    let stored_s = keys.iter().map(|key| key.stored_s);
+    bytes.put_u32_le(stored_s.clone().min().unwrap_or(u32::MAX));
+    bytes.put_u32_le(stored_s.max().unwrap_or(0));
+    bytes.put_u32_le(crc32c::crc32c(&bytes));
+    let rows = queues.iter().scan(0, |next, &(queue, first, ref items)| {
+        let (count, place) = (items.len() as u32, *next);
+        *next += count;
+        Some(Row {
+            queue,
+            first,
+            count,
+            place,
+        })
+    });
+    put_table(&mut bytes, rows);
+    put_table(&mut bytes, queues.into_iter().flat_map(|(.., items)| items));
+    put_table(&mut bytes, keys.into_iter());
+    put_table(&mut bytes, timers.into_iter());
+    bytes.into()
+}
+
+fn put_table(bytes: &mut Vec<u8>, values: impl Iterator<Item = impl Value>) {
+    let mut values = values.peekable();
+    while values.peek().is_some() {
+        let start = bytes.len();
+        values
+            .by_ref()
+            .take(BLOCK)
+            .for_each(|value| value.put(bytes));
+        bytes.put_u32_le(block_crc(start, &bytes[start..]));
+    }
+}
+
+/// Begins with the block's offset, so that a block at another place is damaged.
+fn block_crc(offset: usize, block: &[u8]) -> u32 {
+    crc32c::crc32c_append(offset as u32, block)
+}
+
+/// Where the bytes of an index are.
+pub(crate) enum Source {
+    Memory(Bytes),
+    File(Arc<dyn LogFile>),
+}
+
+fn damaged(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what)
+}
+
+impl Source {
+    /// `len` bytes, checked by the CRC that follows them.
+    fn read(&self, offset: usize, len: usize) -> io::Result<Bytes> {
+        let bytes = match self {
+            Source::Memory(bytes) => bytes.slice(offset..offset + len + CRC_BYTES),
+            Source::File(file) => {
+                let mut bytes = BytesMut::with_capacity(len + CRC_BYTES);
+                file.read_at(&mut bytes, len + CRC_BYTES, offset as u64)?;
+                bytes.freeze()
+            }
+        };
+        match bytes.split_at_checked(len) {
+            Some((block, crc)) if crc == block_crc(offset, block).to_le_bytes() => {
+                Ok(bytes.slice(..len))
+            }
+            _ => Err(damaged(&format!("the block at byte {offset} is damaged"))),
+        }
+    }
+}
+
+/// An index whose header was read. All its methods may wait for the disk.
+pub(crate) struct IndexFile {
+    source: Source,
+    segment: Position,
+    pub sealed_ms: i64,
+    rows: Table<Row>,
+    items: Table<Item>,
+    keys: Table<KeyItem>,
+    timers: Table<TimerItem>,
+    first_hash: u64,
+    /// When the first and the last message with a key were stored.
+    stored_s: RangeInclusive<u32>,
+}
+
+impl IndexFile {
+    pub(crate) fn open(source: Source, segment: Position, end: Position) -> io::Result<IndexFile> {
+        let mut header = source.read(0, HEADER_BYTES - CRC_BYTES)?;
+        if header.split_to(MAGIC.len()) != MAGIC[..] || header.get_u32_le() != VERSION {
+            return Err(damaged("no index of this version"));
+        }
+        if (header.get_u64_le(), header.get_u64_le()) != (segment, end) {
+            return Err(damaged("made for another segment"));
+        }
+        let rows = Table::<Row>::new(HEADER_BYTES, header.get_u32_le() as usize);
+        let items = Table::<Item>::new(rows.end(), header.get_u32_le() as usize);
+        let keys = Table::<KeyItem>::new(items.end(), header.get_u32_le() as usize);
+        let timers = Table::new(keys.end(), header.get_u32_le() as usize);
+        Ok(IndexFile {
+            source,
+            segment,
+            rows,
+            items,
+            keys,
+            timers,
+            sealed_ms: header.get_i64_le(),
+            first_hash: header.get_u64_le(),
+            stored_s: header.get_u32_le()..=header.get_u32_le(),
+        })
+    }
+
+    fn block_bytes<T: Value>(&self, table: Table<T>, block: usize) -> io::Result<Bytes> {
+        match table.count.saturating_sub(block * BLOCK).min(BLOCK) {
+            0 => Ok(Bytes::new()),
+            count => self.source.read(
+                table.offset + block * (BLOCK * T::BYTES + CRC_BYTES),
+                count * T::BYTES,
+            ),
+        }
+    }
+
+    /// Empty behind the last one.
+    fn block<T: Value>(&self, table: Table<T>, block: usize) -> io::Result<Vec<T>> {
+        Ok(self
+            .block_bytes(table, block)?
+            .chunks(T::BYTES)
+            .map(T::get)
+            .collect())
+    }
+
+    /// The last block whose first value is `before`.
+    fn last_block<T: Value>(
+        &self,
+        table: Table<T>,
+        guess: usize,
+        before: impl Fn(T) -> bool,
+    ) -> io::Result<Option<usize>> {
+        let begins_before = |block| {
+            self.block_bytes(table, block)
+                .map(|bytes| before(T::get(&bytes)))
+        };
+        Ok(partition_point(table.blocks(), guess, begins_before)?.checked_sub(1))
+    }
+
+    /// Reads all of it; its bytes.
+    pub(crate) fn check(&self) -> io::Result<usize> {
+        self.check_table(self.rows)?;
+        self.check_table(self.items)?;
+        self.check_table(self.keys)?;
+        self.check_table(self.timers)?;
+        Ok(self.timers.end())
+    }
+
+    fn check_table<T: Value>(&self, table: Table<T>) -> io::Result<()> {
+        (0..table.blocks()).try_for_each(|block| self.block_bytes(table, block).map(drop))
+    }
+
+    /// All rows, sorted by queue.
+    pub(crate) fn rows(&self) -> io::Result<Vec<Row>> {
+        let blocks = (0..self.rows.blocks()).map(|block| self.block(self.rows, block));
+        Ok(blocks.collect::<io::Result<Vec<_>>>()?.concat())
+    }
+
+    /// `None`: the queue held no message then. `block`: where the row was in another segment, and then where it is in this one.
+    pub(crate) fn row(&self, queue: QueueKey, block: &mut usize) -> io::Result<Option<Row>> {
+        let find = |block| -> io::Result<_> {
+            let rows = self.block_bytes(self.rows, block)?;
+            let (rows, _) = rows.as_chunks::<{ Row::BYTES }>();
+            let found = rows.binary_search_by_key(&queue, |row| Row::get(row).queue);
+            Ok(found.ok().map(|at| Row::get(&rows[at])))
+        };
+        if let Some(row) = find(*block)? {
+            return Ok(Some(row));
+        }
+        *block = self
+            .last_block(self.rows, *block, |row| row.queue <= queue)?
+            .unwrap_or(0);
+        find(*block)
+    }
+
+    /// The row's items in the block of the one at `offset`, or of the first behind it.
+    pub(crate) fn run(&self, row: &Row, offset: i64) -> io::Result<Run> {
+        let (place, count) = (row.place as usize, row.count as usize);
+        let block = (place + (offset - row.first).max(0) as usize) / BLOCK;
+        let (start, end) = (place.max(block * BLOCK), place + count);
+        let items = self.block_bytes(self.items, block)?;
+        let items = items
+            .chunks(Item::BYTES)
+            .skip(start % BLOCK)
+            .take(end - start);
+        Ok(Run {
+            segment: self.segment,
+            first: row.first + (start - place) as i64,
+            items: items.map(Item::get).collect(),
+        })
+    }
+
+    /// A block of the timers; nothing behind the last one.
+    pub(crate) fn timers(&self, block: usize) -> io::Result<Vec<TimerItem>> {
+        self.block(self.timers, block)
+    }
+
+    /// The wanted keys, `limit` at most: the newest ones of a hash.
+    pub(crate) fn newest_keys(
+        &self,
+        wanted: &WantedKeys,
+        limit: usize,
+    ) -> io::Result<Vec<KeyItem>> {
+        let (times, wanted_times) = (&self.stored_s, &wanted.stored_s);
+        let mut found = Vec::new();
+        if times.end() < wanted_times.start() || wanted_times.end() < times.start() {
+            return Ok(found);
+        }
+        // Further keys have the smallest hashes; few segments have any.
+        for hashes in wanted
+            .hashes
+            .iter()
+            .filter(|hashes| *hashes.end() >= self.first_hash)
+        {
+            // Hashes are spread evenly.
+            let guess = (u128::from(*hashes.end()) * self.keys.blocks() as u128) >> u64::BITS;
+            let mut next =
+                self.last_block(self.keys, guess as usize, |key| key.hash <= *hashes.end())?;
+            while let Some(block) = next {
+                let keys = self.block(self.keys, block)?;
+                let fitting = keys.iter().rev().filter(|key| {
+                    hashes.contains(&key.hash) && wanted_times.contains(&key.stored_s)
+                });
+                found.extend(fitting.take(limit - found.len()));
+                let more = found.len() < limit && keys[0].hash >= *hashes.start();
+                next = block.checked_sub(1).filter(|_| more);
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// The first of `0..len` that is not `before`. Looks around `guess` first, then bisects.
+pub(crate) fn partition_point<E>(
+    len: usize,
+    mut guess: usize,
+    mut before: impl FnMut(usize) -> Result<bool, E>,
+) -> Result<usize, E> {
+    const GUESSES: usize = 3;
+    let (mut start, mut end, mut tries) = (0, len, 0);
+    while start < end {
+        guess = match tries < GUESSES {
+            true => guess.clamp(start, end - 1),
+            false => start.midpoint(end),
+        };
+        match before(guess)? {
+            true => start = guess + 1,
+            false => end = guess,
+        }
+        tries += 1;
+    }
+    Ok(start)
+}

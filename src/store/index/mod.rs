@@ -1,0 +1,7 @@
+//! Index files of sealed log segments, and the cache of their contents.
+
+pub(super) mod index_file;
+pub(super) mod key_item;
+pub(super) mod queue_item;
+pub(super) mod run_cache;
+pub(super) mod sealed;

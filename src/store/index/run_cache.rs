@@ -1,0 +1,37 @@
+//! The items that were read from index files lately: pulls through a backlog need the same ones many times.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, PoisonError};
+
+use super::queue_item::{QueueKey, Run};
+
+/// Of at most 4 KiB each.
+const RUNS: usize = 1024;
+
+/// A queue, and the first offset of a run.
+type Key = (QueueKey, i64);
+
+#[derive(Default)]
+pub(crate) struct RunCache(Mutex<(BTreeMap<Key, Run>, VecDeque<Key>)>);
+
+impl RunCache {
+    /// The last run of the queue that begins at or before `offset`.
+    pub(crate) fn nearest(&self, queue: QueueKey, offset: i64) -> Option<Run> {
+        let (runs, _) = &*self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = runs.range((queue, i64::MIN)..=(queue, offset)).next_back();
+        found.map(|(_, run)| run.clone())
+    }
+
+    /// The oldest one makes room.
+    pub(crate) fn keep(&self, queue: QueueKey, run: &Run) {
+        let (runs, order) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if runs.insert((queue, run.first), run.clone()).is_none() {
+            order.push_back((queue, run.first));
+        }
+        if order.len() > RUNS
+            && let Some(oldest) = order.pop_front()
+        {
+            runs.remove(&oldest);
+        }
+    }
+}

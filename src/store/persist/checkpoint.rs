@@ -1,0 +1,119 @@
+//! The small state at the end of a segment, in a checked file: `<dir>/checkpoint/<end position>.ckpt`.
+//!
+//! There is one for each sealed segment. So a restart replays only what follows the last, a lost index is made again from its
+//! segment alone, and the log can be purged up to any of them. The places of messages are not in it.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::{BufMut, Bytes};
+use quorumlog_raft::env::Files;
+use quorumlog_raft::sabotage::{self, Sabotage};
+use quorumlog_raft::{Checkpoint, Position};
+use serde::{Deserialize, Serialize};
+
+use super::files::{Fields, read_file};
+use crate::store::format::codec;
+use crate::store::format::command::TopicConfig;
+use crate::store::state::dedup::Window;
+use crate::store::state::queue::Queue;
+use crate::store::state::{Small, State, Topic};
+
+pub(crate) const ENDING: &str = ".ckpt";
+const MAGIC: [u8; 8] = *b"QLCHECK\n";
+/// A purged log cannot tell its beginning again: whoever raises this after a release must go on reading the one before.
+const VERSION: u32 = 21;
+
+#[derive(Serialize, Deserialize)]
+struct TopicRow<'a> {
+    config: Cow<'a, TopicConfig>,
+    incarnation: u64,
+    queues: Cow<'a, BTreeMap<i32, Queue>>,
+}
+
+pub(crate) fn path(dir: &Path, end: Position) -> PathBuf {
+    dir.join(format!("{end:020}{ENDING}"))
+}
+
+/// The bytes of the file.
+pub(crate) fn encode(state: &State) -> Bytes {
+    let topics = state.topics.sorted().into_iter().map(|topic| TopicRow {
+        config: Cow::Borrowed(&topic.config),
+        incarnation: topic.incarnation,
+        queues: Cow::Borrowed(&topic.queues),
+    });
+    let mut bytes = MAGIC.to_vec();
+    bytes.put_u32_le(VERSION);
+    for part in [
+        codec::encode(&state.mark),
+        codec::encode(&(&state.small, topics.collect::<Vec<_>>())),
+    ] {
+        bytes.put_u64_le(part.len() as u64);
+        bytes.put_slice(&part);
+    }
+    match sabotage::on(Sabotage::WindowNotKept) {
+        true => Window::new().encode(&mut bytes), // I-4: retries are recognised after a restart.
+        false => state.window.encode(&mut bytes),
+    }
+    bytes.put_u32_le(crc32c::crc32c(&bytes));
+    bytes.into()
+}
+
+fn damaged(what: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what.to_string())
+}
+
+/// Reads and checks the file of the checkpoint at `end`.
+pub(crate) fn read(files: &dyn Files, dir: &Path, end: Position) -> io::Result<Checkpoint> {
+    let bytes = read_file(files, &path(dir, end))?.freeze();
+    let [mark, ..] = split(&bytes)?;
+    let mark: Option<_> = codec::decode(mark).map_err(damaged)?;
+    let found = mark.map(|mark| Checkpoint { mark, bytes });
+    found
+        .filter(|found| found.mark.end == end)
+        .ok_or_else(|| damaged("made for another position"))
+}
+
+/// The state of a checkpoint. It knows no sealed segments.
+pub(crate) fn decode(checkpoint: Checkpoint) -> io::Result<State> {
+    let [_, body, window] = split(&checkpoint.bytes)?;
+    let (small, rows): (Small, Vec<TopicRow<'_>>) = codec::decode(body).map_err(damaged)?;
+    let mut state = State {
+        small,
+        window: Window::decode(window).ok_or_else(|| damaged("the window is cut"))?,
+        segment: checkpoint.mark.end,
+        mark: Some(checkpoint.mark),
+        ..State::default()
+    };
+    for row in rows {
+        let mut topic = Topic::new(row.config.into_owned(), row.incarnation);
+        // I-5: a queue goes on where it ended.
+        if !sabotage::on(Sabotage::EndsNotRestored) {
+            topic.queues = row.queues.into_owned();
+        }
+        state.topics.insert(topic);
+    }
+    Ok(state)
+}
+
+/// Checks a file's bytes; the mark, the small state and the window in it.
+fn split(bytes: &[u8]) -> io::Result<[&[u8]; 3]> {
+    let mut fields = match bytes.split_last_chunk() {
+        Some((checked, crc)) if crc32c::crc32c(checked) == u32::from_le_bytes(*crc) => {
+            Fields(checked)
+        }
+        _ => return Err(damaged("its CRC is wrong")),
+    };
+    if (fields.array(), fields.u32()) != (Some(MAGIC), Some(VERSION)) {
+        return Err(damaged("a checkpoint of another version of this program"));
+    }
+    let mut part = || {
+        let length = fields.u64().and_then(|length| usize::try_from(length).ok());
+        length
+            .and_then(|length| fields.take(length))
+            .ok_or_else(|| damaged("cut short"))
+    };
+    Ok([part()?, part()?, fields.0])
+}

@@ -1,0 +1,231 @@
+//! The store's files, kept beside the apply path on a thread of its own: it writes indexes, checkpoints and tables, checks them
+//! slowly, and lets the log purge what is forgotten.
+//!
+//! Nothing waits for it: until an index is in its file it stays in memory. In a simulation it works inline, in one order.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use quorumlog_raft::Position;
+use quorumlog_raft::env::WriterMode;
+
+use super::checkpoint;
+use super::files::keep_only;
+use super::route_cache::Tables;
+use super::shared::Shared;
+use crate::store::error::StoreError;
+use crate::store::index::index_file::{self, IndexFile};
+use crate::store::index::sealed::Sealed;
+
+/// Between two looks at what the tables should know, two steps of the check, and two tries at a file that failed.
+const PAUSE: Duration = Duration::from_secs(3);
+/// Bytes that one step of the check reads, about.
+const CHECKED_BYTES: usize = 1 << 20;
+/// Checkpoints that may wait for the disk; older ones are made again when they are needed.
+const WAITING_MAX: usize = 4;
+
+pub(crate) enum Job {
+    /// With the checkpoint at its end.
+    Sealed(Arc<Sealed>, Bytes),
+    Trimmed,
+}
+
+/// The apply path's end of the keeper. Dropping it lets the keeper finish what waits.
+pub(crate) enum Keeper {
+    Thread(Option<(Sender<Job>, JoinHandle<()>)>),
+    Inline(Box<Worker>),
+}
+
+impl Keeper {
+    pub(crate) fn start(
+        shared: Arc<Shared>,
+        tables: Option<Tables>,
+        mode: WriterMode,
+    ) -> io::Result<Keeper> {
+        let first = shared.log.first_position();
+        let mut worker = Worker {
+            shared,
+            tables,
+            waiting: VecDeque::new(),
+            purged: first,
+            removed: first,
+            checked: first,
+            failing: false,
+        };
+        if mode == WriterMode::Task {
+            return Ok(Keeper::Inline(Box::new(worker)));
+        }
+        let (sender, jobs) = mpsc::channel();
+        let thread = std::thread::Builder::new().name("store-keeper".to_string());
+        Ok(Keeper::Thread(Some((
+            sender,
+            thread.spawn(move || worker.run(&jobs))?,
+        ))))
+    }
+
+    /// Returns at once, except in a simulation. The state must not be locked.
+    pub(crate) fn hand_over(&mut self, job: Job) {
+        match self {
+            // A panic of the thread ends the process.
+            Keeper::Thread(running) => drop(running.as_ref().map(|(jobs, _)| jobs.send(job))),
+            Keeper::Inline(worker) => worker.work([job].into_iter()),
+        }
+    }
+}
+
+impl Drop for Keeper {
+    fn drop(&mut self) {
+        if let Keeper::Thread(running) = self
+            && let Some((jobs, thread)) = running.take()
+        {
+            drop(jobs);
+            if thread.join().is_err() {
+                tracing::error!("the thread that writes checkpoints had panicked");
+            }
+        }
+    }
+}
+
+pub(crate) struct Worker {
+    shared: Arc<Shared>,
+    tables: Option<Tables>,
+    /// Segments whose files are not written, oldest first.
+    waiting: VecDeque<(Arc<Sealed>, Option<Bytes>)>,
+    /// Up to where the log was told to purge, this store's files were removed, and the check has come.
+    purged: Position,
+    removed: Position,
+    checked: Position,
+    /// The last try failed; said once.
+    failing: bool,
+}
+
+impl Worker {
+    fn run(&mut self, jobs: &Receiver<Job>) {
+        let mut checked = Instant::now();
+        loop {
+            let job = jobs.recv_timeout(PAUSE);
+            let stops = matches!(job, Err(RecvTimeoutError::Disconnected));
+            self.work(job.into_iter().chain(jobs.try_iter()));
+            self.write_tables();
+            if stops {
+                return;
+            }
+            if checked.elapsed() >= PAUSE && !self.failing {
+                if let Err(error) = self.check_some() {
+                    tracing::warn!("a damaged file cannot be made again yet: {error}");
+                }
+                checked = Instant::now();
+            }
+        }
+    }
+
+    fn work(&mut self, jobs: impl Iterator<Item = Job>) {
+        for job in jobs {
+            if let Job::Sealed(sealed, checkpoint) = job {
+                self.waiting.push_back((sealed, Some(checkpoint)));
+            }
+            if let Some((_, overtaken)) = self.waiting.iter_mut().nth_back(WAITING_MAX) {
+                *overtaken = None;
+            }
+        }
+        let written = self
+            .write_waiting()
+            .map_err(StoreError::io(&self.shared.checkpoints));
+        let done = self.purge().and(written);
+        if let Err(error) = &done
+            && !self.failing
+        {
+            tracing::warn!(
+                "cannot write checkpoint or index: {error}. The next start will take longer"
+            );
+        }
+        self.failing = done.is_err();
+    }
+
+    fn write_waiting(&mut self) -> io::Result<()> {
+        let writing = self.shared.writing();
+        while let Some((sealed, checkpoint)) = self.waiting.front() {
+            self.shared.write_index(sealed, &writing)?;
+            if let Some(checkpoint) = checkpoint {
+                self.shared
+                    .write_checkpoint(sealed.end, checkpoint, &writing)?;
+            }
+            self.waiting.pop_front();
+        }
+        Ok(())
+    }
+
+    /// Gives up the segments of which all is forgotten, and removes the files of those that the log has purged.
+    fn purge(&mut self) -> Result<(), StoreError> {
+        let shared = &self.shared;
+        let needed = {
+            let state = shared.read();
+            state
+                .sealed
+                .first()
+                .map_or(state.segment, |sealed| sealed.first)
+        };
+        if needed > self.purged {
+            shared.log.purge_before(shared.checkpoint_at(needed)?);
+            self.purged = needed;
+        }
+        let first = shared.log.first_position();
+        if first > self.removed {
+            let (_writing, dir) = (shared.writing(), shared.log.dir());
+            keep_only(&*shared.files, &dir, index_file::ENDING, first..)
+                .and_then(|()| {
+                    keep_only(
+                        &*shared.files,
+                        &shared.checkpoints,
+                        checkpoint::ENDING,
+                        first + 1..,
+                    )
+                })
+                .map_err(StoreError::io(&dir))?;
+            self.removed = first;
+        }
+        Ok(())
+    }
+
+    /// Reads the files of the next few segments, and after the last one the snapshot: reading mends what is damaged.
+    fn check_some(&mut self) -> Result<(), StoreError> {
+        let sealed = self.shared.read().sealed.clone();
+        let (shared, mut bytes) = (&self.shared, 0);
+        for segment in &sealed[sealed.partition_point(|segment| segment.first < self.checked)..] {
+            if bytes >= CHECKED_BYTES {
+                return Ok(());
+            }
+            self.checked = segment.end;
+            if segment.unwritten().is_none()
+                && let Some(index) = shared.with_index(segment, IndexFile::check)?
+            {
+                bytes += index + shared.checkpoint_at(segment.end)?.bytes.len();
+            }
+        }
+        self.checked = 0;
+        shared
+            .log
+            .snapshot()
+            .map(drop)
+            .map_err(StoreError::io(&shared.log.dir()))
+    }
+
+    fn write_tables(&mut self) {
+        let Some(tables) = &self.tables else { return };
+        let changes = std::mem::take(&mut self.shared.write().changes);
+        if changes.is_empty() {
+            return;
+        }
+        // Shared, though the next entry waits for it: after many changes the rows of a whole table.
+        let rows = self.shared.read().changed_rows(&changes);
+        if let Err(error) = tables.write(&rows) {
+            tracing::warn!("the tables are no longer written: {error}");
+            self.tables = None;
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! What the store needs of the log: a seam, so that tests bring a log of their own.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use quorumlog_raft::log::{ReadError, ScannedEntry};
+use quorumlog_raft::{Checkpoint, LogReader, Position};
+
+/// As the methods of the same names of [`LogReader`].
+pub(crate) trait LogBytes: Send + Sync + 'static {
+    fn read_cached(&self, position: Position, len: usize) -> Result<Option<Bytes>, ReadError>;
+    fn read(&self, position: Position, len: usize) -> Result<Bytes, ReadError>;
+    fn segments(&self) -> Vec<(Position, Position)>;
+    /// The one of [`LogBytes::segments`] that holds `position`.
+    fn segment_at(&self, position: Position) -> Option<(Position, Position)>;
+    fn scan(
+        &self,
+        segment: Position,
+        until: Position,
+        visit: &mut dyn FnMut(ScannedEntry),
+    ) -> Result<(), ReadError>;
+    fn dir(&self) -> PathBuf;
+    fn suspect(&self, _position: Position) {}
+    fn first_position(&self) -> Position;
+    fn snapshot(&self) -> std::io::Result<Option<Checkpoint>>;
+    fn purge_before(&self, checkpoint: Checkpoint);
+}
+
+impl LogBytes for LogReader {
+    fn read_cached(&self, position: Position, len: usize) -> Result<Option<Bytes>, ReadError> {
+        LogReader::read_cached(self, position, len)
+    }
+
+    fn read(&self, position: Position, len: usize) -> Result<Bytes, ReadError> {
+        LogReader::read(self, position, len)
+    }
+
+    fn segments(&self) -> Vec<(Position, Position)> {
+        LogReader::segments(self)
+    }
+
+    fn segment_at(&self, position: Position) -> Option<(Position, Position)> {
+        LogReader::segment_at(self, position)
+    }
+
+    fn scan(
+        &self,
+        segment: Position,
+        until: Position,
+        visit: &mut dyn FnMut(ScannedEntry),
+    ) -> Result<(), ReadError> {
+        LogReader::scan(self, segment, until, visit)
+    }
+
+    fn first_position(&self) -> Position {
+        LogReader::first_position(self)
+    }
+
+    fn snapshot(&self) -> std::io::Result<Option<Checkpoint>> {
+        LogReader::snapshot(self)
+    }
+
+    fn purge_before(&self, checkpoint: Checkpoint) {
+        LogReader::purge_before(self, checkpoint);
+    }
+
+    fn dir(&self) -> PathBuf {
+        LogReader::dir(self)
+    }
+
+    fn suspect(&self, position: Position) {
+        LogReader::suspect(self, position);
+    }
+}

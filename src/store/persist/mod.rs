@@ -1,0 +1,9 @@
+//! Checkpoints, the route cache, and the state that readers share with the state machine.
+
+pub(super) mod checkpoint;
+pub(super) mod checkpointer;
+pub(super) mod files;
+pub(super) mod log_bytes;
+pub(super) mod restore;
+pub(super) mod route_cache;
+pub(super) mod shared;

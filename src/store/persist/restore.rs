@@ -1,0 +1,60 @@
+//! Opening the state: the newest usable checkpoint. No index is read, so the time does not grow with the log.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use quorumlog_raft::Position;
+use quorumlog_raft::env::Files;
+
+use super::checkpoint;
+use super::files::keep_only;
+use super::log_bytes::LogBytes;
+use crate::store::index::index_file;
+use crate::store::index::sealed::Sealed;
+use crate::store::state::State;
+
+/// The state to go on from. `dir`: of the checkpoints.
+pub(crate) fn restore(files: &dyn Files, log: &dyn LogBytes, dir: &Path) -> io::Result<State> {
+    files.create_dir_all(dir)?;
+    let (first, segments) = (log.first_position(), log.segments());
+    let active = segments.last().map_or(first, |segment| segment.0);
+    // Later ones are of a part of the log that was cut off: what will be sealed may have other messages at the same places.
+    keep_only(files, dir, checkpoint::ENDING, first + 1..=active)?;
+    keep_only(files, &log.dir(), index_file::ENDING, first..active)?;
+    let mut state = newest_state(files, log, dir, active)?;
+    let kept = state.small.trimmed + 1..=state.applied_end();
+    let sealed = segments
+        .into_iter()
+        .filter(|(first, end)| first < end && kept.contains(end));
+    state.sealed = Arc::new(
+        sealed
+            .map(|(first, end)| Arc::new(Sealed::new(first, end, None)))
+            .collect(),
+    );
+    Ok(state)
+}
+
+/// The state of the newest usable checkpoint up to `end`; else that at the log's beginning.
+pub(crate) fn newest_state(
+    files: &dyn Files,
+    log: &dyn LogBytes,
+    dir: &Path,
+    end: Position,
+) -> io::Result<State> {
+    let boundaries = log.segments().into_iter().map(|segment| segment.0).skip(1);
+    for at in boundaries.rev().filter(|at| *at <= end) {
+        match checkpoint::read(files, dir, at).and_then(checkpoint::decode) {
+            Ok(state) => return Ok(state),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => tracing::warn!("the checkpoint at position {at} is not used: {error}"),
+        }
+    }
+    match log.snapshot()? {
+        Some(snapshot) => checkpoint::decode(snapshot),
+        None if log.first_position() == 0 => Ok(State::default()),
+        None => Err(io::Error::other(
+            "the log's beginning is deleted, and there is no snapshot of it",
+        )),
+    }
+}

@@ -1,0 +1,65 @@
+//! What the state machine and the readers share.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use quorumlog_raft::env::Files;
+
+use super::log_bytes::LogBytes;
+use super::route_cache::Warm;
+use crate::store::arriving::MessageArrivingListener;
+use crate::store::index::run_cache::RunCache;
+use crate::store::state::State;
+
+pub(crate) struct Shared {
+    /// Held for writing once per entry, and for reading never across a wait for the disk.
+    state: RwLock<State>,
+    pub log: Arc<dyn LogBytes>,
+    pub files: Arc<dyn Files>,
+    /// The directory of the checkpoints; index files lie beside the segments.
+    pub checkpoints: PathBuf,
+    /// Held while an index or a checkpoint is written.
+    pub writing: Mutex<()>,
+    pub runs: RunCache,
+    pub arrivals: OnceLock<Arc<dyn MessageArrivingListener>>,
+    pub warm: Warm,
+    /// Says whether what is stored now is counted.
+    pub counts: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    /// As in the state, for whoever only wants to know the time.
+    pub now_ms: AtomicI64,
+    /// Position of the message that was last found to be the oldest; 0 before.
+    pub oldest: AtomicU64,
+}
+
+impl Shared {
+    pub(crate) fn new(
+        state: State,
+        log: Arc<dyn LogBytes>,
+        files: Arc<dyn Files>,
+        checkpoints: PathBuf,
+        warm: Warm,
+    ) -> Shared {
+        Shared {
+            now_ms: AtomicI64::new(state.small.now_ms),
+            state: RwLock::new(state),
+            log,
+            files,
+            checkpoints,
+            writing: Mutex::default(),
+            runs: RunCache::default(),
+            arrivals: OnceLock::new(),
+            warm,
+            counts: OnceLock::new(),
+            oldest: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, State> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn write(&self) -> RwLockWriteGuard<'_, State> {
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}

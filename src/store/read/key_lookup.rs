@@ -1,0 +1,134 @@
+//! Finding messages by a key.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddrV4;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+
+use crate::protocol::message::Record;
+use crate::store::format::pending::Waiting;
+use crate::store::index::key_item::{KeyKind, WantedKeys};
+use crate::store::persist::shared::Shared;
+use crate::store::state::keys;
+use crate::store::{ReadLimits, StoreError};
+
+/// Places that one look-up follows: others may have the same hash.
+const EXAMINED_MAX: usize = 1024;
+/// Searches of one look-up while messages with its key are being delivered.
+const SEARCHES_MAX: usize = 3;
+
+/// What to look for.
+#[derive(Clone, Debug)]
+pub struct KeyQuery {
+    /// Any, if none is named.
+    pub topic: Option<String>,
+    pub kind: KeyKind,
+    pub key: String,
+    /// When the messages were stored, ms since the epoch.
+    pub stored_ms: RangeInclusive<i64>,
+    pub limits: ReadLimits,
+}
+
+impl KeyQuery {
+    fn fits(&self, record: &Record<'_>) -> bool {
+        let topic = record.real_topic();
+        let hot = record.properties().hot();
+        let has_key = match self.kind {
+            KeyKind::Key => hot.all_keys().any(|key| key == self.key),
+            KeyKind::Tag => hot.tags == Some(&self.key),
+        };
+        has_key
+            && self.topic.as_ref().is_none_or(|wanted| wanted == topic)
+            && self.stored_ms.contains(&record.store_ms())
+    }
+}
+
+impl Shared {
+    /// See [`crate::store::Store::messages_by_key`].
+    pub(crate) fn messages_by_key(
+        &self,
+        query: &KeyQuery,
+        store_host: SocketAddrV4,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        // A message that is delivered during a search waits no more, and its copy is too new to be found.
+        let (mut found, mut ended) = (Vec::new(), Vec::new());
+        for _ in 0..SEARCHES_MAX {
+            let ended_before = std::mem::take(&mut ended);
+            found = self.search(query, store_host, &mut ended)?;
+            if ended == ended_before {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Messages that wait no more are left out, and named in `ended`.
+    fn search(
+        &self,
+        query: &KeyQuery,
+        store_host: SocketAddrV4,
+        ended: &mut Vec<Waiting>,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        let topic = query.topic.as_deref();
+        let wanted = WantedKeys::new(topic, query.kind, &query.key, &query.stored_ms);
+        let (active, chunks, sealed) = {
+            let state = self.read();
+            (
+                state.segment,
+                state.keys.chunks(&wanted),
+                state.sealed.clone(),
+            )
+        };
+        let ReadLimits {
+            messages_max,
+            bytes_max,
+        } = query.limits;
+        let mut found: Vec<Bytes> = Vec::new();
+        let (mut bytes, mut left) = (0, EXAMINED_MAX);
+        'segments: for segment in sealed.iter().map(Some).chain([None]).rev() {
+            let keys = match segment {
+                None => keys::newest(&chunks, &wanted, left),
+                Some(sealed) => self
+                    .with_index(sealed, |index| index.newest_keys(&wanted, left))?
+                    .unwrap_or_default(),
+            };
+            let (first, all) = (
+                segment.map_or(active, |sealed| sealed.first),
+                keys.len() < left,
+            );
+            let positions: BTreeSet<_> = keys.iter().map(|key| key.position_in(first)).collect();
+            left -= positions.len();
+            for position in positions.into_iter().rev() {
+                if found.len() >= messages_max {
+                    break 'segments;
+                }
+                let Some(message) = self.message_at(position, store_host)? else {
+                    continue; // Its topic was deleted.
+                };
+                let record = Record::stored(&message);
+                if !query.fits(&record) {
+                    continue;
+                }
+                if let Some(waiting) = Waiting::of(&record)
+                    && !self.read().is_waiting(waiting)
+                {
+                    ended.push(waiting);
+                    continue;
+                }
+                bytes += message.len();
+                if bytes > bytes_max && !found.is_empty() {
+                    break 'segments;
+                }
+                found.push(message);
+            }
+            match all {
+                true => {}
+                false if found.is_empty() => return Err(StoreError::TooManyKeys),
+                false => break,
+            }
+        }
+        found.reverse();
+        Ok(found)
+    }
+}

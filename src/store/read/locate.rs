@@ -1,0 +1,140 @@
+//! From a queue offset to the place of its message, and back: in memory for the active segment, by the indexes for sealed ones.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use quorumlog_raft::Position;
+
+use crate::store::index::index_file::partition_point;
+use crate::store::index::queue_item::{QueueKey, Run};
+use crate::store::index::sealed::Sealed;
+use crate::store::persist::shared::Shared;
+use crate::store::{StoreError, Wait};
+
+/// Items copied out of the active segment at once.
+const ACTIVE_ITEMS: usize = 64;
+
+pub(crate) enum Located {
+    /// It ends behind the offset, and begins there too if no message has that offset.
+    Run(Run),
+    /// The queue is not what it was, or ends before.
+    Nothing,
+    WouldBlock,
+}
+
+impl Shared {
+    /// Some items of a queue from `offset` on.
+    pub(crate) fn locate(
+        &self,
+        topic: &str,
+        key: QueueKey,
+        offset: i64,
+        wait: Wait,
+    ) -> Result<Located, StoreError> {
+        let state = self.read();
+        let topic = state
+            .topics
+            .by_name(topic)
+            .filter(|topic| topic.incarnation == key.0);
+        let Some(queue) = topic.and_then(|topic| topic.queues.get(&key.1)) else {
+            return Ok(Located::Nothing);
+        };
+        let (offset, active_first) = (queue.skip_gap(offset), queue.active_first());
+        if offset < queue.min || offset >= queue.next() {
+            return Ok(Located::Nothing);
+        }
+        if let Ok(from) = usize::try_from(offset - active_first) {
+            let items = queue.active[from..]
+                .iter()
+                .take(ACTIVE_ITEMS)
+                .copied()
+                .collect();
+            return Ok(Located::Run(Run {
+                segment: state.segment,
+                first: offset,
+                items,
+            }));
+        }
+        let sealed = state.sealed.clone();
+        drop(state);
+        let near = match self.runs.nearest(key, offset) {
+            Some(run) if offset < run.end() => return Ok(Located::Run(run)),
+            _ if wait == Wait::No => return Ok(Located::WouldBlock),
+            near => near.map_or(Position::MAX, |run| run.segment),
+        };
+        // Only a log that was cut back to before a `Trim` which it had obeyed has no row: the queue goes on with what is there.
+        let run = self.find_sealed(&sealed, key, offset, near)?;
+        Ok(Located::Run(run.unwrap_or(Run {
+            segment: 0,
+            first: active_first,
+            items: Arc::default(),
+        })))
+    }
+
+    /// In the first segment at whose end the queue had passed `offset`; that is most often the one at `near` or the next.
+    fn find_sealed(
+        &self,
+        sealed: &[Arc<Sealed>],
+        key: QueueKey,
+        offset: i64,
+        near: Position,
+    ) -> Result<Option<Run>, StoreError> {
+        let (mut found, mut block) = (None, 0);
+        let guess = sealed.partition_point(|segment| segment.first < near);
+        let at = partition_point(sealed.len(), guess, |at| {
+            let row = self.with_index(&sealed[at], |index| index.row(key, &mut block))?;
+            let row = row.flatten().filter(|row| offset < row.end());
+            found = row.or(found);
+            Ok::<_, StoreError>(row.is_none())
+        })?;
+        let Some(row) = found else { return Ok(None) };
+        let run = self.with_index(&sealed[at], |index| index.run(&row, offset))?;
+        Ok(run.inspect(|run| self.runs.keep(key, run)))
+    }
+
+    /// The offsets of a queue's messages in the segment that starts at `segment`. Waits for the disk.
+    pub(crate) fn offsets_in_segment(
+        &self,
+        topic: &str,
+        queue: i32,
+        segment: Position,
+    ) -> Result<Range<i64>, StoreError> {
+        let state = self.read();
+        let Some((key, queue)) = state.keyed_queue(topic, queue) else {
+            return Ok(0..0);
+        };
+        let min = queue.min;
+        if segment == state.segment {
+            return Ok(queue.active_first().max(min)..queue.next());
+        }
+        let Ok(at) = state
+            .sealed
+            .binary_search_by_key(&segment, |sealed| sealed.first)
+        else {
+            return Ok(0..0);
+        };
+        let sealed = state.sealed[at].clone();
+        drop(state);
+        let row = self.with_index(&sealed, |index| index.row(key, &mut 0))?;
+        Ok(row
+            .flatten()
+            .map_or(0..0, |row| row.first.max(min)..row.end()))
+    }
+
+    /// See [`crate::store::Store::bytes_behind`].
+    pub(crate) fn bytes_behind(&self, topic: &str, queue: i32, offset: i64) -> Option<u64> {
+        let state = self.read();
+        let (key, queue) = state.keyed_queue(topic, queue)?;
+        let mut position = queue.estimated_position(offset)?;
+        if offset < queue.active_first()
+            && let Some(run) = self
+                .runs
+                .nearest(key, offset)
+                .filter(|run| offset <= run.end())
+            && let Some((_, item)) = run.from(offset.min(run.end() - 1)).next()
+        {
+            position = item.position;
+        }
+        Some(state.applied_end().saturating_sub(position))
+    }
+}

@@ -1,0 +1,95 @@
+//! What readers ask about timer messages and half messages.
+//!
+//! The timers of a sealed segment are in its index, by due time: so memory does not grow with their number.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::store::format::pending::Waiting;
+use crate::store::index::queue_item::TimerItem;
+use crate::store::index::sealed::Sealed;
+use crate::store::state::waiting::Half;
+use crate::store::{Store, StoreError};
+
+impl Store {
+    /// Whether the message was neither delivered nor discarded.
+    pub fn is_waiting(&self, waiting: Waiting) -> bool {
+        self.shared.read().is_waiting(waiting)
+    }
+
+    pub fn waiting_timers(&self) -> u64 {
+        self.shared.read().small.timers.len()
+    }
+
+    /// Queue offsets of the first `limit` timer messages whose time has passed, the earliest first. May block.
+    pub fn due_timers(&self, now_ms: i64, limit: usize) -> Result<Vec<i64>, StoreError> {
+        let (mut due, sealed): (Vec<TimerItem>, _) = {
+            let state = self.shared.read();
+            let active = state
+                .timers
+                .iter()
+                .take_while(|timer| timer.due_ms < now_ms);
+            let active = active.filter(|timer| state.small.timers.contains(timer.offset));
+            (active.take(limit).copied().collect(), state.sealed.clone())
+        };
+        for segment in sealed.iter() {
+            // Once there are enough, only earlier ones matter.
+            let last = due.last().filter(|_| due.len() == limit);
+            let before_ms = last.map_or(now_ms, |last| last.due_ms + 1);
+            if segment.first_due_ms.load(Relaxed) < before_ms {
+                due.extend(self.due_in(segment, before_ms, limit)?);
+                due.sort();
+                due.truncate(limit);
+            }
+        }
+        Ok(due.iter().map(|timer| timer.offset).collect())
+    }
+
+    /// At least the first `limit` timers of a segment that wait and whose time has passed.
+    fn due_in(
+        &self,
+        segment: &Sealed,
+        now_ms: i64,
+        limit: usize,
+    ) -> Result<Vec<TimerItem>, StoreError> {
+        let mut due = Vec::new();
+        for number in segment.first_timer_block.load(Relaxed).. {
+            let block = self
+                .shared
+                .with_index(segment, |index| index.timers(number))?;
+            let mut block = block.unwrap_or_default();
+            let last_ms = block.last().map_or(i64::MAX, |last| last.due_ms);
+            let state = self.shared.read();
+            block.retain(|timer| state.small.timers.contains(timer.offset));
+            if due.is_empty() {
+                let first_ms = block.first().map_or(last_ms, |first| first.due_ms);
+                segment.first_timer_block.fetch_max(number, Relaxed);
+                segment.first_due_ms.fetch_max(first_ms, Relaxed);
+            }
+            due.extend(block.iter().take_while(|timer| timer.due_ms < now_ms));
+            if last_ms >= now_ms || due.len() >= limit {
+                break;
+            }
+        }
+        Ok(due)
+    }
+
+    /// The open transaction of the half message at a queue offset.
+    pub fn half(&self, offset: i64) -> Option<Half> {
+        self.shared.read().small.halves.all().get(&offset).cloned()
+    }
+
+    /// The first `limit` open transactions from a queue offset on.
+    pub fn halves(&self, from: i64, limit: usize) -> Vec<(i64, Half)> {
+        let state = self.shared.read();
+        let halves = state.small.halves.all().range(from..).take(limit);
+        halves
+            .map(|(offset, half)| (*offset, half.clone()))
+            .collect()
+    }
+
+    /// How many transactions are open: of a producer group, and of all.
+    pub fn open_transactions(&self, group: &str) -> (usize, usize) {
+        let halves = &self.shared.read().small.halves;
+        (halves.count_of(group), halves.all().len())
+    }
+}

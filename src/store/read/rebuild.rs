@@ -1,0 +1,158 @@
+//! Reading the index and the checkpoint of a sealed segment, and making them again where they are missing or damaged: the
+//! segment is replayed on the checkpoint before it. When they are first written is the keeper's to say.
+
+use std::io;
+use std::sync::{MutexGuard, PoisonError};
+
+use quorumlog_raft::log::ScannedEntry;
+use quorumlog_raft::{AppliedMark, Checkpoint, Position};
+
+use crate::store::StoreError;
+use crate::store::index::index_file::{self, IndexFile, Source};
+use crate::store::index::sealed::Sealed;
+use crate::store::persist::checkpoint;
+use crate::store::persist::files::replace_file;
+use crate::store::persist::restore;
+use crate::store::persist::shared::Shared;
+use crate::store::state::State;
+use crate::store::state::apply::EntryContext;
+
+impl Shared {
+    /// Reads in a segment's index. `None`: retention has taken the segment. Waits for the disk.
+    pub(crate) fn with_index<T>(
+        &self,
+        sealed: &Sealed,
+        mut read: impl FnMut(&IndexFile) -> io::Result<T>,
+    ) -> Result<Option<T>, StoreError> {
+        let path = index_file::path(&self.log.dir(), sealed.first);
+        let mut attempt = || {
+            let source = match sealed.unwritten() {
+                Some(bytes) => Source::Memory(bytes),
+                None => Source::File(self.files.open(&path, false)?),
+            };
+            read(&IndexFile::open(source, sealed.first, sealed.end)?)
+        };
+        let is_gone = || sealed.end <= self.read().small.trimmed;
+        match attempt() {
+            Ok(found) => return Ok(Some(found)),
+            Err(_) if is_gone() => return Ok(None),
+            Err(_) => {}
+        }
+        // Of many readers the first one makes it.
+        let writing = self.writing();
+        let found = attempt().or_else(|error| {
+            tracing::warn!(
+                "an index file is made again from the log: {}: {error}",
+                path.display()
+            );
+            sealed.set_unwritten(self.replay_to(sealed.end)?.1.unwritten());
+            if let Err(error) = self.write_index(sealed, &writing) {
+                tracing::warn!("{} stays in memory: {error}", path.display());
+            }
+            attempt().map_err(StoreError::io(&path))
+        });
+        if is_gone() { Ok(None) } else { found.map(Some) }
+    }
+
+    /// The checkpoint at the end of a sealed segment. Waits for the disk.
+    pub(crate) fn checkpoint_at(&self, end: Position) -> Result<Checkpoint, StoreError> {
+        let read = || checkpoint::read(&*self.files, &self.checkpoints, end);
+        read().or_else(|error| {
+            tracing::warn!("the checkpoint at position {end} is made again from the log: {error}");
+            let writing = self.writing();
+            let bytes = checkpoint::encode(&self.replay_to(end)?.0);
+            let written = self.write_checkpoint(end, &bytes, &writing);
+            written
+                .and_then(|()| read())
+                .map_err(StoreError::io(&self.checkpoints))
+        })
+    }
+
+    pub(crate) fn writing(&self) -> MutexGuard<'_, ()> {
+        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Moves an index from memory to its file. The name need not be durable: a missing file is made again.
+    pub(crate) fn write_index(
+        &self,
+        sealed: &Sealed,
+        _writing: &MutexGuard<'_, ()>,
+    ) -> io::Result<()> {
+        if let Some(bytes) = sealed.unwritten() {
+            replace_file(
+                &*self.files,
+                &index_file::path(&self.log.dir(), sealed.first),
+                &[&bytes],
+            )?;
+            sealed.set_unwritten(None);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn write_checkpoint(
+        &self,
+        end: Position,
+        bytes: &[u8],
+        _writing: &MutexGuard<'_, ()>,
+    ) -> io::Result<()> {
+        replace_file(
+            &*self.files,
+            &checkpoint::path(&self.checkpoints, end),
+            &[bytes],
+        )?;
+        self.files.sync_dir(&self.checkpoints)
+    }
+
+    /// The state at the end of a sealed segment, and that segment.
+    fn replay_to(&self, end: Position) -> Result<(State, Sealed), StoreError> {
+        let state = restore::newest_state(&*self.files, &*self.log, &self.checkpoints, end - 1);
+        let mut state = state.map_err(StoreError::io(&self.checkpoints))?;
+        loop {
+            let segment = self
+                .log
+                .segment_at(state.segment)
+                .filter(|segment| segment.1 <= end);
+            let (first, until) =
+                segment.ok_or(quorumlog_raft::log::ReadError::OutOfRange(state.segment))?;
+            let mut replayed = Ok(());
+            self.log.scan(first, until, &mut |entry| {
+                if replayed.is_ok() {
+                    replayed = replay(&mut state, entry, until);
+                }
+            })?;
+            replayed?;
+            let sealed = state.seal(until);
+            if until == end {
+                return Ok((state, sealed));
+            }
+        }
+    }
+}
+
+/// `end`: of the entry's segment; only there does the mark count.
+fn replay(state: &mut State, entry: ScannedEntry, end: Position) -> Result<(), StoreError> {
+    let before = state
+        .mark
+        .take()
+        .map(|mark| (mark.members_id, mark.members));
+    let changed = entry.members.map(|members| (Some(entry.id), members));
+    let (members_id, members) = changed.or(before).unwrap_or_default();
+    state.mark = Some(AppliedMark {
+        id: entry.id,
+        end,
+        members_id,
+        members,
+    });
+    if entry.payload.is_empty() {
+        return Ok(());
+    }
+    let mut context = EntryContext {
+        payload_position: entry.payload_position,
+        grown: &mut Vec::new(),
+    };
+    let applied = state.apply(&entry.payload, &mut context);
+    applied.map(drop).map_err(|error| StoreError::Damaged {
+        position: entry.payload_position + error.at as u64,
+        what: error.to_string(),
+    })
+}

@@ -1,0 +1,264 @@
+//! What operators read of the state: what was stored, and how far consumer groups are behind.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use crate::protocol::message::{Record, property};
+use crate::protocol::names::{TIMER_TOPIC, is_waiting_topic};
+use crate::store::index::index_file::IndexFile;
+use crate::store::state::counts::{Count, Kind, Stored};
+use crate::store::state::queue::Queue;
+use crate::store::state::settings::Settings;
+use crate::store::state::{State, Topic};
+use crate::store::{Store, StoreError};
+
+/// More timers that are due are not counted.
+const OVERDUE_MAX: usize = 10_000;
+const NOBODY: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
+
+/// Where a consumer group stands in one queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueLag {
+    pub topic: Arc<str>,
+    pub queue: i32,
+    /// The queue's first offset, and the one that its next message gets.
+    pub min: i64,
+    pub end: i64,
+    /// What the group has committed.
+    pub offset: Option<i64>,
+    /// The oldest message that is there and not consumed, or `end`.
+    pub next: i64,
+    /// Messages that are there and not consumed.
+    pub lag: i64,
+    /// The first offset that was not given to a consumer.
+    pub pulled: i64,
+    /// The part of `lag` that was.
+    pub in_flight: i64,
+}
+
+impl Topic {
+    /// The queues that it is set to have, and those beyond that hold messages still.
+    fn queue_ids(&self) -> impl Iterator<Item = i32> {
+        let count = self.config.read_queues.max(self.config.write_queues) as i32;
+        let beyond = self.queues.range(count..);
+        let beyond = beyond.filter(|(_, queue)| queue.count_from(queue.min) > 0);
+        (0..count).chain(beyond.map(|(id, _)| *id))
+    }
+}
+
+impl State {
+    fn lag(&self, group: &str, topic: &Topic, id: i32) -> QueueLag {
+        let empty = Queue::default();
+        let queue = topic.queues.get(&id).unwrap_or(&empty);
+        let offset = || self.small.offsets.get(group)?.get(&*topic.name)?.get(&id);
+        let popped = || self.small.popped.get(&*topic.name)?.get(group)?.get(&id);
+        let within = |offset: i64| queue.skip_gap(offset.clamp(queue.min, queue.next()));
+        let offset = offset().copied();
+        let next = within(offset.unwrap_or(queue.min));
+        let (pulled, in_flight) = popped().map_or((next, 0), |popped| {
+            (within(popped.next), popped.len() as i64)
+        });
+        QueueLag {
+            topic: topic.name.clone(),
+            queue: id,
+            min: queue.min,
+            end: queue.next(),
+            offset,
+            next,
+            lag: in_flight + queue.count_from(pulled),
+            pulled,
+            in_flight,
+        }
+    }
+}
+
+impl Store {
+    /// Has what is stored counted whenever `leads` says so; once.
+    pub fn count_while(&self, leads: impl Fn() -> bool + Send + Sync + 'static) {
+        let first = self.shared.counts.set(Box::new(leads)).is_ok();
+        assert!(first, "a second rule for counting");
+    }
+
+    /// Of each topic that has got messages, sorted by name.
+    pub fn stored(&self) -> Vec<(Arc<str>, Stored)> {
+        let state = self.shared.read();
+        let topics = state
+            .topics
+            .iter()
+            .filter(|topic| topic.stored.count.times > 0);
+        let mut stored: Vec<_> = topics
+            .map(|topic| (topic.name.clone(), topic.stored))
+            .collect();
+        drop(state);
+        stored.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        stored
+    }
+
+    /// Each message once: one that waits counts when it is delivered.
+    pub fn stored_by_kind(&self) -> Vec<(Arc<str>, Kind, Stored)> {
+        let mut all = Vec::new();
+        for topic in self
+            .shared
+            .read()
+            .topics
+            .iter()
+            .filter(|topic| !is_waiting_topic(&topic.name))
+        {
+            let plain = topic.delivered.values().fold(topic.stored, Stored::without);
+            let kinds = topic.delivered.iter().chain([(&Kind::Plain, &plain)]);
+            let kinds = kinds.filter(|(_, stored)| stored.count.messages > 0);
+            all.extend(kinds.map(|(kind, stored)| (topic.name.clone(), *kind, *stored)));
+        }
+        all
+    }
+
+    /// All topics, with how many messages each keeps.
+    pub fn topic_sizes(&self) -> Vec<(Arc<str>, i64)> {
+        let size = |topic: &Topic| {
+            let kept = topic
+                .queues
+                .values()
+                .map(|queue| queue.count_from(queue.min));
+            (topic.name.clone(), kept.sum())
+        };
+        self.shared.read().topics.iter().map(size).collect()
+    }
+
+    pub fn topic_and_group_count(&self) -> (usize, usize) {
+        let state = self.shared.read();
+        (state.topics.iter().count(), state.small.groups.len())
+    }
+
+    pub fn stored_in(&self, topic: &str) -> Stored {
+        let state = self.shared.read();
+        state
+            .topics
+            .by_name(topic)
+            .map(|topic| topic.stored)
+            .unwrap_or_default()
+    }
+
+    /// Of all topics, deleted ones too.
+    pub fn stored_total(&self) -> Stored {
+        self.shared.read().stored
+    }
+
+    pub fn timers_ended(&self) -> Count {
+        Count {
+            messages: self.shared.read().timers_ended,
+            ..Count::default()
+        }
+    }
+
+    /// How many timer messages are due and not delivered, and for how many milliseconds the first is. May block.
+    pub fn overdue_timers(&self, now_ms: i64) -> Result<(usize, i64), StoreError> {
+        let due = self.due_timers(now_ms, OVERDUE_MAX)?;
+        let first = self
+            .messages_at_offsets(TIMER_TOPIC, 0, &due, 0, NOBODY)?
+            .pop();
+        let due_ms = first.and_then(|first| {
+            Record::stored(&first)
+                .properties()
+                .number(property::TIMER_OUT_MS)
+        });
+        Ok((due.len(), now_ms - due_ms.unwrap_or(now_ms)))
+    }
+
+    /// Store time of the oldest message. May block.
+    pub fn earliest_store_time(&self) -> Result<Option<i64>, StoreError> {
+        // It stays the oldest while it is there. To search reads a part of the index for each queue.
+        if let Some(message) =
+            self.message_at(self.shared.oldest.load(Ordering::Relaxed), NOBODY)?
+        {
+            return Ok(Some(Record::stored(&message).store_ms()));
+        }
+        let sealed = self.shared.read().sealed.clone();
+        let first_positions = |index: &IndexFile| {
+            let mut positions = BTreeSet::new();
+            for row in index.rows()?.iter().filter(|row| row.first < row.end()) {
+                positions.extend(
+                    index
+                        .run(row, row.first)?
+                        .from(row.first)
+                        .next()
+                        .map(|(_, item)| item.position),
+                );
+            }
+            Ok(positions)
+        };
+        let of_sealed = sealed
+            .iter()
+            .map(|sealed| self.shared.with_index(sealed, first_positions));
+        let of_active = std::iter::once_with(|| {
+            let state = self.shared.read();
+            let queues = state.topics.iter().flat_map(|topic| topic.queues.values());
+            Ok(Some(
+                queues
+                    .filter_map(|queue| Some(queue.active.first()?.position))
+                    .collect(),
+            ))
+        });
+        for positions in of_sealed.chain(of_active) {
+            for position in positions?.unwrap_or_default() {
+                // Its topic may have been deleted.
+                if let Some(message) = self.message_at(position, NOBODY)? {
+                    self.shared.oldest.store(position, Ordering::Relaxed);
+                    return Ok(Some(Record::stored(&message).store_ms()));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The topics in which a group has an offset.
+    pub fn topics_of(&self, group: &str) -> BTreeSet<String> {
+        let state = self.shared.read();
+        let topics = state.small.offsets.get(group).into_iter().flatten();
+        topics.map(|(topic, _)| topic.clone()).collect()
+    }
+
+    /// The groups that have an offset in a topic.
+    pub fn groups_in(&self, topic: &str) -> BTreeSet<String> {
+        let state = self.shared.read();
+        let groups = state
+            .small
+            .offsets
+            .iter()
+            .filter(|(_, topics)| topics.contains_key(topic));
+        groups.map(|(group, _)| group.clone()).collect()
+    }
+
+    /// Looks at the settings, while no entry is applied.
+    pub fn settings<T>(&self, look: impl FnOnce(&Settings) -> T) -> T {
+        look(&self.shared.read().small.settings)
+    }
+
+    /// Store time of the last message before a queue offset, if it is still there. May block.
+    pub fn store_time_before(
+        &self,
+        topic: &str,
+        queue: i32,
+        offset: i64,
+    ) -> Result<Option<i64>, StoreError> {
+        let state = self.shared.read();
+        let last = state
+            .queue(topic, queue)
+            .and_then(|queue| queue.last_before(offset));
+        drop(state);
+        last.map_or(Ok(None), |last| self.store_time(topic, queue, last))
+    }
+
+    /// Where a group stands in each queue of a topic. Of messages in flight the state knows the popped ones only.
+    pub fn lag(&self, group: &str, topic: &str) -> Vec<QueueLag> {
+        let state = self.shared.read();
+        let Some(topic) = state.topics.by_name(topic) else {
+            return Vec::new();
+        };
+        topic
+            .queue_ids()
+            .map(|id| state.lag(group, topic, id))
+            .collect()
+    }
+}

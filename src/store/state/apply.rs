@@ -1,0 +1,274 @@
+//! What each unit of an entry does to the state. Nothing here but the entries decides: every replica must
+//! come to the same state and the same outcomes.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorumlog_raft::Position;
+use quorumlog_raft::sabotage::{self, Sabotage};
+use smallvec::SmallVec;
+
+use super::counts::Kind;
+use super::dedup::{Key, KeyOf, StoredAt};
+use super::keys::Keys;
+use super::queue::Queue;
+use super::{State, Topic};
+use crate::protocol::message::{Record, property, tags_code};
+use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+use crate::store::format::codec;
+use crate::store::format::command::Command;
+use crate::store::format::entry::{OutcomeWriter, WriteOutcome};
+use crate::store::format::pending::Waiting;
+use crate::store::format::send_id::SendId;
+use crate::store::format::unit::{Placed, Unit, UnitError, UnitErrorKind, Units};
+use crate::store::index::queue_item::{Item, TimerItem};
+
+/// A queue that an entry made grow.
+pub(crate) struct Grown {
+    pub topic: Arc<str>,
+    pub queue: i32,
+    pub end: i64,
+}
+
+/// One entry being applied.
+pub(crate) struct EntryContext<'a> {
+    /// Of the payload's first byte.
+    pub payload_position: Position,
+    /// Queues that grew, each once, in the order in which they first did.
+    pub grown: &'a mut Vec<Grown>,
+}
+
+impl State {
+    /// Applies the units of one payload, in order.
+    ///
+    /// An error leaves the state half changed: the caller must not go on. The entry was committed and its
+    /// CRC was right, so this program cannot know what the others make of it.
+    pub(crate) fn apply(
+        &mut self,
+        payload: &[u8],
+        context: &mut EntryContext<'_>,
+    ) -> Result<Bytes, UnitError> {
+        let units = Units::new(payload)?;
+        self.small.running_ms = self.small.running_ms_at(units.time_ms);
+        self.small.now_ms = match sabotage::on(Sabotage::ClockFollows) {
+            true => units.time_ms, // I-14: what has expired or is due must stay so.
+            false => self.small.now_ms.max(units.time_ms),
+        };
+        self.window.advance(self.small.now_ms);
+        let mut outcomes = OutcomeWriter::with_units(units.len());
+        for unit in units {
+            let outcome = match unit? {
+                Unit::Send {
+                    id,
+                    deduplicate,
+                    records,
+                } => self.send_once(id, deduplicate, records, context)?,
+                Unit::Delivery { waiting, record } => self.deliver(waiting, record, context)?,
+                Unit::Command { at, bytes } => {
+                    let command: Command = codec::decode(bytes).map_err(|error| UnitError {
+                        at,
+                        what: UnitErrorKind::Command(error),
+                    })?;
+                    WriteOutcome::Command(self.command(command))
+                }
+            };
+            outcomes.push(&outcome);
+        }
+        Ok(outcomes.finish())
+    }
+
+    fn deliver<'a>(
+        &mut self,
+        waiting: Waiting,
+        record: Placed<'a>,
+        context: &mut EntryContext<'_>,
+    ) -> Result<WriteOutcome, UnitError> {
+        let is_next = match waiting {
+            Waiting::Delayed { level, offset } => self.next_delivery(level) == offset,
+            Waiting::Timer(_) | Waiting::Half(_) => self.is_waiting(waiting),
+        };
+        if !is_next {
+            return Ok(WriteOutcome::NotNext);
+        }
+        let (topic, length) = (record.record.topic(), record.record.len() as u32);
+        let outcome = self.send(false, std::iter::once(Ok(record)), context)?;
+        // Where topic or queue is gone the message goes on waiting: the leader finds another place for it.
+        let is_stored = matches!(outcome, WriteOutcome::Stored { .. });
+        if is_stored
+            && self.counts
+            && let Some(topic) = self.topics.by_name_mut(topic)
+        {
+            let kind = match waiting {
+                Waiting::Delayed { .. } => Kind::Delayed,
+                Waiting::Timer(_) => Kind::Timer,
+                Waiting::Half(_) => Kind::Transaction,
+            };
+            topic
+                .delivered
+                .entry(kind)
+                .or_default()
+                .add(std::iter::once(length));
+        }
+        if is_stored || sabotage::on(Sabotage::DueDropped) {
+            self.end_waiting(waiting);
+        }
+        Ok(outcome)
+    }
+
+    /// Takes note of a timer message or a half message that was just stored. Neither comes in a batch.
+    fn begin_waiting(&mut self, record: &Record<'_>, offset: i64) {
+        match record.topic() {
+            TIMER_TOPIC => {
+                let due_ms = record
+                    .properties()
+                    .number(property::TIMER_OUT_MS)
+                    .unwrap_or(0);
+                self.small.timers.insert(offset);
+                self.timers.insert(TimerItem { due_ms, offset });
+            }
+            TRANSACTION_HALF_TOPIC => self.small.halves.insert(offset, record),
+            _ => {}
+        }
+    }
+
+    /// Stores a numbered send if no other copy of it was, or is to be.
+    fn send_once<'a>(
+        &mut self,
+        id: Option<SendId>,
+        deduplicate: bool,
+        records: impl Iterator<Item = Result<Placed<'a>, UnitError>>,
+        context: &mut EntryContext<'_>,
+    ) -> Result<WriteOutcome, UnitError> {
+        let Some(id) = id else {
+            return self.send(deduplicate, records, context);
+        };
+        if let Some(known) = self.small.sessions.outcome_of(&id, self.small.now_ms) {
+            return Ok(known);
+        }
+        let outcome = self.send(deduplicate, records, context)?;
+        self.small.sessions.keep(&id, &outcome);
+        Ok(outcome)
+    }
+
+    /// Gives the records of one unit their places, consecutive ones in one queue.
+    fn send<'a>(
+        &mut self,
+        deduplicate: bool,
+        mut records: impl Iterator<Item = Result<Placed<'a>, UnitError>>,
+        context: &mut EntryContext<'_>,
+    ) -> Result<WriteOutcome, UnitError> {
+        let first = records.next().expect("a unit has at least one record")?;
+        let position = context.payload_position + first.at as u64;
+        let Some(topic) = self.topics.by_name_mut(first.record.topic()) else {
+            return Ok(WriteOutcome::NoSuchTopic);
+        };
+        let queue_id = first.record.queue_id();
+        if !topic.has_queue(queue_id) {
+            return Ok(WriteOutcome::NoSuchQueue);
+        }
+        let recognised = deduplicate && topic.deduplicates;
+        let records = std::iter::once(Ok(first)).chain(records);
+        let payload = context.payload_position;
+        self.keys.begin_unit();
+        let (items, key) = gather(
+            topic,
+            queue_id,
+            recognised,
+            records,
+            payload,
+            &mut self.keys,
+        )?;
+        // I-4: what is sent again under its keys is stored once.
+        let key = key.filter(|_| !sabotage::on(Sabotage::NoDeduplication));
+        if let Some(place) = key.and_then(|key| self.window.find(&key)) {
+            self.keys.forget_unit();
+            return Ok(WriteOutcome::Stored {
+                queue: place.queue,
+                queue_offset: place.queue_offset,
+                position: place.position,
+                duplicate: true,
+            });
+        }
+        if self.counts {
+            topic.stored.add(items.iter().map(|item| item.length));
+            self.stored.add(items.iter().map(|item| item.length));
+        }
+        let begin = self.small.first_offset;
+        let queue = topic.queues.entry(queue_id);
+        let queue = queue.or_insert_with(|| Queue::beginning_at(begin));
+        let queue_offset = queue.next();
+        items.into_iter().for_each(|item| queue.push(item));
+        context.grew(&topic.name, queue_id, queue);
+        self.begin_waiting(&first.record, queue_offset);
+        if let Some(key) = key {
+            let place = StoredAt {
+                queue: queue_id,
+                queue_offset,
+                position,
+            };
+            self.window.insert(key, place);
+        }
+        Ok(WriteOutcome::Stored {
+            queue: queue_id,
+            queue_offset,
+            position,
+            duplicate: false,
+        })
+    }
+}
+
+/// The items of a unit's records, whose keys it adds, and the key that the unit is known by if it is to be recognised. A record
+/// without a UNIQ_KEY may be any: a unit that has one has no key.
+fn gather<'a>(
+    topic: &Topic,
+    queue_id: i32,
+    recognised: bool,
+    records: impl Iterator<Item = Result<Placed<'a>, UnitError>>,
+    payload_position: Position,
+    keys: &mut Keys,
+) -> Result<(SmallVec<[Item; 1]>, Option<Key>), UnitError> {
+    let mut items = SmallVec::new();
+    let mut key = recognised.then(|| KeyOf::send_to(&topic.name, topic.incarnation));
+    for placed in records {
+        let Placed { at, record } = placed?;
+        if record.queue_id() != queue_id || record.topic() != &*topic.name {
+            return Err(UnitError {
+                at,
+                what: UnitErrorKind::MixedQueues,
+            });
+        }
+        let hot = record.properties().hot();
+        let sender = *record.born_host().ip();
+        key = key.and_then(|key| {
+            Some(key.with(hot.unique_key?, record.body_crc(), record.body(), sender))
+        });
+        let position = payload_position + at as u64;
+        keys.add(&record, &hot, position);
+        items.push(Item {
+            position,
+            length: record.len() as u32,
+            // The code is a sign-extended 32-bit hash: nothing is cut off.
+            tags: tags_code(hot.tags) as i32,
+        });
+    }
+    Ok((items, key.map(KeyOf::finish)))
+}
+
+impl EntryContext<'_> {
+    fn grew(&mut self, topic: &Arc<str>, queue_id: i32, queue: &mut Queue) {
+        let end = queue.next();
+        let (entry, place) = queue.grown_by;
+        if entry == self.payload_position
+            && let Some(grown) = self.grown.get_mut(place)
+        {
+            grown.end = end;
+            return;
+        }
+        queue.grown_by = (self.payload_position, self.grown.len());
+        self.grown.push(Grown {
+            topic: topic.clone(),
+            queue: queue_id,
+            end,
+        });
+    }
+}

@@ -1,0 +1,375 @@
+//! What each command does to the state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use chrono::DateTime;
+use quorumlog_raft::NodeName;
+
+use super::popped::Popped;
+use super::queue::Queue;
+use super::{ENDED_TOPICS_MAX, EPOCH_OFFSETS, EndedTopic, Lock, SETTING_CHANGES_MAX, State, Topic};
+use crate::store::format::command::{
+    Command, CommandOutcome, GroupConfig, LOCK_EXPIRY_MS, NodeInfo, QueueId, TopicConfig,
+};
+use crate::store::format::pending::Waiting;
+
+/// How often the expired locks of all groups go, at most: all replicas do it at the same command.
+const LOCK_SWEEP_MS: i64 = 10_000;
+
+impl State {
+    pub(crate) fn command(&mut self, command: Command) -> CommandOutcome {
+        match command {
+            Command::PutTopic(config) => self.put_topic(config),
+            Command::EnsureTopic(config) => {
+                if self.topics.by_name(&config.name).is_none() {
+                    self.put_topic(config);
+                }
+                CommandOutcome::Done
+            }
+            Command::PutTopics(topics) => self.put_topics(topics),
+            Command::DeleteGroup { name, with_offsets } => self.delete_group(&name, with_offsets),
+            Command::SetConfig(changes) => self.set_config(changes),
+            Command::SetKeyValue {
+                namespace,
+                key,
+                value,
+            } => {
+                self.small.settings.set_key_value(namespace, key, value);
+                CommandOutcome::Done
+            }
+            Command::DeleteTopic { name } => self.delete_topic(&name),
+            Command::PutGroup(config) => self.put_group(config),
+            Command::EnsureGroup(config) => {
+                if !self.small.groups.contains_key(&config.name) {
+                    self.put_group(config);
+                }
+                CommandOutcome::Done
+            }
+            Command::CommitOffset {
+                group,
+                topic,
+                queue,
+                offset,
+            } => self.commit_offset(group, topic, queue, offset),
+            Command::ResetOffsets {
+                group,
+                topic,
+                offsets,
+                by_pull,
+            } => self.reset_offsets(&group, &topic, offsets, by_pull),
+            Command::FollowReset {
+                group,
+                queue,
+                offset,
+                arrived,
+            } => self.follow_reset(&group, queue, offset, arrived),
+            Command::Lock {
+                group,
+                client,
+                queues,
+            } => self.lock(group, client.into(), queues),
+            Command::Unlock {
+                group,
+                client,
+                queues,
+            } => self.unlock(&group, &client, &queues),
+            Command::AnnounceNode(info) => {
+                self.changes.nodes.add(info.node);
+                self.note_settings(&info);
+                self.small.nodes.insert(info.node, info);
+                CommandOutcome::Done
+            }
+            Command::OpenSession { node, id, replaces } => {
+                self.small.sessions.open(node, id, replaces);
+                CommandOutcome::Done
+            }
+            Command::BeginEpoch { epoch } => self.begin_epoch(epoch),
+            Command::Recall(offset) => self.discard(Waiting::Timer(offset)),
+            Command::RollBack(offset) => self.discard(Waiting::Half(offset)),
+            Command::CheckHalves { node, halves } => self.check_halves(node, &halves),
+            Command::EnsureOffsets {
+                group,
+                topic,
+                offsets,
+            } => self.ensure_offsets(group, topic, offsets),
+            Command::Pop(pop, takes) => self.pop(&pop, &takes),
+            Command::Acknowledge(receipts) => self.change_each(&receipts, Popped::acknowledge),
+            Command::ChangeInvisibleTime {
+                receipt,
+                until_ms,
+                suspend,
+            } => self.change_each(&[receipt], |popped, offset, pop_ms| {
+                popped.hide_until(offset, pop_ms, until_ms, suspend)
+            }),
+            Command::SetRequestMode { group, topic, mode } => {
+                self.small
+                    .request_modes
+                    .entry(topic)
+                    .or_default()
+                    .insert(group, mode);
+                CommandOutcome::Done
+            }
+            Command::Trim { position, mins } => self.trim(position, &mins),
+            Command::RenewLocks => {
+                let locks = self.small.locks.values_mut();
+                for lock in locks.flat_map(BTreeMap::values_mut) {
+                    lock.renewed_ms = self.small.now_ms;
+                }
+                CommandOutcome::Done
+            }
+        }
+    }
+
+    fn discard(&mut self, waiting: Waiting) -> CommandOutcome {
+        if !self.is_waiting(waiting) {
+            return CommandOutcome::Gone;
+        }
+        self.end_waiting(waiting);
+        CommandOutcome::Done
+    }
+
+    fn check_halves(&mut self, node: u64, halves: &[(i64, u32)]) -> CommandOutcome {
+        for &(offset, checks) in halves {
+            self.small
+                .halves
+                .check(offset, checks, node, self.small.now_ms);
+        }
+        CommandOutcome::Done
+    }
+
+    /// Who runs a group must see later what a node was changed from, and when.
+    fn note_settings(&mut self, info: &NodeInfo) {
+        let Some(before) = self.small.nodes.get(&info.node) else {
+            return;
+        };
+        let known: BTreeMap<_, _> = before.settings.iter().cloned().collect();
+        for (key, now) in &info.settings {
+            let Some(was) = known.get(key).filter(|was| *was != now) else {
+                continue;
+            };
+            self.note_change(&format!("{} {key}: {was} -> {now}", NodeName(info.node)));
+        }
+    }
+
+    fn note_change(&mut self, change: &str) {
+        let at = DateTime::from_timestamp_millis(self.small.now_ms).unwrap_or_default();
+        let changes = &mut self.small.setting_changes;
+        if changes.len() == SETTING_CHANGES_MAX {
+            changes.pop_front();
+        }
+        changes.push_back(format!("{} {change}", at.format("%F %TZ")));
+    }
+
+    fn set_config(&mut self, changes: BTreeMap<String, String>) -> CommandOutcome {
+        for (key, value) in changes {
+            let now = Some(value).filter(|value| !value.is_empty());
+            let was = match &now {
+                Some(now) => self.small.settings.config.insert(key.clone(), now.clone()),
+                None => self.small.settings.config.remove(&key),
+            };
+            if was != now {
+                let [was, now] = [was, now].map(|value| value.unwrap_or("as in the files".into()));
+                self.note_change(&format!("by request {key}: {was} -> {now}"));
+            }
+        }
+        CommandOutcome::Done
+    }
+
+    fn begin_epoch(&mut self, epoch: u64) -> CommandOutcome {
+        if epoch <= self.small.epoch {
+            return CommandOutcome::Done;
+        }
+        let queues = self
+            .topics
+            .iter_mut()
+            .flat_map(|topic| topic.queues.values());
+        let ends = queues.map(Queue::next).chain([self.small.first_offset]);
+        let last = ends.max().unwrap_or_default();
+        let first = (last / EPOCH_OFFSETS + 1) * EPOCH_OFFSETS;
+        self.small.epoch = epoch;
+        self.small.first_offset = first;
+        for topic in self.topics.iter_mut() {
+            let queues = topic.queues.values_mut();
+            queues.for_each(|queue| queue.go_on_at(first));
+        }
+        CommandOutcome::Done
+    }
+
+    fn put_topic(&mut self, config: TopicConfig) -> CommandOutcome {
+        self.changes.topics.add(config.name.clone());
+        match self.topics.by_name_mut(&config.name) {
+            // Queues beyond a smaller number stay as they are: their messages can still be read.
+            Some(topic) => topic.config = config,
+            None => self.create_topic(config),
+        }
+        CommandOutcome::Done
+    }
+
+    fn put_topics(&mut self, topics: Vec<TopicConfig>) -> CommandOutcome {
+        for topic in topics {
+            self.put_topic(topic);
+        }
+        CommandOutcome::Done
+    }
+
+    fn create_topic(&mut self, config: TopicConfig) {
+        let incarnation = self.small.next_incarnation;
+        self.small.next_incarnation += 1;
+        let mut topic = Topic::new(config, incarnation);
+        let ended_topics = &mut self.small.ended_topics;
+        let ended = ended_topics
+            .iter()
+            .position(|ended| ended.name == *topic.name);
+        if let Some(ended) = ended.and_then(|ended| ended_topics.remove(ended)) {
+            let queues = ended.ends.into_iter();
+            topic.queues = queues
+                .map(|(queue, end)| (queue, Queue::beginning_at(end.max(self.small.first_offset))))
+                .collect();
+        }
+        self.topics.insert(topic);
+    }
+
+    fn delete_topic(&mut self, name: &str) -> CommandOutcome {
+        let Some(topic) = self.topics.remove(name) else {
+            return CommandOutcome::Done;
+        };
+        self.remember_ends(&topic);
+        self.small.popped.remove(name);
+        self.small.request_modes.remove(name);
+        self.changes.topics.add(name.to_string());
+        for group in self.small.offsets.values_mut() {
+            group.remove(name);
+        }
+        self.small.offsets.retain(|_, topics| !topics.is_empty());
+        self.small.resets.retain(|_, resets| {
+            resets.retain(|queue, _| queue.topic != name);
+            !resets.is_empty()
+        });
+        for locks in self.small.locks.values_mut() {
+            locks.retain(|queue, _| queue.topic != name);
+        }
+        self.small.locks.retain(|_, locks| !locks.is_empty());
+        CommandOutcome::Done
+    }
+
+    fn remember_ends(&mut self, topic: &Topic) {
+        let ends = topic.queues.iter().map(|(&id, queue)| (id, queue.next()));
+        let ends: Vec<_> = ends.filter(|(_, end)| *end > 0).collect();
+        if ends.is_empty() {
+            return;
+        }
+        if self.small.ended_topics.len() == ENDED_TOPICS_MAX {
+            self.small.ended_topics.pop_front();
+        }
+        let name = topic.name.to_string();
+        self.small.ended_topics.push_back(EndedTopic { name, ends });
+    }
+
+    fn put_group(&mut self, config: GroupConfig) -> CommandOutcome {
+        self.small.groups.insert(config.name.clone(), config);
+        CommandOutcome::Done
+    }
+
+    fn delete_group(&mut self, name: &str, with_offsets: bool) -> CommandOutcome {
+        let small = &mut self.small;
+        small.groups.remove(name);
+        small.locks.remove(name);
+        small.resets.remove(name);
+        for groups in small.popped.values_mut() {
+            groups.remove(name);
+        }
+        for groups in small.request_modes.values_mut() {
+            groups.remove(name);
+        }
+        if with_offsets {
+            small.offsets.remove(name);
+        }
+        CommandOutcome::Done
+    }
+
+    pub(crate) fn commit_offset(
+        &mut self,
+        group: String,
+        topic: String,
+        queue: i32,
+        offset: i64,
+    ) -> CommandOutcome {
+        if !self.small.groups.contains_key(&group) {
+            return CommandOutcome::NoSuchGroup;
+        }
+        let Some(known) = self.topics.by_name(&topic) else {
+            return CommandOutcome::NoSuchTopic;
+        };
+        // A queue that holds messages counts although the topic has become smaller than it.
+        if !known.has_queue(queue) && !known.queues.contains_key(&queue) {
+            return CommandOutcome::NoSuchTopic;
+        }
+        self.remove_popped(&group, &topic, queue);
+        if self.pending_reset(&group, &topic, queue).is_some() {
+            return CommandOutcome::Done;
+        }
+        let topics = self.small.offsets.entry(group).or_default();
+        topics.entry(topic).or_default().insert(queue, offset);
+        CommandOutcome::Done
+    }
+
+    /// A group that asks no more would else keep what it held for good.
+    fn drop_expired_locks(&mut self) {
+        let now_ms = self.small.now_ms;
+        if now_ms - self.small.locks_swept_ms < LOCK_SWEEP_MS {
+            return;
+        }
+        self.small.locks_swept_ms = now_ms;
+        self.small.locks.retain(|_, locks| {
+            locks.retain(|_, lock| !expired(lock, now_ms));
+            !locks.is_empty()
+        });
+    }
+
+    fn lock(&mut self, group: String, client: Arc<str>, queues: Vec<QueueId>) -> CommandOutcome {
+        self.drop_expired_locks();
+        let now_ms = self.small.now_ms;
+        let locks = self.small.locks.entry(group.clone()).or_default();
+        locks.retain(|_, lock| !expired(lock, now_ms));
+        let granted = Lock {
+            client,
+            renewed_ms: now_ms,
+        };
+        let mut held = Vec::new();
+        for queue in queues {
+            let known = self.topics.by_name(&queue.topic);
+            if !known.is_some_and(|topic| topic.has_queue(queue.queue)) {
+                continue;
+            }
+            let holder = locks.get(&queue).map(|lock| &lock.client);
+            if holder.is_some_and(|holder| *holder != granted.client) {
+                continue;
+            }
+            locks.insert(queue.clone(), granted.clone());
+            held.push(queue);
+        }
+        if locks.is_empty() {
+            self.small.locks.remove(&group);
+        }
+        CommandOutcome::Locked(held)
+    }
+
+    fn unlock(&mut self, group: &str, client: &str, queues: &[QueueId]) -> CommandOutcome {
+        if let Some(locks) = self.small.locks.get_mut(group) {
+            for queue in queues {
+                if locks.get(queue).is_some_and(|lock| *lock.client == *client) {
+                    locks.remove(queue);
+                }
+            }
+            if locks.is_empty() {
+                self.small.locks.remove(group);
+            }
+        }
+        CommandOutcome::Done
+    }
+}
+
+pub(crate) fn expired(lock: &Lock, now_ms: i64) -> bool {
+    now_ms - lock.renewed_ms > LOCK_EXPIRY_MS
+}

@@ -1,0 +1,210 @@
+//! The messages of one queue that a group has popped and not acknowledged, and what the next pop may get. Decisions only.
+//!
+//! A message that becomes visible again is given out from where it is: nothing is copied to a retry topic.
+
+use crate::store::format::pop::{Pop, Take};
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+/// A group gets no new messages of a queue while so many are not acknowledged.
+pub const UNACKNOWLEDGED_MAX: usize = 10_000;
+/// Messages of one pop.
+pub const POP_MESSAGES_MAX: usize = 32;
+
+/// What a pop may get of one queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Available {
+    /// Messages that were popped before, by rising offset.
+    Again(Vec<i64>),
+    /// At most `count` new ones.
+    New { from: i64, count: usize },
+    /// Nothing before this time, unless a message comes or is acknowledged.
+    NotBefore(i64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Unacknowledged {
+    /// Older receipts are of an earlier delivery.
+    pop_ms: i64,
+    invisible_until_ms: i64,
+    /// Deliveries before this one that count.
+    retries: i32,
+    /// This delivery does not count.
+    suspended: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Popped {
+    /// The first offset that no pop has looked at.
+    pub next: i64,
+    messages: BTreeMap<i64, Unacknowledged>,
+    /// The same by the end of their invisible time.
+    by_time: BTreeSet<(i64, i64)>,
+    /// Of the last pop.
+    orderly: bool,
+    attempt: Option<String>,
+    /// New and repeated messages take turns, so that one that always fails holds up no others.
+    gave_again: bool,
+}
+
+impl Popped {
+    pub(crate) fn beginning_at(next: i64) -> Popped {
+        Popped {
+            next,
+            ..Popped::default()
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.messages.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
+    /// The group's offset: all before it is acknowledged.
+    pub(crate) fn committed(&self) -> i64 {
+        self.messages.keys().next().copied().unwrap_or(self.next)
+    }
+
+    /// `end`: the queue's.
+    pub(crate) fn available(&self, pop: &Pop, end: i64) -> Available {
+        if let Some(&(last_ms, _)) = self.by_time.last().filter(|_| pop.orderly) {
+            return match last_ms < pop.pop_ms || self.is_repeated(pop) {
+                true => Available::Again(
+                    self.messages
+                        .keys()
+                        .take(POP_MESSAGES_MAX)
+                        .copied()
+                        .collect(),
+                ),
+                false => Available::NotBefore(last_ms + 1),
+            };
+        }
+        let room = UNACKNOWLEDGED_MAX.saturating_sub(self.messages.len());
+        let count = room.min(usize::try_from(end - self.next).unwrap_or(0));
+        let visible = self
+            .by_time
+            .range(..(pop.pop_ms, i64::MIN))
+            .take(POP_MESSAGES_MAX);
+        let mut again: Vec<i64> = visible.map(|(_, offset)| *offset).collect();
+        again.sort_unstable();
+        if count > 0 && (again.is_empty() || self.gave_again) {
+            return Available::New {
+                from: self.next,
+                count,
+            };
+        }
+        match again.is_empty() {
+            true => Available::NotBefore(self.by_time.first().map_or(i64::MAX, |(ms, _)| ms + 1)),
+            false => Available::Again(again),
+        }
+    }
+
+    fn is_repeated(&self, pop: &Pop) -> bool {
+        pop.orderly && pop.attempt.is_some() && pop.attempt == self.attempt
+    }
+
+    /// Makes what was read invisible, as far as it is still available. For each offset, how often it was tried before.
+    pub(crate) fn take(&mut self, pop: &Pop, take: &Take) -> Vec<Option<i32>> {
+        let is_repeated = self.is_repeated(pop);
+        let is_stale = match take.new {
+            Some((from, _)) => from != self.next || (pop.orderly && !self.is_empty()),
+            None => pop.orderly && !matches!(self.available(pop, self.next), Available::Again(_)),
+        };
+        if is_stale {
+            return vec![None; take.offsets.len()];
+        }
+        self.next = take.new.map_or(self.next, |(_, next)| next);
+        self.gave_again = take.new.is_none();
+        self.orderly = pop.orderly;
+        self.attempt.clone_from(&pop.attempt);
+        let give = |&offset: &i64| {
+            let (pop_ms, retries) = match self.messages.get(&offset) {
+                None if take.new.is_some() => (pop.pop_ms, 0),
+                Some(before) if before.invisible_until_ms < pop.pop_ms => (
+                    pop.pop_ms,
+                    before.retries.saturating_add((!before.suspended).into()),
+                ),
+                Some(before) if is_repeated => (before.pop_ms, before.retries),
+                _ => return None,
+            };
+            let invisible_until_ms = pop.pop_ms + pop.invisible_ms;
+            self.put(
+                offset,
+                Unacknowledged {
+                    pop_ms,
+                    invisible_until_ms,
+                    retries,
+                    suspended: false,
+                },
+            );
+            Some(retries)
+        };
+        take.offsets.iter().map(give).collect()
+    }
+
+    /// A late acknowledgement counts, too. `false`: it was never popped, or this one would let the next message of an orderly queue
+    /// overtake the delivery that is under way.
+    pub(crate) fn acknowledge(&mut self, offset: i64, pop_ms: i64) -> bool {
+        let message = self.messages.get(&offset);
+        if offset >= self.next
+            || (self.orderly && message.is_some_and(|message| pop_ms < message.pop_ms))
+        {
+            return false;
+        }
+        self.remove(offset);
+        true
+    }
+
+    /// `false`: the message was acknowledged, or popped again.
+    pub(crate) fn hide_until(
+        &mut self,
+        offset: i64,
+        pop_ms: i64,
+        until_ms: i64,
+        suspended: bool,
+    ) -> bool {
+        let Some(&message) = self
+            .messages
+            .get(&offset)
+            .filter(|message| message.pop_ms <= pop_ms)
+        else {
+            return false;
+        };
+        self.put(
+            offset,
+            Unacknowledged {
+                invisible_until_ms: until_ms,
+                suspended,
+                ..message
+            },
+        );
+        true
+    }
+
+    /// Retention has taken the messages below `min`.
+    pub(crate) fn trim(&mut self, min: i64) {
+        self.next = self.next.max(min);
+        while self.committed() < min {
+            self.remove(self.committed());
+        }
+    }
+
+    fn put(&mut self, offset: i64, message: Unacknowledged) {
+        self.remove(offset);
+        self.by_time.insert((message.invisible_until_ms, offset));
+        self.messages.insert(offset, message);
+    }
+
+    fn remove(&mut self, offset: i64) {
+        if let Some(message) = self.messages.remove(&offset) {
+            self.by_time.remove(&(message.invisible_until_ms, offset));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,79 @@
+//! Offsets that an operator has set, until the group's consumer has followed: what it commits before is of its old place.
+
+use super::State;
+use crate::store::format::command::{CommandOutcome, QueueId};
+
+impl State {
+    pub(crate) fn reset_offsets(
+        &mut self,
+        group: &str,
+        topic: &str,
+        offsets: Vec<(i32, i64)>,
+        by_pull: bool,
+    ) -> CommandOutcome {
+        for (queue, offset) in offsets {
+            let id = QueueId {
+                topic: topic.to_string(),
+                queue,
+            };
+            self.end_reset(group, topic, queue);
+            match self.commit_offset(group.to_string(), topic.to_string(), queue, offset) {
+                CommandOutcome::Done if by_pull => {
+                    let resets = self.small.resets.entry(group.to_string()).or_default();
+                    resets.insert(id, false);
+                }
+                CommandOutcome::Done => {}
+                gone => return gone,
+            }
+        }
+        CommandOutcome::Done
+    }
+
+    /// Does nothing if another reset has taken the place of the one to `offset`.
+    pub(crate) fn follow_reset(
+        &mut self,
+        group: &str,
+        queue: QueueId,
+        offset: i64,
+        arrived: bool,
+    ) -> CommandOutcome {
+        match self.pending_reset(group, &queue.topic, queue.queue) {
+            Some((to, true)) if to == offset && arrived => {
+                self.end_reset(group, &queue.topic, queue.queue)
+            }
+            Some((to, false)) if to == offset && !arrived => {
+                let resets = self.small.resets.entry(group.to_string()).or_default();
+                resets.insert(queue, true);
+            }
+            _ => {}
+        }
+        CommandOutcome::Done
+    }
+
+    pub(crate) fn pending_reset(
+        &self,
+        group: &str,
+        topic: &str,
+        queue: i32,
+    ) -> Option<(i64, bool)> {
+        let resets = self.small.resets.get(group)?;
+        let told = resets.get(&QueueId {
+            topic: topic.to_string(),
+            queue,
+        })?;
+        let offset = self.small.offsets.get(group)?.get(topic)?.get(&queue)?;
+        Some((*offset, *told))
+    }
+
+    pub(crate) fn end_reset(&mut self, group: &str, topic: &str, queue: i32) {
+        if let Some(resets) = self.small.resets.get_mut(group) {
+            resets.remove(&QueueId {
+                topic: topic.to_string(),
+                queue,
+            });
+            if resets.is_empty() {
+                self.small.resets.remove(group);
+            }
+        }
+    }
+}

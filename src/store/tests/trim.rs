@@ -1,0 +1,245 @@
+//! Retention: what `Trim` forgets, what holds it back, and what a replica makes of the snapshot.
+
+use std::sync::Arc;
+
+use super::fake_log::FakeLog;
+use super::world::{HOST, Message, Node, stored, topic};
+use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+use crate::store::format::pop::{Pop, Take};
+use crate::store::persist::log_bytes::LogBytes;
+use crate::store::state::popped::Available;
+use crate::store::*;
+
+fn node() -> Node {
+    let mut node = Node::new(2_000);
+    for name in [
+        "busy",
+        "quiet",
+        SCHEDULE_TOPIC,
+        TIMER_TOPIC,
+        TRANSACTION_HALF_TOPIC,
+    ] {
+        node.command(Command::PutTopic(topic(name, 1)));
+    }
+    node
+}
+
+/// Their positions. A second passes with each.
+fn fill(node: &mut Node, count: usize) -> Vec<u64> {
+    let send = |_| {
+        node.now_ms += 1_000;
+        stored(node.send(&Message::new("busy", 0, "message"))).1
+    };
+    (0..count).map(send).collect()
+}
+
+fn trim(node: &mut Node, wanted: u64) -> u64 {
+    if let Some(command) = node.store.trim_up_to(wanted).unwrap() {
+        node.command(command);
+    }
+    node.store.trimmed()
+}
+
+#[test]
+fn all_replicas_forget_the_same_messages_and_their_files() {
+    let mut node = node();
+    stored(node.send(&Message::new("quiet", 0, "only")));
+    let positions = fill(&mut node, 100);
+    let all = node.read_all("busy", 0);
+    let trimmed = trim(&mut node, positions[60]);
+    let min = positions.partition_point(|position| *position < trimmed);
+    assert!((45..=60).contains(&min), "{min}");
+    let mut other_segments = Node::open(FakeLog::new(3_100), Arc::default());
+    for number in 0..node.log.entries() {
+        other_segments
+            .log
+            .append(node.log.committed(number).payload);
+    }
+    other_segments = other_segments.restart();
+    let from_snapshot = Node::open(node.log.clone(), Arc::default());
+    let restarted = Node::open(node.log.clone(), node.files.clone());
+    for replica in [&node, &other_segments, &from_snapshot, &restarted] {
+        assert!(replica.state_bytes() == node.state_bytes());
+        assert_eq!(replica.read_all("busy", 0), all[min..]);
+        assert!(matches!(
+            replica.read("quiet", 0, 0),
+            ReadOutcome::OutOfRange { min: 1, max: 1 }
+        ));
+        assert_eq!(
+            replica.store.message_at(positions[min - 1], HOST).unwrap(),
+            None
+        );
+        assert_eq!(
+            replica
+                .store
+                .message_at(positions[min], HOST)
+                .unwrap()
+                .unwrap(),
+            all[min]
+        );
+        assert_eq!(
+            replica.store.offset_by_time("busy", 0, 0, false).unwrap(),
+            min as i64
+        );
+        assert!(replica.log.segments()[0].1 > trimmed);
+        assert_eq!(
+            replica.files.names("").len(),
+            2 * (replica.log.segments().len() - 1)
+        );
+    }
+    assert_eq!(stored(node.send(&Message::new("quiet", 0, "next"))).0, 1);
+}
+
+#[test]
+fn a_message_that_waits_is_not_forgotten() {
+    for (name, waiting) in [
+        (
+            SCHEDULE_TOPIC,
+            Waiting::Delayed {
+                level: 1,
+                offset: 0,
+            },
+        ),
+        (TIMER_TOPIC, Waiting::Timer(0)),
+        (TRANSACTION_HALF_TOPIC, Waiting::Half(0)),
+    ] {
+        let mut node = node();
+        fill(&mut node, 30);
+        let message = Message::new(name, 0, "waits").real_topic("quiet");
+        let position = stored(node.send(&message)).1;
+        fill(&mut node, 30);
+        assert_eq!(
+            trim(&mut node, u64::MAX),
+            node.log.segment_at(position).unwrap().0,
+            "{name}"
+        );
+        node.commit(|entry| {
+            message.with_records(|records| entry.push_delivery(waiting, &records[0]))
+        });
+        assert!(trim(&mut node, u64::MAX) > position, "{name}");
+        assert_eq!(node.store.waiting_queues(9)[0].offsets, [1], "{name}");
+    }
+}
+
+#[test]
+fn a_clock_that_jumps_makes_messages_older_by_one_step() {
+    const YEAR_MS: i64 = 365 * 86_400_000;
+    let mut node = node();
+    let positions = fill(&mut node, 100);
+    let expired = node.store.older_than(50_000, node.now_ms).unwrap();
+    assert!((positions[35]..positions[50]).contains(&expired));
+    node.now_ms += YEAR_MS;
+    for _ in 0..2 {
+        assert_eq!(
+            node.store
+                .older_than(RUNNING_STEP_MS + 50_000, node.now_ms)
+                .unwrap(),
+            expired
+        );
+        node.command(Command::RenewLocks);
+    }
+}
+
+#[test]
+fn a_pop_goes_on_with_what_is_there() {
+    let mut node = node();
+    fill(&mut node, 50);
+    let (group, topic) = ("g".to_string(), "busy".to_string());
+    node.command(Command::EnsureOffsets {
+        group: group.clone(),
+        topic: topic.clone(),
+        offsets: vec![(0, 0)],
+    });
+    let mut pop = Pop {
+        group,
+        topic,
+        pop_ms: 1,
+        invisible_ms: 1,
+        orderly: true,
+        attempt: None,
+    };
+    node.command(Command::Pop(
+        pop.clone(),
+        vec![Take {
+            queue: 0,
+            offsets: vec![0, 1],
+            new: Some((0, 2)),
+        }],
+    ));
+    trim(&mut node, 5_000);
+    pop.pop_ms = 10;
+    let (from, end) = node.store.queue_bounds("busy", 0).unwrap();
+    assert_eq!(
+        node.store.available(&pop, 0..1),
+        [(
+            0,
+            Available::New {
+                from,
+                count: (end - from) as usize
+            }
+        )]
+    );
+}
+
+#[test]
+fn each_of_many_queues_is_found_in_the_few_segments_that_it_has_messages_in() {
+    let mut node = Node::new(10_000);
+    node.command(Command::PutTopic(topic("wide", 700)));
+    let send = |number| stored(node.send(&Message::new("wide", number * 11 % 700, "m")));
+    let sent: Vec<_> = (0..2_100).map(send).collect();
+    for (number, (offset, position, _)) in sent.into_iter().enumerate().rev() {
+        let found = node
+            .store
+            .shared
+            .position_of("wide", number as i32 * 11 % 700, offset);
+        assert_eq!(found.unwrap(), Some(position));
+    }
+}
+
+#[test]
+fn a_log_that_was_purged_without_its_trim_goes_on() {
+    let mut node = node();
+    for name in [SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC] {
+        stored(node.send(&Message::new(name, 0, "waits").real_topic("quiet")));
+    }
+    fill(&mut node, 60);
+    let ends = node.store.segment_ends().0;
+    node.log
+        .purge_before(node.store.shared.checkpoint_at(ends[1]).unwrap());
+    let mut node = node.restart();
+    assert_eq!(trim(&mut node, ends[2]), 0);
+    node.command(node.store.trim_purged().unwrap().unwrap());
+    assert_eq!(trim(&mut node, ends[2]), ends[2]);
+}
+
+#[test]
+fn lag_and_age_count_only_messages_that_are_there() {
+    let mut node = node();
+    assert_eq!(node.store.earliest_store_time().unwrap(), None);
+    node.command(Command::PutGroup(GroupConfig::new("g")));
+    node.command(Command::CommitOffset {
+        group: "g".into(),
+        topic: "busy".into(),
+        queue: 0,
+        offset: 5,
+    });
+    stored(node.send(&Message::new("quiet", 0, "first").at(7)));
+    assert_eq!(node.store.earliest_store_time().unwrap(), Some(7));
+    let positions = Vec::from_iter(
+        (0..100).map(|n| stored(node.send(&Message::new("busy", 0, "m").at(1000 + n))).1),
+    );
+    assert_eq!(node.store.lag("g", "busy")[0].lag, 95);
+    // Offsets are left out here.
+    node.log.begin_segment();
+    node.command(Command::BeginEpoch { epoch: 1 });
+    fill(&mut node, 2);
+    stored(node.send(&Message::new("quiet", 0, "last").at(5000)));
+    let trimmed = trim(&mut node, positions[60]);
+    let min = positions.partition_point(|position| *position < trimmed) as i64;
+    for group in ["g", "new"] {
+        let queue = &node.store.lag(group, "busy")[0];
+        assert_eq!((queue.next, queue.lag), (min, 102 - min));
+    }
+    assert_eq!(node.store.store_time_before("busy", 0, min).unwrap(), None);
+    assert_eq!(node.store.earliest_store_time().unwrap(), Some(1000 + min));
+}

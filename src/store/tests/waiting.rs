@@ -1,0 +1,160 @@
+//! Timer messages, half messages and popped messages, through sealed segments and restarts.
+
+use super::world::{Message, Node, stored, topic};
+use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+use crate::store::format::pop::{Pop, Receipt, Take};
+use crate::store::state::popped::Available;
+use crate::store::*;
+
+fn node(segment_bytes: u64) -> Node {
+    let mut node = Node::new(segment_bytes);
+    for name in ["orders", TIMER_TOPIC, TRANSACTION_HALF_TOPIC] {
+        node.command(Command::PutTopic(topic(name, 1)));
+    }
+    node
+}
+
+fn deliver(node: &mut Node, waiting: Waiting, topic: &str) -> WriteOutcome {
+    let copy = Message::new(topic, 0, "m");
+    node.commit(|builder| copy.with_records(|records| builder.push_delivery(waiting, &records[0])))
+        .remove(0)
+}
+
+fn restart_from_checkpoint(mut node: Node) -> Node {
+    for _ in 0..3 {
+        node.send(&Message::new("nowhere", 0, &"m".repeat(1_000)));
+    }
+    let before = node.state_bytes();
+    let node = node.restart();
+    assert!(node.machine.restored.is_some());
+    assert_eq!(node.state_bytes(), before);
+    node
+}
+
+#[test]
+fn timers_are_due_in_the_order_of_their_times_wherever_they_lie() {
+    // A segment has more than a block of them.
+    let mut node = node(300_000);
+    let mut waiting = Vec::new();
+    for offset in 0..4_000 {
+        let due_ms = offset * 7_919 % 1_000;
+        node.send(&Message::new(TIMER_TOPIC, 0, "m").property("TIMER_OUT_MS", due_ms));
+        waiting.push((due_ms, offset));
+    }
+    waiting.retain(|(_, offset)| {
+        offset % 5 != 0 || node.command(Command::Recall(*offset)) != CommandOutcome::Done
+    });
+    assert_eq!(waiting.len(), 3_200);
+    waiting.sort_unstable();
+    for now_ms in [0, 2, 400, 950, 1_000] {
+        let due = waiting.partition_point(|(due_ms, _)| *due_ms < now_ms);
+        let due: Vec<i64> = waiting.drain(..due).map(|(_, offset)| offset).collect();
+        for some in due.chunks(300) {
+            assert_eq!(node.store.due_timers(now_ms, 300).unwrap(), some);
+            for offset in some {
+                stored(deliver(&mut node, Waiting::Timer(*offset), "orders"));
+            }
+        }
+        assert!(node.store.due_timers(now_ms, 300).unwrap().is_empty());
+        node = restart_from_checkpoint(node);
+        assert_eq!(node.store.waiting_timers(), waiting.len() as u64);
+    }
+}
+
+#[test]
+fn the_first_outcome_of_a_waiting_message_counts() {
+    type Kind = (&'static str, fn(i64) -> Waiting, fn(i64) -> Command);
+    let kinds: [Kind; 2] = [
+        (TIMER_TOPIC, Waiting::Timer, Command::Recall),
+        (TRANSACTION_HALF_TOPIC, Waiting::Half, Command::RollBack),
+    ];
+    for (topic, waiting, discard) in kinds {
+        let mut node = node(1_000);
+        for _ in 0..2 {
+            node.send(
+                &Message::new(topic, 0, "m")
+                    .key("same")
+                    .property("PGROUP", "g"),
+            );
+        }
+        let mut node = restart_from_checkpoint(node);
+        assert_eq!(
+            deliver(&mut node, waiting(0), "deleted"),
+            WriteOutcome::NoSuchTopic
+        );
+        stored(deliver(&mut node, waiting(0), "orders"));
+        assert_eq!(node.command(discard(1)), CommandOutcome::Done);
+        for offset in 0..3 {
+            assert_eq!(
+                deliver(&mut node, waiting(offset), "orders"),
+                WriteOutcome::NotNext
+            );
+            assert_eq!(node.command(discard(offset)), CommandOutcome::Gone);
+        }
+        assert_eq!(node.store.open_transactions("g"), (0, 0));
+    }
+}
+
+#[test]
+fn one_node_gets_each_check() {
+    let mut node = node(1_000);
+    node.send(&Message::new(TRANSACTION_HALF_TOPIC, 0, "m"));
+    for by in [2, 3] {
+        node.command(Command::CheckHalves {
+            node: by,
+            halves: vec![(0, 0)],
+        });
+    }
+    let half = node.store.half(0).unwrap();
+    assert_eq!((half.checks, half.checked_by), (1, 2));
+}
+
+#[test]
+fn what_is_popped_outlives_a_restart_but_no_reset_of_the_offset() {
+    let mut node = node(1_000);
+    node.command(Command::PutGroup(GroupConfig::new("g")));
+    node.send(&Message::new("orders", 0, "m").batch(3));
+    let reset = Command::CommitOffset {
+        group: "g".into(),
+        topic: "orders".into(),
+        queue: 0,
+        offset: 0,
+    };
+    node.command(reset.clone());
+    let mut pop = Pop {
+        group: "g".into(),
+        topic: "orders".into(),
+        pop_ms: 0,
+        invisible_ms: 10,
+        orderly: false,
+        attempt: None,
+    };
+    node.command(Command::Pop(
+        pop.clone(),
+        vec![Take {
+            queue: 0,
+            offsets: vec![0, 1, 2],
+            new: Some((0, 3)),
+        }],
+    ));
+    let receipt = Receipt {
+        group: "g".into(),
+        topic: "orders".into(),
+        queue: 0,
+        offsets: vec![0, 2],
+        pop_ms: 0,
+    };
+    node.command(Command::Acknowledge(vec![receipt]));
+    let mut node = restart_from_checkpoint(node);
+    assert_eq!(node.store.consumer_offset("g", "orders", 0), Some(1));
+    pop.pop_ms = 11;
+    assert_eq!(
+        node.store.available(&pop, 0..1),
+        [(0, Available::Again(vec![1]))]
+    );
+    node.command(reset);
+    assert_eq!(
+        node.store.available(&pop, 0..1),
+        [(0, Available::New { from: 0, count: 3 })]
+    );
+}
