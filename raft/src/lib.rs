@@ -33,7 +33,7 @@ mod storage;
 pub mod types;
 
 pub use begin::poll_once;
-pub use group::{CallError, Done, Group, GroupConfig, Proposal, ProposeError, StartError};
+pub use group::{CallError, Done, Group, Proposal, ProposeError, RaftConfig, StartError};
 pub use log::LogReader;
 pub use peer::{CALL_BYTES_MAX, CALLS_PER_LINK};
 pub use types::*;

@@ -57,7 +57,7 @@ const EPOCH_SHIFT: u32 = 18;
 
 /// What an entry carries, as far as a nearly full disk cares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Weight {
+pub enum WriteKind {
     /// A change of the small state: taken until three quarters of the reserve are left.
     State,
     /// Messages: refused when less than the reserve is left.

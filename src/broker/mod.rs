@@ -16,46 +16,46 @@ use std::sync::Arc;
 use quorumlog_raft::Group;
 
 pub use self::consume::heartbeat::connection_closed;
-use self::context::long_poll::HeldPulls;
+use self::context::long_poll::LongPolls;
 use self::context::node::Node;
-use crate::cluster::endpoint::Routes;
+use crate::cluster::endpoint::Endpoints;
 use crate::cluster::router::Router;
 use crate::cluster::{Cluster, joining};
 use crate::config::Config;
 use crate::store::Store;
 
 /// All requests that are answered.
-pub fn routes() -> Routes<Node> {
+pub fn endpoints() -> Endpoints<Node> {
     let broker = [
-        produce::send::ROUTES,
-        consume::pull::ROUTES,
-        consume::offsets::ROUTES,
-        consume::heartbeat::ROUTES,
-        consume::consumer_list::ROUTES,
-        admin::client_calls::ROUTES,
-        admin::reset::ROUTES,
-        consume::locks::ROUTES,
-        produce::send_back::ROUTES,
-        scheduled::transactions::ROUTES,
-        scheduled::timers::ROUTES,
-        scheduled::retention::ROUTES,
-        consume::assignment::ROUTES,
-        consume::pop::ROUTES,
-        consume::pop_acks::ROUTES,
-        admin::topics::ROUTES,
-        admin::groups::ROUTES,
-        admin::query_message::ROUTES,
-        admin::connections::ROUTES,
-        admin::consume_stats::ROUTES,
-        admin::rates::ROUTES,
-        admin::settings::ROUTES,
-        admin::ha::ROUTES,
-        admin::controller::ROUTES,
-        status::runtime_info::ROUTES,
+        produce::send::ENDPOINTS,
+        consume::pull::ENDPOINTS,
+        consume::offsets::ENDPOINTS,
+        consume::heartbeat::ENDPOINTS,
+        consume::consumer_list::ENDPOINTS,
+        admin::client_calls::ENDPOINTS,
+        admin::reset::ENDPOINTS,
+        consume::locks::ENDPOINTS,
+        produce::send_back::ENDPOINTS,
+        scheduled::transactions::ENDPOINTS,
+        scheduled::timers::ENDPOINTS,
+        scheduled::retention::ENDPOINTS,
+        consume::assignment::ENDPOINTS,
+        consume::pop::ENDPOINTS,
+        consume::pop_acks::ENDPOINTS,
+        admin::topics::ENDPOINTS,
+        admin::groups::ENDPOINTS,
+        admin::query_message::ENDPOINTS,
+        admin::connections::ENDPOINTS,
+        admin::consume_stats::ENDPOINTS,
+        admin::rates::ENDPOINTS,
+        admin::settings::ENDPOINTS,
+        admin::ha::ENDPOINTS,
+        admin::controller::ENDPOINTS,
+        status::runtime_info::ENDPOINTS,
     ];
-    Routes::new(
+    Endpoints::new(
         &broker,
-        &[naming::ROUTES, admin::settings::NAME_SERVER_ROUTES],
+        &[naming::ENDPOINTS, admin::settings::NAME_SERVER_ENDPOINTS],
     )
 }
 
@@ -65,7 +65,7 @@ pub fn start(
     config: Config,
     group: Group,
     store: Store,
-    held_pulls: Arc<HeldPulls>,
+    long_polls: Arc<LongPolls>,
 ) -> Arc<Router<Node>> {
     let write_hold = config.write_hold;
     let view = group.view();
@@ -75,7 +75,7 @@ pub fn start(
     });
     let cluster = Cluster::new(&config, group, store);
     tokio::spawn(joining::run(cluster.clone()));
-    let node = Arc::new(Node::new(config, cluster.clone(), held_pulls));
+    let node = Arc::new(Node::new(config, cluster.clone(), long_polls));
     tokio::spawn(naming::system_topics::run(node.clone()));
     tokio::spawn(status::runtime_keys::run(node.clone()));
     tokio::spawn(scheduled::delay::run(node.clone()));
@@ -83,5 +83,5 @@ pub fn start(
     tokio::spawn(scheduled::timers::run(node.clone()));
     tokio::spawn(scheduled::transactions::run(node.clone()));
     tokio::spawn(consume::heartbeat::expire_clients(node.clone()));
-    Router::new(node, cluster, routes(), write_hold)
+    Router::new(node, cluster, endpoints(), write_hold)
 }

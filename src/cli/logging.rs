@@ -9,11 +9,11 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 use super::CliError;
-use crate::config::LogKeys;
+use crate::config::LoggingConfig;
 
 /// `RUST_LOG` decides how much. openraft is silent unless asked for: what an operator must know of it, a dead core above all,
 /// is said by our own lines.
-pub(super) fn start(keys: &LogKeys) -> Result<(), CliError> {
+pub(super) fn start(keys: &LoggingConfig) -> Result<(), CliError> {
     let writer = match &keys.file {
         None => BoxMakeWriter::new(io::stderr),
         Some(path) => match Rotating::open(path, keys) {
@@ -55,12 +55,12 @@ pub(super) fn numbered(path: &Path, number: u64) -> PathBuf {
 
 struct Rotating {
     path: PathBuf,
-    keys: LogKeys,
+    keys: LoggingConfig,
     file: File,
 }
 
 impl Rotating {
-    fn open(path: &Path, keys: &LogKeys) -> io::Result<Rotating> {
+    fn open(path: &Path, keys: &LoggingConfig) -> io::Result<Rotating> {
         path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         Ok(Rotating {
@@ -109,10 +109,10 @@ mod tests {
     fn files_take_turns_by_whole_lines_and_the_oldest_goes() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("logs/broker.log");
-        let keys = LogKeys {
+        let keys = LoggingConfig {
             file_bytes_max: 5,
             files: 3,
-            ..LogKeys::default()
+            ..LoggingConfig::default()
         };
         for run in [1..=5, 6..=9] {
             let mut file = Rotating::open(&path, &keys).unwrap();

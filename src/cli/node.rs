@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use quorumlog_raft::env::Env;
 use quorumlog_raft::group::{FlushMode, Timers};
-use quorumlog_raft::{Group, GroupConfig, LogReader};
+use quorumlog_raft::{Group, LogReader, RaftConfig};
 
 use super::{CliError, slave};
-use crate::broker::context::long_poll::HeldPulls;
+use crate::broker::context::long_poll::LongPolls;
 use crate::broker::context::node::Node;
 use crate::cluster::router::Router;
 use crate::cluster::router::peer_slot::PeerSlot;
-use crate::config::{Config, Part};
+use crate::config::{BrokerRole, Config};
 use crate::store::{Machine, Store, StoreOptions};
 
 /// What an operator says about one start, against the loss of messages that the node fears.
@@ -37,7 +37,7 @@ pub(super) async fn start(
     slave::identify(&mut config, args.accept_empty).await?;
     let promote = slave::is_promoted(&config);
     let env = Env::real();
-    let held_pulls = Arc::new(HeldPulls::default());
+    let long_polls = Arc::new(LongPolls::default());
     let slot = PeerSlot::default();
     let options = StoreOptions {
         dir: config.dir.clone(),
@@ -45,7 +45,7 @@ pub(super) async fn start(
     };
     // The state needs the opened log, the group needs the state.
     let (opened, store) = std::sync::mpsc::sync_channel(1);
-    let arrivals = held_pulls.clone();
+    let arrivals = long_polls.clone();
     let open = move |log: LogReader| -> Result<Machine, String> {
         let (store, machine) = Store::open(options, log).map_err(|e| e.to_string())?;
         store.set_arriving_listener(arrivals);
@@ -55,7 +55,7 @@ pub(super) async fn start(
     };
     let service = Arc::new(slot.clone());
     let lost = slave::lost_slaves(&config);
-    let group_config = GroupConfig {
+    let group_config = RaftConfig {
         leaders: slave::leaders(&config).await,
         lost: lost.clone(),
         accept_empty: args.accept_empty,
@@ -76,20 +76,20 @@ pub(super) async fn start(
         .try_recv()
         .map_err(|_| CliError::new("the group started without its state"))?;
     slave::remember_part(&config)?;
-    if group.is_learner() && config.part == Some(Part::Master) {
+    if group.is_learner() && config.role == Some(BrokerRole::Master) {
         tracing::warn!(
             "another broker is the master of {} now: this one follows it as a slave, whatever brokerRole says. Write \
              brokerRole=SLAVE and a brokerId here, and start it again: only a change from slave to master gives it the place back",
             config.broker_name
         );
         let broker_id = config.group.node;
-        config.part = Some(Part::Slave { broker_id });
+        config.role = Some(BrokerRole::Slave { broker_id });
     }
-    match config.part {
-        Some(Part::Slave { .. } | Part::Learner) => {
+    match config.role {
+        Some(BrokerRole::Slave { .. } | BrokerRole::Learner) => {
             tokio::spawn(slave::follow(config.clone(), group.clone()));
         }
-        Some(Part::Master) => {
+        Some(BrokerRole::Master) => {
             let lost = match args.alone {
                 true => group.others().into_iter().collect(),
                 false => lost,
@@ -105,15 +105,18 @@ pub(super) async fn start(
         }
         None => {}
     }
-    let router = crate::broker::start(config, group, store, held_pulls);
+    let router = crate::broker::start(config, group, store, long_polls);
     slot.set(&router);
     Ok(router)
 }
 
-fn group_config(config: &Config) -> GroupConfig {
+fn group_config(config: &Config) -> RaftConfig {
     let (group, listen) = (&config.group, config.peer_listen());
-    GroupConfig {
-        is_learner: matches!(config.part, Some(Part::Slave { .. } | Part::Learner)),
+    RaftConfig {
+        is_learner: matches!(
+            config.role,
+            Some(BrokerRole::Slave { .. } | BrokerRole::Learner)
+        ),
         segment_bytes: config.segment_bytes,
         flush: match config.sync_flush {
             true => FlushMode::Sync,
@@ -135,6 +138,6 @@ fn group_config(config: &Config) -> GroupConfig {
             ("writeFronts", config.write_fronts.to_string()),
             ("messageDelayLevel", format!("{:?}", config.delay_levels)),
         ],
-        ..GroupConfig::voter(&group.name, group.node, &group.peers, &listen, &config.dir)
+        ..RaftConfig::voter(&group.name, group.node, &group.peers, &listen, &config.dir)
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::serve::START_AGAIN;
 use super::{CliError, CliResult, runtime, slave};
-use crate::config::{Config, Part};
+use crate::config::{BrokerRole, Config};
 use crate::store::replace_file;
 
 #[derive(clap::Args, Debug)]
@@ -41,7 +41,7 @@ pub(super) fn run(args: &PromoteArgs) -> CliResult {
     let config =
         Config::load(&args.file, "", &owner_of).map_err(|e| CliError::new(e.to_string()))?;
     let file = args.file.display();
-    if !matches!(config.part, Some(Part::Slave { .. })) {
+    if !matches!(config.role, Some(BrokerRole::Slave { .. })) {
         let text =
             format!("{file} is not the file of a slave (brokerRole=SLAVE): nothing is changed");
         return Err(CliError::new(text));

@@ -299,7 +299,7 @@ fn prepare_dir(dir: &Path) -> Result<(), CliError> {
 /// Keeps the list that the nodes' ids follow from: a later start with another one is refused.
 fn keep_controllers(config: &Config) -> Result<(), CliError> {
     // A learner's list is checked by its leader.
-    let (Some(list), None) = (&config.controllers, config.part) else {
+    let (Some(list), None) = (&config.controllers, config.role) else {
         return Ok(());
     };
     let path = config.dir.join(CONTROLLERS_FILE);

@@ -13,7 +13,7 @@ use quorumlog_raft::{Group, NodeId, NodeName};
 use tokio::time::{sleep, timeout};
 
 use super::CliError;
-use crate::config::{Config, Copies, GroupKeys, Part, controller_voters};
+use crate::config::{BrokerRole, Config, Copies, MembershipConfig, controller_voters};
 use crate::protocol::codes::request as code;
 use crate::store::replace_file;
 
@@ -34,25 +34,25 @@ struct Master {
 /// tell it from one that was emptied. A slave without data waits for its master.
 /// A master without data founds a group only where the name servers know no other broker of its name, or `accept_empty`.
 pub(super) async fn identify(config: &mut Config, accept_empty: bool) -> Result<(), CliError> {
-    let Some(part) = config.part else {
+    let Some(part) = config.role else {
         return check_keys_of_group(config);
     };
     let address = config.group.peers[&config.group.node].clone();
     let (group, node) = match (identity_of(&config.dir), part) {
         (Some(known), _) => (known.group, known.node),
-        (None, Part::Master) => {
+        (None, BrokerRole::Master) => {
             let name = &config.broker_name;
             if !accept_empty {
                 check_alone(config).await?;
             }
             (format!("{name}.{}", Env::real().clock.wall_ms()), 1)
         }
-        (None, Part::Slave { .. } | Part::Learner) => {
+        (None, BrokerRole::Slave { .. } | BrokerRole::Learner) => {
             let master = find_master(config, None).await?;
             (master.group, master.slave)
         }
     };
-    config.group = GroupKeys::alone(&group, node, address);
+    config.group = MembershipConfig::alone(&group, node, address);
     Ok(())
 }
 
@@ -121,15 +121,15 @@ const LEADS_ALONE_AFTER: Duration = Duration::from_secs(30);
 /// power cut the files of two brokers may.
 pub(super) fn is_promoted(config: &Config) -> bool {
     let before = std::fs::read_to_string(config.dir.join(PART_FILE)).unwrap_or_default();
-    config.part == Some(Part::Master) && before.trim() == "slave"
+    config.role == Some(BrokerRole::Master) && before.trim() == "slave"
 }
 
 /// Called when the start has succeeded, and the promotion with it.
 pub(super) fn remember_part(config: &Config) -> Result<(), CliError> {
-    match config.part {
-        Some(Part::Master) => write_part(&config.dir, "master"),
-        Some(Part::Slave { .. }) => write_part(&config.dir, "slave"),
-        Some(Part::Learner) | None => Ok(()),
+    match config.role {
+        Some(BrokerRole::Master) => write_part(&config.dir, "master"),
+        Some(BrokerRole::Slave { .. }) => write_part(&config.dir, "slave"),
+        Some(BrokerRole::Learner) | None => Ok(()),
     }
 }
 
@@ -179,9 +179,9 @@ pub(super) async fn watch_lost_slaves(config: Config, group: Group, mut lost: BT
 
 /// The voters of a learner; the master of a slave, if it is found at once: the slave compares its log with it before it starts.
 pub(super) async fn leaders(config: &Config) -> BTreeMap<NodeId, String> {
-    match (config.part, &config.controllers) {
-        (Some(Part::Learner), Some(list)) => return controller_voters(list),
-        (Some(Part::Slave { .. }), _) => {}
+    match (config.role, &config.controllers) {
+        (Some(BrokerRole::Learner), Some(list)) => return controller_voters(list),
+        (Some(BrokerRole::Slave { .. }), _) => {}
         _ => return BTreeMap::new(),
     }
     let own = (config.group.name.clone(), config.group.node);

@@ -25,7 +25,7 @@ const CHANGES_MAX: usize = 8;
 
 /// What the policy asks for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
+pub enum RequiredAcks {
     /// So many replicas, the leader included.
     Copies(usize),
     AllInSync,
@@ -57,13 +57,18 @@ impl Acknowledged {
 }
 
 /// What must have a message that waits for replicas (`WAIT`), while so many are in sync, the leader included.
-pub fn needed(copies: Copies, in_sync_min: usize, in_sync: usize, waits: bool) -> Need {
+pub fn required_acks(
+    copies: Copies,
+    in_sync_min: usize,
+    in_sync: usize,
+    waits: bool,
+) -> RequiredAcks {
     match copies {
-        _ if !waits => Need::Copies(1),
-        _ if in_sync < in_sync_min => Need::Refuse,
-        Copies::Exactly(copies) => Need::Copies(copies),
-        Copies::AtMost(copies) => Need::Copies(copies.min(in_sync).max(in_sync_min)),
-        Copies::AllInSync => Need::AllInSync,
+        _ if !waits => RequiredAcks::Copies(1),
+        _ if in_sync < in_sync_min => RequiredAcks::Refuse,
+        Copies::Exactly(copies) => RequiredAcks::Copies(copies),
+        Copies::AtMost(copies) => RequiredAcks::Copies(copies.min(in_sync).max(in_sync_min)),
+        Copies::AllInSync => RequiredAcks::AllInSync,
     }
 }
 
@@ -104,15 +109,17 @@ impl Acks {
         self.group.view().borrow().voters.len() / 2 + 1
     }
 
-    fn need(&self, in_sync: usize) -> Need {
+    fn required(&self, in_sync: usize) -> RequiredAcks {
         let AckPolicy {
             copies,
             in_sync_min,
             ..
         } = self.policy;
-        match needed(copies, in_sync_min, in_sync, true) {
-            Need::Refuse if in_sync_min <= self.majority() => Need::Copies(in_sync_min),
-            need => need,
+        match required_acks(copies, in_sync_min, in_sync, true) {
+            RequiredAcks::Refuse if in_sync_min <= self.majority() => {
+                RequiredAcks::Copies(in_sync_min)
+            }
+            required => required,
         }
     }
 
@@ -132,7 +139,7 @@ impl Acks {
             });
             // A leader is in sync with itself; on other nodes there is nothing to look at.
             let leads = !seen.in_sync.is_empty();
-            let too_few = leads && self.need(seen.in_sync.len()) == Need::Refuse;
+            let too_few = leads && self.required(seen.in_sync.len()) == RequiredAcks::Refuse;
             seen.too_few_since = match too_few {
                 true => seen.too_few_since.or(Some(now)),
                 false => None,
@@ -173,16 +180,18 @@ impl Acks {
         loop {
             let in_sync = self.in_sync();
             // Whoever has it counts, also when this node leads no more and knows nothing of the others.
-            match self.need(in_sync.len().max(have.len())) {
-                Need::Copies(copies) if copies <= have.len().max(self.majority()) => {
+            match self.required(in_sync.len().max(have.len())) {
+                RequiredAcks::Copies(copies) if copies <= have.len().max(self.majority()) => {
                     return Acknowledged::Fully;
                 }
-                Need::AllInSync if in_sync.is_subset(&have) && !in_sync.is_empty() => {
+                RequiredAcks::AllInSync if in_sync.is_subset(&have) && !in_sync.is_empty() => {
                     return Acknowledged::Fully;
                 }
-                Need::Copies(copies) if in_sync.len() >= copies => {}
-                Need::AllInSync if !in_sync.is_empty() => {}
-                Need::AllInSync | Need::Copies(_) | Need::Refuse => return Acknowledged::NoSlave,
+                RequiredAcks::Copies(copies) if in_sync.len() >= copies => {}
+                RequiredAcks::AllInSync if !in_sync.is_empty() => {}
+                RequiredAcks::AllInSync | RequiredAcks::Copies(_) | RequiredAcks::Refuse => {
+                    return Acknowledged::NoSlave;
+                }
             }
             let now = Instant::now();
             if now >= deadline {
@@ -224,14 +233,14 @@ impl Acks {
 
     fn tell(&self, now: &BTreeSet<NodeId>) {
         let majority = self.majority();
-        let writes = match self.need(now.len()) {
+        let writes = match self.required(now.len()) {
             _ if now.len() < majority => "refused".to_string(),
-            Need::Refuse => "refused".to_string(),
-            Need::AllInSync => format!("acknowledged by {}", now.len()),
-            Need::Copies(copies) if copies.max(majority) > now.len() => {
+            RequiredAcks::Refuse => "refused".to_string(),
+            RequiredAcks::AllInSync => format!("acknowledged by {}", now.len()),
+            RequiredAcks::Copies(copies) if copies.max(majority) > now.len() => {
                 "stored, and answered with SLAVE_NOT_AVAILABLE".to_string()
             }
-            Need::Copies(copies) => format!("acknowledged by {}", copies.max(majority)),
+            RequiredAcks::Copies(copies) => format!("acknowledged by {}", copies.max(majority)),
         };
         let members = self.group.view().borrow().members.clone();
         let gone = members.into_iter().filter(|node| !now.contains(node));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use hashbrown::HashMap;
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 
 use super::refusal::Refusal;
 use super::request::{Listener, REPLY_WITHIN, Request};
@@ -27,7 +27,7 @@ pub enum Audience {
 
 /// What a request needs of the node that serves it.
 #[derive(Clone, Copy, Debug)]
-pub enum Need {
+pub enum Placement {
     /// This node, in any condition.
     ThisNode,
     /// All nodes: each knows only its own clients. Their replies are merged.
@@ -46,7 +46,7 @@ pub enum Need {
     /// The leader, for a request that waits and then writes by itself. Its reply holds without a lease.
     Leader,
     /// The leader.
-    Write(Weight),
+    Write(WriteKind),
 }
 
 /// Merges this node's reply, the first, with those of the others that answered.
@@ -94,11 +94,11 @@ pub enum Handler<N> {
 }
 
 /// One row of the table.
-pub struct Route<N> {
+pub struct Endpoint<N> {
     pub code: i32,
     /// RocketMQ's name of the code.
     pub name: &'static str,
-    pub need: Need,
+    pub placement: Placement,
     pub audience: Audience,
     /// How long the reply may take, without the time that the request is held.
     pub time_limit: Duration,
@@ -108,19 +108,19 @@ pub struct Route<N> {
     pub refuse: Refuse<N>,
 }
 
-impl<N> Route<N> {
+impl<N> Endpoint<N> {
     const fn new(
         code: i32,
         name: &'static str,
-        need: Need,
+        placement: Placement,
         audience: Audience,
         handler: Handler<N>,
         refuse: Refuse<N>,
-    ) -> Route<N> {
-        Route {
+    ) -> Endpoint<N> {
+        Endpoint {
             code,
             name,
-            need,
+            placement,
             audience,
             time_limit: REPLY_WITHIN,
             handler,
@@ -132,88 +132,91 @@ impl<N> Route<N> {
     pub const fn read(
         code: i32,
         name: &'static str,
-        need: Need,
+        placement: Placement,
         audience: Audience,
         read: Read<N>,
-    ) -> Route<N> {
+    ) -> Endpoint<N> {
         let refuse: Refuse<N> = |_, _, refusal| Some(refusal.of_read());
-        Route::new(code, name, need, audience, Handler::Read(read), refuse)
+        Endpoint::new(code, name, placement, audience, Handler::Read(read), refuse)
     }
 
     pub const fn write(
         code: i32,
         name: &'static str,
-        weight: Weight,
+        write_kind: WriteKind,
         audience: Audience,
         prepare: Prepare<N>,
         answer: Answer<N>,
-    ) -> Route<N> {
+    ) -> Endpoint<N> {
         let handler = Handler::Write(prepare, answer);
-        Route::writing(code, name, weight, audience, handler)
+        Endpoint::writing(code, name, write_kind, audience, handler)
     }
 
     pub const fn read_then_write(
         code: i32,
         name: &'static str,
-        weight: Weight,
+        write_kind: WriteKind,
         audience: Audience,
         prepare: ReadAndPrepare<N>,
         answer: Answer<N>,
-    ) -> Route<N> {
+    ) -> Endpoint<N> {
         let handler = Handler::ReadThenWrite(prepare, answer);
-        Route::writing(code, name, weight, audience, handler)
+        Endpoint::writing(code, name, write_kind, audience, handler)
     }
 
     const fn writing(
         code: i32,
         name: &'static str,
-        weight: Weight,
+        write_kind: WriteKind,
         audience: Audience,
         handler: Handler<N>,
-    ) -> Route<N> {
+    ) -> Endpoint<N> {
         let refuse: Refuse<N> = |_, _, refusal| Some(refusal.of_write());
-        let need = Need::Write(weight);
-        Route::new(code, name, need, audience, handler, refuse)
+        let placement = Placement::Write(write_kind);
+        Endpoint::new(code, name, placement, audience, handler, refuse)
     }
 
-    pub const fn held(self, hold: fn(&Request) -> Duration, time_limit: Duration) -> Route<N> {
-        Route {
+    pub const fn held(self, hold: fn(&Request) -> Duration, time_limit: Duration) -> Endpoint<N> {
+        Endpoint {
             hold,
             time_limit,
             ..self
         }
     }
 
-    pub const fn refusing(self, refuse: Refuse<N>) -> Route<N> {
-        Route { refuse, ..self }
+    pub const fn refusing(self, refuse: Refuse<N>) -> Endpoint<N> {
+        Endpoint { refuse, ..self }
     }
 }
 
 /// The routes of all request families, by listener and code.
-pub struct Routes<N: 'static> {
-    broker: HashMap<i32, &'static Route<N>, foldhash::fast::FixedState>,
-    name_server: HashMap<i32, &'static Route<N>, foldhash::fast::FixedState>,
+pub struct Endpoints<N: 'static> {
+    broker: HashMap<i32, &'static Endpoint<N>, foldhash::fast::FixedState>,
+    name_server: HashMap<i32, &'static Endpoint<N>, foldhash::fast::FixedState>,
 }
 
-impl<N> Routes<N> {
+impl<N> Endpoints<N> {
     /// `name_server`: the families that are answered at the name server's port, too.
     ///
     /// # Panics
     /// When two rows have one code.
-    pub fn new(broker: &[&'static [Route<N>]], name_server: &[&'static [Route<N>]]) -> Routes<N> {
-        let table = |families: &[&'static [Route<N>]]| {
+    pub fn new(
+        broker: &[&'static [Endpoint<N>]],
+        name_server: &[&'static [Endpoint<N>]],
+    ) -> Endpoints<N> {
+        let table = |families: &[&'static [Endpoint<N>]]| {
             let rows = families.iter().copied().flatten();
             let table: HashMap<_, _, _> = rows.clone().map(|row| (row.code, row)).collect();
             assert_eq!(table.len(), rows.count(), "two routes for one request code");
             table
         };
-        Routes {
+        Endpoints {
             broker: table(&[broker, name_server].concat()),
             name_server: table(name_server),
         }
     }
 
-    pub fn find(&self, listener: Listener, code: i32) -> Option<&'static Route<N>> {
+    pub fn find(&self, listener: Listener, code: i32) -> Option<&'static Endpoint<N>> {
         let table = match listener {
             Listener::Broker | Listener::WriteFront => &self.broker,
             Listener::NameServer => &self.name_server,
@@ -222,19 +225,19 @@ impl<N> Routes<N> {
     }
 
     /// The route of a request, if there is one and its client may take it. What another node passes on was admitted there.
-    pub fn admit(&self, request: &Request, access: &Access) -> Result<&'static Route<N>, Reply> {
-        let route = self.find(request.listener, request.code());
-        let route = route.ok_or_else(|| unsupported::reply(request.code()))?;
-        match (route.audience, &request.client) {
+    pub fn admit(&self, request: &Request, access: &Access) -> Result<&'static Endpoint<N>, Reply> {
+        let endpoint = self.find(request.listener, request.code());
+        let endpoint = endpoint.ok_or_else(|| unsupported::reply(request.code()))?;
+        match (endpoint.audience, &request.client) {
             (Audience::Admin, Some(client)) => {
-                client.refusal_as_admin(access).map_or(Ok(route), Err)
+                client.refusal_as_admin(access).map_or(Ok(endpoint), Err)
             }
-            _ => Ok(route),
+            _ => Ok(endpoint),
         }
     }
 
     /// All rows, sorted by code.
-    pub fn all(&self) -> Vec<&'static Route<N>> {
+    pub fn all(&self) -> Vec<&'static Endpoint<N>> {
         let mut rows: Vec<_> = self.broker.values().copied().collect();
         rows.sort_by_key(|row| row.code);
         rows

@@ -48,12 +48,12 @@ pub(super) struct Forwarding {
 }
 
 /// A place among the forwarded requests, given back when dropped.
-pub(super) struct Ticket {
+pub(super) struct Permit {
     forwarding: Arc<Forwarding>,
     bytes: usize,
 }
 
-impl Drop for Ticket {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.forwarding.requests.fetch_sub(1, Ordering::Relaxed);
         self.forwarding
@@ -74,17 +74,17 @@ impl Forwarding {
     }
 
     /// Makes room for one request more, or says why there is none.
-    pub fn admit(self: &Arc<Self>, request: &Request) -> Result<Ticket, Refusal> {
+    pub fn admit(self: &Arc<Self>, request: &Request) -> Result<Permit, Refusal> {
         let bytes = request.frame.raw.len();
         let requests = self.requests.fetch_add(1, Ordering::Relaxed);
         let waiting = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         // Made first, so that a refusal gives back what was just counted.
-        let ticket = Ticket {
+        let permit = Permit {
             forwarding: self.clone(),
             bytes,
         };
         if requests < FORWARDED_MAX && waiting < FORWARDED_BYTES_MAX {
-            return Ok(ticket);
+            return Ok(permit);
         }
         let why = "too many requests wait for the leader";
         Err(Refusal::Busy(why.to_string()))
@@ -162,8 +162,8 @@ impl Forwarding {
     /// What the other nodes reply to the same request, each by itself; nothing of those that do not until `give_up`.
     pub async fn ask_others(self: &Arc<Self>, request: &Request, give_up: Instant) -> Vec<Frame> {
         // A node that clients overload must not take the others for gone.
-        let ticket = (request.client_address != NO_CLIENT).then(|| self.admit(request));
-        let Ok(_ticket) = ticket.transpose() else {
+        let permit = (request.client_address != NO_CLIENT).then(|| self.admit(request));
+        let Ok(_ticket) = permit.transpose() else {
             return Vec::new();
         };
         // Whoever is waited for in vain would hold up every list.

@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorumlog_raft::{Group, NodeId, Refusal as LogRefusal, Role, View, Weight};
+use quorumlog_raft::{Group, NodeId, Refusal as LogRefusal, Role, View, WriteKind};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -34,7 +34,7 @@ use self::proposer::Proposer;
 use self::refusal::Refusal;
 use self::request::Request;
 use self::session::{OpenNumber, Session};
-use self::stats::Figures;
+use self::stats::Stats;
 use crate::config::{Access, Config};
 use crate::protocol::frame::Frame;
 use crate::store::{Command, Store};
@@ -59,7 +59,7 @@ pub struct Cluster {
     pub group: Group,
     pub proposer: Proposer,
     pub acks: Arc<Acks>,
-    pub figures: Arc<Figures>,
+    pub stats: Arc<Stats>,
     forwarding: Arc<Forwarding>,
     pub store: Store,
     pub clock: Arc<Clock>,
@@ -98,7 +98,7 @@ impl Cluster {
         let cluster = Cluster {
             proposer: Proposer::new(group.clone(), now_ms, asked),
             acks,
-            figures: Arc::default(),
+            stats: Arc::default(),
             clock,
             session: Arc::default(),
             forwarding: Arc::new(Forwarding::new(group.clone())),
@@ -115,7 +115,7 @@ impl Cluster {
         let watched = cluster.clone();
         let can_write = move || watched.can_write();
         tokio::spawn(stats::watch(
-            cluster.figures.clone(),
+            cluster.stats.clone(),
             cluster.group.view(),
             can_write,
         ));
@@ -127,13 +127,13 @@ impl Cluster {
     }
 
     /// Whether this node leads and may propose such a write now.
-    pub fn takes(&self, weight: Weight) -> bool {
-        self.gate(weight).is_ok()
+    pub fn accepts(&self, write_kind: WriteKind) -> bool {
+        self.gate(write_kind).is_ok()
     }
 
     /// Why this node takes no ordinary send now.
     pub fn takes_sends(&self) -> Result<(), Refusal> {
-        self.gate(Weight::Messages)?;
+        self.gate(WriteKind::Messages)?;
         self.acks.check().map_err(|(refusal, _)| refusal)
     }
 
@@ -148,8 +148,8 @@ impl Cluster {
     }
 
     /// Why this node may not propose such a write now.
-    fn gate(&self, weight: Weight) -> Result<(), LogRefusal> {
-        self.group.gate(weight)?;
+    fn gate(&self, write_kind: WriteKind) -> Result<(), LogRefusal> {
+        self.group.gate(write_kind)?;
         match self.clock.is_known() {
             true => Ok(()),
             false => Err(LogRefusal::NotReady),
@@ -166,7 +166,7 @@ impl Cluster {
                 Some(leader) if leader != self.node() => {
                     self.forwarding.write(leader, command, deadline).await
                 }
-                _ => match self.gate(Weight::State) {
+                _ => match self.gate(WriteKind::State) {
                     Ok(()) => {
                         let written = self.proposer.command(deadline, command).await;
                         written.map(|_| self.store.applied_index())
@@ -175,7 +175,7 @@ impl Cluster {
                 },
             };
             match written {
-                Err(refusal) if refusal.may_pass() && Instant::now() < deadline => {
+                Err(refusal) if refusal.is_retryable() && Instant::now() < deadline => {
                     wait_for_change(&mut view, WRITE_AGAIN.min(deadline - Instant::now())).await;
                 }
                 written => return written,
@@ -185,7 +185,7 @@ impl Cluster {
 
     /// Writes an entry that changes nothing, and waits until this node has applied it: what was answered `[UNKNOWN]`
     /// before the call is in the state then, or never will be. Waits for a majority until `deadline`.
-    pub async fn settle(&self, deadline: Instant) -> Result<(), Refusal> {
+    pub async fn read_barrier(&self, deadline: Instant) -> Result<(), Refusal> {
         let nothing = Command::Unlock {
             group: String::new(),
             client: String::new(),
@@ -249,7 +249,7 @@ impl Cluster {
     }
 
     /// Whether a tool that asks this node can find no leader. A name server apart would have sent it to one beyond a partition.
-    fn knows_best(&self) -> bool {
+    fn may_serve_last_known(&self) -> bool {
         self.has_replayed()
             && (self.is_without_majority() || (self.registers && self.has_lost_majority()))
     }

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use prometheus::Histogram;
 use quorumlog_raft::group::MAX_PAYLOAD_BYTES;
 use quorumlog_raft::sabotage::{self, Sabotage};
-use quorumlog_raft::{Done, Group, ProposeError, Weight};
+use quorumlog_raft::{Done, Group, ProposeError, WriteKind};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -45,7 +45,7 @@ trait Log: Send + Sync + 'static {
     fn propose(
         &self,
         payload: Bytes,
-        weight: Weight,
+        write_kind: WriteKind,
     ) -> BoxFuture<'_, Result<Outcome, ProposeError>>;
 }
 
@@ -64,10 +64,10 @@ impl Log for Group {
     fn propose(
         &self,
         payload: Bytes,
-        weight: Weight,
+        write_kind: WriteKind,
     ) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
         Box::pin(async move {
-            let proposal = Group::propose(self, payload, weight).await?;
+            let proposal = Group::propose(self, payload, write_kind).await?;
             Ok(Box::pin(proposal.result()) as Outcome)
         })
     }
@@ -112,7 +112,7 @@ struct Batch {
 }
 
 struct Queued {
-    weight: Weight,
+    write_kind: WriteKind,
     deadline: Instant,
     /// Its sender waits for replicas.
     waits: bool,
@@ -164,8 +164,8 @@ impl Batch {
         deadlines.min().expect("a batch has at least one write")
     }
 
-    fn weight(&self) -> Weight {
-        let weights = self.writes.iter().map(|write| write.weight);
+    fn write_kind(&self) -> WriteKind {
+        let weights = self.writes.iter().map(|write| write.write_kind);
         weights.max().expect("a batch has at least one write")
     }
 }
@@ -211,33 +211,40 @@ impl Proposer {
         for command in &write.first {
             let encode = |(): &(), entry: &mut EntryBuilder| entry.push_command(command);
             // The write behind it has the same fate, or finds its topic missing: its reply says so.
-            self.put(Weight::State, deadline, (), encode, |(), _| {});
+            self.put(WriteKind::State, deadline, (), encode, |(), _| {});
         }
         let encode = |write: &Write, entry: &mut EntryBuilder| {
             write.change.encode(id.as_ref(), entry);
         };
-        let (weight, waits) = (write.change.weight(), write.change.waits());
-        self.enqueue(weight, waits, deadline, write, encode, done);
+        let (write_kind, waits) = (write.change.write_kind(), write.change.waits());
+        self.enqueue(write_kind, waits, deadline, write, encode, done);
     }
 
     /// As [`Proposer::submit`], for whatever `encode` puts into the entry; nobody waits for more replicas than a majority.
     /// `kept` is given back with the outcome.
     pub fn put<K: Send + 'static>(
         &self,
-        weight: Weight,
+        write_kind: WriteKind,
         deadline: Instant,
         kept: K,
         encode: impl FnOnce(&K, &mut EntryBuilder),
         done: impl FnOnce(K, Result<WriteOutcome, Refusal>) + Send + 'static,
     ) {
-        self.enqueue(weight, false, deadline, kept, encode, |kept, written| {
-            done(kept, written.map(|written| written.outcome));
-        });
+        self.enqueue(
+            write_kind,
+            false,
+            deadline,
+            kept,
+            encode,
+            |kept, written| {
+                done(kept, written.map(|written| written.outcome));
+            },
+        );
     }
 
     fn enqueue<K: Send + 'static>(
         &self,
-        weight: Weight,
+        write_kind: WriteKind,
         waits: bool,
         deadline: Instant,
         kept: K,
@@ -273,7 +280,7 @@ impl Proposer {
         }
         queue.waiting_bytes += bytes;
         queue.writes.push(Queued {
-            weight,
+            write_kind,
             deadline,
             waits,
             done: Box::new(move |written| done(kept, written)),
@@ -313,10 +320,16 @@ impl Proposer {
     ) -> impl Future<Output = Result<CommandOutcome, Refusal>> + Send + use<> {
         let (tell, told) = oneshot::channel();
         let encode = |(): &(), entry: &mut EntryBuilder| entry.push_command(command);
-        self.put(Weight::State, deadline, (), encode, move |(), outcome| {
-            // Whoever asked may have stopped waiting.
-            let _ = tell.send(outcome);
-        });
+        self.put(
+            WriteKind::State,
+            deadline,
+            (),
+            encode,
+            move |(), outcome| {
+                // Whoever asked may have stopped waiting.
+                let _ = tell.send(outcome);
+            },
+        );
         async move {
             match told.await {
                 Ok(Ok(WriteOutcome::Command(outcome))) => Ok(outcome),
@@ -368,11 +381,11 @@ async fn drive(shared: Arc<Shared>) {
             fail(batch.writes, &Refusal::NotLeader { leader: None });
             continue;
         }
-        let (deadline, weight) = (batch.first_deadline(), batch.weight());
+        let (deadline, write_kind) = (batch.first_deadline(), batch.write_kind());
         let begun = Instant::now();
         let proposed = match deadline <= begun {
             true => None,
-            false => timeout_at(deadline, shared.log.propose(batch.payload, weight))
+            false => timeout_at(deadline, shared.log.propose(batch.payload, write_kind))
                 .await
                 .ok(),
         };

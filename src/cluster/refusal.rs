@@ -50,7 +50,7 @@ impl Refusal {
     }
 
     /// Whether another node, or this one a moment later, may serve the request.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         matches!(
             self,
             Refusal::NoQuorum(_) | Refusal::NotLeader { .. } | Refusal::Busy(_)

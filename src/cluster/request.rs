@@ -147,7 +147,7 @@ impl ReplyTo {
     }
 
     /// Tells the node that passed the request on that it must look for another leader.
-    pub(super) fn hand_back(self, why: PeerReply) {
+    pub(super) fn reject_forwarded(self, why: PeerReply) {
         match self {
             ReplyTo::Peer(back) => {
                 let _ = back.send(why);

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorumlog_raft::sabotage::{self, Sabotage};
-use quorumlog_raft::{CallError, NodeId, NodeName, Weight, poll_once};
+use quorumlog_raft::{CallError, NodeId, NodeName, WriteKind, poll_once};
 use tokio::time::sleep;
 
 use self::decision::{Access, Decision, decide};
 use super::Cluster;
-use super::endpoint::{Handler, Need, Route, Routes};
-use super::forwarding::Ticket;
+use super::endpoint::{Endpoint, Endpoints, Handler, Placement};
+use super::forwarding::Permit;
 use super::refusal::Refusal;
 use super::request::{PeerReply, ReplyTo, Request};
 use super::session::OpenNumber;
@@ -32,7 +32,7 @@ const POLL_PAUSE: Duration = Duration::from_secs(1);
 pub struct Router<N: 'static> {
     pub node: Arc<N>,
     cluster: Cluster,
-    routes: Routes<N>,
+    endpoints: Endpoints<N>,
     /// How long a write waits for a leader, or for a majority that is silent (`writeHoldTimeout`).
     write_hold: Duration,
     held_writes: Mutex<HeldWrites<N>>,
@@ -48,11 +48,11 @@ struct HeldWrites<N: 'static> {
 /// One request on its way. Boxed: it is handed on several times before its outcome is known.
 struct Pending<N: 'static> {
     router: Arc<Router<N>>,
-    route: &'static Route<N>,
+    endpoint: &'static Endpoint<N>,
     request: Request,
     reply_to: ReplyTo,
     /// Its place among the requests that wait for a leader or for its answer.
-    ticket: Option<Ticket>,
+    permit: Option<Permit>,
     /// Of a send of this node's clients, until it is answered.
     _number: Option<OpenNumber>,
 }
@@ -69,7 +69,7 @@ enum Served {
 }
 
 /// What came of an attempt to pass a request on.
-enum Passed {
+enum Forwarded {
     /// This node can serve it.
     NotNeeded,
     Served(Served),
@@ -81,13 +81,13 @@ impl<N: Send + Sync> Router<N> {
     pub fn new(
         node: Arc<N>,
         cluster: Cluster,
-        routes: Routes<N>,
+        endpoints: Endpoints<N>,
         write_hold: Duration,
     ) -> Arc<Router<N>> {
         Arc::new(Router {
             node,
             cluster,
-            routes,
+            endpoints,
             write_hold,
             held_writes: Mutex::new(HeldWrites {
                 waiting: VecDeque::new(),
@@ -96,49 +96,49 @@ impl<N: Send + Sync> Router<N> {
         })
     }
 
-    pub fn routes(&self) -> &Routes<N> {
-        &self.routes
+    pub fn endpoints(&self) -> &Endpoints<N> {
+        &self.endpoints
     }
 
     /// Takes care of one request. Does not wait: what one connection sends is begun in its order.
     pub fn handle(self: &Arc<Self>, mut request: Request, reply_to: ReplyTo) {
-        let route = match self.routes.admit(&request, &self.cluster.access) {
-            Ok(route) => route,
+        let endpoint = match self.endpoints.admit(&request, &self.cluster.access) {
+            Ok(endpoint) => endpoint,
             Err(reply) => return reply_to.send(reply.answering(request.frame.header.opaque)),
         };
         if request.forwarded_by.is_none() {
-            request.deadline = request.arrived + route.time_limit;
+            request.deadline = request.arrived + endpoint.time_limit;
         }
         let mut pending = Box::new(Pending {
             _number: None,
             router: self.clone(),
-            route,
+            endpoint,
             request,
             reply_to,
-            ticket: None,
+            permit: None,
         });
-        pending.take_number(route.time_limit);
-        match (&route.handler, route.need) {
+        pending.take_number(endpoint.time_limit);
+        match (&endpoint.handler, endpoint.placement) {
             // Behind those that came before it.
-            (_, Need::Write(_)) if self.held_writes().attended => {
+            (_, Placement::Write(_)) if self.held_writes().attended => {
                 pending.detached().hold(no_leader());
             }
-            (Handler::Write(prepare, _), Need::Write(_))
-                if self.decide(route.need, &pending.request) == Decision::Local =>
+            (Handler::Write(prepare, _), Placement::Write(_))
+                if self.decide(endpoint.placement, &pending.request) == Decision::Local =>
             {
                 let prepared = prepare(&self.node, &pending.request);
                 pending.propose(prepared);
             }
-            (_, Need::Write(_)) => begin(pending.detached().serve_write()),
+            (_, Placement::Write(_)) => begin(pending.detached().serve_write()),
             _ => begin(pending.detached().serve_read()),
         }
     }
 
-    fn decide(&self, need: Need, request: &Request) -> Decision {
+    fn decide(&self, placement: Placement, request: &Request) -> Decision {
         let group = &self.cluster.group;
-        let (access, gate) = match need {
-            Need::Write(weight) => (Access::Write, self.cluster.gate(weight)),
-            Need::Leader => (Access::Read, self.cluster.gate(Weight::State)),
+        let (access, gate) = match placement {
+            Placement::Write(write_kind) => (Access::Write, self.cluster.gate(write_kind)),
+            Placement::Leader => (Access::Read, self.cluster.gate(WriteKind::State)),
             // I-8: a follower does not know what is newest.
             _ if sabotage::on(Sabotage::FollowerReads) => (Access::Read, Ok(())),
             _ => (Access::Read, group.lease_read()),
@@ -173,8 +173,10 @@ impl<N: Send + Sync> Pending<N> {
 
     /// Whether it is a send of this node's clients that has no number yet.
     fn lacks_number(&self) -> bool {
-        matches!(self.route.need, Need::Write(Weight::Messages))
-            && self.request.forwarded_by.is_none()
+        matches!(
+            self.endpoint.placement,
+            Placement::Write(WriteKind::Messages)
+        ) && self.request.forwarded_by.is_none()
             && self.request.id.is_none()
     }
 
@@ -196,9 +198,9 @@ impl<N: Send + Sync> Pending<N> {
 
     /// Takes a place among the requests that wait for a leader or for its answer.
     fn admit(&mut self) -> Result<(), Refusal> {
-        if self.ticket.is_none() {
+        if self.permit.is_none() {
             let forwarding = &self.router.cluster.forwarding;
-            self.ticket = Some(forwarding.admit(&self.request)?);
+            self.permit = Some(forwarding.admit(&self.request)?);
         }
         Ok(())
     }
@@ -206,37 +208,40 @@ impl<N: Send + Sync> Pending<N> {
     /// Whether the write may be handed to the next leader although one that was lost may have taken it: a numbered send is
     /// stored once, and what changes the state comes to the same when it is repeated.
     fn may_repeat(&self) -> bool {
-        self.request.id.is_some() || matches!(self.route.need, Need::Write(Weight::State))
+        self.request.id.is_some()
+            || matches!(self.endpoint.placement, Placement::Write(WriteKind::State))
     }
 
     /// One attempt to have the request served by the node that can serve it.
-    async fn try_to_pass(&mut self) -> Passed {
-        let served = match self.router.decide(self.route.need, &self.request) {
-            Decision::Local => return Passed::NotNeeded,
-            Decision::WaitForLease(refusal) => return Passed::NotYet(refusal.into()),
-            Decision::WaitForLeader => return Passed::NotYet(no_leader()),
+    async fn try_to_pass(&mut self) -> Forwarded {
+        let served = match self.router.decide(self.endpoint.placement, &self.request) {
+            Decision::Local => return Forwarded::NotNeeded,
+            Decision::WaitForLease(refusal) => return Forwarded::NotYet(refusal.into()),
+            Decision::WaitForLeader => return Forwarded::NotYet(no_leader()),
             Decision::NotServed => Served::HandedBack,
             Decision::Refuse(refusal) => Served::Here(Err(refusal.into())),
-            Decision::Forward(_) if self.waits_for_session() => return Passed::NotYet(no_leader()),
+            Decision::Forward(_) if self.waits_for_session() => {
+                return Forwarded::NotYet(no_leader());
+            }
             Decision::Forward(leader) => match self.forward(leader).await {
                 Ok(frame) => Served::Elsewhere(frame),
-                Err(refusal @ Refusal::NoQuorum(_)) => return Passed::NotYet(refusal),
+                Err(refusal @ Refusal::NoQuorum(_)) => return Forwarded::NotYet(refusal),
                 Err(refusal @ Refusal::Unknown(_)) if self.may_repeat() => {
                     self.request.is_retry = true;
-                    return Passed::NotYet(refusal);
+                    return Forwarded::NotYet(refusal);
                 }
                 Err(refusal) => Served::Here(Err(refusal)),
             },
         };
-        Passed::Served(served)
+        Forwarded::Served(served)
     }
 
     /// One attempt to have the leader serve the request. `NoQuorum`: nothing was done, and another one may help.
     async fn forward(&mut self, leader: NodeId) -> Result<Bytes, Refusal> {
         self.admit()?;
         let forwarding = &self.router.cluster.forwarding;
-        let is_write = matches!(self.route.need, Need::Write(_));
-        let wanted = (self.route.hold)(&self.request);
+        let is_write = matches!(self.endpoint.placement, Placement::Write(_));
+        let wanted = (self.endpoint.hold)(&self.request);
         let place = match wanted.is_zero() {
             true => None,
             false => forwarding.hold(&self.request),
@@ -256,7 +261,7 @@ impl<N: Send + Sync> Pending<N> {
                     forwarding.showed(applied);
                 }
                 if hold < wanted {
-                    self.ticket = None;
+                    self.permit = None;
                     pause_if_nothing(&frame, wanted).await;
                 }
                 return Ok(frame);
@@ -274,7 +279,7 @@ impl<N: Send + Sync> Pending<N> {
         match served {
             Served::Here(reply) => self.answer(reply),
             Served::Elsewhere(frame) => self.reply_to.send_frame(frame),
-            Served::HandedBack => self.reply_to.hand_back(match self.request.is_retry {
+            Served::HandedBack => self.reply_to.reject_forwarded(match self.request.is_retry {
                 true => PeerReply::Lost,
                 false => PeerReply::NotServed,
             }),
@@ -283,34 +288,38 @@ impl<N: Send + Sync> Pending<N> {
     }
 
     fn answer(self: Box<Self>, reply: Result<Reply, Refusal>) {
-        let is_read = !matches!(self.route.need, Need::Write(_));
+        let is_read = !matches!(self.endpoint.placement, Placement::Write(_));
         let reply = reply.map_err(|refusal| match self.request.is_retry {
             // The leader that was lost may have taken it, and the next one may find that it has.
             true if refusal.is_definite() => Refusal::Unknown(refusal.to_string()),
             _ => refusal,
         });
-        let figures = &self.router.cluster.figures;
-        if let (Need::Write(Weight::Messages), Err(refusal)) = (self.route.need, &reply) {
-            figures.refused(refusal);
+        let stats = &self.router.cluster.stats;
+        if let (Placement::Write(WriteKind::Messages), Err(refusal)) =
+            (self.endpoint.placement, &reply)
+        {
+            stats.refused(refusal);
         }
         let reply = match reply {
             Ok(reply) => Some(reply),
             // The node that the client talks to looks for the next leader, and words a refusal for this client.
             Err(refusal)
-                if is_read && self.request.forwarded_by.is_some() && refusal.may_pass() =>
+                if is_read && self.request.forwarded_by.is_some() && refusal.is_retryable() =>
             {
-                return self.reply_to.hand_back(PeerReply::NotServed);
+                return self.reply_to.reject_forwarded(PeerReply::NotServed);
             }
-            Err(refusal) => (self.route.refuse)(&self.router.node, &self.request, refusal),
+            Err(refusal) => (self.endpoint.refuse)(&self.router.node, &self.request, refusal),
         };
         let took = self.request.arrived.elapsed();
-        if let (Need::Write(Weight::Messages), Some(reply)) = (self.route.need, &reply) {
-            figures.told(reply.code);
-            figures.send_times.add(took);
+        if let (Placement::Write(WriteKind::Messages), Some(reply)) =
+            (self.endpoint.placement, &reply)
+        {
+            stats.replied(reply.code);
+            stats.send_times.add(took);
         }
         match reply {
             Some(reply) => {
-                figures.answered(&self.request, self.route.hold, reply.code, took);
+                stats.answered(&self.request, self.endpoint.hold, reply.code, took);
                 let opaque = self.request.frame.header.opaque;
                 self.reply_to.send(reply.answering(opaque));
             }

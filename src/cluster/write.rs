@@ -6,11 +6,11 @@ use bytes::Bytes;
 use compact_str::CompactString;
 use smallvec::SmallVec;
 
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 
 use crate::protocol::message::{NewRecord, Record};
 use crate::protocol::names;
-use crate::store::{Command, EntryBuilder, SendId, Waiting};
+use crate::store::{Command, EntryBuilder, PendingMessage, SendId};
 
 /// A write as a handler makes it. Kept until its outcome is known: the reply is made from both.
 pub struct Write {
@@ -24,7 +24,7 @@ pub struct Write {
 pub enum Change {
     Messages(Messages),
     /// The copy of one message that has waited.
-    Delivery(Waiting, Messages),
+    Delivery(PendingMessage, Messages),
     Command(Command),
 }
 
@@ -67,12 +67,12 @@ impl From<Command> for Write {
 }
 
 impl Change {
-    pub fn weight(&self) -> Weight {
+    pub fn write_kind(&self) -> WriteKind {
         match self {
             // It is moved so that a segment can go: a full disk needs that most.
-            Change::Delivery(_, copy) if names::is_waiting_topic(&copy.topic) => Weight::State,
-            Change::Messages(_) | Change::Delivery(..) => Weight::Messages,
-            Change::Command(_) => Weight::State,
+            Change::Delivery(_, copy) if names::is_waiting_topic(&copy.topic) => WriteKind::State,
+            Change::Messages(_) | Change::Delivery(..) => WriteKind::Messages,
+            Change::Command(_) => WriteKind::State,
         }
     }
 

@@ -50,7 +50,7 @@ pub enum Copies {
 
 /// The keys as they stand in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReplicaKeys {
+pub struct ReplicaConfig {
     /// `inSyncReplicas`
     pub in_sync: usize,
     /// `minInSyncReplicas`
@@ -63,16 +63,16 @@ pub struct ReplicaKeys {
     pub all: bool,
 }
 
-impl ReplicaKeys {
+impl ReplicaConfig {
     /// What the keys ask for, and with how many replicas in sync a message is refused.
     pub fn policy(self) -> (Copies, usize) {
         match self {
-            ReplicaKeys { all: true, .. } => (Copies::AllInSync, self.min_in_sync),
+            ReplicaConfig { all: true, .. } => (Copies::AllInSync, self.min_in_sync),
             // RocketMQ looks at `enableAutoInSyncReplicas` in no controller mode.
-            ReplicaKeys {
+            ReplicaConfig {
                 controller: true, ..
             } => (Copies::Exactly(self.in_sync), self.min_in_sync),
-            ReplicaKeys { auto: true, .. } => (Copies::AtMost(self.in_sync), self.min_in_sync),
+            ReplicaConfig { auto: true, .. } => (Copies::AtMost(self.in_sync), self.min_in_sync),
             _ => (Copies::Exactly(self.in_sync), self.in_sync),
         }
     }
@@ -148,7 +148,7 @@ fn policy(
         Ok(wanted as usize)
     };
     count("totalReplicas", nodes)?;
-    let keys = ReplicaKeys {
+    let keys = ReplicaConfig {
         in_sync: count("inSyncReplicas", 1)?,
         min_in_sync: count("minInSyncReplicas", 1)?,
         auto: source.flag("enableAutoInSyncReplicas", false)?,

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use super::read::Source;
-use super::{ConfigError, GroupKeys, group};
+use super::{ConfigError, MembershipConfig, group};
 
 const FORM: &str = "Write controllerAddr=host:port;host:port;host:port, the same on every broker, with the brokers' own addresses";
 
@@ -30,7 +30,7 @@ pub(super) fn read(
     broker_name: &str,
     owner_of: OwnerOf<'_>,
     warnings: &mut Vec<String>,
-) -> Result<(Option<GroupKeys>, String), ConfigError> {
+) -> Result<(Option<MembershipConfig>, String), ConfigError> {
     for key in ["dLegerGroup", "dLegerPeers", "dLegerSelfId"] {
         if source.value(key).is_some() {
             warnings.push(source.warn(key, "has no effect in controller mode: see controllerAddr"));
@@ -95,7 +95,7 @@ pub(super) fn read(
         warnings.push(source.warn("controllerAddr", text));
         return Ok((None, list));
     };
-    let group = GroupKeys {
+    let group = MembershipConfig {
         name: broker_name.to_string(),
         node,
         names: peers

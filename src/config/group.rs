@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::properties::Property;
 use super::read::Source;
-use super::{ConfigError, GroupKeys, keys};
+use super::{ConfigError, MembershipConfig, keys};
 
 /// Most members that a group may have.
 pub(super) const MEMBERS_MAX: usize = 9;
@@ -20,7 +20,7 @@ pub(super) fn read(
     source: &Source<'_>,
     broker_name: &str,
     warnings: &mut Vec<String>,
-) -> Result<GroupKeys, ConfigError> {
+) -> Result<MembershipConfig, ConfigError> {
     if !source.flag("enableDLegerCommitLog", false)? {
         // Nobody writes this key, in whatever spelling, for a single broker.
         if let Some(found) = misspelt(source, "enableDLegerCommitLog")
@@ -48,7 +48,7 @@ pub(super) fn read(
                 ));
             }
         }
-        return Ok(GroupKeys::alone(broker_name, 1, ALONE.to_string()));
+        return Ok(MembershipConfig::alone(broker_name, 1, ALONE.to_string()));
     }
     let name = required(
         source,
@@ -78,7 +78,7 @@ pub(super) fn read(
         warnings.push(source.warn("controllerAddr", text));
     }
     source.name("dLegerGroup")?;
-    Ok(GroupKeys {
+    Ok(MembershipConfig {
         name: name.to_string(),
         node,
         names,

@@ -9,7 +9,7 @@ use crate::protocol::pop::{Mode, RequestMode};
 const DAY_MS: u64 = 86_400_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TransactionKeys {
+pub struct TransactionConfig {
     /// `rejectTransactionMessage`.
     pub reject: bool,
     /// `transactionTimeOut`: until the first check.
@@ -21,7 +21,7 @@ pub struct TransactionKeys {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TimerKeys {
+pub struct TimerConfig {
     /// `timerWheelEnable`.
     pub enabled: bool,
     /// `timerMaxDelaySec`.
@@ -30,8 +30,8 @@ pub struct TimerKeys {
     pub recall: bool,
 }
 
-pub(super) fn transactions(source: &Source<'_>) -> Result<TransactionKeys, ConfigError> {
-    Ok(TransactionKeys {
+pub(super) fn transactions(source: &Source<'_>) -> Result<TransactionConfig, ConfigError> {
+    Ok(TransactionConfig {
         reject: source.flag("rejectTransactionMessage", false)?,
         timeout: source.millis("transactionTimeOut", 0, DAY_MS, 6_000)?,
         check_interval: source.millis("transactionCheckInterval", 1, DAY_MS, 30_000)?,
@@ -41,9 +41,9 @@ pub(super) fn transactions(source: &Source<'_>) -> Result<TransactionKeys, Confi
     })
 }
 
-pub(super) fn timers(source: &Source<'_>) -> Result<TimerKeys, ConfigError> {
+pub(super) fn timers(source: &Source<'_>) -> Result<TimerConfig, ConfigError> {
     let seconds = source.number("timerMaxDelaySec", 1, i32::MAX as u64)?;
-    Ok(TimerKeys {
+    Ok(TimerConfig {
         enabled: source.flag("timerWheelEnable", true)?,
         delay_max_ms: seconds.map_or(3 * DAY_MS, |seconds| seconds * 1000) as i64,
         recall: source.flag("recallMessageEnable", false)?,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-use super::{Config, Part, keys, properties};
+use super::{BrokerRole, Config, keys, properties};
 use crate::protocol::names::TRACE_TOPIC;
 
 /// Keys that can be changed while a group runs. All are the group's: a change is an entry of the log.
@@ -129,7 +129,7 @@ impl Config {
     /// What counts, defaults included. Anybody may see it.
     pub fn values(&self) -> Values {
         let written = self
-            .promises
+            .durability_settings
             .iter()
             .filter(|(_, value)| value != "-")
             .cloned();
@@ -200,7 +200,7 @@ impl Config {
                 ("dLegerSelfId", &self.node_name()),
             ]));
         }
-        if let (Some(_), Some((_, port))) = (self.part, self.peer_listen().rsplit_once(':')) {
+        if let (Some(_), Some((_, port))) = (self.role, self.peer_listen().rsplit_once(':')) {
             all.extend(values(&[("haListenPort", &port)]));
         }
         all
@@ -270,7 +270,9 @@ impl Config {
     /// `brokerRole`, as RocketMQ would call what this node does.
     pub fn role(&self, leads: bool) -> &'static str {
         match leads {
-            true if self.part == Some(Part::Master) && !self.acks.is_asked_for => "ASYNC_MASTER",
+            true if self.role == Some(BrokerRole::Master) && !self.acks.is_asked_for => {
+                "ASYNC_MASTER"
+            }
             true => "SYNC_MASTER",
             false => "SLAVE",
         }

@@ -5,6 +5,7 @@
 
 mod acks;
 mod controller;
+mod durability_settings;
 mod group;
 mod keys;
 mod kinds;
@@ -12,7 +13,6 @@ pub mod live;
 mod network;
 mod operations;
 mod pair;
-mod promises;
 mod properties;
 mod read;
 mod retention;
@@ -24,15 +24,15 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use self::retention::RetentionKeys;
-pub use acks::{AckPolicy, Copies, ReplicaKeys};
+pub use self::retention::RetentionConfig;
+pub use acks::{AckPolicy, Copies, ReplicaConfig};
 pub use controller::{KEPT as CONTROLLERS_FILE, OwnerOf, voters as controller_voters};
+use durability_settings::Shape;
 pub use group::{check_address, node_id};
-pub use kinds::{TimerKeys, TransactionKeys};
+pub use kinds::{TimerConfig, TransactionConfig};
 pub use network::Access;
-pub use operations::{LogKeys, WebKeys, without_secrets};
-pub use pair::Part;
-use promises::Shape;
+pub use operations::{LoggingConfig, WebConfig, without_secrets};
+pub use pair::BrokerRole;
 use read::Source;
 
 use crate::protocol::pop::RequestMode;
@@ -64,9 +64,9 @@ pub struct Config {
     /// `storePathRootDir`.
     pub dir: PathBuf,
     /// `enableDLegerCommitLog`, `dLegerGroup`, `dLegerPeers`, `dLegerSelfId`; a single-voter group when off.
-    pub group: GroupKeys,
+    pub group: MembershipConfig,
     /// `brokerRole`, `brokerId`; `None` for one of several voters, and for a broker that nobody follows.
-    pub part: Option<Part>,
+    pub role: Option<BrokerRole>,
     /// `controllerAddr`, sorted. A directory keeps it, since the nodes' ids follow from it.
     pub controllers: Option<String>,
     /// `inSyncReplicas` and the keys beside it.
@@ -111,22 +111,22 @@ pub struct Config {
     /// `messageDelayLevel`, default RocketMQ's 18 levels.
     pub delay_levels: Vec<Duration>,
     /// `None` with `metricsExporterType=DISABLE`.
-    pub web: Option<WebKeys>,
-    pub log: LogKeys,
-    pub transactions: TransactionKeys,
-    pub timers: TimerKeys,
-    pub retention: RetentionKeys,
+    pub web: Option<WebConfig>,
+    pub log: LoggingConfig,
+    pub transactions: TransactionConfig,
+    pub timers: TimerConfig,
+    pub retention: RetentionConfig,
     /// `defaultMessageRequestMode`, `defaultPopShareQueueNum`.
     pub request_mode: RequestMode,
     /// Keys that decide what may be lost, with their values: `-` where the file does not say.
-    pub promises: Vec<(String, String)>,
+    pub durability_settings: Vec<(String, String)>,
     /// Lines for the operator about keys that were not understood or have no effect.
     pub warnings: Vec<String>,
 }
 
 /// The group this node belongs to.
 #[derive(Clone, Debug, PartialEq)]
-pub struct GroupKeys {
+pub struct MembershipConfig {
     pub name: String,
     /// This node's id: the number in `dLegerSelfId` plus one (`n0` is 1), as RocketMQ gives broker ids.
     pub node: u64,
@@ -160,10 +160,10 @@ const DELAY_LEVELS: &str = "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m
 const MIB: u64 = 1024 * 1024;
 const LISTEN_PORT: u16 = 10911;
 
-impl GroupKeys {
+impl MembershipConfig {
     /// A group of one, `n0` being node 1.
-    pub fn alone(name: &str, node: u64, address: String) -> GroupKeys {
-        GroupKeys {
+    pub fn alone(name: &str, node: u64, address: String) -> MembershipConfig {
+        MembershipConfig {
             name: name.to_string(),
             node,
             names: BTreeMap::from([(node, format!("n{}", node - 1))]),
@@ -207,11 +207,11 @@ impl Config {
                 None,
             ),
         };
-        let part = match is_voted {
-            true => group.is_none().then_some(Part::Learner),
+        let role = match is_voted {
+            true => group.is_none().then_some(BrokerRole::Learner),
             false => pair::read(&source, &mut warnings)?,
         };
-        let group = match group.filter(|_| part.is_none()) {
+        let group = match group.filter(|_| role.is_none()) {
             Some(group) => group,
             None => pair::group(&source, &broker_name, &broker_host)?,
         };
@@ -220,13 +220,13 @@ impl Config {
         if is_controlled {
             group::warn_of_even(&source, "controllerAddr", voters, &mut warnings);
         }
-        let shape = match (is_voted, part) {
+        let shape = match (is_voted, role) {
             (true, None) => Shape::Group,
             (true, Some(_)) => Shape::Learner,
             (false, Some(_)) => Shape::Pair,
             (false, None) => Shape::Single,
         };
-        promises::check(&source, shape, &mut warnings)?;
+        durability_settings::check(&source, shape, &mut warnings)?;
         let mut acks = match shape {
             Shape::Group | Shape::Learner => acks::read(&source, voters, &mut warnings)?,
             Shape::Pair => acks::of_pair(&source, &mut warnings)?,
@@ -258,7 +258,7 @@ impl Config {
             name_servers,
             dir: dir(&source),
             group,
-            part,
+            role,
             controllers,
             acks,
             sync_flush: sync_flush(&source, &mut warnings)?,
@@ -273,7 +273,7 @@ impl Config {
                 .number("diskReserveBytes", 0, u64::MAX / 2)?
                 .unwrap_or(512 * MIB),
             // With one voter there is nobody to pass a write on to, and the port is that of the slaves.
-            write_fronts: source.flag("writeFronts", true)? && part.is_none(),
+            write_fronts: source.flag("writeFronts", true)? && role.is_none(),
             write_hold: source.millis("writeHoldTimeout", 0, 2000, 1000)?,
             deduplicate: source.flag("brokerDeduplication", false)?,
             slave_read: source.flag("slaveReadEnable", false)?,
@@ -296,7 +296,7 @@ impl Config {
             timers: kinds::timers(&source)?,
             retention: retention::read(&source)?,
             request_mode: kinds::request_mode(&source)?,
-            promises: promises::values(&source),
+            durability_settings: durability_settings::values(&source),
             warnings,
         };
         check_timers(&source, &config)?;
@@ -324,9 +324,9 @@ impl Config {
 
     /// What clients know this node by while it does not lead.
     pub fn broker_id(&self) -> u64 {
-        match self.part {
-            Some(Part::Slave { broker_id }) => broker_id,
-            Some(Part::Master | Part::Learner) | None => self.group.node,
+        match self.role {
+            Some(BrokerRole::Slave { broker_id }) => broker_id,
+            Some(BrokerRole::Master | BrokerRole::Learner) | None => self.group.node,
         }
     }
 
@@ -540,7 +540,7 @@ fn with_front_port(source: &Source<'_>, mut config: Config) -> Result<Config, Co
         .rsplit_once(':')
         .and_then(|(_, port)| port.parse::<u16>().ok())
         .unwrap_or(0);
-    let peers_key = match (&config.controllers, config.part) {
+    let peers_key = match (&config.controllers, config.role) {
         (Some(_), None) => "controllerAddr",
         (_, Some(_)) => "haListenPort",
         (None, None) => "dLegerPeers",

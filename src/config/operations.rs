@@ -8,7 +8,7 @@ use super::{ConfigError, keys, properties};
 
 /// The port with metrics, health and the web page.
 #[derive(Clone, Debug, PartialEq)]
-pub struct WebKeys {
+pub struct WebConfig {
     /// `metricsPromExporterHost`, default 127.0.0.1.
     pub host: String,
     /// `metricsPromExporterPort`; `None`: 5557, or the next one that is free.
@@ -24,7 +24,7 @@ pub struct WebKeys {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct LogKeys {
+pub struct LoggingConfig {
     /// `logFile`; standard error without it.
     pub file: Option<PathBuf>,
     /// `logFileMaxBytes`, default 64 MiB.
@@ -35,7 +35,7 @@ pub struct LogKeys {
     pub json: bool,
 }
 
-impl WebKeys {
+impl WebConfig {
     /// The ports to try, in turn: several nodes may share a machine.
     pub fn ports(&self) -> std::ops::RangeInclusive<u16> {
         self.port.map_or(5557..=5576, |port| port..=port)
@@ -46,10 +46,10 @@ impl WebKeys {
 pub(super) fn web(
     source: &Source<'_>,
     warnings: &mut Vec<String>,
-) -> Result<Option<WebKeys>, ConfigError> {
+) -> Result<Option<WebConfig>, ConfigError> {
     const TYPE: &str = "metricsExporterType";
     let names = list(source, "webHostNames").map(str::to_ascii_lowercase);
-    let keys = WebKeys {
+    let keys = WebConfig {
         host: source
             .value("metricsPromExporterHost")
             .unwrap_or("127.0.0.1")
@@ -103,8 +103,8 @@ fn labels(source: &Source<'_>) -> Result<BTreeMap<String, String>, ConfigError> 
     list(source, "metricsLabel").map(label).collect()
 }
 
-pub(super) fn log(source: &Source<'_>) -> Result<LogKeys, ConfigError> {
-    Ok(LogKeys {
+pub(super) fn log(source: &Source<'_>) -> Result<LoggingConfig, ConfigError> {
+    Ok(LoggingConfig {
         file: source.value("logFile").map(PathBuf::from),
         file_bytes_max: source
             .number("logFileMaxBytes", 1024, 1 << 40)?

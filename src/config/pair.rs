@@ -1,11 +1,11 @@
 //! `brokerRole`, `brokerId` and `haListenPort`: a master that acknowledges by itself, and the slaves that follow it.
 
 use super::read::Source;
-use super::{ConfigError, GroupKeys};
+use super::{ConfigError, MembershipConfig};
 
 /// The part of a broker that is not one of several voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum BrokerRole {
     /// Slaves may follow it.
     Master,
     /// Clients see it under this `brokerId`.
@@ -27,7 +27,7 @@ const OF_REPLICAS: [&str; 5] = [
 pub(super) fn read(
     source: &Source<'_>,
     warnings: &mut Vec<String>,
-) -> Result<Option<Part>, ConfigError> {
+) -> Result<Option<BrokerRole>, ConfigError> {
     if !OF_REPLICAS.iter().any(|key| source.value(key).is_some()) {
         if source.value("brokerId").is_some_and(|id| id != "0") {
             warnings.push(source.warn("brokerId", "has no effect: a master's is 0"));
@@ -40,10 +40,10 @@ pub(super) fn read(
             if id.is_some_and(|id| id != 0) {
                 warnings.push(source.warn("brokerId", "has no effect: a master's is 0"));
             }
-            Ok(Some(Part::Master))
+            Ok(Some(BrokerRole::Master))
         }
         Some("SLAVE") => match id {
-            Some(broker_id @ 1..) => Ok(Some(Part::Slave { broker_id })),
+            Some(broker_id @ 1..) => Ok(Some(BrokerRole::Slave { broker_id })),
             _ => Err(source.error(
                 "brokerId",
                 "brokerRole=SLAVE needs a brokerId of 1 or more: 0 is the master's",
@@ -63,7 +63,7 @@ pub(super) fn group(
     source: &Source<'_>,
     broker_name: &str,
     host: &str,
-) -> Result<GroupKeys, ConfigError> {
+) -> Result<MembershipConfig, ConfigError> {
     let port = match (
         source.port("haListenPort", 1)?,
         source.port("listenPort", 1)?,
@@ -71,5 +71,9 @@ pub(super) fn group(
         (Some(port), _) => port,
         (None, listen) => listen.unwrap_or(super::LISTEN_PORT).saturating_add(1),
     };
-    Ok(GroupKeys::alone(broker_name, 1, format!("{host}:{port}")))
+    Ok(MembershipConfig::alone(
+        broker_name,
+        1,
+        format!("{host}:{port}"),
+    ))
 }

@@ -6,7 +6,7 @@ use super::ConfigError;
 use super::read::Source;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RetentionKeys {
+pub struct RetentionConfig {
     /// `fileReservedTime`: messages have expired after so many hours.
     pub hours: u32,
     /// `deleteWhen`: the hours of the local day in which expired messages are deleted.
@@ -27,13 +27,13 @@ pub struct RetentionKeys {
     pub catch_up_rate: u64,
 }
 
-pub(super) fn read(source: &Source<'_>) -> Result<RetentionKeys, ConfigError> {
+pub(super) fn read(source: &Source<'_>) -> Result<RetentionConfig, ConfigError> {
     let percent = |key, default| {
         source
             .number(key, 10, 100)
             .map(|set| set.unwrap_or(default) as u8)
     };
-    Ok(RetentionKeys {
+    Ok(RetentionConfig {
         hours: source
             .number("fileReservedTime", 0, i32::MAX as u64)?
             .unwrap_or(72) as u32,

@@ -344,9 +344,9 @@ fn more_replicas_than_a_majority_are_asked_for() {
 
 #[test]
 fn a_master_waits_for_as_many_slaves_as_its_keys_say() {
-    let master = Some(Part::Master);
-    let slave = Some(Part::Slave { broker_id: 1 });
-    for (lines, part, copies, in_sync_min) in [
+    let master = Some(BrokerRole::Master);
+    let slave = Some(BrokerRole::Slave { broker_id: 1 });
+    for (lines, role, copies, in_sync_min) in [
         ("", None, Copies::Exactly(1), 1),
         ("brokerRole=ASYNC_MASTER", master, Copies::Exactly(1), 1),
         ("brokerRole=SYNC_MASTER", master, Copies::Exactly(2), 1),
@@ -360,14 +360,14 @@ fn a_master_waits_for_as_many_slaves_as_its_keys_say() {
         ("brokerRole=SLAVE\nbrokerId=1", slave, Copies::Exactly(1), 1),
     ] {
         let config = Config::parse(&format!("{SINGLE}{lines}\n"), "b.conf").unwrap();
-        assert_eq!((config.part, config.acks.copies), (part, copies), "{lines}");
+        assert_eq!((config.role, config.acks.copies), (role, copies), "{lines}");
         assert_eq!(config.acks.in_sync_min, in_sync_min, "{lines}");
-        let peers = match part {
+        let peers = match role {
             Some(_) => "0.0.0.0:10912",
             None => "127.0.0.1:0",
         };
         assert_eq!(config.peer_listen(), peers, "{lines}");
-        assert_eq!(config.write_fronts, part.is_none(), "{lines}");
+        assert_eq!(config.write_fronts, role.is_none(), "{lines}");
         assert_eq!(config.warnings, Vec::<String>::new(), "{lines}");
     }
 }
@@ -463,7 +463,7 @@ fn the_controllers_are_the_voters_and_a_broker_finds_itself_among_them() {
     .unwrap();
     Config::parse(&in_dir, "b.conf").unwrap();
     let outside = Config::parse(&text("10.0.0.9", addresses), "b.conf").unwrap();
-    assert_eq!(outside.part, Some(Part::Learner));
+    assert_eq!(outside.role, Some(BrokerRole::Learner));
     // On one machine each takes the first that is free.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
@@ -559,10 +559,13 @@ fn the_files_to_copy_load_without_a_warning() {
     assert_eq!(load("single.conf").group.peers.len(), 1);
     assert_eq!(load("controller.conf").group.peers.len(), 3);
     for mode in ["", "-async", "-quorum", "-adaptive"] {
-        assert_eq!(load(&format!("master{mode}.conf")).part, Some(Part::Master));
+        assert_eq!(
+            load(&format!("master{mode}.conf")).role,
+            Some(BrokerRole::Master)
+        );
     }
-    let slave = Some(Part::Slave { broker_id: 1 });
-    assert_eq!(load("slave.conf").part, slave);
+    let slave = Some(BrokerRole::Slave { broker_id: 1 });
+    assert_eq!(load("slave.conf").role, slave);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{AppliedMark, Committed, StateMachine};
 
 use super::persist::checkpoint;
-use super::persist::checkpointer::{Job, Keeper};
+use super::persist::checkpointer::{Checkpointer, Job};
 use super::persist::shared::Shared;
 use super::state::State;
 use super::state::apply::{EntryContext, Grown};
@@ -16,18 +16,18 @@ use super::state::apply::{EntryContext, Grown};
 /// The state machine. Owns all changes.
 pub struct Machine {
     shared: Arc<Shared>,
-    keeper: Keeper,
+    checkpointer: Checkpointer,
     pub(super) restored: Option<AppliedMark>,
     /// Of the entry being applied; kept for its memory.
     grown: Vec<Grown>,
 }
 
 impl Machine {
-    pub(crate) fn new(shared: Arc<Shared>, keeper: Keeper) -> Machine {
+    pub(crate) fn new(shared: Arc<Shared>, checkpointer: Checkpointer) -> Machine {
         let restored = shared.read().mark.clone();
         Machine {
             shared,
-            keeper,
+            checkpointer,
             restored,
             grown: Vec::new(),
         }
@@ -48,7 +48,7 @@ impl StateMachine for Machine {
         let counts = self.shared.counts.get().is_some_and(|counts| counts());
         let mut state = self.shared.write();
         state.counts = counts;
-        let (sealed, trimmed) = (begin(&mut state, entry), state.small.trimmed);
+        let (sealed, trimmed) = (begin(&mut state, entry), state.metadata.trimmed);
         let mut context = EntryContext {
             payload_position: entry.payload_position,
             grown: &mut self.grown,
@@ -65,11 +65,11 @@ impl StateMachine for Machine {
         finish(&mut state, entry);
         self.shared
             .now_ms
-            .store(state.small.now_ms, Ordering::Release);
-        let trimmed = (state.small.trimmed > trimmed).then_some(Job::Trimmed);
+            .store(state.metadata.now_ms, Ordering::Release);
+        let trimmed = (state.metadata.trimmed > trimmed).then_some(Job::Trimmed);
         drop(state);
         if let Some(job) = sealed.or(trimmed) {
-            self.keeper.hand_over(job);
+            self.checkpointer.hand_over(job);
         }
         if let Some(listener) = self.shared.arrivals.get() {
             for Grown { topic, queue, end } in self.grown.drain(..) {
@@ -85,7 +85,7 @@ impl StateMachine for Machine {
         finish(&mut state, entry);
         drop(state);
         if let Some(job) = sealed {
-            self.keeper.hand_over(job);
+            self.checkpointer.hand_over(job);
         }
     }
 }

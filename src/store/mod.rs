@@ -23,16 +23,18 @@ use bytes::Bytes;
 use quorumlog_raft::env::{Env, WriterMode};
 use quorumlog_raft::{LogReader, Position};
 
-use self::persist::checkpointer::Keeper;
+use self::persist::checkpointer::Checkpointer;
 use self::persist::log_bytes::LogBytes;
-use self::persist::route_cache::{Tables, Warm};
+use self::persist::route_cache::{CachedRoutes, RouteCache};
 use self::persist::shared::Shared;
 use crate::protocol::filter::Filter;
 use crate::protocol::message::Record;
 
-pub use self::format::command::{Command, CommandOutcome, GroupConfig, NodeInfo, TopicConfig};
+pub use self::format::command::{
+    Command, CommandOutcome, NodeInfo, SubscriptionGroupConfig, TopicConfig,
+};
 pub use self::format::entry::{EntryBuilder, WriteOutcome};
-pub use self::format::pending::Waiting;
+pub use self::format::pending::PendingMessage;
 pub use self::format::send_id::SendId;
 pub use self::index::key_item::KeyKind;
 pub use self::persist::files::replace_file;
@@ -79,9 +81,9 @@ impl Store {
         let checkpoints = dir.join("checkpoint");
         let mut state = persist::restore::restore(&*env.files, &*log, &checkpoints)
             .map_err(StoreError::io(&dir))?;
-        let (tables, warm) = match env.writer {
-            WriterMode::Thread => Tables::open(&dir),
-            WriterMode::Task => (None, Warm::default()),
+        let (tables, cached_routes) = match env.writer {
+            WriterMode::Thread => RouteCache::open(&dir),
+            WriterMode::Task => (None, CachedRoutes::default()),
         };
         if tables.is_some() && state.mark.is_some() {
             state.changes = state::changes::Changes::all();
@@ -91,11 +93,11 @@ impl Store {
             log,
             env.files.clone(),
             checkpoints,
-            warm,
+            cached_routes,
         ));
-        let keeper =
-            Keeper::start(shared.clone(), tables, env.writer).map_err(StoreError::io(&dir))?;
-        let machine = Machine::new(shared.clone(), keeper);
+        let checkpointer = Checkpointer::start(shared.clone(), tables, env.writer)
+            .map_err(StoreError::io(&dir))?;
+        let machine = Machine::new(shared.clone(), checkpointer);
         Ok((Store { shared }, machine))
     }
 
@@ -131,29 +133,41 @@ impl Store {
         topics.map(|topic| topic.config.name.clone()).collect()
     }
 
-    pub fn group(&self, name: &str) -> Option<GroupConfig> {
-        self.shared.read().small.groups.get(name).cloned()
+    pub fn group(&self, name: &str) -> Option<SubscriptionGroupConfig> {
+        self.shared.read().metadata.groups.get(name).cloned()
     }
 
     /// All subscription groups, sorted by name.
-    pub fn groups(&self) -> Vec<GroupConfig> {
-        self.shared.read().small.groups.values().cloned().collect()
+    pub fn groups(&self) -> Vec<SubscriptionGroupConfig> {
+        self.shared
+            .read()
+            .metadata
+            .groups
+            .values()
+            .cloned()
+            .collect()
     }
 
     /// What each node of the group said of itself, sorted by id.
     pub fn nodes(&self) -> Vec<NodeInfo> {
-        self.shared.read().small.nodes.values().cloned().collect()
+        self.shared
+            .read()
+            .metadata
+            .nodes
+            .values()
+            .cloned()
+            .collect()
     }
 
     /// The last changes of settings that decide what may be lost: when, which node, from what to what.
     pub fn setting_changes(&self) -> Vec<String> {
         let state = self.shared.read();
-        state.small.setting_changes.iter().cloned().collect()
+        state.metadata.setting_changes.iter().cloned().collect()
     }
 
     pub fn consumer_offset(&self, group: &str, topic: &str, queue: i32) -> Option<i64> {
         let state = self.shared.read();
-        let topics = state.small.offsets.get(group)?;
+        let topics = state.metadata.offsets.get(group)?;
         topics.get(topic)?.get(&queue).copied()
     }
 
@@ -165,7 +179,7 @@ impl Store {
     /// The queues that a client of a group has locked.
     pub fn locked_by(&self, group: &str, client: &str) -> Vec<format::command::QueueId> {
         let state = self.shared.read();
-        let locks = state.small.locks.get(group).into_iter().flatten();
+        let locks = state.metadata.locks.get(group).into_iter().flatten();
         let held = locks.filter(|(_, lock)| *lock.client == *client);
         held.map(|(queue, _)| queue.clone()).collect()
     }
@@ -173,7 +187,7 @@ impl Store {
     /// Whether any member of a group holds the lock of a queue.
     pub fn holds_locks(&self, group: &str, now_ms: i64) -> bool {
         let state = self.shared.read();
-        let mut locks = state.small.locks.get(group).into_iter().flatten();
+        let mut locks = state.metadata.locks.get(group).into_iter().flatten();
         locks.any(|(_, lock)| !state::apply_command::expired(lock, now_ms))
     }
 
@@ -184,18 +198,18 @@ impl Store {
             queue,
         };
         let state = self.shared.read();
-        let lock = state.small.locks.get(group)?.get(&queue)?;
+        let lock = state.metadata.locks.get(group)?.get(&queue)?;
         Some((lock.client.to_string(), lock.renewed_ms))
     }
 
     /// The newest epoch that the state knows of; see [`quorumlog_raft::epoch_of`].
     pub fn epoch(&self) -> u64 {
-        self.shared.read().small.epoch
+        self.shared.read().metadata.epoch
     }
 
     /// The open session of a node.
     pub fn session_of(&self, node: u64) -> Option<u64> {
-        self.shared.read().small.sessions.open_of(node)
+        self.shared.read().metadata.sessions.open_of(node)
     }
 
     /// The state's clock, ms since the epoch: what the entries told last.
@@ -337,12 +351,12 @@ impl Store {
     /// The topics as this node last knew them before it stopped, for naming until the log has
     /// been replayed. From sled; empty when there is nothing or it cannot be opened.
     pub fn cached_topics(&self) -> &[TopicConfig] {
-        &self.shared.warm.topics
+        &self.shared.cached_routes.topics
     }
 
     /// As [`Store::cached_topics`], for the nodes' addresses.
     pub fn cached_nodes(&self) -> &[NodeInfo] {
-        &self.shared.warm.nodes
+        &self.shared.cached_routes.nodes
     }
 }
 

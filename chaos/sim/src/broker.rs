@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorumlog::broker::context::long_poll::HeldPulls;
+use quorumlog::broker::context::long_poll::LongPolls;
 use quorumlog::broker::context::node::Node;
 use quorumlog::cluster::request::{Listener, PeerReply, ReplyTo, Request};
 use quorumlog::cluster::router::Router;
@@ -16,7 +16,7 @@ use quorumlog::protocol::filter::Filter;
 use quorumlog::protocol::frame::Frame;
 use quorumlog::store::{Machine, ReadLimits, ReadOutcome, Store, StoreOptions, Wait};
 use quorumlog_raft::env::Env;
-use quorumlog_raft::{Group, GroupConfig, LogReader, StateMachine, Status};
+use quorumlog_raft::{Group, LogReader, RaftConfig, StateMachine, Status};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -43,19 +43,19 @@ pub fn parse_config(text: &str) -> Config {
 /// Starts a node. Its state machine is the one that `observe` makes of the real one.
 pub async fn start<M: StateMachine>(
     config: Config,
-    group: GroupConfig,
+    group: RaftConfig,
     env: Env,
     observe: impl FnOnce(Machine) -> M + Send + 'static,
     on_fatal: quorumlog_raft::group::OnFatal,
 ) -> Result<(Running, Arc<Broker>), String> {
-    let held_pulls = Arc::new(HeldPulls::default());
+    let long_polls = Arc::new(LongPolls::default());
     let slot = PeerSlot::default();
     let options = StoreOptions {
         dir: PathBuf::from(&config.dir),
         env: env.clone(),
     };
     let (opened, store) = std::sync::mpsc::sync_channel(1);
-    let arrivals = held_pulls.clone();
+    let arrivals = long_polls.clone();
     let open = move |log: LogReader| -> Result<M, String> {
         let (store, machine) = Store::open(options, log).map_err(|error| error.to_string())?;
         store.set_arriving_listener(arrivals);
@@ -70,7 +70,7 @@ pub async fn start<M: StateMachine>(
         store: store.try_recv().map_err(|error| error.to_string())?,
         group: group.clone(),
     };
-    let broker = quorumlog::broker::start(config, group, running.store.clone(), held_pulls);
+    let broker = quorumlog::broker::start(config, group, running.store.clone(), long_polls);
     slot.set(&broker);
     Ok((running, broker))
 }

@@ -11,7 +11,7 @@ use quorumlog_chaos::workload;
 use quorumlog_raft::env::faulty::FaultyFiles;
 use quorumlog_raft::env::{Clock, Env, WriterMode};
 use quorumlog_raft::group::Timers;
-use quorumlog_raft::{AppliedMark, Committed, EntryId, GroupConfig, Position, Role, StateMachine};
+use quorumlog_raft::{AppliedMark, Committed, EntryId, Position, RaftConfig, Role, StateMachine};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use turmoil::Sim;
@@ -40,7 +40,7 @@ pub struct Seat {
     pub node: Node,
     pub disk: FaultyFiles,
     pub config: Config,
-    pub group: GroupConfig,
+    pub group: RaftConfig,
     /// Of the wall clock, ms.
     pub clock_offset: Arc<AtomicI64>,
     /// Tells the process to stop in good order.
@@ -188,9 +188,9 @@ fn config(plan: &Plan, node: Node, ips: &BTreeMap<Node, String>) -> Config {
     config
 }
 
-fn group_config(plan: &Plan, config: &Config) -> GroupConfig {
+fn group_config(plan: &Plan, config: &Config) -> RaftConfig {
     let (group, listen) = (&config.group, config.peer_listen());
-    GroupConfig {
+    RaftConfig {
         segment_bytes: plan.segment_bytes,
         timers: Timers {
             heartbeat: plan.heartbeat,
@@ -200,7 +200,7 @@ fn group_config(plan: &Plan, config: &Config) -> GroupConfig {
         disk_reserve: RESERVE,
         cache_bytes: plan.cache_bytes,
         repairs: false,
-        ..GroupConfig::voter(&group.name, group.node, &group.peers, &listen, &config.dir)
+        ..RaftConfig::voter(&group.name, group.node, &group.peers, &listen, &config.dir)
     }
 }
 

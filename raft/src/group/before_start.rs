@@ -15,7 +15,7 @@ use openraft::raft::{
 use openraft::vote::{RaftLeaderId, RaftVote as _};
 use tokio::task::JoinSet;
 
-use super::config::{GroupConfig, StartError};
+use super::config::{RaftConfig, StartError};
 use super::membership::lost_data_rules::Others;
 use crate::env::{Env, WriterMode};
 use crate::log::{Directory, Log};
@@ -36,7 +36,7 @@ pub(super) struct Contacts {
 
 impl Contacts {
     pub async fn open(
-        config: &GroupConfig,
+        config: &RaftConfig,
         log: &Log,
         us: &Identity,
         env: &Env,
@@ -87,7 +87,7 @@ pub(super) struct BeforeStart {
 }
 
 impl BeforeStart {
-    pub fn without_log(config: &GroupConfig, us: &Identity, env: &Env) -> BeforeStart {
+    pub fn without_log(config: &RaftConfig, us: &Identity, env: &Env) -> BeforeStart {
         BeforeStart {
             node: config.node,
             incarnation: us.incarnation,

@@ -30,7 +30,7 @@ impl Default for Timers {
 
 /// What one node needs to know to take part in its group.
 #[derive(Clone, Debug)]
-pub struct GroupConfig {
+pub struct RaftConfig {
     /// Name of the group (`dLegerGroup`); a data directory and a peer of another group are refused.
     pub group: String,
     pub node: NodeId,
@@ -76,7 +76,7 @@ pub struct GroupConfig {
     pub alike: Vec<(&'static str, String)>,
 }
 
-impl GroupConfig {
+impl RaftConfig {
     /// A voter with the usual settings, which keeps no reserve of its disk.
     pub fn voter(
         group: &str,
@@ -84,8 +84,8 @@ impl GroupConfig {
         peers: &BTreeMap<NodeId, String>,
         listen: &str,
         dir: &Path,
-    ) -> GroupConfig {
-        GroupConfig {
+    ) -> RaftConfig {
+        RaftConfig {
             group: group.to_string(),
             node,
             peers: peers.clone(),

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::config::GroupConfig;
+use super::config::RaftConfig;
 use super::gate::admission::{self, GateInput, LastOpen};
 use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::Budget;
@@ -25,11 +25,11 @@ use crate::peer::{LaterEpoch, Links};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::TypeConfig;
 use crate::storage::{AppliedAt, RaftNode};
-use crate::types::{NodeId, NodeName, PeerService, Refusal, Role, View, Weight};
+use crate::types::{NodeId, NodeName, PeerService, Refusal, Role, View, WriteKind};
 
 /// What all handles of a node share.
 pub(super) struct Inner {
-    pub config: GroupConfig,
+    pub config: RaftConfig,
     /// Tells this run of the node from all others.
     pub incarnation: u64,
     pub env: Env,
@@ -76,7 +76,7 @@ impl Inner {
     }
 
     /// See [`super::Group::gate`].
-    pub fn gate(&self, weight: Weight) -> Result<(), Refusal> {
+    pub fn gate(&self, write_kind: WriteKind) -> Result<(), Refusal> {
         let mut input = self.gate_input();
         if sabotage::on(Sabotage::WriteWithoutLease) {
             input.alone = true; // I-11: without a majority a write is refused, at once.
@@ -85,7 +85,8 @@ impl Inner {
         if self.handover.as_deref().is_some_and(Handover::holds_writes) {
             return Err(Refusal::NotReady);
         }
-        self.disk_space.check(&self.view.borrow().voters, weight)
+        self.disk_space
+            .check(&self.view.borrow().voters, write_kind)
     }
 
     /// Makes a follower the leader, the one that is wanted or else the best, and waits for what is under way. Without a live

@@ -28,7 +28,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-pub use self::config::{GroupConfig, StartError, Timers};
+pub use self::config::{RaftConfig, StartError, Timers};
 pub use self::gate::proposal::{Done, MAX_PAYLOAD_BYTES, Proposal, ProposeError};
 use self::gate::quorum::Quorum;
 use self::gate::{admission, proposal};
@@ -80,7 +80,7 @@ impl Group {
     /// When the Raft core dies later (an I/O error, a panic), the process is ended with one clear line:
     /// a node that cannot write must not look alive.
     pub async fn start(
-        config: GroupConfig,
+        config: RaftConfig,
         env: Env,
         machine: impl StateMachine,
         service: Arc<dyn PeerService>,
@@ -91,7 +91,7 @@ impl Group {
 
     /// As [`Group::start`], with something else to do when the node cannot go on.
     pub async fn start_with(
-        config: GroupConfig,
+        config: RaftConfig,
         env: Env,
         machine: impl StateMachine,
         service: Arc<dyn PeerService>,
@@ -105,7 +105,7 @@ impl Group {
     /// As [`Group::start`], for a machine that needs the log to restore itself: `make` is called with the
     /// recovered log, on a thread that may block, before anything runs. Its error ends the start.
     pub async fn start_over<M: StateMachine>(
-        config: GroupConfig,
+        config: RaftConfig,
         env: Env,
         make: impl FnOnce(LogReader) -> Result<M, String> + Send + 'static,
         service: Arc<dyn PeerService>,
@@ -116,7 +116,7 @@ impl Group {
 
     /// As [`Group::start_over`], with something else to do when the node cannot go on.
     pub async fn start_over_with<M: StateMachine>(
-        config: GroupConfig,
+        config: RaftConfig,
         env: Env,
         make: impl FnOnce(LogReader) -> Result<M, String> + Send + 'static,
         service: Arc<dyn PeerService>,
@@ -178,9 +178,9 @@ impl Group {
 
     /// The gate: may such a write be proposed here now? A refusal is definite. Cheap enough to be asked for each write,
     /// no waiting. That it is open may be a millisecond old: [`Group::propose`] looks again, once an entry.
-    pub fn gate(&self, weight: Weight) -> Result<(), Refusal> {
+    pub fn gate(&self, write_kind: WriteKind) -> Result<(), Refusal> {
         let inner = &self.inner;
-        inner.last_open.check(weight, || inner.gate(weight))
+        inner.last_open.check(write_kind, || inner.gate(write_kind))
     }
 
     /// May this node, as leader, answer a read of the newest state now (a majority's leases not half over, and
@@ -204,10 +204,14 @@ impl Group {
     ///
     /// Waits while 64 MiB of proposals are under way. Dropping the future before it returns means that
     /// nothing was proposed. At most [`MAX_PAYLOAD_BYTES`].
-    pub async fn propose(&self, payload: Bytes, weight: Weight) -> Result<Proposal, ProposeError> {
+    pub async fn propose(
+        &self,
+        payload: Bytes,
+        write_kind: WriteKind,
+    ) -> Result<Proposal, ProposeError> {
         let inner = &self.inner;
         inner
-            .gate(weight)
+            .gate(write_kind)
             .inspect_err(|_| inner.last_open.forget())?;
         if payload.len() > MAX_PAYLOAD_BYTES {
             return Err(ProposeError::Refused(Refusal::TooLarge {
@@ -217,7 +221,7 @@ impl Group {
         }
         let share = inner
             .budget
-            .share(payload.len(), || inner.gate(weight))
+            .share(payload.len(), || inner.gate(write_kind))
             .await?;
         let (reply, result) = Reply::new(share);
         inner
@@ -400,7 +404,7 @@ impl Group {
             durable_position: inner.log.durable_position(),
             disk_free: inner.disk_space.free(),
             disk_bytes: inner.disk_space.size(),
-            disk_full: inner.disk_space.accepts() < Some(Weight::Messages),
+            disk_full: inner.disk_space.accepts() < Some(WriteKind::Messages),
             since_quorum: match (role_state.role, role_state.voters.len()) {
                 (Role::Leader, 1) => Some(Duration::ZERO),
                 (Role::Leader, _) => {

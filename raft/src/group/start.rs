@@ -10,7 +10,7 @@ use rand::Rng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::config::{GroupConfig, StartError};
+use super::config::{RaftConfig, StartError};
 use super::gate::admission::LastOpen;
 use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::Budget;
@@ -39,7 +39,7 @@ pub(super) type MakeMachine =
 
 /// Everything [`super::Group::start_with`] does.
 pub(super) async fn start(
-    mut config: GroupConfig,
+    mut config: RaftConfig,
     env: Env,
     make: MakeMachine,
     service: Arc<dyn PeerService>,
@@ -205,7 +205,7 @@ pub(super) async fn start(
 
 async fn listen_as_member(
     raft: &RaftNode,
-    config: &GroupConfig,
+    config: &RaftConfig,
     log: &Log,
     env: &Env,
 ) -> Result<Box<dyn PeerListener>, StartError> {
@@ -220,7 +220,7 @@ async fn listen_as_member(
     })
 }
 
-fn check(config: &GroupConfig) -> Result<(), StartError> {
+fn check(config: &RaftConfig) -> Result<(), StartError> {
     let wrong = |text: String| Err(StartError::Config(text));
     if config.group.is_empty() || config.group.len() > 255 {
         return wrong("dLegerGroup must have 1 to 255 bytes".into());
@@ -243,7 +243,7 @@ async fn campaign(raft: RaftNode, lost_data: Arc<LostDataGuard>, lease: Duration
 }
 
 /// openraft's settings. What is not the default, and why:
-fn raft_config(config: &GroupConfig) -> Result<Arc<Config>, StartError> {
+fn raft_config(config: &RaftConfig) -> Result<Arc<Config>, StartError> {
     let ms = |duration: Duration| duration.as_millis() as u64;
     let timers = config.timers;
     let settings = Config {
@@ -281,7 +281,7 @@ fn raft_config(config: &GroupConfig) -> Result<Arc<Config>, StartError> {
 }
 
 /// A node that has lost a vote goes on with the care of an emptied one, where others can stand in for it.
-async fn check_vote(config: &GroupConfig, log: &Log) -> Result<(), StartError> {
+async fn check_vote(config: &RaftConfig, log: &Log) -> Result<(), StartError> {
     let voted = log.vote().map(|vote| vote.term);
     let logged = log.appended().map(|last| last.term);
     let Some(what) = lost_vote(voted, logged) else {
@@ -306,7 +306,7 @@ async fn check_vote(config: &GroupConfig, log: &Log) -> Result<(), StartError> {
 }
 
 /// A node that is alone has nobody to ask: an empty directory of its own is all there is.
-async fn accept_empty_directory(config: &GroupConfig, log: &Log) -> Result<(), StartError> {
+async fn accept_empty_directory(config: &RaftConfig, log: &Log) -> Result<(), StartError> {
     if !log.needs_resync() {
         if config.accept_empty {
             tracing::warn!(
@@ -335,7 +335,7 @@ async fn accept_empty_directory(config: &GroupConfig, log: &Log) -> Result<(), S
 
 /// Opens the log, after the repair of what keeps it from being opened.
 async fn open_repaired(
-    config: &GroupConfig,
+    config: &RaftConfig,
     env: &Env,
     starting: &Starting,
 ) -> Result<Log, StartError> {
@@ -362,7 +362,7 @@ async fn open_repaired(
     }
 }
 
-async fn open_log(config: &GroupConfig, env: &Env) -> Result<Log, StartError> {
+async fn open_log(config: &RaftConfig, env: &Env) -> Result<Log, StartError> {
     let options = Options {
         dir: config.dir.clone(),
         group: config.group.clone(),
@@ -393,7 +393,7 @@ async fn make_machine(
         .map_err(StartError::State)
 }
 
-fn identity(config: &GroupConfig) -> Identity {
+fn identity(config: &RaftConfig) -> Identity {
     Identity {
         group: config.group.clone(),
         node: config.node,

@@ -26,7 +26,7 @@ use super::*;
 use crate::begin::begin;
 use crate::env::{Net, PeerListener, PeerStream};
 use crate::storage::entry::{LogEntry, Payload, RaftVote, TypeConfig, raft_log_id};
-use crate::types::{EntryId, NodeId, Peer, Weight};
+use crate::types::{EntryId, NodeId, Peer, WriteKind};
 
 /// One listening address, in memory.
 #[derive(Default)]
@@ -150,7 +150,7 @@ impl Inbound for Shared {
             last: None,
             leads: None,
             disk_percent: 0,
-            accepts: Some(Weight::Messages),
+            accepts: Some(WriteKind::Messages),
             config: ConfigChecksum::of(&BTreeMap::new(), &[]),
         })
     }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::support::{Cluster, eventually};
-use quorumlog_raft::{ProposeError, Refusal, Role, Weight};
+use quorumlog_raft::{ProposeError, Refusal, Role, WriteKind};
 use tokio::time::{Instant, sleep};
 
 const RESERVE: u64 = 64 << 20;
@@ -40,7 +40,7 @@ async fn full_refusal(cluster: &Cluster) {
     eventually("writes are refused", || {
         let mut nodes = cluster.nodes.values();
         nodes.any(
-            |node| matches!(node.group.gate(Weight::Messages), Err(refusal) if is_full(&refusal)),
+            |node| matches!(node.group.gate(WriteKind::Messages), Err(refusal) if is_full(&refusal)),
         )
     })
     .await;
@@ -122,7 +122,7 @@ async fn when_all_disks_are_full_writes_are_refused_reads_go_on_and_space_ends_i
     while tokio::time::Instant::now() < until || reads == 0 {
         for node in cluster.nodes.values() {
             assert!(
-                node.group.gate(Weight::Messages).is_err(),
+                node.group.gate(WriteKind::Messages).is_err(),
                 "a write is let in"
             );
             reads += usize::from(node.group.lease_read().is_ok());
@@ -159,7 +159,7 @@ async fn small_changes_are_taken_for_longer_than_messages() {
     let gates = cluster
         .nodes
         .values()
-        .map(|node| node.group.gate(Weight::State));
+        .map(|node| node.group.gate(WriteKind::State));
     assert!(
         gates
             .filter_map(Result::err)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::support::{Cluster, Echo, PATIENCE, Recorder, config, eventually};
 use bytes::Bytes;
-use quorumlog_raft::{CallError, Group, Role, StartError, Weight};
+use quorumlog_raft::{CallError, Group, Role, StartError, WriteKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -202,7 +202,7 @@ async fn a_node_that_cannot_start_says_why() {
     let said = text(start(cluster.config(1)).await);
     assert!(said.contains("in use by another process"), "{said}");
     eventually("the first node goes on", || {
-        cluster.group(1).gate(Weight::Messages).is_ok()
+        cluster.group(1).gate(WriteKind::Messages).is_ok()
     })
     .await;
 }

@@ -7,7 +7,7 @@ use crate::support::{Cluster, PATIENCE, eventually};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use quorumlog_raft::group::Timers;
-use quorumlog_raft::{ProposeError, Refusal, Role, Weight};
+use quorumlog_raft::{ProposeError, Refusal, Role, WriteKind};
 use tokio::time::{Instant, sleep, timeout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -74,7 +74,7 @@ async fn without_a_majority_the_gate_closes_and_proposals_under_way_stay_unknown
     let mut last_open = cut;
     let refusal = loop {
         let asked = Instant::now();
-        match cluster.group(leader).gate(Weight::Messages) {
+        match cluster.group(leader).gate(WriteKind::Messages) {
             Ok(()) => last_open = asked,
             Err(refusal) => break refusal,
         }
@@ -251,9 +251,9 @@ async fn a_node_that_is_stopped_says_no_last_words() {
     let group = cluster.group(leader).clone();
     cluster.stop_node(leader).await;
     assert_eq!(*fatal.lock().unwrap(), None);
-    assert_eq!(group.gate(Weight::Messages), Err(Refusal::Stopping));
+    assert_eq!(group.gate(WriteKind::Messages), Err(Refusal::Stopping));
     let refused = group
-        .propose(Bytes::from_static(b"x"), Weight::Messages)
+        .propose(Bytes::from_static(b"x"), WriteKind::Messages)
         .await
         .map(|_| ());
     assert_eq!(refused, Err(ProposeError::Refused(Refusal::Stopping)));
@@ -268,7 +268,7 @@ async fn a_full_disk_refuses_and_an_oversized_entry_too() {
     cluster.start_node_with(1, config).await;
     let view = cluster.group(1).view();
     eventually("it leads", || view.borrow().ready).await;
-    let gate = cluster.group(1).gate(Weight::Messages);
+    let gate = cluster.group(1).gate(WriteKind::Messages);
     assert!(matches!(gate, Err(Refusal::DiskFull { .. })), "{gate:?}");
     assert!(cluster.group(1).lease_read().is_ok(), "reads go on");
     cluster.stop_node(1).await;
@@ -278,7 +278,7 @@ async fn a_full_disk_refuses_and_an_oversized_entry_too() {
     let payload = Bytes::from(vec![0; quorumlog_raft::group::MAX_PAYLOAD_BYTES + 1]);
     let refused = cluster
         .group(1)
-        .propose(payload, Weight::Messages)
+        .propose(payload, WriteKind::Messages)
         .await
         .map(|_| ());
     assert!(
@@ -349,7 +349,7 @@ async fn a_follower_that_restarts_still_honours_the_lease_it_had_confirmed() {
         election_min: Duration::from_millis(300),
         election_max: Duration::from_millis(3000),
     };
-    let config = |cluster: &Cluster, node| quorumlog_raft::GroupConfig {
+    let config = |cluster: &Cluster, node| quorumlog_raft::RaftConfig {
         timers,
         ..cluster.config(node)
     };

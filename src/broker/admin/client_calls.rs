@@ -8,12 +8,12 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
 use super::query_message::message_at;
-use crate::broker::context::errors::quoted;
+use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::broker::produce::send::with_region;
 use crate::broker::produce::send_rules as rules;
 use crate::cluster::client::Client;
-use crate::cluster::endpoint::{Audience, Need, Read, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::protocol::body::{json, offsets};
@@ -27,7 +27,7 @@ use crate::protocol::request::Send;
 /// How long a consumer has for its answer to a tool, as in RocketMQ.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-pub const ROUTES: &[Route<Node>] = &[
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
     to_producer(code::SEND_REPLY_MESSAGE, "SEND_REPLY_MESSAGE"),
     to_producer(code::SEND_REPLY_MESSAGE_V2, "SEND_REPLY_MESSAGE_V2"),
     to_consumer(
@@ -40,26 +40,26 @@ pub const ROUTES: &[Route<Node>] = &[
         "CONSUME_MESSAGE_DIRECTLY",
         Audience::Admin,
     ),
-    Route::read(
+    Endpoint::read(
         code::INVOKE_BROKER_TO_GET_CONSUMER_STATUS,
         "INVOKE_BROKER_TO_GET_CONSUMER_STATUS",
-        Need::EachNode(merge_status),
+        Placement::EachNode(merge_status),
         Audience::Observer,
         |node, request| Box::pin(status(node, request)),
     ),
 ];
 
-const fn to_producer(code: i32, name: &'static str) -> Route<Node> {
+const fn to_producer(code: i32, name: &'static str) -> Endpoint<Node> {
     let push: Read<Node> = |node, request| Box::pin(push_reply(node, request));
-    Route::read(code, name, Need::NodeOfClient, Audience::Client, push)
+    Endpoint::read(code, name, Placement::NodeOfClient, Audience::Client, push)
         .refusing(|_, _, refusal| Some(with_region(refusal.of_read())))
 }
 
-const fn to_consumer(code: i32, name: &'static str, audience: Audience) -> Route<Node> {
+const fn to_consumer(code: i32, name: &'static str, audience: Audience) -> Endpoint<Node> {
     let ask: Read<Node> = |node, request| Box::pin(ask_consumer(node, request));
-    Route {
+    Endpoint {
         time_limit: ANSWER_WITHIN,
-        ..Route::read(code, name, Need::NodeOfClient, audience, ask)
+        ..Endpoint::read(code, name, Placement::NodeOfClient, audience, ask)
     }
 }
 
@@ -130,9 +130,9 @@ fn reply_fields(node: &Node, request: &Request, send: &Send<'_>) -> SentExt {
     push_property(&mut properties, property::TRACE_ON, "true");
     push_property(&mut properties, property::PUSH_REPLY_TIME, &now.to_string());
     let mut ext = SentExt::new();
-    ext.push("producerGroup", quoted(send.producer_group));
+    ext.push("producerGroup", truncate_for_remark(send.producer_group));
     ext.push("topic", send.topic);
-    ext.push("defaultTopic", quoted(send.default_topic));
+    ext.push("defaultTopic", truncate_for_remark(send.default_topic));
     ext.push("defaultTopicQueueNums", send.default_topic_queue_nums);
     ext.push("queueId", send.queue_id);
     ext.push("sysFlag", send.sys_flag);
@@ -155,7 +155,7 @@ async fn ask_consumer(node: &Node, request: &Request) -> Result<Reply, Refusal> 
         asked.required("clientId")?,
     );
     let Some((consumer, _)) = node.clients.member(group, id) else {
-        let (group, id) = (quoted(group), quoted(id));
+        let (group, id) = (truncate_for_remark(group), truncate_for_remark(id));
         return Err(not_connected(format!(
             "The Consumer <{group}> <{id}> not online"
         )));
@@ -169,7 +169,7 @@ async fn ask_consumer(node: &Node, request: &Request) -> Result<Reply, Refusal> 
         "topic",
     ] {
         if let Some(value) = asked.text(name) {
-            ext.push(name, quoted(value));
+            ext.push(name, truncate_for_remark(value));
         }
     }
     let mut body = bytes::Bytes::new();
@@ -196,8 +196,8 @@ async fn ask_consumer(node: &Node, request: &Request) -> Result<Reply, Refusal> 
 async fn status(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let asked = &request.frame.header.ext;
     let (topic, group) = (
-        quoted(asked.required("topic")?),
-        quoted(asked.required("group")?),
+        truncate_for_remark(asked.required("topic")?),
+        truncate_for_remark(asked.required("group")?),
     );
     let mut members = node.clients.members(group);
     if members.is_empty() {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::broker::context::clients::Connected;
-use crate::broker::context::errors::quoted;
+use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Need, Read, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::protocol::body::connections::{self, Connection};
@@ -16,7 +16,7 @@ use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::header::language_name;
 
-pub const ROUTES: &[Route<Node>] = &[
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
     route(
         code::GET_CONSUMER_CONNECTION_LIST,
         "GET_CONSUMER_CONNECTION_LIST",
@@ -39,8 +39,14 @@ pub const ROUTES: &[Route<Node>] = &[
     ),
 ];
 
-const fn route(code: i32, name: &'static str, read: Read<Node>) -> Route<Node> {
-    Route::read(code, name, Need::EachNode(merge), Audience::Observer, read)
+const fn route(code: i32, name: &'static str, read: Read<Node>) -> Endpoint<Node> {
+    Endpoint::read(
+        code,
+        name,
+        Placement::EachNode(merge),
+        Audience::Observer,
+        read,
+    )
 }
 
 fn reply(body: Value) -> Reply {
@@ -57,7 +63,7 @@ fn connection(member: &Connected) -> Connection {
 }
 
 fn consumers(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let group = quoted(request.frame.header.ext.required("consumerGroup")?);
+    let group = truncate_for_remark(request.frame.header.ext.required("consumerGroup")?);
     let Some(data) = node.clients.consumer(group) else {
         return Err((
             response::CONSUMER_NOT_ONLINE,
@@ -75,7 +81,7 @@ fn consumers(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 }
 
 fn producers(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let group = quoted(request.frame.header.ext.required("producerGroup")?);
+    let group = truncate_for_remark(request.frame.header.ext.required("producerGroup")?);
     let members = Vec::from_iter(
         node.clients
             .connected_producers(group)

@@ -7,10 +7,10 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 use super::rates::{own_rate, served_by_others};
-use crate::broker::context::errors::{quoted, unreadable};
+use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::{Node, read_queue};
-use crate::broker::context::traffic::Of;
-use crate::cluster::endpoint::{Audience, Need, Read, Route};
+use crate::broker::context::traffic::RateKey;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, Request};
 use crate::protocol::body::stats::{self, ConsumeStats, Progress, QueueEnds};
@@ -33,7 +33,7 @@ const INDEX_LIMITS: ReadLimits = ReadLimits {
     bytes_max: 16 * 1024 * 1024,
 };
 
-pub const ROUTES: &[Route<Node>] = &[
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
     route(
         code::GET_TOPIC_STATS_INFO,
         "GET_TOPIC_STATS_INFO",
@@ -56,10 +56,16 @@ pub const ROUTES: &[Route<Node>] = &[
     ),
 ];
 
-const fn route(code: i32, name: &'static str, read: Read<Node>) -> Route<Node> {
-    Route {
+const fn route(code: i32, name: &'static str, read: Read<Node>) -> Endpoint<Node> {
+    Endpoint {
         time_limit: TIME_LIMIT,
-        ..Route::read(code, name, Need::FreshOrLastKnown, Audience::Observer, read)
+        ..Endpoint::read(
+            code,
+            name,
+            Placement::FreshOrLastKnown,
+            Audience::Observer,
+            read,
+        )
     }
 }
 
@@ -91,7 +97,7 @@ async fn times_before(
 }
 
 async fn topic_stats(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let topic = quoted(request.frame.header.ext.required("topic")?);
+    let topic = truncate_for_remark(request.frame.header.ext.required("topic")?);
     if node.store.topic(topic).is_none() {
         return Err((
             response::TOPIC_NOT_EXIST,
@@ -114,7 +120,7 @@ async fn topic_stats(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     });
     let rate = match request.listener {
         Listener::WriteFront => 0.0,
-        _ => own_rate(node, Of::Topic(topic)),
+        _ => own_rate(node, RateKey::Topic(topic)),
     };
     Ok(Reply::new(response::SUCCESS).with_body(stats::of_topic(&Vec::from_iter(rows), rate)))
 }
@@ -133,7 +139,7 @@ fn consume_stats(node: &Node, group: &str, queues: &[QueueLag]) -> ConsumeStats 
     let topics = queues.chunk_by(|a, b| a.topic == b.topic);
     ConsumeStats {
         per_second: topics.fold(0.0, |sum, queues| {
-            sum + own_rate(node, Of::Group(group, &queues[0].topic))
+            sum + own_rate(node, RateKey::Group(group, &queues[0].topic))
         }),
         queues: queues
             .iter()
@@ -189,7 +195,7 @@ async fn sum_of_rates<'a, F: Future<Output = f64>>(
 /// The group that a 208 names, in the topics that it names, or else in all of its own.
 fn asked_for<'a>(node: &Node, request: &'a Request) -> Result<(&'a str, ConsumeStats), Refusal> {
     let ext = &request.frame.header.ext;
-    let group = quoted(ext.required("consumerGroup")?);
+    let group = truncate_for_remark(ext.required("consumerGroup")?);
     let given = |name| ext.text(name).filter(|text| !text.trim().is_empty());
     let queues = match given("topicList").or_else(|| given("topic")) {
         Some(list) => {
@@ -237,7 +243,10 @@ async fn all_groups(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 
 async fn queue_index(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let ext = &request.frame.header.ext;
-    let (topic, queue) = (quoted(ext.required("topic")?), ext.required_i32("queueId")?);
+    let (topic, queue) = (
+        truncate_for_remark(ext.required("topic")?),
+        ext.required_i32("queueId")?,
+    );
     let (from, count) = (
         ext.required_i64("index")?,
         ext.required_i32("count")?.max(0) as usize,
@@ -266,7 +275,7 @@ async fn queue_index(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     });
     let mut body =
         json!({"maxQueueIndex": max, "minQueueIndex": min, "queueData": Vec::from_iter(items)});
-    if let Some(group) = ext.text("consumerGroup").map(quoted) {
+    if let Some(group) = ext.text("consumerGroup").map(truncate_for_remark) {
         match node.clients.subscription(group, topic) {
             Some(data) => body["subscriptionData"] = connections::subscription(&data),
             None => body["filterData"] = format!("{group}@{topic} is not online!").into(),

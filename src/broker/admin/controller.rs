@@ -9,7 +9,7 @@ use quorumlog_raft::{NodeId, NodeName};
 
 use super::ha::addresses;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Need, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::config::node_id;
@@ -20,46 +20,46 @@ use crate::protocol::body::replicas::{
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 
-pub const ROUTES: &[Route<Node>] = &[
-    Route::read(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint::read(
         code::SET_VOTER,
         "SET_VOTER",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Admin,
         |node, request| Box::pin(set_voter(node, request)),
     ),
-    Route::read(
+    Endpoint::read(
         code::CONTROLLER_ELECT_MASTER,
         "CONTROLLER_ELECT_MASTER",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Admin,
         |node, request| Box::pin(elect(node, request)),
     ),
-    Route::read(
+    Endpoint::read(
         code::CONTROLLER_GET_BROKER_EPOCH_CACHE,
         "CONTROLLER_GET_BROKER_EPOCH_CACHE",
-        Need::ThisNode,
+        Placement::ThisNode,
         Audience::Observer,
         |node, _| Box::pin(epochs(node)),
     ),
-    Route::read(
+    Endpoint::read(
         code::CONTROLLER_CLEAN_BROKER_DATA,
         "CONTROLLER_CLEAN_BROKER_DATA",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Admin,
         |node, request| Box::pin(forget(node, request)),
     ),
-    Route::read(
+    Endpoint::read(
         code::CONTROLLER_GET_METADATA_INFO,
         "CONTROLLER_GET_METADATA_INFO",
-        Need::ThisNode,
+        Placement::ThisNode,
         Audience::Observer,
         |node, _| Box::pin(async { Ok(metadata(node)) }),
     ),
-    Route::read(
+    Endpoint::read(
         code::CONTROLLER_GET_SYNC_STATE_DATA,
         "CONTROLLER_GET_SYNC_STATE_DATA",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Observer,
         |node, request| Box::pin(async { sync_states(node, request) }),
     ),
@@ -120,7 +120,7 @@ async fn set_voter(node: &Node, request: &Request) -> Result<Reply, Refusal> {
             "node must be a dLegerSelfId, as n3, and votes true or false",
         ));
     };
-    if node.config.controllers.is_some() || node.config.part.is_some() {
+    if node.config.controllers.is_some() || node.config.role.is_some() {
         return Err(invalid(
             "voters can be changed only with the DLedger keys (docs/modes.md, Growing)",
         ));

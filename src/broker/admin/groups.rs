@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 
 use super::topics::page_asked_for;
-use crate::broker::context::errors::quoted;
+use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::QUEUES_MAX;
-use crate::cluster::endpoint::{Audience, Need, Prepared, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::protocol::body::groups::{GroupSettings, group_table};
@@ -16,40 +16,40 @@ use crate::protocol::body::json;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::names;
-use crate::store::{Command, GroupConfig};
+use crate::store::{Command, SubscriptionGroupConfig};
 
 /// Longest JSON of a group's settings, bytes: every pull copies them.
 const SETTINGS_BYTES_MAX: usize = 4 * 1024;
 const DEFAULT_RETRY_POLICY: &str = r#"{"type":"CUSTOMIZED"}"#;
 
-pub const ROUTES: &[Route<Node>] = &[
-    Route::write(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint::write(
         code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP,
         "UPDATE_AND_CREATE_SUBSCRIPTIONGROUP",
-        Weight::State,
+        WriteKind::State,
         Audience::Admin,
         update,
         |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
     ),
-    Route::write(
+    Endpoint::write(
         code::DELETE_SUBSCRIPTIONGROUP,
         "DELETE_SUBSCRIPTIONGROUP",
-        Weight::State,
+        WriteKind::State,
         Audience::Admin,
         delete,
         |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
     ),
-    Route::read(
+    Endpoint::read(
         code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG,
         "GET_ALL_SUBSCRIPTIONGROUP_CONFIG",
-        Need::StaleRead,
+        Placement::StaleRead,
         Audience::Observer,
         |node, request| Box::pin(async { all_groups(node, request) }),
     ),
-    Route::read(
+    Endpoint::read(
         code::GET_SUBSCRIPTIONGROUP_CONFIG,
         "GET_SUBSCRIPTIONGROUP_CONFIG",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Client,
         |node, request| Box::pin(async { one_group(node, request) }),
     ),
@@ -102,7 +102,7 @@ fn all_groups(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 fn group_asked_for(
     asked: GroupSettings,
     mut attributes: BTreeMap<String, String>,
-) -> Result<GroupConfig, String> {
+) -> Result<SubscriptionGroupConfig, String> {
     let name = asked.group_name.unwrap_or_default();
     names::check_group(&name).map_err(|problem| problem.to_string())?;
     for (key, value) in asked.attributes.unwrap_or_default() {
@@ -112,18 +112,18 @@ fn group_asked_for(
             _ => {
                 return Err(format!(
                     "attribute {} begins with neither + nor -",
-                    quoted(&key)
+                    truncate_for_remark(&key)
                 ));
             }
         };
     }
-    let usual = GroupConfig::new(&name);
+    let usual = SubscriptionGroupConfig::new(&name);
     let broker_id = in_range("brokerId", asked.broker_id, u32::MAX)?;
     let when_slow = asked.which_broker_when_consume_slowly;
     let when_slow = in_range("whichBrokerWhenConsumeSlowly", when_slow, u32::MAX)?;
     let retry_queues = in_range("retryQueueNums", asked.retry_queue_nums, QUEUES_MAX as u32)?;
     let notify_changes = asked.notify_consumer_ids_changed_enable;
-    let group = GroupConfig {
+    let group = SubscriptionGroupConfig {
         name,
         consume_enable: asked.consume_enable.unwrap_or(usual.consume_enable),
         broadcast_enable: asked
@@ -161,7 +161,7 @@ fn in_range(name: &str, asked: Option<i64>, most: u32) -> Result<Option<u32>, St
     asked.map(checked).transpose()
 }
 
-fn settings(group: GroupConfig) -> GroupSettings {
+fn settings(group: SubscriptionGroupConfig) -> GroupSettings {
     let policy = group.retry_policy.as_deref();
     GroupSettings {
         attributes: Some(group.attributes),

@@ -5,27 +5,27 @@ use std::collections::BTreeMap;
 use quorumlog_raft::{NodeId, NodeName, Role};
 
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Need, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
-use crate::config::{Part, check_address};
+use crate::config::{BrokerRole, check_address};
 use crate::protocol::body::json;
 use crate::protocol::body::replicas::{HaConnection, HaStatus};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 
-pub const ROUTES: &[Route<Node>] = &[
-    Route::read(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint::read(
         code::EXCHANGE_BROKER_HA_INFO,
         "EXCHANGE_BROKER_HA_INFO",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Admin,
         |node, request| Box::pin(take_slave(node, request)),
     ),
-    Route::read(
+    Endpoint::read(
         code::GET_BROKER_HA_STATUS,
         "GET_BROKER_HA_STATUS",
-        Need::ThisNode,
+        Placement::ThisNode,
         Audience::Observer,
         |node, _| Box::pin(ha_status(node)),
     ),
@@ -38,7 +38,7 @@ const SLAVES_MAX: usize = 32;
 fn check_mode(node: &Node, controllers: Option<&str>) -> Result<(), String> {
     let why = match (node.config.controllers.as_deref(), controllers) {
         (Some(ours), Some(theirs)) if ours == theirs => return Ok(()),
-        (None, None) if node.config.part == Some(Part::Master) => return Ok(()),
+        (None, None) if node.config.role == Some(BrokerRole::Master) => return Ok(()),
         (Some(ours), _) => {
             &format!("takes only brokers with enableControllerMode=true and controllerAddr={ours}")
         }

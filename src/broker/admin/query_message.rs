@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Need, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, Request};
 use crate::protocol::codes::{request as code, response};
@@ -31,24 +31,24 @@ const MESSAGES_MAX: usize = 64;
 const SAME_ID_MAX: usize = 32;
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
-pub const ROUTES: &[Route<Node>] = &[
-    Route {
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint {
         time_limit: QUERY_WITHIN,
-        ..Route::read(
+        ..Endpoint::read(
             code::QUERY_MESSAGE,
             "QUERY_MESSAGE",
-            Need::ThisNode,
+            Placement::ThisNode,
             Audience::Client,
             |node, request| Box::pin(query(node, request)),
         )
         .refusing(|_, _, refusal| Some(undecided(refusal)))
     },
-    Route {
+    Endpoint {
         time_limit: VIEW_WITHIN,
-        ..Route::read(
+        ..Endpoint::read(
             code::VIEW_MESSAGE_BY_ID,
             "VIEW_MESSAGE_BY_ID",
-            Need::ThisNode,
+            Placement::ThisNode,
             Audience::Client,
             |node, request| Box::pin(view(node, request)),
         )
@@ -142,12 +142,12 @@ async fn look_up(
     };
     let found = search().await?;
     if found.is_empty() {
-        node.cluster.settle(request.deadline).await?;
+        node.cluster.read_barrier(request.deadline).await?;
         return search().await;
     }
     let is_newest = one || node.cluster.group.lease_read().is_ok();
     let until = Instant::now() + NEWEST_WITHIN;
-    match is_newest || node.cluster.settle(until).await.is_err() {
+    match is_newest || node.cluster.read_barrier(until).await.is_err() {
         true => Ok(found),
         false => search().await,
     }

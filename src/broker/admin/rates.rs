@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::broker::context::errors::quoted;
+use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
-use crate::broker::context::traffic::Of;
-use crate::cluster::endpoint::{Audience, Need, Route};
+use crate::broker::context::traffic::RateKey;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, Request};
 use crate::protocol::body::json;
@@ -13,10 +13,10 @@ use crate::protocol::body::stats::{Rate, Rates};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 
-pub const ROUTES: &[Route<Node>] = &[Route::read(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     code::VIEW_BROKER_STATS_DATA,
     "VIEW_BROKER_STATS_DATA",
-    Need::EachNode(merge),
+    Placement::EachNode(merge),
     Audience::Observer,
     |node, request| Box::pin(async { rates(node, request) }),
 )];
@@ -26,17 +26,17 @@ pub const MINUTE: Duration = Duration::from_secs(60);
 fn rates(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let ext = &request.frame.header.ext;
     let (name, key) = (
-        quoted(ext.required("statsName")?),
-        quoted(ext.required("statsKey")?),
+        truncate_for_remark(ext.required("statsName")?),
+        truncate_for_remark(ext.required("statsKey")?),
     );
     let has = |topic| node.store.topic(topic).is_some();
     let of = match (name, key.split_once('@')) {
-        ("TOPIC_PUT_NUMS" | "TOPIC_PUT_SIZE", _) if has(key) => Of::Topic(key),
+        ("TOPIC_PUT_NUMS" | "TOPIC_PUT_SIZE", _) if has(key) => RateKey::Topic(key),
         ("GROUP_GET_NUMS" | "GROUP_GET_SIZE", Some((topic, group))) if has(topic) => {
-            Of::Group(group, topic)
+            RateKey::Group(group, topic)
         }
-        ("BROKER_PUT_NUMS", _) => Of::Stored,
-        ("BROKER_GET_NUMS", _) => Of::Served,
+        ("BROKER_PUT_NUMS", _) => RateKey::Stored,
+        ("BROKER_GET_NUMS", _) => RateKey::Served,
         _ => {
             return Err((
                 response::SYSTEM_ERROR,
@@ -74,7 +74,7 @@ pub fn per_second(count: u64, time: Duration) -> f64 {
 }
 
 /// Messages a second at this node, over the last minute.
-pub fn own_rate(node: &Node, of: Of<'_>) -> f64 {
+pub fn own_rate(node: &Node, of: RateKey<'_>) -> f64 {
     let (count, time) = node.traffic.during(&node.store, MINUTE, of);
     per_second(count.messages, time)
 }

@@ -1,11 +1,11 @@
 //! Setting a group's offsets while its consumers run. They hear of it in the reply to their next pull, or by a request of
 //! the leader (`useServerSideResetOffset=false`).
 
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 
-use crate::broker::context::errors::{quoted, unreadable};
+use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Prepared, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, Request};
 use crate::cluster::write::{Change, Write};
@@ -16,10 +16,10 @@ use crate::protocol::header::{LANGUAGE_CPP, SentExt};
 use crate::protocol::request::ResetOffset;
 use crate::store::{Command, CommandOutcome, StoreError, WriteOutcome};
 
-pub const ROUTES: &[Route<Node>] = &[Route::read_then_write(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     code::INVOKE_BROKER_TO_RESET_OFFSET,
     "INVOKE_BROKER_TO_RESET_OFFSET",
-    Weight::State,
+    WriteKind::State,
     Audience::Admin,
     |node, request| Box::pin(prepare(node, request)),
     answer,
@@ -67,11 +67,11 @@ async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
 /// The queues that are meant, if topic and group exist.
 fn queues(node: &Node, asked: &ResetOffset<'_>) -> Result<Vec<i32>, (i32, String)> {
     let Some(topic) = node.store.topic(asked.topic) else {
-        let remark = format!("Topic {} does not exist", quoted(asked.topic));
+        let remark = format!("Topic {} does not exist", truncate_for_remark(asked.topic));
         return Err((response::TOPIC_NOT_EXIST, remark));
     };
     if node.store.group(asked.group).is_none() {
-        let remark = format!("Group {} does not exist", quoted(asked.group));
+        let remark = format!("Group {} does not exist", truncate_for_remark(asked.group));
         return Err((response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));
     }
     match asked.queue_id {
@@ -128,7 +128,7 @@ fn answer(
     }
     let mut table = Vec::new();
     for &(queue_id, offset) in offsets {
-        node.held_pulls.wake(topic, queue_id);
+        node.long_polls.wake(topic, queue_id);
         let (broker_name, topic) = (node.config.broker_name.clone(), topic.clone());
         table.push((
             MessageQueue {

@@ -1,11 +1,11 @@
 //! Settings read and changed by request: the configuration, the permission to write, the name server's keys and values.
 
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 use serde_json::json;
 
-use crate::broker::context::errors::quoted;
+use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Need, Prepare, Prepared, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepare, Prepared};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::config::live::{Values, as_properties, read_changes};
@@ -18,65 +18,65 @@ use crate::store::Command;
 const KEY_VALUE_BYTES_MAX: usize = 16 * 1024;
 const KEY_VALUES_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-pub const ROUTES: &[Route<Node>] = &[
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
     change(
         code::UPDATE_BROKER_CONFIG,
         "UPDATE_BROKER_CONFIG",
         update_config,
     ),
-    Route::read(
+    Endpoint::read(
         code::GET_BROKER_CONFIG,
         "GET_BROKER_CONFIG",
-        Need::ThisNode,
+        Placement::ThisNode,
         Audience::Observer,
         |node, _| Box::pin(async { Ok(config(node)) }),
     ),
 ];
 
-pub const NAME_SERVER_ROUTES: &[Route<Node>] = &[
+pub const NAME_SERVER_ENDPOINTS: &[Endpoint<Node>] = &[
     change(code::PUT_KV_CONFIG, "PUT_KV_CONFIG", set_value),
     change(code::DELETE_KV_CONFIG, "DELETE_KV_CONFIG", set_value),
-    Route::read(
+    Endpoint::read(
         code::GET_KV_CONFIG,
         "GET_KV_CONFIG",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Observer,
         |node, request| Box::pin(async { value(node, request) }),
     ),
-    Route::read(
+    Endpoint::read(
         code::GET_KVLIST_BY_NAMESPACE,
         "GET_KVLIST_BY_NAMESPACE",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Observer,
         |node, request| Box::pin(async { values(node, request) }),
     ),
     permission(code::WIPE_WRITE_PERM_OF_BROKER, "WIPE_WRITE_PERM_OF_BROKER"),
     permission(code::ADD_WRITE_PERM_OF_BROKER, "ADD_WRITE_PERM_OF_BROKER"),
-    Route::read(
+    Endpoint::read(
         code::GET_NAMESRV_CONFIG,
         "GET_NAMESRV_CONFIG",
-        Need::ThisNode,
+        Placement::ThisNode,
         Audience::Observer,
         |node, _| Box::pin(async { Ok(name_server_config(node.config.namesrv_port)) }),
     ),
 ];
 
-const fn change(code: i32, name: &'static str, prepare: Prepare<Node>) -> Route<Node> {
-    Route::write(
+const fn change(code: i32, name: &'static str, prepare: Prepare<Node>) -> Endpoint<Node> {
+    Endpoint::write(
         code,
         name,
-        Weight::State,
+        WriteKind::State,
         Audience::Admin,
         prepare,
         |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
     )
 }
 
-const fn permission(code: i32, name: &'static str) -> Route<Node> {
-    Route::write(
+const fn permission(code: i32, name: &'static str) -> Endpoint<Node> {
+    Endpoint::write(
         code,
         name,
-        Weight::State,
+        WriteKind::State,
         Audience::Admin,
         set_permission,
         |node, request, _, _| Ok(topics_changed(request, node.store.topic_names().len())),
@@ -169,8 +169,8 @@ fn value(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let remark = || {
         format!(
             "No config item, Namespace: {} Key: {}",
-            quoted(namespace),
-            quoted(key)
+            truncate_for_remark(namespace),
+            truncate_for_remark(key)
         )
     };
     Ok(Reply::new(response::SUCCESS).with(
@@ -184,7 +184,12 @@ fn values(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let table = node
         .store
         .settings(|settings| settings.key_values.get(namespace).cloned());
-    let remark = || format!("No config item, Namespace: {}", quoted(namespace));
+    let remark = || {
+        format!(
+            "No config item, Namespace: {}",
+            truncate_for_remark(namespace)
+        )
+    };
     let table = table.ok_or_else(|| (response::QUERY_NOT_FOUND, remark()))?;
     Ok(Reply::new(response::SUCCESS).with_body(json!({"table": table}).to_string()))
 }

@@ -1,13 +1,13 @@
 //! Topics made, deleted and listed by request. Those made by a first send are `send`'s.
 
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 use serde::Deserialize;
 
 use crate::broker::context::attributes;
 use crate::broker::context::errors::Refused;
 use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::{QUEUES_MAX, settings};
-use crate::cluster::endpoint::{Audience, Need, Prepared, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
@@ -24,57 +24,57 @@ const PERM_BITS: u32 = 7;
 /// Longest text of a topic's attributes, bytes: every look at the topic copies it.
 const ATTRIBUTES_BYTES_MAX: usize = 4 * 1024;
 
-pub const ROUTES: &[Route<Node>] = &[
-    Route::write(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint::write(
         code::UPDATE_AND_CREATE_TOPIC,
         "UPDATE_AND_CREATE_TOPIC",
-        Weight::State,
+        WriteKind::State,
         Audience::Admin,
         create,
         done,
     ),
-    Route::write(
+    Endpoint::write(
         code::DELETE_TOPIC_IN_BROKER,
         "DELETE_TOPIC_IN_BROKER",
-        Weight::State,
+        WriteKind::State,
         Audience::Admin,
         delete,
         done,
     ),
-    Route::write(
+    Endpoint::write(
         code::UPDATE_AND_CREATE_TOPIC_LIST,
         "UPDATE_AND_CREATE_TOPIC_LIST",
-        Weight::State,
+        WriteKind::State,
         Audience::Admin,
         create_all,
         done,
     ),
     // A topic's queues are deleted with it: none is ever left over.
-    Route::read(
+    Endpoint::read(
         code::CLEAN_UNUSED_TOPIC,
         "CLEAN_UNUSED_TOPIC",
-        Need::ThisNode,
+        Placement::ThisNode,
         Audience::Admin,
         |_, _| Box::pin(async { Ok(Reply::new(response::SUCCESS)) }),
     ),
-    Route::read(
+    Endpoint::read(
         code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER,
         "GET_SYSTEM_TOPIC_LIST_FROM_BROKER",
-        Need::StaleRead,
+        Placement::StaleRead,
         Audience::Observer,
         |node, _| Box::pin(async { Ok(system_topics(node)) }),
     ),
-    Route::read(
+    Endpoint::read(
         code::GET_ALL_TOPIC_CONFIG,
         "GET_ALL_TOPIC_CONFIG",
-        Need::StaleRead,
+        Placement::StaleRead,
         Audience::Observer,
         |node, request| Box::pin(async { all_topics(node, request) }),
     ),
-    Route::read(
+    Endpoint::read(
         code::GET_TOPIC_CONFIG,
         "GET_TOPIC_CONFIG",
-        Need::FreshOrLastKnown,
+        Placement::FreshOrLastKnown,
         Audience::Client,
         |node, request| Box::pin(async { one_topic(node, request) }),
     ),

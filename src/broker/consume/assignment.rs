@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 
 use super::consumer_list::all_members;
-use crate::broker::context::errors::quoted;
+use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::long_poll::ANY_QUEUE;
 use crate::broker::context::node::Node;
 use crate::broker::naming::read_queues;
-use crate::cluster::endpoint::{Audience, Need, Prepared, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
@@ -22,18 +22,18 @@ use crate::protocol::pop::{
 };
 use crate::store::Command;
 
-pub const ROUTES: &[Route<Node>] = &[
-    Route::read(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint::read(
         code::QUERY_ASSIGNMENT,
         "QUERY_ASSIGNMENT",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Client,
         |node, request| Box::pin(query(node, request)),
     ),
-    Route::write(
+    Endpoint::write(
         code::SET_MESSAGE_REQUEST_MODE,
         "SET_MESSAGE_REQUEST_MODE",
-        Weight::State,
+        WriteKind::State,
         Audience::Admin,
         set_mode,
         |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
@@ -61,7 +61,7 @@ fn set_mode(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     if node.store.topic(&topic).is_none() {
         return Err((
             response::TOPIC_NOT_EXIST,
-            format!("topic[{}] not exist", quoted(&topic)),
+            format!("topic[{}] not exist", truncate_for_remark(&topic)),
         )
             .into());
     }

@@ -1,19 +1,19 @@
 //! Who consumes in a group, as its members ask before they share out the queues: they must all get one answer,
 //! whichever node they ask.
 
-use crate::broker::context::errors::quoted;
+use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Need, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::protocol::body::{consumer_ids, read_consumer_ids};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 
-pub const ROUTES: &[Route<Node>] = &[Route::read(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     code::GET_CONSUMER_LIST_BY_GROUP,
     "GET_CONSUMER_LIST_BY_GROUP",
-    Need::EachNode(merge),
+    Placement::EachNode(merge),
     Audience::Client,
     |node, request| Box::pin(async { members(node, request) }),
 )];
@@ -42,7 +42,7 @@ fn united(replies: &[Reply]) -> Vec<String> {
 
 /// The same list for the handler of another request.
 pub async fn all_members(node: &Node, request: &Request, group: &str) -> Vec<String> {
-    let fields = [("consumerGroup", quoted(group))];
+    let fields = [("consumerGroup", truncate_for_remark(group))];
     let mut replies = node
         .ask_others(request, code::GET_CONSUMER_LIST_BY_GROUP, &fields)
         .await;
@@ -52,7 +52,7 @@ pub async fn all_members(node: &Node, request: &Request, group: &str) -> Vec<Str
 
 fn reply(group: &str, members: &[String]) -> Reply {
     if members.is_empty() {
-        let remark = format!("no consumer for this group, {}", quoted(group));
+        let remark = format!("no consumer for this group, {}", truncate_for_remark(group));
         return Reply::new(response::SYSTEM_ERROR).with_remark(remark);
     }
     Reply::new(response::SUCCESS).with_body(consumer_ids(members))

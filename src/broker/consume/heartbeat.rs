@@ -9,7 +9,7 @@ use crate::broker::context::clients::{ClientVersion, ClientsError};
 use crate::broker::context::node::Node;
 use crate::broker::context::subscription::compile;
 use crate::cluster::client::Client;
-use crate::cluster::endpoint::{Audience, Need, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::protocol::body::{CheckClientConfig, EXPRESSION_TAG, Heartbeat, MessageModel};
@@ -20,25 +20,25 @@ use crate::protocol::names;
 use crate::protocol::request::Unregister;
 use crate::store::Command;
 
-pub const ROUTES: &[Route<Node>] = &[
-    Route::read(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint::read(
         code::HEART_BEAT,
         "HEART_BEAT",
-        Need::ThisNode,
+        Placement::ThisNode,
         Audience::Client,
         |node, request| Box::pin(heartbeat(node, request)),
     ),
-    Route::read(
+    Endpoint::read(
         code::UNREGISTER_CLIENT,
         "UNREGISTER_CLIENT",
-        Need::ThisNode,
+        Placement::ThisNode,
         Audience::Client,
         |node, request| Box::pin(async { unregister(node, request) }),
     ),
-    Route::read(
+    Endpoint::read(
         code::CHECK_CLIENT_CONFIG,
         "CHECK_CLIENT_CONFIG",
-        Need::ThisNode,
+        Placement::ThisNode,
         Audience::Client,
         |node, request| Box::pin(async { check_client_config(node, request) }),
     ),

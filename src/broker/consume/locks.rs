@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 
 use crate::broker::context::clients::check_name;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Prepared, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
@@ -16,19 +16,19 @@ use crate::protocol::frame::Reply;
 use crate::store::format::command::QueueId;
 use crate::store::{Command, CommandOutcome, WriteOutcome};
 
-pub const ROUTES: &[Route<Node>] = &[
-    Route::write(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint::write(
         code::LOCK_BATCH_MQ,
         "LOCK_BATCH_MQ",
-        Weight::State,
+        WriteKind::State,
         Audience::Client,
         lock,
         locked,
     ),
-    Route::write(
+    Endpoint::write(
         code::UNLOCK_BATCH_MQ,
         "UNLOCK_BATCH_MQ",
-        Weight::State,
+        WriteKind::State,
         Audience::Client,
         unlock,
         |_, _, _, _| Ok(Reply::new(response::SUCCESS)),

@@ -1,13 +1,13 @@
 //! Queue ends, offsets by time, and how far a consumer group has come.
 
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 #[cfg(feature = "sabotage")]
 use quorumlog_raft::sabotage::{self, Sabotage};
 
-use crate::broker::context::errors::{quoted, unreadable};
+use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::Node;
 use crate::broker::context::offset_commits::OffsetKey;
-use crate::cluster::endpoint::{Audience, Need, Prepared, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
@@ -17,48 +17,48 @@ use crate::protocol::header::{LANGUAGE_CPP, LANGUAGE_GO, LANGUAGE_JAVA};
 use crate::protocol::request::QueueRequest;
 use crate::store::{CommandOutcome, WriteOutcome};
 
-pub const ROUTES: &[Route<Node>] = &[
-    Route::read(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint::read(
         code::QUERY_CONSUMER_OFFSET,
         "QUERY_CONSUMER_OFFSET",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Client,
         |node, request| Box::pin(async { consumer_offset(node, request) }),
     )
     .refusing(refuse_consumer_offset),
-    Route::write(
+    Endpoint::write(
         code::UPDATE_CONSUMER_OFFSET,
         "UPDATE_CONSUMER_OFFSET",
-        Weight::State,
+        WriteKind::State,
         Audience::Client,
         commit,
         committed,
     ),
-    Route::read(
+    Endpoint::read(
         code::SEARCH_OFFSET_BY_TIMESTAMP,
         "SEARCH_OFFSET_BY_TIMESTAMP",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Client,
         |node, request| Box::pin(offset_by_time(node, request)),
     ),
-    Route::read(
+    Endpoint::read(
         code::GET_MAX_OFFSET,
         "GET_MAX_OFFSET",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Client,
         |node, request| Box::pin(async { queue_end(node, request, |(_, max)| max) }),
     ),
-    Route::read(
+    Endpoint::read(
         code::GET_MIN_OFFSET,
         "GET_MIN_OFFSET",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Client,
         |node, request| Box::pin(async { queue_end(node, request, |(min, _)| min) }),
     ),
-    Route::read(
+    Endpoint::read(
         code::GET_EARLIEST_MSG_STORETIME,
         "GET_EARLIEST_MSG_STORETIME",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Client,
         |node, request| Box::pin(earliest_time(node, request)),
     ),
@@ -199,7 +199,10 @@ fn commit(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
 /// What a 15 commits, if it may.
 fn commit_of(node: &Node, request: &Request) -> Result<(OffsetKey, i64), Refusal> {
     let asked = asked(request, true)?;
-    let (group, topic) = (quoted(asked.consumer_group), quoted(asked.topic));
+    let (group, topic) = (
+        truncate_for_remark(asked.consumer_group),
+        truncate_for_remark(asked.topic),
+    );
     if node.store.group(asked.consumer_group).is_none() {
         let remark = format!("Group {group} not exist!");
         return Err((response::SUBSCRIPTION_GROUP_NOT_EXIST, remark).into());

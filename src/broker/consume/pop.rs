@@ -11,15 +11,15 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::pop_rules::{self as rules, Given};
+use super::pop_rules::{self as rules, PoppedMessage};
 use super::pull::{HELD_FRAME_BYTES_MAX, TIME_LIMIT};
 use super::pull_rules::{check_access, check_queue};
 use crate::broker::context::errors::unreadable;
-use crate::broker::context::long_poll::{ANY_QUEUE, HeldPull};
+use crate::broker::context::long_poll::{ANY_QUEUE, LongPoll};
 use crate::broker::context::node::{Node, read_queue};
-use crate::broker::context::pop_claims::{Line, Turn};
+use crate::broker::context::pop_claims::{Claim, WaitQueue};
 use crate::broker::context::subscription::compile;
-use crate::cluster::endpoint::{Audience, Need, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{HOLD_MAX, REPLY_WITHIN, Request};
 use crate::protocol::codes::{request as code, response};
@@ -27,32 +27,32 @@ use crate::protocol::filter::Filter;
 use crate::protocol::frame::Reply;
 use crate::protocol::message::split_records;
 use crate::protocol::pop::PopRequest;
-use crate::store::format::pop::{Pop, Take};
+use crate::store::format::pop::{Pop, PopSelection};
 use crate::store::state::popped::Available;
 use crate::store::{Command, CommandOutcome, ReadLimits, ReadOutcome, Wait};
 
-pub const ROUTES: &[Route<Node>] = &[
-    Route::read(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint::read(
         code::POP_MESSAGE,
         "POP_MESSAGE",
-        Need::Leader,
+        Placement::Leader,
         Audience::Client,
         |node, request| Box::pin(pop(node, request)),
     )
     .held(hold_wanted, TIME_LIMIT)
     .refusing(|_, _, refusal| Some(rules::without_pop(refusal.of_read(), 0))),
-    Route::read(
+    Endpoint::read(
         code::PEEK_MESSAGE,
         "PEEK_MESSAGE",
-        Need::FreshRead,
+        Placement::FreshRead,
         Audience::Client,
         |node, request| Box::pin(peek(node, request)),
     )
     .refusing(|_, _, refusal| Some(rules::without_pop(refusal.of_read(), 0))),
-    Route::read(
+    Endpoint::read(
         code::NOTIFICATION,
         "NOTIFICATION",
-        Need::Leader,
+        Placement::Leader,
         Audience::Client,
         |node, request| Box::pin(notification(node, request)),
     )
@@ -92,7 +92,7 @@ async fn pop(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         )
             .into());
     };
-    let mut turn = node.pop_turns.enter(&node.held_pulls, &plan.asked);
+    let mut turn = node.pop_claims.enter(&node.long_polls, &plan.asked);
     while let Some(claims) = plan.claim(&mut turn, &held, limits.messages_max).await {
         // Others wait for the queues that it has claimed.
         let Ok(read) = timeout(REPLY_WITHIN, plan.read(claims, limits, &filter)).await else {
@@ -136,9 +136,9 @@ fn filter_of(node: &Node, request: &Request) -> Result<Filter, Refusal> {
 async fn take(
     node: &Node,
     pop: &Pop,
-    takes: Vec<Take>,
+    takes: Vec<PopSelection>,
     messages: Vec<Bytes>,
-) -> Result<Vec<Given>, Refusal> {
+) -> Result<Vec<PoppedMessage>, Refusal> {
     let command = Command::Pop(pop.clone(), takes);
     let outcome = node
         .cluster
@@ -156,7 +156,7 @@ async fn take(
     let given = messages.into_iter().zip(retries);
     Ok(given
         .filter_map(|(message, retries)| {
-            Some(Given {
+            Some(PoppedMessage {
                 message,
                 retries: retries?,
             })
@@ -212,7 +212,7 @@ async fn notification(node: &Node, request: &Request) -> Result<Reply, Refusal> 
         }
         Err(visible_ms)
     };
-    let turn = node.pop_turns.enter(&node.held_pulls, &plan.asked);
+    let turn = node.pop_claims.enter(&node.long_polls, &plan.asked);
     let held = plan.hold();
     let has_message = match &held {
         Some(held) => plan.wait_for(&turn.line, held, look).await.is_some(),
@@ -259,9 +259,9 @@ impl<'a> Plan<'a> {
         })
     }
 
-    fn hold(&self) -> Option<HeldPull> {
+    fn hold(&self) -> Option<LongPoll> {
         self.node
-            .held_pulls
+            .long_polls
             .hold(&self.asked.topic.into(), self.asked.queue.max(ANY_QUEUE))
     }
 
@@ -343,8 +343,8 @@ impl<'a> Plan<'a> {
     /// Waits for queues that have something for this pop.
     async fn claim(
         &self,
-        turn: &mut Turn<'_>,
-        held: &HeldPull,
+        turn: &mut Claim<'_>,
+        held: &LongPoll,
         wanted: usize,
     ) -> Option<Vec<(i32, Available)>> {
         let line = turn.line.clone();
@@ -377,8 +377,8 @@ impl<'a> Plan<'a> {
     /// Looks once. As the first in its line it looks again whenever a queue has changed, and at the time that `look` has named.
     async fn wait_for<T>(
         &self,
-        line: &Line,
-        held: &HeldPull,
+        line: &WaitQueue,
+        held: &LongPoll,
         mut look: impl FnMut() -> Result<T, i64>,
     ) -> Option<T> {
         let waiting = async {
@@ -427,7 +427,7 @@ impl<'a> Plan<'a> {
         claims: Vec<(i32, Available)>,
         mut left: ReadLimits,
         filter: &Filter,
-    ) -> Result<(Vec<Take>, Vec<Bytes>), Refusal> {
+    ) -> Result<(Vec<PopSelection>, Vec<Bytes>), Refusal> {
         let (mut takes, mut all) = (Vec::new(), Vec::new());
         for (queue, available) in claims {
             let (mut messages, new) = match available {

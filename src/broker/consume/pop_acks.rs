@@ -1,12 +1,12 @@
 //! What consumers say about popped messages: done, or not yet. Each is a command of the log, so that it holds whoever leads.
 
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 
 use super::pop_rules::invisible_ms;
 use super::pull_rules::check_queue;
-use crate::broker::context::errors::quoted;
+use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Prepare, Prepared, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepare, Prepared};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Write};
@@ -18,7 +18,7 @@ use crate::store::format::pop::Receipt;
 use crate::store::state::popped::UNACKNOWLEDGED_MAX;
 use crate::store::{Command, CommandOutcome, WriteOutcome};
 
-pub const ROUTES: &[Route<Node>] = &[
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
     route(code::ACK_MESSAGE, "ACK_MESSAGE", acknowledge),
     route(
         code::BATCH_ACK_MESSAGE,
@@ -32,8 +32,15 @@ pub const ROUTES: &[Route<Node>] = &[
     ),
 ];
 
-const fn route(code: i32, name: &'static str, prepare: Prepare<Node>) -> Route<Node> {
-    Route::write(code, name, Weight::State, Audience::Client, prepare, answer)
+const fn route(code: i32, name: &'static str, prepare: Prepare<Node>) -> Endpoint<Node> {
+    Endpoint::write(
+        code,
+        name,
+        WriteKind::State,
+        Audience::Client,
+        prepare,
+        answer,
+    )
 }
 
 fn acknowledge(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
@@ -106,7 +113,7 @@ fn receipt_of(node: &Node, request: &Request) -> Result<Receipt, Refusal> {
 }
 
 fn check(node: &Node, request: &Request, receipt: &Receipt) -> Result<(), Refusal> {
-    let (name, queue) = (quoted(&receipt.topic), receipt.queue);
+    let (name, queue) = (truncate_for_remark(&receipt.topic), receipt.queue);
     let Some(topic) = node.store.topic(&receipt.topic) else {
         return Err((
             response::TOPIC_NOT_EXIST,
@@ -129,7 +136,7 @@ fn check(node: &Node, request: &Request, receipt: &Receipt) -> Result<(), Refusa
         }
         _ => format!(
             "consumerGroup {} has not popped this offset of {name}@{queue}",
-            quoted(&receipt.group)
+            truncate_for_remark(&receipt.group)
         ),
     };
     Err((response::NO_MESSAGE, remark).into())
@@ -150,7 +157,7 @@ fn answer(
     };
     // The queue may be free now, or a message visible sooner.
     for receipt in receipts {
-        node.held_pulls.wake(&receipt.topic, receipt.queue);
+        node.long_polls.wake(&receipt.topic, receipt.queue);
     }
     if outcome != WriteOutcome::Command(CommandOutcome::Done) {
         let remark =

@@ -9,7 +9,7 @@ use crate::protocol::header::Ext;
 use crate::protocol::message::{Record, set_reconsume_times};
 use crate::protocol::names;
 use crate::store::ReadLimits;
-use crate::store::format::pop::{Pop, Take};
+use crate::store::format::pop::{Pop, PopSelection};
 use crate::store::state::popped::POP_MESSAGES_MAX;
 
 /// Bytes of messages in a reply. A single message may be larger.
@@ -21,7 +21,7 @@ const OFFSET_SPAN_MAX: i64 = 1 << 16;
 const ORDERLY_REVIVE_QUEUE: i32 = 999;
 
 /// A message that a pop has got.
-pub struct Given {
+pub struct PoppedMessage {
     pub message: Bytes,
     /// How often the group has tried it before.
     pub retries: i32,
@@ -54,7 +54,7 @@ pub fn invisible_ms(ext: &Ext) -> Result<i64, Refusal> {
 }
 
 /// What is taken of the messages that were read of a queue. Those too far behind the first are left for the next pop.
-pub fn take(queue: i32, messages: &mut Vec<Bytes>, new: Option<(i64, i64)>) -> Take {
+pub fn take(queue: i32, messages: &mut Vec<Bytes>, new: Option<(i64, i64)>) -> PopSelection {
     let mut offsets: Vec<i64> = messages
         .iter()
         .map(|message| Record::stored(message).queue_offset())
@@ -63,7 +63,7 @@ pub fn take(queue: i32, messages: &mut Vec<Bytes>, new: Option<(i64, i64)>) -> T
     let new = new.map(|(from, next)| (from, offsets.get(near).copied().unwrap_or(next)));
     offsets.truncate(near);
     messages.truncate(near);
-    Take {
+    PopSelection {
         queue,
         offsets,
         new,
@@ -80,7 +80,7 @@ pub fn without_pop(reply: Reply, rest: i64) -> Reply {
 }
 
 /// `given`: queue after queue. `rest`: messages that no pop has taken yet.
-pub fn reply(pop: &Pop, given: &[Given], rest: i64) -> Reply {
+pub fn reply(pop: &Pop, given: &[PoppedMessage], rest: i64) -> Reply {
     let flag = u8::from(names::is_retry_topic(&pop.topic));
     let mut body = BytesMut::new();
     let (mut starts, mut offsets, mut counts) = (Vec::new(), Vec::new(), Vec::new());

@@ -13,7 +13,7 @@ use crate::broker::context::node::{Node, read_queue};
 use crate::broker::context::offset_commits::OffsetKey;
 use crate::broker::context::subscription::{filter_of, is_late};
 use crate::cluster::Freshness;
-use crate::cluster::endpoint::{Audience, Need, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::protocol::codes::{request as code, response};
@@ -21,7 +21,7 @@ use crate::protocol::filter::Filter;
 use crate::protocol::frame::Reply;
 use crate::protocol::request::{PULL_COMMIT_OFFSET, Pull};
 use crate::store::format::command::QueueId;
-use crate::store::{Command, GroupConfig, ReadLimits, ReadOutcome};
+use crate::store::{Command, ReadLimits, ReadOutcome, SubscriptionGroupConfig};
 
 /// What a pull may take, beside the time that it waits for a message.
 pub const TIME_LIMIT: Duration = Duration::from_secs(5);
@@ -31,16 +31,16 @@ pub const HELD_FRAME_BYTES_MAX: usize = 128 * 1024;
 /// majority is on its way.
 const CERTAIN_WITHIN: Duration = Duration::from_millis(300);
 
-pub const ROUTES: &[Route<Node>] = &[
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
     route(code::PULL_MESSAGE, "PULL_MESSAGE"),
     route(code::LITE_PULL_MESSAGE, "LITE_PULL_MESSAGE"),
 ];
 
-const fn route(code: i32, name: &'static str) -> Route<Node> {
-    Route::read(
+const fn route(code: i32, name: &'static str) -> Endpoint<Node> {
+    Endpoint::read(
         code,
         name,
-        Need::SlaveRead,
+        Placement::SlaveRead,
         Audience::Client,
         |node, request| Box::pin(pull(node, request)),
     )
@@ -56,7 +56,7 @@ fn hold_wanted(request: &Request) -> Duration {
 
 /// A pull that passed its checks.
 struct Plan {
-    group: GroupConfig,
+    group: SubscriptionGroupConfig,
     topic: Arc<str>,
     queue: i32,
     limits: ReadLimits,
@@ -147,7 +147,7 @@ async fn follow_reset(node: &Node, pull: &Pull<'_>, plan: &Plan) -> Result<Optio
     }
     // This node may lag behind the end of the reset. Boxed: every pull would carry the room for it.
     let deadline = Instant::now() + REPLY_WITHIN;
-    Box::pin(node.cluster.settle(deadline)).await?;
+    Box::pin(node.cluster.read_barrier(deadline)).await?;
     let Some((offset, told)) = node.store.pending_reset(group, topic, queue) else {
         return Ok(None);
     };
@@ -210,7 +210,7 @@ async fn hold(
 ) -> Result<Reply, Refusal> {
     let until = request.arrived + hold_wanted(request).min(request.hold_max);
     let held = match Instant::now() < until && request.frame.raw.len() <= HELD_FRAME_BYTES_MAX {
-        true => node.held_pulls.hold(&plan.topic, plan.queue),
+        true => node.long_polls.hold(&plan.topic, plan.queue),
         false => None,
     };
     let Some(held) = held else {

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::broker::context::errors::quoted;
+use crate::broker::context::errors::truncate_for_remark;
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::HOLD_MAX;
 use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 use crate::protocol::permission::PERM_READ;
 use crate::protocol::request::{PULL_SUSPEND, Pull};
-use crate::store::{GroupConfig, ReadLimits, ReadOutcome, TopicConfig};
+use crate::store::{ReadLimits, ReadOutcome, SubscriptionGroupConfig, TopicConfig};
 
 /// Messages that one pull may ask for.
 const MESSAGES_MAX: i32 = 1024;
@@ -149,10 +149,10 @@ pub fn answer(outcome: ReadOutcome, from: i64) -> PullAnswer {
 /// The checks before the filter, in RocketMQ's order.
 pub fn check(
     pull: &Pull<'_>,
-    group: Option<GroupConfig>,
+    group: Option<SubscriptionGroupConfig>,
     topic: Option<TopicConfig>,
     peer: &dyn Display,
-) -> Result<(GroupConfig, TopicConfig), PullRefusal> {
+) -> Result<(SubscriptionGroupConfig, TopicConfig), PullRefusal> {
     let (group, topic) = check_access(pull.consumer_group, pull.topic, group, topic)?;
     check_queue(pull.queue_id, &topic, peer)?;
     Ok((group, topic))
@@ -162,10 +162,13 @@ pub fn check(
 pub fn check_access(
     group_name: &str,
     topic_name: &str,
-    group: Option<GroupConfig>,
+    group: Option<SubscriptionGroupConfig>,
     topic: Option<TopicConfig>,
-) -> Result<(GroupConfig, TopicConfig), PullRefusal> {
-    let (group_name, topic_name) = (quoted(group_name), quoted(topic_name));
+) -> Result<(SubscriptionGroupConfig, TopicConfig), PullRefusal> {
+    let (group_name, topic_name) = (
+        truncate_for_remark(group_name),
+        truncate_for_remark(topic_name),
+    );
     let Some(group) = group else {
         let remark = format!("subscription group [{group_name}] does not exist");
         return Err(PullRefusal::new(

@@ -5,11 +5,11 @@ use crate::protocol::codes::response;
 use crate::store::StoreError;
 
 /// Longest part of a name that a remark quotes, bytes.
-const QUOTED_BYTES_MAX: usize = 512;
+const REMARK_NAME_BYTES_MAX: usize = 512;
 
 /// A name as remarks quote it: the start of it, if it is longer than any that is allowed.
-pub fn quoted(name: &str) -> &str {
-    let end = name.floor_char_boundary(QUOTED_BYTES_MAX);
+pub fn truncate_for_remark(name: &str) -> &str {
+    let end = name.floor_char_boundary(REMARK_NAME_BYTES_MAX);
     &name[..end]
 }
 

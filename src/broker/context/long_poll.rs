@@ -17,7 +17,7 @@ pub const ANY_QUEUE: i32 = -1;
 
 /// The queues that pulls of this node wait for.
 #[derive(Default)]
-pub struct HeldPulls {
+pub struct LongPolls {
     state: Mutex<State>,
 }
 
@@ -54,20 +54,20 @@ impl Equivalent<QueueKey> for QueueRef<'_> {
     }
 }
 
-impl MessageArrivingListener for HeldPulls {
+impl MessageArrivingListener for LongPolls {
     fn arrived(&self, topic: &str, queue: i32, _end: i64) {
         self.wake(topic, queue);
     }
 }
 
 /// One pull that waits for a queue. It leaves when dropped.
-pub struct HeldPull {
-    pulls: Arc<HeldPulls>,
+pub struct LongPoll {
+    pulls: Arc<LongPolls>,
     key: QueueKey,
     grown: Arc<Notify>,
 }
 
-impl HeldPulls {
+impl LongPolls {
     fn lock(&self) -> MutexGuard<'_, State> {
         // No code panics while it holds this lock: a poisoned one is whole.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -93,7 +93,7 @@ impl HeldPulls {
     }
 
     /// Holds a pull, unless there are [`HELD_MAX`] already.
-    pub fn hold(self: &Arc<Self>, topic: &Arc<str>, queue: i32) -> Option<HeldPull> {
+    pub fn hold(self: &Arc<Self>, topic: &Arc<str>, queue: i32) -> Option<LongPoll> {
         let key = QueueKey {
             topic: topic.clone(),
             queue,
@@ -108,7 +108,7 @@ impl HeldPulls {
             count: 0,
         });
         waiters.count += 1;
-        Some(HeldPull {
+        Some(LongPoll {
             pulls: self.clone(),
             grown: waiters.grown.clone(),
             key,
@@ -116,14 +116,14 @@ impl HeldPulls {
     }
 }
 
-impl HeldPull {
+impl LongPoll {
     /// Resolves when the queue has grown since this call: look at its end after it.
     pub fn grown(&self) -> Notified<'_> {
         self.grown.notified()
     }
 }
 
-impl Drop for HeldPull {
+impl Drop for LongPoll {
     fn drop(&mut self) {
         let mut state = self.pulls.lock();
         state.held -= 1;
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn those_who_wait_for_a_queue_are_woken_when_it_grows() {
-        let pulls = Arc::new(HeldPulls::default());
+        let pulls = Arc::new(LongPolls::default());
         let topic: Arc<str> = Arc::from("t");
         let held = [0, 0, 1].map(|queue| pulls.hold(&topic, queue).unwrap());
         let mut waiting: Vec<_> = held.iter().map(|held| Box::pin(held.grown())).collect();
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn nothing_is_kept_of_pulls_that_have_left_and_their_number_is_bounded() {
-        let pulls = Arc::new(HeldPulls::default());
+        let pulls = Arc::new(LongPolls::default());
         let topic: Arc<str> = Arc::from("t");
         let held: Vec<_> = (0..HELD_MAX as i32)
             .map(|queue| pulls.hold(&topic, queue % 8).expect("room"))

@@ -15,9 +15,9 @@ use super::clients::Clients;
 use super::disk_reads::DiskReads;
 use super::errors::Refused;
 use super::errors::unreadable;
-use super::long_poll::HeldPulls;
+use super::long_poll::LongPolls;
 use super::offset_commits::OffsetCommits;
-use super::pop_claims::PopTurns;
+use super::pop_claims::PopClaims;
 use super::traffic::Traffic;
 use crate::cluster::Cluster;
 use crate::cluster::refusal::Refusal;
@@ -29,7 +29,9 @@ use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::SentExt;
 use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
-use crate::store::{Command, GroupConfig, ReadOutcome, Store, StoreError, TopicConfig, Wait};
+use crate::store::{
+    Command, ReadOutcome, Store, StoreError, SubscriptionGroupConfig, TopicConfig, Wait,
+};
 
 /// By then each client has sent its heartbeat to a node that has just started, or was cut off: they do so every 30 s, to
 /// the addresses of a route that they ask for every 30 s. Before, the node knows a part of the members only.
@@ -47,8 +49,8 @@ pub struct Node {
     pub cluster: Cluster,
     pub store: Store,
     pub clients: Arc<Clients>,
-    pub held_pulls: Arc<HeldPulls>,
-    pub pop_turns: PopTurns,
+    pub long_polls: Arc<LongPolls>,
+    pub pop_claims: PopClaims,
     pub disk_reads: DiskReads,
     pub offset_commits: Arc<OffsetCommits>,
     pub traffic: Arc<Traffic>,
@@ -65,14 +67,14 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(config: Config, cluster: Cluster, held_pulls: Arc<HeldPulls>) -> Node {
+    pub fn new(config: Config, cluster: Cluster, long_polls: Arc<LongPolls>) -> Node {
         let boot_ms = cluster.group.env().clock.wall_ms();
         Node {
             live: RwLock::new((Values::new(), Arc::new(config.clone()))),
             clients: Arc::default(),
             disk_reads: DiskReads::new(cluster.group.env().writer),
             offset_commits: OffsetCommits::new(cluster.clone()),
-            pop_turns: PopTurns::default(),
+            pop_claims: PopClaims::default(),
             traffic: Arc::default(),
             reading_ages: Arc::default(),
             too_much_waits: AtomicBool::new(false),
@@ -80,7 +82,7 @@ impl Node {
             stops: watch::Sender::new(false),
             turns: AtomicU32::new(0),
             store: cluster.store.clone(),
-            held_pulls,
+            long_polls,
             config,
             cluster,
         }
@@ -198,7 +200,7 @@ impl Node {
     }
 
     /// A consumer group's settings; the defaults for a new one, where groups may be made.
-    pub fn group_or_new(&self, name: &str) -> Result<GroupConfig, Refused> {
+    pub fn group_or_new(&self, name: &str) -> Result<SubscriptionGroupConfig, Refused> {
         if let Some(group) = self.store.group(name) {
             return Ok(group);
         }
@@ -209,7 +211,7 @@ impl Node {
             let remark = format!("subscription group not exist, {name}");
             return Err((response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));
         }
-        Ok(GroupConfig::new(name))
+        Ok(SubscriptionGroupConfig::new(name))
     }
 
     pub fn may_create_group(&self, group: &str) -> bool {
@@ -233,7 +235,7 @@ impl Node {
         let mut commands = Vec::new();
         for group in groups {
             let config = self.store.group(group).unwrap_or_else(|| {
-                let config = GroupConfig::new(group);
+                let config = SubscriptionGroupConfig::new(group);
                 commands.push(Command::EnsureGroup(config.clone()));
                 config
             });

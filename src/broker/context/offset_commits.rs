@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -113,7 +113,7 @@ impl OffsetCommits {
 
     /// Stores what a pull commits, if it is news. Nobody waits for it: clients commit by requests of their own as well.
     pub fn commit_by_pull(self: &Arc<Self>, key: &OffsetKey, offset: i64) {
-        if offset < 0 || !self.cluster.takes(Weight::State) {
+        if offset < 0 || !self.cluster.accepts(WriteKind::State) {
             return;
         }
         let mut table = self.lock();
@@ -137,7 +137,13 @@ impl OffsetCommits {
             }
         };
         let proposer = &self.cluster.proposer;
-        proposer.put(Weight::State, deadline, self.in_flight(key), encode, done);
+        proposer.put(
+            WriteKind::State,
+            deadline,
+            self.in_flight(key),
+            encode,
+            done,
+        );
     }
 
     fn in_flight(self: &Arc<Self>, key: &OffsetKey) -> InFlightCommit {

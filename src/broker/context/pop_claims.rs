@@ -4,17 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::long_poll::{ANY_QUEUE, HeldPulls};
+use super::long_poll::{ANY_QUEUE, LongPolls};
 use crate::protocol::pop::PopRequest;
 use crate::store::state::popped::Available;
 
 /// Group and topic.
 type Key = (String, String);
 /// Of those that wait for the same, only the first one looks.
-pub type Line = Arc<tokio::sync::Mutex<()>>;
+pub type WaitQueue = Arc<tokio::sync::Mutex<()>>;
 
 #[derive(Default)]
-pub struct PopTurns(Mutex<BTreeMap<Key, Pops>>);
+pub struct PopClaims(Mutex<BTreeMap<Key, Pops>>);
 
 #[derive(Default)]
 struct Pops {
@@ -22,24 +22,24 @@ struct Pops {
     /// Queues that a pop is reading, or waits for the log with.
     busy: BTreeSet<i32>,
     /// By queue, and whether they are orderly.
-    lines: BTreeMap<(i32, bool), Line>,
+    lines: BTreeMap<(i32, bool), WaitQueue>,
 }
 
 /// One pop under way.
-pub struct Turn<'a> {
-    turns: &'a PopTurns,
-    held: &'a HeldPulls,
+pub struct Claim<'a> {
+    turns: &'a PopClaims,
+    held: &'a LongPolls,
     key: Key,
     claimed: Vec<i32>,
-    pub line: Line,
+    pub line: WaitQueue,
 }
 
-impl PopTurns {
+impl PopClaims {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Pops>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn enter<'a>(&'a self, held: &'a HeldPulls, asked: &PopRequest<'_>) -> Turn<'a> {
+    pub fn enter<'a>(&'a self, held: &'a LongPolls, asked: &PopRequest<'_>) -> Claim<'a> {
         let key = (asked.group.to_string(), asked.topic.to_string());
         let mut all = self.lock();
         let pops = all.entry(key.clone()).or_default();
@@ -49,7 +49,7 @@ impl PopTurns {
             .entry((asked.queue.max(ANY_QUEUE), asked.orderly))
             .or_default()
             .clone();
-        Turn {
+        Claim {
             turns: self,
             held,
             key,
@@ -59,7 +59,7 @@ impl PopTurns {
     }
 }
 
-impl Turn<'_> {
+impl Claim<'_> {
     /// Claims queues that no other pop is busy with, until they have `wanted` messages. The error is the time at which one may
     /// become visible.
     pub fn claim(
@@ -107,7 +107,7 @@ impl Turn<'_> {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for Claim<'_> {
     fn drop(&mut self) {
         self.release();
         let mut all = self.turns.lock();
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn two_pops_get_different_queues_and_nothing_is_kept_of_them() {
-        let (turns, held) = (PopTurns::default(), HeldPulls::default());
+        let (turns, held) = (PopClaims::default(), LongPolls::default());
         let asked = PopRequest {
             group: "g",
             topic: "t",

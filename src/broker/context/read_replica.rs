@@ -8,7 +8,7 @@ use quorumlog_raft::Role;
 
 use super::node::Node;
 use crate::cluster::Freshness;
-use crate::store::GroupConfig;
+use crate::store::SubscriptionGroupConfig;
 
 /// The machine's memory, bytes; 0 when it cannot be told.
 static MEMORY_BYTES: LazyLock<u64> =
@@ -22,7 +22,13 @@ impl Node {
 
     /// Where a consumer is to pull next that is at `offset` of a queue: from the broker that its group names, which is another
     /// one while it is so far back that the disk is read for it.
-    pub fn broker_for(&self, group: &GroupConfig, topic: &str, queue: i32, offset: i64) -> u64 {
+    pub fn broker_for(
+        &self,
+        group: &SubscriptionGroupConfig,
+        topic: &str,
+        queue: i32,
+        offset: i64,
+    ) -> u64 {
         if !self.config.slave_read {
             return self.suggested_broker();
         }

@@ -23,7 +23,7 @@ pub type Consumed = (Arc<str>, Arc<str>);
 
 /// What a rate is asked of.
 #[derive(Clone, Copy, Debug)]
-pub enum Of<'a> {
+pub enum RateKey<'a> {
     Stored,
     Served,
     /// Pulls that found nothing.
@@ -204,18 +204,18 @@ impl Traffic {
     }
 
     /// What was counted since the sample that is nearest to `window` ago, and how long ago that was.
-    pub fn during(&self, store: &Store, window: Duration, of: Of<'_>) -> (Count, Duration) {
+    pub fn during(&self, store: &Store, window: Duration, of: RateKey<'_>) -> (Count, Duration) {
         let (age, before) = lock(&self.history).nearest(Instant::now(), window);
         let count = match of {
-            Of::Stored => store.stored_total().count.since(before.stored),
-            Of::Served => self.served_total().since(before.served),
-            Of::Missed => self.missed().since(before.missed),
-            Of::TimersEnded => store.timers_ended().since(before.timers_ended),
-            Of::Topic(topic) => store
+            RateKey::Stored => store.stored_total().count.since(before.stored),
+            RateKey::Served => self.served_total().since(before.served),
+            RateKey::Missed => self.missed().since(before.missed),
+            RateKey::TimersEnded => store.timers_ended().since(before.timers_ended),
+            RateKey::Topic(topic) => store
                 .stored_in(topic)
                 .count
                 .since(find(&before.topics, &topic.into())),
-            Of::Group(group, topic) => {
+            RateKey::Group(group, topic) => {
                 let key = (group.into(), topic.into());
                 let now = self.collect().groups.get(&key).map(|served| served.count);
                 now.unwrap_or_default().since(find(&before.groups, &key))

@@ -20,9 +20,9 @@ pub use self::registry::{ALL_TOPICS, Registrant, Registry};
 pub use self::route::front_node;
 use self::route::{RouteInputs, TopicRoute};
 use self::system_topics::node_info;
-use super::context::errors::quoted;
+use super::context::errors::truncate_for_remark;
 use super::context::node::Node;
-use crate::cluster::endpoint::{Audience, Need, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, Request};
 use crate::config::Config;
@@ -37,51 +37,51 @@ const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// V4_9_4.
 const VERSION_THAT_READS_QUOTED_IDS: i32 = 401;
 
-pub const ROUTES: &[Route<Node>] = &[
-    Route::read(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint::read(
         code::GET_ROUTEINFO_BY_TOPIC,
         "GET_ROUTEINFO_BY_TOPIC",
-        Need::ThisNode,
+        Placement::ThisNode,
         Audience::Client,
         |node, request| Box::pin(async { topic_route_of(node, request) }),
     )
     .refusing(refuse),
-    Route::read(
+    Endpoint::read(
         code::GET_BROKER_CLUSTER_INFO,
         "GET_BROKER_CLUSTER_INFO",
-        Need::ThisNode,
+        Placement::ThisNode,
         Audience::Client,
         |node, _| Box::pin(async { cluster(node) }),
     )
     .refusing(refuse),
-    Route::read(
+    Endpoint::read(
         code::GET_ALL_TOPIC_LIST_FROM_NAMESERVER,
         "GET_ALL_TOPIC_LIST_FROM_NAMESERVER",
-        Need::FreshOrLastKnown,
+        Placement::FreshOrLastKnown,
         Audience::Observer,
         |node, _| Box::pin(async { topics(node) }),
     )
     .refusing(refuse),
-    Route::read(
+    Endpoint::read(
         code::GET_TOPICS_BY_CLUSTER,
         "GET_TOPICS_BY_CLUSTER",
-        Need::ThisNode,
+        Placement::ThisNode,
         Audience::Observer,
         |node, request| Box::pin(async { topics_of_cluster(node, request) }),
     )
     .refusing(refuse),
-    Route::read(
+    Endpoint::read(
         code::GET_SYSTEM_TOPIC_LIST_FROM_NS,
         "GET_SYSTEM_TOPIC_LIST_FROM_NS",
-        Need::ThisNode,
+        Placement::ThisNode,
         Audience::Observer,
         |node, _| Box::pin(async { Ok(system_topics(&node.config)) }),
     ),
     // Topics are the broker's: what was deleted there is gone here.
-    Route::read(
+    Endpoint::read(
         code::DELETE_TOPIC_IN_NAMESRV,
         "DELETE_TOPIC_IN_NAMESRV",
-        Need::ThisNode,
+        Placement::ThisNode,
         Audience::Admin,
         |_, _| Box::pin(async { Ok(Reply::new(response::SUCCESS)) }),
     ),
@@ -91,12 +91,12 @@ pub const ROUTES: &[Route<Node>] = &[
 /// again 30 s later, and in a group of consumers nobody reads its share until then.
 fn topic_route_of(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let name = request.frame.header.ext.text("topic");
-    let surroundings = Surroundings::of(node);
+    let snapshot = ClusterSnapshot::of(node);
     let route = name.and_then(|name| {
-        let known = topic(node, name, &surroundings.view);
+        let known = topic(node, name, &snapshot.view);
         let group = names::group_of(name);
         let group = group.is_some_and(|group| node.store.group(group).is_some());
-        let inputs = surroundings.route_inputs();
+        let inputs = snapshot.route_inputs();
         inputs.topic(name, known.as_ref(), group)
     });
     if let Some(TopicRoute(brokers)) = route {
@@ -104,7 +104,7 @@ fn topic_route_of(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         let body = with_ids_for(request, body, &brokers);
         return Ok(Reply::new(response::SUCCESS).with_body(body));
     }
-    let name = quoted(name.unwrap_or("null"));
+    let name = truncate_for_remark(name.unwrap_or("null"));
     let remark = format!("No topic route info in name server for the topic: {name}");
     let reply = Reply::new(response::TOPIC_NOT_EXIST).with_remark(remark);
     Err(Refusal::NotHere(Box::new(reply)))
@@ -127,9 +127,9 @@ fn reads_quoted_ids(request: &Request) -> bool {
 }
 
 fn cluster(node: &Node) -> Result<Reply, Refusal> {
-    let surroundings = Surroundings::of(node);
-    let group = surroundings.route_inputs().group(|_| true);
-    let known = surroundings.view.replayed || surroundings.nodes.len() > 1;
+    let snapshot = ClusterSnapshot::of(node);
+    let group = snapshot.route_inputs().group(|_| true);
+    let known = snapshot.view.replayed || snapshot.nodes.len() > 1;
     let group = group.as_slice();
     // RocketMQ never quotes them here.
     let body = with_bare_ids(cluster_info(group), group);
@@ -174,7 +174,7 @@ fn told_if(known: bool, body: Vec<u8>) -> Result<Reply, Refusal> {
 /// A client whose connection ends asks the next name server, and after an error the same one again.
 fn refuse(_: &Node, request: &Request, refusal: Refusal) -> Option<Reply> {
     match &request.client {
-        Some(client) if refusal.may_pass() && request.listener == Listener::NameServer => {
+        Some(client) if refusal.is_retryable() && request.listener == Listener::NameServer => {
             client.close();
             None
         }
@@ -193,7 +193,7 @@ fn topic(node: &Node, name: &str, view: &View) -> Option<TopicConfig> {
 }
 
 /// What this node knows of the group's nodes now.
-struct Surroundings {
+struct ClusterSnapshot {
     config: Arc<Config>,
     view: View,
     /// Where each node is, by its own newest word; the older one where there is none yet.
@@ -202,8 +202,8 @@ struct Surroundings {
     stopped: BTreeSet<NodeId>,
 }
 
-impl Surroundings {
-    fn of(node: &Node) -> Surroundings {
+impl ClusterSnapshot {
+    fn of(node: &Node) -> ClusterSnapshot {
         let now = node.store.nodes();
         let cached = match now.len() < node.config.group.peers.len() {
             true => node.store.cached_nodes(),
@@ -214,7 +214,7 @@ impl Surroundings {
         // This node is there before it has announced itself.
         let own = std::iter::once(node_info(&node.config));
         let nodes = own.chain(cached.iter().cloned()).chain(now);
-        Surroundings {
+        ClusterSnapshot {
             config: node.live(),
             view,
             nodes: nodes.map(|node| (node.node, node)).collect(),

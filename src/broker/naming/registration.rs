@@ -1,9 +1,9 @@
 //! What a node tells RocketMQ's own name servers of itself: the group's broker name at its address, and its write front.
 
-use super::Surroundings;
+use super::ClusterSnapshot;
 use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::settings;
-use crate::config::Part;
+use crate::config::BrokerRole;
 use crate::protocol::body::{self, TopicSettings};
 use crate::protocol::permission::PERM_WRITE;
 use crate::store::TopicConfig;
@@ -37,17 +37,17 @@ pub enum BrokerName {
 /// `None` before this node knows its topics, since a name server would take them from its routes; and for a front that nobody
 /// would use, unless it `is_registered` with topics that it no longer has.
 pub fn registration(node: &Node, name: BrokerName, is_registered: bool) -> Option<Registration> {
-    let surroundings = Surroundings::of(node);
-    let view = &surroundings.view;
-    let own = surroundings.nodes.get(&node.id())?;
+    let snapshot = ClusterSnapshot::of(node);
+    let view = &snapshot.view;
+    let own = snapshot.nodes.get(&node.id())?;
     // A slave serves reads without its master, with the topics that it has.
-    let is_slave = matches!(node.config.part, Some(Part::Slave { .. }));
+    let is_slave = matches!(node.config.role, Some(BrokerRole::Slave { .. }));
     if !view.replayed && !is_slave {
         return None;
     }
     let topics = node.store.topics();
     let term = view.term;
-    let inputs = surroundings.route_inputs();
+    let inputs = snapshot.route_inputs();
     let settings = |topic: &TopicConfig| TopicSettings {
         perm: inputs.permitted(topic.perm),
         ..settings(topic)

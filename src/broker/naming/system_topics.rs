@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 use tokio::time::Instant;
 
 use crate::broker::context::node::Node;
@@ -30,7 +30,8 @@ pub(crate) async fn run(node: Arc<Node>) {
     loop {
         view.borrow_and_update();
         let announced = node.store.nodes().contains(&mine) || announce(&node, &mine).await;
-        let done = announced && (!node.cluster.takes(Weight::State) || ensure_topics(&node).await);
+        let done =
+            announced && (!node.cluster.accepts(WriteKind::State) || ensure_topics(&node).await);
         let warnings = [shared_broker_ids(&node), overridden_keys(&node)].concat();
         for warning in warnings.iter().filter(|new| !warned.contains(*new)) {
             tracing::warn!("{warning}");
@@ -158,7 +159,7 @@ pub(crate) fn node_info(config: &Config) -> NodeInfo {
         front_address: at(config.front_port),
         namesrv_address: at(config.namesrv_port),
         slave_read: config.slave_read,
-        settings: config.promises.clone(),
+        settings: config.durability_settings.clone(),
     }
 }
 

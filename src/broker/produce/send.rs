@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quorumlog_raft::{NodeId, Weight};
+use quorumlog_raft::{NodeId, WriteKind};
 use smallvec::SmallVec;
 
 use super::send_rules::{self as rules, Destination, Hold, QueueChoice};
@@ -15,7 +15,7 @@ use crate::broker::context::topic_settings::template;
 use crate::broker::naming::front_node;
 use crate::broker::naming::system_topics::delay_topic;
 use crate::broker::scheduled::retention::check_room_to_wait;
-use crate::cluster::endpoint::{Audience, Prepared, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, REPLY_WITHIN, Request};
 use crate::cluster::write::{Change, Message, Messages, Write};
@@ -31,17 +31,17 @@ use crate::protocol::permission::PERM_READ_WRITE;
 use crate::protocol::recall::RecallHandle;
 use crate::protocol::request::Send;
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
-use crate::store::{Command, GroupConfig, TopicConfig, WriteOutcome};
+use crate::store::{Command, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
 
-pub const ROUTES: &[Route<Node>] = &[
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
     route(code::SEND_MESSAGE, "SEND_MESSAGE"),
     route(code::SEND_MESSAGE_V2, "SEND_MESSAGE_V2"),
     route(code::SEND_BATCH_MESSAGE, "SEND_BATCH_MESSAGE"),
 ];
 
-const fn route(code: i32, name: &'static str) -> Route<Node> {
-    let weight = Weight::Messages;
-    Route::write(code, name, weight, Audience::Client, prepare, answer)
+const fn route(code: i32, name: &'static str) -> Endpoint<Node> {
+    let write_kind = WriteKind::Messages;
+    Endpoint::write(code, name, write_kind, Audience::Client, prepare, answer)
         .refusing(|_, _, refusal| Some(with_region(refusal.of_write())))
 }
 
@@ -153,7 +153,7 @@ fn group_of_retry(
     node: &Node,
     send: &Send<'_>,
     ensure: &mut Vec<Command>,
-) -> Result<Option<GroupConfig>, Refused> {
+) -> Result<Option<SubscriptionGroupConfig>, Refused> {
     if !names::is_retry_topic(send.topic) {
         return Ok(None);
     }
@@ -166,7 +166,11 @@ fn group_of_retry(
 }
 
 /// A group's dead-letter topic; made when it is new.
-pub fn ensure_dlq(node: &Node, group: &GroupConfig, ensure: &mut Vec<Command>) -> String {
+pub fn ensure_dlq(
+    node: &Node,
+    group: &SubscriptionGroupConfig,
+    ensure: &mut Vec<Command>,
+) -> String {
     let dlq = names::dlq_topic(&group.name);
     if node.store.topic(&dlq).is_none() {
         let topic = TopicConfig::plain(&dlq, 1, PERM_READ_WRITE);

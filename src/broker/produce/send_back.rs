@@ -1,12 +1,12 @@
 //! Consumers that give a message back: the retry topic, and the dead-letter topic after too many tries.
 
 use bytes::Bytes;
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 
 use super::send::{ensure_dlq, ensure_waiting_topic};
 use super::send_rules::{self as rules, Destination, Hold};
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Prepared, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Messages, Write};
@@ -16,12 +16,12 @@ use crate::protocol::message::{Properties, Record, offset_message_id, property, 
 use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
 use crate::protocol::request::SendBack;
-use crate::store::{Command, GroupConfig, TopicConfig, WriteOutcome};
+use crate::store::{Command, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
 
-pub const ROUTES: &[Route<Node>] = &[Route::read_then_write(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     code::CONSUMER_SEND_MSG_BACK,
     "CONSUMER_SEND_MSG_BACK",
-    Weight::Messages,
+    WriteKind::Messages,
     Audience::Client,
     |node, request| Box::pin(prepare(node, request)),
     answer,
@@ -104,7 +104,7 @@ async fn look_up(node: &Node, offset: i64) -> Result<Bytes, Refusal> {
 
 fn destination_of(
     node: &Node,
-    group: &GroupConfig,
+    group: &SubscriptionGroupConfig,
     decision: RetryDecision,
     ensure: &mut Vec<Command>,
 ) -> (String, i32, Option<u32>) {

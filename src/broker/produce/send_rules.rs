@@ -8,7 +8,7 @@ use quorumlog_raft::NodeId;
 use crate::broker::context::errors::Refused;
 use crate::cluster::proposer::WRITE_BYTES_MAX;
 use crate::cluster::refusal::Refusal;
-use crate::config::{Config, TimerKeys};
+use crate::config::{Config, TimerConfig};
 use crate::protocol::codes::response;
 use crate::protocol::message::{
     BatchItem, NewRecord, PROPERTIES_BYTES_MAX, Properties, SYS_FLAG_PREPARED, SYS_FLAG_ROLLBACK,
@@ -19,7 +19,7 @@ use crate::protocol::names::REGION;
 use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
 use crate::protocol::request::Send;
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
-use crate::store::{GroupConfig, TopicConfig};
+use crate::store::{SubscriptionGroupConfig, TopicConfig};
 
 /// Bytes of properties that a half message leaves free for the number of its checks.
 const CHECKS_BYTES: usize = 64;
@@ -47,7 +47,7 @@ pub fn check_topic(topic: &str) -> Result<(), Refused> {
 pub fn topic_to_make(
     send: &Send<'_>,
     template: Option<&TopicConfig>,
-    group: Option<&GroupConfig>,
+    group: Option<&SubscriptionGroupConfig>,
     auto_create: bool,
 ) -> Result<TopicConfig, Refused> {
     let (queues, perm) = if names::is_retry_topic(send.topic) {
@@ -104,12 +104,12 @@ pub fn choose_queue(asked: i32, front: Option<NodeId>, topic: &TopicConfig) -> Q
 
 /// Whether a message sent to a retry topic has been tried too often and goes to the dead-letter topic.
 /// Strictly more than the limit: RocketMQ compares so here, and with `>=` when a consumer sends back.
-pub fn is_exhausted(send: &Send<'_>, client_version: i32, group: &GroupConfig) -> bool {
+pub fn is_exhausted(send: &Send<'_>, client_version: i32, group: &SubscriptionGroupConfig) -> bool {
     send.reconsume_times > tries_max(send.max_reconsume_times, client_version, group)
 }
 
 /// How often a message of the group is tried again: as its client says, or the group.
-pub fn tries_max(asked: Option<i32>, client_version: i32, group: &GroupConfig) -> i32 {
+pub fn tries_max(asked: Option<i32>, client_version: i32, group: &SubscriptionGroupConfig) -> i32 {
     asked
         .filter(|_| client_version >= VERSION_WITH_MAX_RECONSUME)
         .unwrap_or(group.retry_max_times)
@@ -232,7 +232,7 @@ fn is_half(found: &Scanned<'_>, sys_flag: i32) -> bool {
 /// `None`: its time is past, or it has waited for it before (RocketMQ).
 fn timer(
     properties: Properties<'_>,
-    keys: &TimerKeys,
+    keys: &TimerConfig,
     came_ms: i64,
     now_ms: i64,
 ) -> Result<Option<Hold<'static>>, Refused> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 use tokio::time::sleep;
 
 use super::delivery::{self, LOOK_EVERY, PAUSE, PIPELINE};
@@ -34,12 +34,12 @@ fn is_to_be_read(next: Option<Next>, progress: i64, end: i64, now_ms: i64) -> bo
 pub(crate) async fn run(node: Arc<Node>) {
     let mut view = node.cluster.group.view();
     loop {
-        if !node.cluster.takes(Weight::Messages) {
+        if !node.cluster.accepts(WriteKind::Messages) {
             wait_for_change(&mut view, PAUSE).await;
             continue;
         }
         let mut levels = Vec::new();
-        while node.cluster.takes(Weight::Messages) {
+        while node.cluster.accepts(WriteKind::Messages) {
             levels.resize(node.delay_queues() as usize, None);
             let mut more = false;
             for (index, level) in levels.iter_mut().enumerate() {

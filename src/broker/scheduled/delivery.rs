@@ -19,7 +19,7 @@ use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::message::{Record, property, push_property};
 use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
-use crate::store::{Command, ReadLimits, StoreError, TopicConfig, Waiting};
+use crate::store::{Command, PendingMessage, ReadLimits, StoreError, TopicConfig};
 
 /// How often the leader looks whether something is due. RocketMQ's own lateness is 50 to 300 ms.
 pub const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -109,7 +109,8 @@ impl<'a> Delivery<'a> {
         );
         copy.common.sys_flag = self.sys_flag;
         copy.common.prepared_transaction_offset = self.prepared_transaction_offset;
-        let waiting = Waiting::of(&Record::stored(message)).expect("only what waits is delivered");
+        let waiting =
+            PendingMessage::of(&Record::stored(message)).expect("only what waits is delivered");
         Write {
             first,
             ..Change::Delivery(waiting, copy).into()
@@ -143,7 +144,7 @@ pub fn to_end_of_queue(message: &Bytes) -> Write {
     );
     copy.common.prepared_transaction_offset = first_offset(&record) + 1;
     Change::Delivery(
-        Waiting::of(&record).expect("only what waits is moved"),
+        PendingMessage::of(&record).expect("only what waits is moved"),
         copy,
     )
     .into()

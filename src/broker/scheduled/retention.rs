@@ -5,25 +5,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use chrono::{Local, TimeZone, Timelike};
-use quorumlog_raft::{Position, Weight};
+use quorumlog_raft::{Position, WriteKind};
 use tokio::time::{Instant, sleep};
 
 use super::delivery::{self, PIPELINE};
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Prepared, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::REPLY_WITHIN;
-use crate::config::RetentionKeys;
+use crate::config::RetentionConfig;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::message::Record;
 use crate::store::{Command, RUNNING_STEP_MS, Store};
 
-pub const ROUTES: &[Route<Node>] = &[Route::read_then_write(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     code::DELETE_EXPIRED_COMMITLOG,
     "DELETE_EXPIRED_COMMITLOG",
-    Weight::State,
+    WriteKind::State,
     Audience::Admin,
     |node, _| Box::pin(delete_expired(node)),
     |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
@@ -40,7 +40,7 @@ const NO_TRIM: Command = Command::Trim {
 };
 
 /// The position up to which segments must go whatever their age, or 0. `ends`: of the sealed segments; `end`: of the log.
-fn forced(keys: &RetentionKeys, disk_percent: u8, ends: &[Position], end: Position) -> Position {
+fn forced(keys: &RetentionConfig, disk_percent: u8, ends: &[Position], end: Position) -> Position {
     let by_size = keys
         .bytes
         .map_or(0, |kept| ends.partition_point(|at| end - at >= kept));
@@ -53,7 +53,7 @@ fn forced(keys: &RetentionKeys, disk_percent: u8, ends: &[Position], end: Positi
 }
 
 /// Whether expired messages are deleted now.
-fn deletes_expired(keys: &RetentionKeys, disk_percent: u8, hour: u32) -> bool {
+fn deletes_expired(keys: &RetentionConfig, disk_percent: u8, hour: u32) -> bool {
     keys.delete_hours.contains(&hour) || disk_percent > keys.expired_percent
 }
 
@@ -75,7 +75,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         let is_purged = reader
             .segment_at(reader.first_position())
             .is_some_and(|(_, end)| end > node.store.trimmed());
-        if !node.cluster.takes(Weight::State) {
+        if !node.cluster.accepts(WriteKind::State) {
             node.too_much_waits.store(false, Ordering::Relaxed);
             continue;
         }
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
 
-    fn keys(text: &str) -> RetentionKeys {
+    fn keys(text: &str) -> RetentionConfig {
         Config::parse(text, "test").unwrap().retention
     }
 

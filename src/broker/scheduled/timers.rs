@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 use tokio::time::sleep;
 
 use super::delivery::{self, LOOK_EVERY, PAUSE, PIPELINE};
-use crate::broker::context::errors::{quoted, unreadable};
+use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Prepared, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
@@ -18,12 +18,12 @@ use crate::protocol::message::{Record, property};
 use crate::protocol::names::REGION;
 use crate::protocol::names::TIMER_TOPIC;
 use crate::protocol::recall::RecallHandle;
-use crate::store::{Command, CommandOutcome, KeyKind, KeyQuery, Waiting, WriteOutcome};
+use crate::store::{Command, CommandOutcome, KeyKind, KeyQuery, PendingMessage, WriteOutcome};
 
-pub const ROUTES: &[Route<Node>] = &[Route::read_then_write(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     code::RECALL_MESSAGE,
     "RECALL_MESSAGE",
-    Weight::State,
+    WriteKind::State,
     Audience::Client,
     |node, request| Box::pin(recall(node, request)),
     recalled,
@@ -53,7 +53,7 @@ async fn deliver_due(node: &Node) -> Result<bool, Refusal> {
         return Ok(false);
     }
     // A follower looks, too: when it comes to lead, it need not pass over all that was delivered since its start.
-    let leads = node.cluster.takes(Weight::Messages);
+    let leads = node.cluster.accepts(WriteKind::Messages);
     let (now_ms, limit) = (node.now_ms(), if leads { PIPELINE.messages_max } else { 1 });
     let due = node.blocking(move |store| store.due_timers(now_ms, limit));
     let due = due.await?.map_err(unreadable)?;
@@ -96,11 +96,11 @@ async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     }
     let topic = request.frame.header.ext.required("topic")?;
     if node.store.topic(topic).is_none() {
-        let why = format!("the topic[{}] not exist", quoted(topic));
+        let why = format!("the topic[{}] not exist", truncate_for_remark(topic));
         return Err(failed(response::TOPIC_NOT_EXIST, &why));
     }
     let handle = handle_of(request)?;
-    let waited = node.store.is_waiting(Waiting::Timer(handle.offset));
+    let waited = node.store.is_waiting(PendingMessage::Timer(handle.offset));
     let offset = match waited {
         true => handle.offset,
         false => moved_to(node, &handle).await?.unwrap_or(handle.offset),

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorumlog_raft::Weight;
+use quorumlog_raft::WriteKind;
 use tokio::time::{Instant, sleep};
 
 use super::delivery::{self, Delivery, PIPELINE};
 use crate::broker::context::node::Node;
 use crate::cluster::client::Client;
-use crate::cluster::endpoint::{Audience, Prepared, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::stats::metrics::Event;
 use crate::cluster::write::Write;
-use crate::config::TransactionKeys;
+use crate::config::TransactionConfig;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::header::SentExt;
@@ -28,10 +28,10 @@ use crate::protocol::message::{
 use crate::protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_HALF_TOPIC};
 use crate::store::{Command, CommandOutcome, Half, WriteOutcome};
 
-pub const ROUTES: &[Route<Node>] = &[Route::read_then_write(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     code::END_TRANSACTION,
     "END_TRANSACTION",
-    Weight::Messages,
+    WriteKind::Messages,
     Audience::Client,
     |node, request| Box::pin(end(node, request)),
     ended,
@@ -124,7 +124,7 @@ fn ended(node: &Node, _: &Request, write: &Write, outcome: WriteOutcome) -> Resu
                 .until_done
                 .as_ref()
                 .and_then(|kept| kept.downcast_ref::<Ending>());
-            if let Some((metrics, ending)) = node.cluster.figures.metrics.get().zip(ending) {
+            if let Some((metrics, ending)) = node.cluster.stats.metrics.get().zip(ending) {
                 metrics.count(
                     ending.event,
                     &ending.topic,
@@ -165,7 +165,7 @@ enum Step {
 }
 
 /// What is to be done about an open transaction. Only checks that a producer was sent count.
-fn next_step(half: &Half, keys: &TransactionKeys, now_ms: i64) -> Step {
+fn next_step(half: &Half, keys: &TransactionConfig, now_ms: i64) -> Step {
     let wait = match (half.checks, half.immunity_s) {
         (0, Some(seconds)) => Duration::from_secs(seconds.into()).min(IMMUNITY_MAX),
         (0, None) => keys.timeout,
@@ -186,7 +186,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         sleep(LOOK_EVERY).await;
         let mut halves = node.store.halves(0, PIPELINE.messages_max);
         while let Some(&(last, _)) = halves.last().filter(|_| !node.cluster.has_lost_majority()) {
-            if let Err(why) = attend(&node, &halves).await {
+            if let Err(why) = process(&node, &halves).await {
                 tracing::warn!(%why, "cannot check open transactions, retrying");
                 break;
             }
@@ -196,8 +196,8 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-async fn attend(node: &Node, halves: &[(i64, Half)]) -> Result<(), Refusal> {
-    let leads = node.cluster.takes(Weight::Messages);
+async fn process(node: &Node, halves: &[(i64, Half)]) -> Result<(), Refusal> {
+    let leads = node.cluster.accepts(WriteKind::Messages);
     let now_ms = node.now_ms() - if leads { 0 } else { FOLLOWER_WAITS_MS };
     let (mut to_check, mut to_give_up) = (Vec::new(), Vec::new());
     for (offset, half) in halves {

@@ -50,7 +50,7 @@ fn name(node: NodeId) -> String {
 pub async fn of_node(node: &Node) -> NodeReport {
     let cluster = &node.cluster;
     let status = cluster.group.status().await;
-    let metrics = cluster.figures.metrics.get();
+    let metrics = cluster.stats.metrics.get();
     if let Some(metrics) = metrics {
         metrics.log_ends_at(status.end_position);
     }
@@ -69,7 +69,7 @@ pub async fn of_node(node: &Node) -> NodeReport {
             matched: replica.matched,
         }
     };
-    let send_results = cluster.figures.results().into_iter();
+    let send_results = cluster.stats.results().into_iter();
     NodeReport {
         name: name(status.node),
         version: env!("CARGO_PKG_VERSION").to_string(),
@@ -97,8 +97,8 @@ pub async fn of_node(node: &Node) -> NodeReport {
         replicas: status.replicas.iter().map(replica).collect(),
         messages_in: node.store.stored_total().count.messages,
         messages_out: node.traffic.served_total().messages,
-        refused: cluster.figures.refusals(),
-        seconds_without_writes: cluster.figures.unwritable().as_secs_f64(),
+        refused: cluster.stats.refusals(),
+        seconds_without_writes: cluster.stats.unwritable().as_secs_f64(),
         group: status.group.clone(),
         ready: status.ready,
         appended: status.appended,

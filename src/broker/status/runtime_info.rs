@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use quorumlog_raft::{NodeName, ReplicaStatus, Role, Status, Weight};
+use quorumlog_raft::{NodeName, ReplicaStatus, Role, Status, WriteKind};
 
 use super::report;
 use super::runtime_keys;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Need, Route};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::protocol::body::runtime_info;
@@ -17,10 +17,10 @@ use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::names::SCHEDULE_TOPIC;
 
-pub const ROUTES: &[Route<Node>] = &[Route::read(
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     code::GET_BROKER_RUNTIME_INFO,
     "GET_BROKER_RUNTIME_INFO",
-    Need::ThisNode,
+    Placement::ThisNode,
     Audience::Observer,
     |node, request| match request.frame.header.ext.text(report::FIELD) {
         Some(of) => Box::pin(report::answer(node, of)),
@@ -44,19 +44,19 @@ fn add_own(node: &Node, table: &mut BTreeMap<String, String>) {
     put("brokerVersionDesc", "V5_3_3".to_string());
     put("bootTimestamp", node.boot_ms.to_string());
     put("runtime", since(node.wall_ms() - node.boot_ms));
-    let active = node.cluster.takes(Weight::Messages);
+    let active = node.cluster.accepts(WriteKind::Messages);
     put("brokerActive", active.to_string());
     put("processId", std::process::id().to_string());
     put("quorumlogVersion", env!("CARGO_PKG_VERSION").to_string());
     // What a client can hold this node to depends on these.
     put("slaveReadEnable", node.config.slave_read.to_string());
     put("brokerDeduplication", node.config.deduplicate.to_string());
-    let figures = &node.cluster.figures;
+    let stats = &node.cluster.stats;
     put(
         "secondsWithoutWrites",
-        figures.unwritable().as_secs_f64().to_string(),
+        stats.unwritable().as_secs_f64().to_string(),
     );
-    let results = figures.results().into_iter();
+    let results = stats.results().into_iter();
     let results = results.map(|(status, count)| format!("{status}={count}"));
     put("sendResults", results.collect::<Vec<_>>().join(";"));
     let group = &node.cluster.group;

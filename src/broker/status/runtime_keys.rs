@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::broker::admin::rates::{own_rate, per_second};
 use crate::broker::context::node::Node;
-use crate::broker::context::traffic::{Of, SAMPLE_EVERY};
+use crate::broker::context::traffic::{RateKey, SAMPLE_EVERY};
 use crate::config::live::{Values, values};
 use crate::protocol::frame::VERSION;
 use crate::protocol::names::TIMER_TOPIC;
@@ -54,7 +54,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             now.map_or(0, |now| now.num_days_from_ce()),
         );
         if (number * SAMPLE_EVERY.as_secs()).is_multiple_of(60) {
-            node.cluster.figures.send_times.end_minute();
+            node.cluster.stats.send_times.end_minute();
         }
     }
 }
@@ -98,7 +98,7 @@ pub(crate) async fn of(node: &Node, status: &Status) -> Values {
 fn totals(node: &Node) -> Values {
     let (stored, served) = (node.store.stored_total().count, node.traffic.served_total());
     let [yesterday, today] = node.traffic.mornings();
-    let results = node.cluster.figures.results();
+    let results = node.cluster.stats.results();
     values(&[
         ("msgPutTotalYesterdayMorning", &yesterday.stored),
         ("msgPutTotalTodayMorning", &today.stored),
@@ -120,7 +120,7 @@ fn totals(node: &Node) -> Values {
 }
 
 fn rates(node: &Node) -> Values {
-    let rates = |of: &[Of<'_>], part: fn(Count) -> u64| {
+    let rates = |of: &[RateKey<'_>], part: fn(Count) -> u64| {
         let over = |seconds| {
             let counts = of.iter().map(|of| {
                 node.traffic
@@ -135,25 +135,34 @@ fn rates(node: &Node) -> Values {
         };
         [10, 60, 600].map(over).join(" ")
     };
-    let served = rates(&[Of::Served], |count| count.messages);
+    let served = rates(&[RateKey::Served], |count| count.messages);
     values(&[
-        ("putTps", &rates(&[Of::Stored], |count| count.messages)),
+        ("putTps", &rates(&[RateKey::Stored], |count| count.messages)),
         ("getTransferredTps", &served),
         // As RocketMQ 4 spells it.
         ("getTransferedTps", &served),
-        ("getFoundTps", &rates(&[Of::Served], |count| count.times)),
-        ("getMissTps", &rates(&[Of::Missed], |count| count.times)),
+        (
+            "getFoundTps",
+            &rates(&[RateKey::Served], |count| count.times),
+        ),
+        (
+            "getMissTps",
+            &rates(&[RateKey::Missed], |count| count.times),
+        ),
         (
             "getTotalTps",
-            &rates(&[Of::Served, Of::Missed], |count| count.times),
+            &rates(&[RateKey::Served, RateKey::Missed], |count| count.times),
         ),
-        ("timerEnqueueTps", &own_rate(node, Of::Topic(TIMER_TOPIC))),
-        ("timerDequeueTps", &own_rate(node, Of::TimersEnded)),
+        (
+            "timerEnqueueTps",
+            &own_rate(node, RateKey::Topic(TIMER_TOPIC)),
+        ),
+        ("timerDequeueTps", &own_rate(node, RateKey::TimersEnded)),
     ])
 }
 
 fn times(node: &Node) -> Values {
-    let sends = &node.cluster.figures.send_times;
+    let sends = &node.cluster.stats.send_times;
     let counted = sends.last_minute();
     values(&[
         ("putMessageDistributeTime", &distribution(&counted)),

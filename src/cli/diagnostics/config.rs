@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use quorumlog_raft::log::identity_of;
 
 use crate::cli::{CliError, CliResult};
-use crate::config::{Config, Copies, Part};
+use crate::config::{BrokerRole, Config, Copies};
 
 #[derive(clap::Subcommand, Debug)]
 pub(in crate::cli) enum ConfigCommand {
@@ -39,7 +39,7 @@ fn explain(config: &Config) -> Vec<(String, String)> {
         true => ("on this node's disk", "on the disks of"),
         false => ("in this node's memory", "in the memory of"),
     };
-    if config.part == Some(Part::Learner) {
+    if config.role == Some(BrokerRole::Learner) {
         let fails = "writing goes on; it counts for inSyncReplicas, and for no majority";
         return vec![
             row(
@@ -53,7 +53,7 @@ fn explain(config: &Config) -> Vec<(String, String)> {
             row("the node fails", fails.to_string()),
         ];
     }
-    if let Some(part) = config.part {
+    if let Some(part) = config.role {
         return explain_pair(config, part, here);
     }
     if nodes == 1 {
@@ -103,10 +103,10 @@ fn explain(config: &Config) -> Vec<(String, String)> {
 }
 
 /// A master is alone with its vote: what the keys ask for beyond its own copy is all that there is.
-fn explain_pair(config: &Config, part: Part, here: &str) -> Vec<(String, String)> {
+fn explain_pair(config: &Config, part: BrokerRole, here: &str) -> Vec<(String, String)> {
     let row = |what: &str, meaning: String| (what.to_string(), meaning);
     let policy = config.acks;
-    if let Part::Slave { broker_id } = part {
+    if let BrokerRole::Slave { broker_id } = part {
         let reads = match config.slave_read {
             true => "serves reads, also while its master is gone",
             false => "serves no reads (slaveReadEnable)",

@@ -1,7 +1,7 @@
 use super::*;
-use crate::config::ReplicaKeys;
+use crate::config::ReplicaConfig;
 
-const KEYS: ReplicaKeys = ReplicaKeys {
+const KEYS: ReplicaConfig = ReplicaConfig {
     in_sync: 1,
     min_in_sync: 1,
     auto: false,
@@ -10,34 +10,34 @@ const KEYS: ReplicaKeys = ReplicaKeys {
 };
 
 /// `inSyncReplicas` and `minInSyncReplicas`.
-fn keys(in_sync: usize, min_in_sync: usize) -> ReplicaKeys {
-    ReplicaKeys {
+fn keys(in_sync: usize, min_in_sync: usize) -> ReplicaConfig {
+    ReplicaConfig {
         in_sync,
         min_in_sync,
         ..KEYS
     }
 }
 
-fn adaptive(in_sync: usize, min_in_sync: usize) -> ReplicaKeys {
-    ReplicaKeys {
+fn adaptive(in_sync: usize, min_in_sync: usize) -> ReplicaConfig {
+    ReplicaConfig {
         auto: true,
         ..keys(in_sync, min_in_sync)
     }
 }
 
-fn controller(in_sync: usize, min_in_sync: usize) -> ReplicaKeys {
-    ReplicaKeys {
+fn controller(in_sync: usize, min_in_sync: usize) -> ReplicaConfig {
+    ReplicaConfig {
         controller: true,
         ..keys(in_sync, min_in_sync)
     }
 }
 
-fn need(keys: ReplicaKeys, in_sync: usize, waits: bool) -> Need {
+fn required(keys: ReplicaConfig, in_sync: usize, waits: bool) -> RequiredAcks {
     let (copies, in_sync_min) = keys.policy();
-    needed(copies, in_sync_min, in_sync, waits)
+    required_acks(copies, in_sync_min, in_sync, waits)
 }
 
-fn read(text: &str) -> ReplicaKeys {
+fn read(text: &str) -> ReplicaConfig {
     let mut keys = KEYS;
     for pair in text.split_whitespace() {
         let (key, value) = pair.split_once('=').unwrap();
@@ -67,17 +67,17 @@ fn the_keys_mean_what_they_mean_to_rocketmq() {
             panic!("{row}")
         };
         let expected = match expected {
-            "refuse" => Need::Refuse,
-            "all" => Need::AllInSync,
-            copies => Need::Copies(copies.parse().unwrap()),
+            "refuse" => RequiredAcks::Refuse,
+            "all" => RequiredAcks::AllInSync,
+            copies => RequiredAcks::Copies(copies.parse().unwrap()),
         };
-        let found = need(read(keys), in_sync.parse().unwrap(), waits == "yes");
+        let found = required(read(keys), in_sync.parse().unwrap(), waits == "yes");
         assert_eq!(found, expected, "{row}");
         checked += 1;
     }
     assert!(checked > 20);
     // `minInSyncReplicas` counts only where it is adaptive. `config::tests` has the error that says so.
-    assert_eq!(need(keys(1, 2), 1, true), Need::Copies(1));
+    assert_eq!(required(keys(1, 2), 1, true), RequiredAcks::Copies(1));
 }
 
 #[test]
@@ -86,13 +86,13 @@ fn more_replicas_in_sync_never_refuse_more_and_nobody_waits_for_whom_there_is_no
         let keys = [keys, adaptive, controller][of](in_sync, min);
         let mut refused = true;
         for there in 1..=5 {
-            let now = need(keys, there, true);
-            assert!(refused || now != Need::Refuse, "{keys:?}, {there}");
-            refused = now == Need::Refuse;
-            if let (true, Need::Copies(copies)) = (keys.auto, now) {
+            let now = required(keys, there, true);
+            assert!(refused || now != RequiredAcks::Refuse, "{keys:?}, {there}");
+            refused = now == RequiredAcks::Refuse;
+            if let (true, RequiredAcks::Copies(copies)) = (keys.auto, now) {
                 assert!(copies <= there, "{keys:?}, {there}");
             }
-            assert_eq!(need(keys, there, false), Need::Copies(1));
+            assert_eq!(required(keys, there, false), RequiredAcks::Copies(1));
         }
         assert!(!refused, "{keys:?}");
     }

@@ -21,7 +21,11 @@ struct Proposed {
 }
 
 impl Log for FakeLog {
-    fn propose(&self, payload: Bytes, _: Weight) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
+    fn propose(
+        &self,
+        payload: Bytes,
+        _: WriteKind,
+    ) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
         if let Some(refusal) = self.refuse.lock().unwrap().clone() {
             return async move { Err(ProposeError::Refused(refusal)) }.boxed();
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorumlog_raft::{NodeId, NodeName, Weight};
+use quorumlog_raft::{NodeId, NodeName, WriteKind};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -53,8 +53,8 @@ impl<N: Send + Sync> Router<N> {
                     }
                 };
                 let budget = Duration::from_millis(u64::from(budget_ms));
-                let route = self.routes.find(listener, frame.header.code);
-                let time_limit = route.map_or(REPLY_WITHIN, |route| route.time_limit);
+                let endpoint = self.endpoints.find(listener, frame.header.code);
+                let time_limit = endpoint.map_or(REPLY_WITHIN, |endpoint| endpoint.time_limit);
                 let request = Request::new(frame, listener, client, Instant::now());
                 let request = Request {
                     forwarded_by: Some(from),
@@ -99,7 +99,7 @@ impl<N: Send + Sync> Router<N> {
             tracing::warn!(from = %NodeName(from), says = %NodeName(info.node), "a node announced another one");
             return PeerAnswer::NotServed;
         }
-        if !self.cluster.takes(Weight::State) {
+        if !self.cluster.accepts(WriteKind::State) {
             return PeerAnswer::NotServed;
         }
         let deadline = Instant::now() + REPLY_WITHIN - WAY_BACK;

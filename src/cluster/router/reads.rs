@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::decision::Decision;
-use super::{Passed, Pending, Served, no_leader};
-use crate::cluster::endpoint::{Handler, Merge, Need};
+use super::{Forwarded, Pending, Served, no_leader};
+use crate::cluster::endpoint::{Handler, Merge, Placement};
 use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::{OTHERS_WITHIN, wait_for_change};
@@ -24,20 +24,20 @@ impl<N: Send + Sync> Pending<N> {
     }
 
     async fn read(&mut self) -> Served {
-        let Handler::Read(read) = self.route.handler else {
-            unreachable!("{} is no read", self.route.name);
+        let Handler::Read(read) = self.endpoint.handler else {
+            unreachable!("{} is no read", self.endpoint.name);
         };
         let router = self.router.clone();
         let forwarded = self.request.forwarded_by.is_some();
         let mut stale_will_do = true;
         loop {
-            let fresh = router.decide(self.route.need, &self.request) == Decision::Local;
-            let served_here = match self.route.need {
-                Need::ThisNode | Need::EachNode(_) | Need::NodeOfClient => true,
+            let fresh = router.decide(self.endpoint.placement, &self.request) == Decision::Local;
+            let served_here = match self.endpoint.placement {
+                Placement::ThisNode | Placement::EachNode(_) | Placement::NodeOfClient => true,
                 _ => fresh || (stale_will_do && self.may_serve_stale().await),
             };
             if !served_here {
-                match self.pass().await {
+                match self.try_forward().await {
                     Some(Served::Here(Err(refusal))) if self.tells_last_known(&refusal) => {
                         let reply = read(&router.node, &self.request).await;
                         let known = reply.ok().filter(|reply| reply.code == response::SUCCESS);
@@ -57,29 +57,31 @@ impl<N: Send + Sync> Pending<N> {
                 () = client_gone(&self.request) => return Served::Nobody,
             };
             // Looked at again: the read may have waited, and others have acknowledged more since.
-            let fresh =
-                || fresh && router.decide(self.route.need, &self.request) == Decision::Local;
-            match (self.route.need, reply) {
-                (Need::FreshRead | Need::FreshOrLastKnown, _) if !fresh() => {
+            let fresh = || {
+                fresh && router.decide(self.endpoint.placement, &self.request) == Decision::Local
+            };
+            match (self.endpoint.placement, reply) {
+                (Placement::FreshRead | Placement::FreshOrLastKnown, _) if !fresh() => {
                     self.request.was_delayed = true
                 }
-                (Need::ThisNode | Need::StaleRead | Need::SlaveRead, Err(Refusal::NotHere(_)))
-                    if forwarded && !fresh() =>
-                {
+                (
+                    Placement::ThisNode | Placement::StaleRead | Placement::SlaveRead,
+                    Err(Refusal::NotHere(_)),
+                ) if forwarded && !fresh() => {
                     return Served::HandedBack;
                 }
-                (Need::NodeOfClient, Err(Refusal::NotHere(_))) if forwarded => {
+                (Placement::NodeOfClient, Err(Refusal::NotHere(_))) if forwarded => {
                     return Served::HandedBack;
                 }
-                (Need::NodeOfClient, Err(nowhere @ Refusal::NotHere(_))) => {
+                (Placement::NodeOfClient, Err(nowhere @ Refusal::NotHere(_))) => {
                     return match router.cluster.forwarding.ask_in_turn(&self.request).await {
                         Ok(Some(frame)) => Served::Elsewhere(frame),
                         other => Served::Here(Err(other.err().unwrap_or(nowhere))),
                     };
                 }
                 (_, reply) if forwarded => return Served::Here(reply),
-                (Need::EachNode(merge), reply) => return self.merge(merge, reply).await,
-                (Need::ThisNode, Err(Refusal::NotHere(_))) if !fresh() => {
+                (Placement::EachNode(merge), reply) => return self.merge(merge, reply).await,
+                (Placement::ThisNode, Err(Refusal::NotHere(_))) if !fresh() => {
                     if let Some(served) = self.ask_who_knows().await {
                         return served;
                     }
@@ -92,19 +94,19 @@ impl<N: Send + Sync> Pending<N> {
     }
 
     fn tells_last_known(&self, refusal: &Refusal) -> bool {
-        matches!(self.route.need, Need::FreshOrLastKnown)
-            && refusal.may_pass()
+        matches!(self.endpoint.placement, Placement::FreshOrLastKnown)
+            && refusal.is_retryable()
             && self.request.forwarded_by.is_none()
-            && self.router.cluster.knows_best()
+            && self.router.cluster.may_serve_last_known()
     }
 
     /// Whether this node may answer from what it has applied. One that is behind what it has shown catches up first: passing
     /// the request on at once would show still more, and never let a follower serve again.
     async fn may_serve_stale(&mut self) -> bool {
         let cluster = &self.router.cluster;
-        let serves = match self.route.need {
-            Need::StaleRead => cluster.has_replayed(),
-            Need::SlaveRead => cluster.follower_serves(),
+        let serves = match self.endpoint.placement {
+            Placement::StaleRead => cluster.has_replayed(),
+            Placement::SlaveRead => cluster.follower_serves(),
             _ => false,
         };
         if !serves || cluster.forwarding.has_reached_monotonic_read_index() {
@@ -143,22 +145,22 @@ impl<N: Send + Sync> Pending<N> {
                 return Some(Served::Here(Err(no_leader())));
             }
             wait_for_change(&mut view, LOOK_AGAIN).await;
-            if self.router.decide(self.route.need, &self.request) == Decision::Local {
+            if self.router.decide(self.endpoint.placement, &self.request) == Decision::Local {
                 return None;
             }
         }
     }
 
     /// Passes a read to the node that can serve it, and waits for one if need be. `None`: that is this node.
-    async fn pass(&mut self) -> Option<Served> {
+    async fn try_forward(&mut self) -> Option<Served> {
         let router = self.router.clone();
         let mut view = router.cluster.group.view();
         loop {
             view.borrow_and_update();
             let refusal = match self.try_to_pass().await {
-                Passed::NotNeeded => return None,
-                Passed::Served(served) => return Some(served),
-                Passed::NotYet(refusal) => refusal,
+                Forwarded::NotNeeded => return None,
+                Forwarded::Served(served) => return Some(served),
+                Forwarded::NotYet(refusal) => refusal,
             };
             if Instant::now() >= self.request.deadline || router.cluster.has_lost_majority() {
                 return Some(Served::Here(Err(refusal)));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::decision::Decision;
-use super::{Passed, Pending, Router, begin, no_leader};
+use super::{Forwarded, Pending, Router, begin, no_leader};
 use crate::cluster::endpoint::{Handler, Prepared};
 use crate::cluster::proposer::Written;
 use crate::cluster::refusal::Refusal;
@@ -56,26 +56,26 @@ impl<N: Send + Sync> Pending<N> {
                 .saturating_duration_since(Instant::now()),
         );
         match self.try_to_pass().await {
-            Passed::NotNeeded => {}
-            Passed::Served(served) => return self.end(served),
-            Passed::NotYet(refusal) => return self.hold(refusal),
+            Forwarded::NotNeeded => {}
+            Forwarded::Served(served) => return self.end(served),
+            Forwarded::NotYet(refusal) => return self.hold(refusal),
         }
         let node = &self.router.node;
-        let prepared = match &self.route.handler {
+        let prepared = match &self.endpoint.handler {
             Handler::Write(prepare, _) => prepare(node, &self.request),
             Handler::ReadThenWrite(prepare, _) => prepare(node, &self.request).await,
-            Handler::Read(_) => unreachable!("{} is no write", self.route.name),
+            Handler::Read(_) => unreachable!("{} is no write", self.endpoint.name),
         };
         self.propose(prepared);
     }
 
     /// Lets a write wait for a leader, or refuses it for `refusal` when it has waited long enough.
     pub(super) fn hold(mut self: Box<Self>, refusal: Refusal) {
-        let decision = self.router.decide(self.route.need, &self.request);
+        let decision = self.router.decide(self.endpoint.placement, &self.request);
         let leads = matches!(decision, Decision::Local | Decision::WaitForLease(_));
         if self.request.forwarded_by.is_some() && !leads {
             let is_definite = refusal.is_definite() && !self.request.is_retry;
-            return self.reply_to.hand_back(match is_definite {
+            return self.reply_to.reject_forwarded(match is_definite {
                 true => PeerReply::NotServed,
                 false => PeerReply::Lost,
             });
@@ -125,9 +125,10 @@ impl<N: Send + Sync> Pending<N> {
     }
 
     fn written(mut self: Box<Self>, write: &Write, written: Result<Written, Refusal>) {
-        let (Handler::Write(_, answer) | Handler::ReadThenWrite(_, answer)) = &self.route.handler
+        let (Handler::Write(_, answer) | Handler::ReadThenWrite(_, answer)) =
+            &self.endpoint.handler
         else {
-            unreachable!("{} is no write", self.route.name);
+            unreachable!("{} is no write", self.endpoint.name);
         };
         match written {
             Ok(Written {
@@ -136,7 +137,7 @@ impl<N: Send + Sync> Pending<N> {
             }) => {
                 // What was applied is certain, whoever took the write before.
                 self.request.is_retry = false;
-                if let Some(metrics) = self.router.cluster.figures.metrics.get() {
+                if let Some(metrics) = self.router.cluster.stats.metrics.get() {
                     metrics.written(write, &outcome);
                 }
                 let reply = match outcome {

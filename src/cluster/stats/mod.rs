@@ -53,7 +53,7 @@ pub struct Refused {
 
 /// Since this process began.
 #[derive(Default)]
-pub struct Figures {
+pub struct Stats {
     pub send_times: SendTimes,
     unwritable_ms: AtomicU64,
     results: [AtomicU64; CODES.len() + 1],
@@ -64,9 +64,9 @@ pub struct Figures {
     pub metrics: OnceLock<Metrics>,
 }
 
-impl Figures {
+impl Stats {
     /// A sender was told this code by this node, its leader.
-    pub(super) fn told(&self, code: i32) {
+    pub(super) fn replied(&self, code: i32) {
         let at = CODES.iter().position(|known| *known == code);
         let count = &self.results[at.unwrap_or(CODES.len())];
         count.fetch_add(1, Ordering::Relaxed);
@@ -157,11 +157,7 @@ impl Figures {
 }
 
 /// Counts the time without writes, and the changes of the leader. Runs until the process ends.
-pub(super) async fn watch(
-    figures: Arc<Figures>,
-    view: Receiver<View>,
-    can_write: impl Fn() -> bool,
-) {
+pub(super) async fn watch(stats: Arc<Stats>, view: Receiver<View>, can_write: impl Fn() -> bool) {
     let mut last = Instant::now();
     let mut led = None;
     loop {
@@ -169,12 +165,12 @@ pub(super) async fn watch(
         let now = Instant::now();
         if !can_write() {
             let ms = (now - last).as_millis() as u64;
-            figures.unwritable_ms.fetch_add(ms, Ordering::Relaxed);
+            stats.unwritable_ms.fetch_add(ms, Ordering::Relaxed);
         }
         last = now;
         let leader = view.borrow().last_leader;
         if std::mem::replace(&mut led, leader).is_some_and(|before| Some(before) != leader) {
-            figures.leader_changes.fetch_add(1, Ordering::Relaxed);
+            stats.leader_changes.fetch_add(1, Ordering::Relaxed);
         }
     }
 }

@@ -27,7 +27,7 @@ async fn walk(connect: impl AsyncFn(&Server, Listener) -> Client) {
     })
     .await;
     let (applied, topics, groups) = (store.applied_index(), store.topics(), store.groups());
-    let routes = server.router.routes();
+    let routes = server.router.endpoints();
     let all = routes.all().into_iter().map(|route| route.code);
     let others = Vec::from_iter(
         (0..1100)
@@ -149,7 +149,7 @@ async fn a_proxy_header_names_the_client_only_when_a_known_balancer_sends_it() {
         ))
         .await;
         for (header, told, wanted) in &cases {
-            let mut client = behind(server.door, header).await;
+            let mut client = behind(server.listener, header).await;
             client.heartbeat("c1", "t", "*").await;
             let peer = server
                 .node
@@ -172,7 +172,7 @@ async fn a_proxy_header_names_the_client_only_when_a_known_balancer_sends_it() {
                 .await;
             assert_eq!(reply.header.code, *wanted, "{told}");
         }
-        let mut garbled = behind(server.door, b"PROXY TCP4 me you\r\n").await;
+        let mut garbled = behind(server.listener, b"PROXY TCP4 me you\r\n").await;
         assert!(
             timeout(PATIENCE, garbled.stream.read_u8())
                 .await

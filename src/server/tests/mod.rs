@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use quorumlog_raft::env::Env;
-use quorumlog_raft::{Group, GroupConfig as RaftConfig, LogReader, Weight};
+use quorumlog_raft::{Group, LogReader, RaftConfig, WriteKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
@@ -16,14 +16,14 @@ use tokio::time::{Instant, timeout};
 
 use super::listener::serve;
 use crate::broker;
-use crate::broker::context::long_poll::HeldPulls;
+use crate::broker::context::long_poll::LongPolls;
 use crate::broker::context::node::Node;
 use crate::cluster::Freshness;
-use crate::cluster::endpoint::{Audience, Need, Route, Routes};
+use crate::cluster::endpoint::{Audience, Endpoint, Endpoints, Placement};
 use crate::cluster::request::{Listener, PeerReply, ReplyTo, Request};
 use crate::cluster::router::Router;
 use crate::cluster::router::peer_slot::PeerSlot;
-use crate::config::{Config, GroupKeys, Part};
+use crate::config::{BrokerRole, Config, MembershipConfig};
 use crate::protocol::codes::request as code;
 use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::SentExt;
@@ -42,8 +42,8 @@ fn config(dir: &std::path::Path, lines: &str) -> Config {
     config.broker_name = "b".into();
     config.timers.recall = true;
     config.disk_reserve = 0;
-    config.part = Some(Part::Master);
-    config.group = GroupKeys {
+    config.role = Some(BrokerRole::Master);
+    config.group = MembershipConfig {
         name: "b".into(),
         node: 1,
         names: BTreeMap::from([(1, "n0".into())]),
@@ -55,7 +55,7 @@ fn config(dir: &std::path::Path, lines: &str) -> Config {
 struct Server {
     node: Arc<Node>,
     router: Arc<Router<Node>>,
-    door: SocketAddr,
+    listener: SocketAddr,
     naming: SocketAddr,
     _dir: tempfile::TempDir,
 }
@@ -68,7 +68,7 @@ impl Server {
     async fn with(lines: &str) -> Server {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path(), lines);
-        let held_pulls = Arc::new(HeldPulls::default());
+        let long_polls = Arc::new(LongPolls::default());
         let slot = PeerSlot::default();
         let raft = RaftConfig {
             segment_bytes: 1 << 20,
@@ -81,7 +81,7 @@ impl Server {
             env: env.clone(),
         };
         let (opened, store) = std::sync::mpsc::sync_channel(1);
-        let arrivals = held_pulls.clone();
+        let arrivals = long_polls.clone();
         let open = move |log: LogReader| -> Result<_, String> {
             let (store, machine) = Store::open(options, log).map_err(|e| e.to_string())?;
             store.set_arriving_listener(arrivals);
@@ -90,10 +90,10 @@ impl Server {
         };
         let service = Arc::new(slot.clone());
         let group = Group::start_over(raft, env, open, service).await.unwrap();
-        let router = broker::start(config, group, store.recv().unwrap(), held_pulls);
+        let router = broker::start(config, group, store.recv().unwrap(), long_polls);
         slot.set(&router);
         let server = Server {
-            door: open_port(&router, Listener::Broker).await,
+            listener: open_port(&router, Listener::Broker).await,
             naming: open_port(&router, Listener::NameServer).await,
             node: router.node.clone(),
             router,
@@ -101,14 +101,14 @@ impl Server {
         };
         until("it leads", || {
             let cluster = &server.node.cluster;
-            cluster.takes(Weight::State) && cluster.freshness() == Freshness::Current
+            cluster.accepts(WriteKind::State) && cluster.freshness() == Freshness::Current
         })
         .await;
         server
     }
 
     async fn client(&self) -> Client {
-        Client::connect(self.door).await
+        Client::connect(self.listener).await
     }
 
     /// Has a request handled that waited before, and returns its reply.
@@ -369,7 +369,7 @@ async fn a_consumer_joins_pulls_waits_commits_and_leaves() {
     let held = consumer
         .ask(code::PULL_MESSAGE, &pull("4", "2", "5"), "")
         .await;
-    until("it is held", || server.node.held_pulls.len() == 1).await;
+    until("it is held", || server.node.long_polls.len() == 1).await;
     producer.send("t", "B").await;
     producer.send("t", "A").await;
     let woken = consumer.answer(held).await;
@@ -398,9 +398,9 @@ async fn a_consumer_joins_pulls_waits_commits_and_leaves() {
     consumer
         .ask(code::PULL_MESSAGE, &pull("6", "2", "5"), "")
         .await;
-    until("it is held", || server.node.held_pulls.len() == 1).await;
+    until("it is held", || server.node.long_polls.len() == 1).await;
     drop(consumer);
-    until("it is gone", || server.node.held_pulls.is_empty()).await;
+    until("it is gone", || server.node.long_polls.is_empty()).await;
     until("it has left", || {
         server.node.clients.members("g").is_empty()
     })
@@ -579,10 +579,10 @@ async fn queue_ends_times_and_routes_are_told() {
 
 static READ_WAITS: Notify = Notify::const_new();
 static READ_GOES_ON: Notify = Notify::const_new();
-static SLOW_READ: [Route<Node>; 1] = [Route::read(
+static SLOW_READ: [Endpoint<Node>; 1] = [Endpoint::read(
     code::SEARCH_OFFSET_BY_TIMESTAMP,
     "SEARCH_OFFSET_BY_TIMESTAMP",
-    Need::FreshRead,
+    Placement::FreshRead,
     Audience::Client,
     |_, _| {
         Box::pin(async {
@@ -598,7 +598,7 @@ static SLOW_READ: [Route<Node>; 1] = [Route::read(
 async fn a_read_that_waited_is_answered_only_by_a_node_that_still_leads() {
     let server = Server::start().await;
     let cluster = server.node.cluster.clone();
-    let routes = Routes::new(&[&SLOW_READ], &[]);
+    let routes = Endpoints::new(&[&SLOW_READ], &[]);
     let router = Router::new(server.node.clone(), cluster, routes, Duration::ZERO);
     let mut client = Client::connect(open_port(&router, Listener::Broker).await).await;
     let asked = client.ask(code::SEARCH_OFFSET_BY_TIMESTAMP, &[], "").await;

@@ -22,7 +22,7 @@ async fn a_recall_that_a_move_overtakes_is_told_to_ask_again_and_then_succeeds()
 
     let frame = Frame::decode_whole(encoded(RECALL, 0, &fields, "").freeze()).unwrap();
     let request = Request::new(frame, Listener::Broker, node.address(), Instant::now());
-    let route = server.router.routes().find(Listener::Broker, RECALL);
+    let route = server.router.endpoints().find(Listener::Broker, RECALL);
     let Handler::ReadThenWrite(prepare, answer) = route.unwrap().handler else {
         panic!("a recall reads first");
     };

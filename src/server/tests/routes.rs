@@ -1,7 +1,7 @@
 //! Walks the table of routes: what holds for every request, those that are still to come included.
 
 use super::*;
-use crate::cluster::endpoint::{Handler, Need, Route};
+use crate::cluster::endpoint::{Endpoint, Handler, Placement};
 use crate::protocol::message::parse_offset_message_id;
 
 /// A request that is carried out, for each code: its fields and body. A route without one fails the walk.
@@ -215,8 +215,8 @@ pub(super) async fn message_named_by(
     })
 }
 
-fn all(server: &Server) -> Vec<&'static Route<Node>> {
-    server.router.routes().all()
+fn all(server: &Server) -> Vec<&'static Endpoint<Node>> {
+    server.router.endpoints().all()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -224,7 +224,7 @@ async fn every_write_finds_the_next_leader_when_leadership_moves_between_gate_an
     let (server, mut client) = prepared().await;
     let mut writes = 0;
     for route in all(&server) {
-        let Route { code, name, .. } = *route;
+        let Endpoint { code, name, .. } = *route;
         let (mut fields, body) =
             valid(code).unwrap_or_else(|| panic!("no valid request for {code} {name}"));
         let told = message_named_by(code, &mut client).await;
@@ -274,7 +274,7 @@ async fn every_request_gets_a_reply_whatever_is_in_it() {
     ];
     let long = "x".repeat(70_000);
     for route in all(&server) {
-        let Route { code, name, .. } = *route;
+        let Endpoint { code, name, .. } = *route;
         let (fields, body) = valid(code).expect("see the other walk");
         let mut requests = vec![
             (Vec::new(), String::new()),
@@ -310,7 +310,7 @@ async fn every_request_gets_a_reply_whatever_is_in_it() {
 
 #[test]
 fn every_route_is_documented_and_serves_whom_it_says() {
-    let routes = broker::routes();
+    let routes = broker::endpoints();
     let text = include_str!("../../../docs/protocol.md");
     let rows = text.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| ")?.split(" | ");
@@ -324,7 +324,7 @@ fn every_route_is_documented_and_serves_whom_it_says() {
             .iter()
             .any(|(codes, names)| listed(codes, &code) && listed(names, name));
         assert!(documented, "docs/protocol.md has no row for {code} {name}");
-        let is_write = matches!(route.need, Need::Write(_));
+        let is_write = matches!(route.placement, Placement::Write(_));
         let writes = !matches!(route.handler, Handler::Read(_));
         assert_eq!(is_write, writes, "{code} {name}: need and handler differ");
     }

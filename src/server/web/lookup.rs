@@ -9,7 +9,7 @@ use crate::broker::context::node::Node;
 use crate::protocol::message::{
     Record, SYS_FLAG_COMPRESSED, offset_message_id, parse_offset_message_id,
 };
-use crate::store::{KeyKind, KeyQuery, ReadLimits, StoreError, Waiting};
+use crate::store::{KeyKind, KeyQuery, PendingMessage, ReadLimits, StoreError};
 
 const LIMITS: ReadLimits = ReadLimits {
     messages_max: 20,
@@ -62,7 +62,10 @@ fn by_key(node: &Node, key: &str) -> Result<Vec<Bytes>, StoreError> {
 /// The id of a message that had to wait stays that of its place in a system topic.
 fn where_now(node: &Node, message: Bytes) -> Result<Vec<Bytes>, StoreError> {
     let record = Record::stored(&message);
-    let now = match (Waiting::of(&record), record.properties().hot().unique_key) {
+    let now = match (
+        PendingMessage::of(&record),
+        record.properties().hot().unique_key,
+    ) {
         (Some(_), Some(key)) => by_key(node, key)?,
         _ => Vec::new(),
     };
@@ -70,9 +73,9 @@ fn where_now(node: &Node, message: Bytes) -> Result<Vec<Bytes>, StoreError> {
 }
 
 fn describe(node: &Node, record: &Record<'_>) -> Value {
-    let held = Waiting::of(record).map(|waiting| match waiting {
+    let held = PendingMessage::of(record).map(|waiting| match waiting {
         _ if !node.store.is_waiting(waiting) => "recalled, rolled back or given up",
-        Waiting::Half(_) => "waits for the outcome of its transaction",
+        PendingMessage::Half(_) => "waits for the outcome of its transaction",
         _ => "waits for its time",
     });
     let groups = node.store.groups().into_iter().filter_map(|group| {

@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 
 pub use self::paths::Site;
 use super::listener::{ACCEPT_PAUSE, leaves_descriptors};
-use crate::config::WebKeys;
+use crate::config::WebConfig;
 
 /// One more closes the oldest: clients that say nothing keep nobody out.
 const CONNECTIONS_MAX: usize = 64;
@@ -35,7 +35,7 @@ const DONE_WITHIN: Duration = Duration::from_secs(20);
 const REQUEST_BYTES_MAX: usize = 32 * 1024;
 
 /// Opens the port, which says "starting" until it is given the node. Only a port that the operator has named must be free.
-pub async fn open(keys: &WebKeys) -> Result<Option<Arc<Site>>, String> {
+pub async fn open(keys: &WebConfig) -> Result<Option<Arc<Site>>, String> {
     match bind(keys).await {
         Ok((socket, address)) => {
             let site = Arc::new(Site::new(keys.clone(), address));
@@ -57,7 +57,7 @@ pub async fn open(keys: &WebKeys) -> Result<Option<Arc<Site>>, String> {
     }
 }
 
-async fn bind(keys: &WebKeys) -> io::Result<(TcpListener, SocketAddr)> {
+async fn bind(keys: &WebConfig) -> io::Result<(TcpListener, SocketAddr)> {
     for port in keys.ports() {
         let bound = match keys.host.parse() {
             Ok(ip) => bound_socket(SocketAddr::new(ip, port)).and_then(|socket| socket.listen(128)),

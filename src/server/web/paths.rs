@@ -19,7 +19,7 @@ use crate::broker::context::node::Node;
 use crate::broker::status::health::{GroupReport, State};
 use crate::broker::status::report;
 use crate::cluster::stats::metrics::Metrics;
-use crate::config::WebKeys;
+use crate::config::WebConfig;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -45,7 +45,7 @@ const DRILL_BYTES_MAX: u64 = 8 << 20;
 type Answer = Result<(&'static str, String), (StatusCode, String)>;
 
 pub struct Site {
-    keys: WebKeys,
+    keys: WebConfig,
     address: SocketAddr,
     node: OnceLock<Arc<Node>>,
     history: Arc<History>,
@@ -55,7 +55,7 @@ pub struct Site {
 }
 
 impl Site {
-    pub(super) fn new(keys: WebKeys, address: SocketAddr) -> Site {
+    pub(super) fn new(keys: WebConfig, address: SocketAddr) -> Site {
         Site {
             scraper: Arc::new(Mutex::new(Scraper::new(&keys))),
             keys,
@@ -69,7 +69,7 @@ impl Site {
     /// The node has started: it counts from now on, and is shown.
     pub fn show(&self, node: &Arc<Node>) {
         let metrics = || Metrics::new(self.address, self.keys.topics_max);
-        let metrics = node.cluster.figures.metrics.get_or_init(metrics);
+        let metrics = node.cluster.stats.metrics.get_or_init(metrics);
         node.cluster.proposer.time_commits(&metrics.commits);
         let syncs = metrics.syncs.clone();
         quorumlog_raft::env::real::time_syncs(move |took| syncs.observe(took.as_secs_f64()));
@@ -193,7 +193,7 @@ fn as_json(value: &impl Serialize) -> Answer {
 }
 
 /// A stranger's page can point a name of its own at this port and then read it (DNS rebinding), but no address.
-fn is_own_name(host: &[u8], keys: &WebKeys) -> bool {
+fn is_own_name(host: &[u8], keys: &WebConfig) -> bool {
     Authority::try_from(host).is_ok_and(|authority| {
         let name = authority.host().to_ascii_lowercase();
         name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()

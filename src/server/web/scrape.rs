@@ -11,7 +11,7 @@ use crate::broker::context::node::Node;
 use crate::broker::status::health::NodeReport;
 use crate::cluster::stats::UNKNOWN;
 use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
-use crate::config::WebKeys;
+use crate::config::WebConfig;
 use crate::protocol::codes::{request, response};
 use crate::protocol::names;
 use crate::store::state::counts::{Kind, SIZE_BOUNDS, Stored};
@@ -22,7 +22,7 @@ const STORED_COUNTS: usize = 3 + SIZE_BOUNDS.len();
 
 /// Remembers between scrapes which topics have series of their own.
 pub(super) struct Scraper {
-    keys: WebKeys,
+    keys: WebConfig,
     requests: BTreeMap<i32, String>,
     stored: Bounded<(Arc<str>, Kind), STORED_COUNTS>,
     served: Bounded<(Arc<str>, Arc<str>), 2>,
@@ -54,8 +54,8 @@ fn consumed<'a>(group: &'a str, topic: &'a str) -> [(&'static str, &'a str); 4] 
 }
 
 impl Scraper {
-    pub fn new(keys: &WebKeys) -> Scraper {
-        let routes = crate::broker::routes().all().into_iter();
+    pub fn new(keys: &WebConfig) -> Scraper {
+        let routes = crate::broker::endpoints().all().into_iter();
         Scraper {
             keys: keys.clone(),
             requests: routes
@@ -79,7 +79,7 @@ impl Scraper {
             lags(&mut out, node, self.keys.topics_max);
             waiting(&mut out, node);
         }
-        if let Some(metrics) = node.cluster.figures.metrics.get() {
+        if let Some(metrics) = node.cluster.stats.metrics.get() {
             self.times(&mut out, metrics);
             events(&mut out, metrics);
         }
@@ -218,7 +218,7 @@ fn raft(out: &mut Series, node: &Node, report: &NodeReport) {
         ("quorumlog_term", report.term as f64),
         (
             "quorumlog_leader_changes_total",
-            node.cluster.figures.leader_changes() as f64,
+            node.cluster.stats.leader_changes() as f64,
         ),
         (
             "quorumlog_unwritable_seconds_total",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::pop::{Pop, Receipt, Take};
+use super::pop::{Pop, PopSelection, Receipt};
 pub use crate::protocol::pop::RequestMode;
 use crate::store::index::queue_item::QueueKey;
 
@@ -38,7 +38,7 @@ impl TopicConfig {
 
 /// A subscription group, with RocketMQ's defaults (remoting-protocol 6.3).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupConfig {
+pub struct SubscriptionGroupConfig {
     pub name: String,
     pub consume_enable: bool,
     pub broadcast_enable: bool,
@@ -57,9 +57,9 @@ pub struct GroupConfig {
     pub attributes: BTreeMap<String, String>,
 }
 
-impl GroupConfig {
-    pub fn new(name: &str) -> GroupConfig {
-        GroupConfig {
+impl SubscriptionGroupConfig {
+    pub fn new(name: &str) -> SubscriptionGroupConfig {
+        SubscriptionGroupConfig {
             name: name.to_string(),
             consume_enable: true,
             broadcast_enable: true,
@@ -112,8 +112,8 @@ pub enum Command {
     DeleteTopic {
         name: String,
     },
-    PutGroup(GroupConfig),
-    EnsureGroup(GroupConfig),
+    PutGroup(SubscriptionGroupConfig),
+    EnsureGroup(SubscriptionGroupConfig),
     /// Stores a consumer's progress; smaller ones overwrite bigger ones (RocketMQ).
     CommitOffset {
         group: String,
@@ -161,7 +161,7 @@ pub enum Command {
         topic: String,
         offsets: Vec<(i32, i64)>,
     },
-    Pop(Pop, Vec<Take>),
+    Pop(Pop, Vec<PopSelection>),
     Acknowledge(Vec<Receipt>),
     /// `suspend`: the next delivery is no retry.
     ChangeInvisibleTime {

@@ -2,8 +2,8 @@
 
 use super::command::Command;
 use super::entry::RECORD_PREFIX_BYTES;
-use super::pending::Waiting;
-use super::unit::{Placed, Unit, UnitError, Units};
+use super::pending::PendingMessage;
+use super::unit::{EntryOp, EntryOpError, EntryOps, Placed};
 use crate::protocol::message::Record;
 
 /// One unit of a payload.
@@ -13,7 +13,7 @@ pub enum Described<'a> {
     Send(Vec<Record<'a>>),
     /// The delivery of a message that has waited.
     Delivery {
-        waiting: Waiting,
+        waiting: PendingMessage,
         record: Record<'a>,
     },
     Command(Command),
@@ -21,19 +21,19 @@ pub enum Described<'a> {
 
 /// Reads all units of a payload. The error says where (byte in the payload) and what is damaged.
 pub fn describe(payload: &[u8]) -> Result<Vec<Described<'_>>, String> {
-    let text = |error: UnitError| error.to_string();
-    Units::new(payload)
+    let text = |error: EntryOpError| error.to_string();
+    EntryOps::new(payload)
         .map_err(text)?
         .map(|unit| match unit.map_err(text)? {
-            Unit::Send { records, .. } => records
+            EntryOp::Send { records, .. } => records
                 .map(|placed| checked(payload, placed.map_err(text)?))
                 .collect::<Result<Vec<_>, _>>()
                 .map(Described::Send),
-            Unit::Delivery { waiting, record } => Ok(Described::Delivery {
+            EntryOp::Delivery { waiting, record } => Ok(Described::Delivery {
                 waiting,
                 record: checked(payload, record)?,
             }),
-            Unit::Command { at, bytes } => super::codec::decode(bytes)
+            EntryOp::Command { at, bytes } => super::codec::decode(bytes)
                 .map(Described::Command)
                 .map_err(|error| format!("payload byte {at}: {error}")),
         })
@@ -82,7 +82,7 @@ mod tests {
         let mut builder = EntryBuilder::new();
         builder.push_send(&[record.clone(), record.clone()], false, None);
         builder.push_delivery(
-            Waiting::Delayed {
+            PendingMessage::Delayed {
                 level: 3,
                 offset: 7,
             },
@@ -99,7 +99,7 @@ mod tests {
         assert!(matches!(&units[0], Described::Send(records) if records.len() == 2));
         assert!(matches!(
             &units[1],
-            Described::Delivery { waiting: Waiting::Delayed { level: 3, offset: 7 }, record } if record.topic() == "T"
+            Described::Delivery { waiting: PendingMessage::Delayed { level: 3, offset: 7 }, record } if record.topic() == "T"
         ));
         assert!(
             matches!(&units[2], Described::Command(Command::DeleteTopic { name }) if name == "X")

@@ -8,7 +8,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::codec;
 use super::command::{Command, CommandOutcome};
-use super::pending::Waiting;
+use super::pending::PendingMessage;
 use super::send_id::SendId;
 use crate::protocol::message::NewRecord;
 
@@ -130,14 +130,14 @@ impl EntryBuilder {
     }
 
     /// Adds the delivery of a message: applied only if it still waits, and in a delay level only if it is the next one.
-    pub fn push_delivery(&mut self, waiting: Waiting, record: &NewRecord<'_>) {
+    pub fn push_delivery(&mut self, waiting: PendingMessage, record: &NewRecord<'_>) {
         let (kind, offset) = match waiting {
-            Waiting::Delayed { offset, .. } => (KIND_DELIVERY, offset),
-            Waiting::Timer(offset) => (KIND_TIMER_DELIVERY, offset),
-            Waiting::Half(offset) => (KIND_HALF_DELIVERY, offset),
+            PendingMessage::Delayed { offset, .. } => (KIND_DELIVERY, offset),
+            PendingMessage::Timer(offset) => (KIND_TIMER_DELIVERY, offset),
+            PendingMessage::Half(offset) => (KIND_HALF_DELIVERY, offset),
         };
         let start = self.begin(kind, 12 + RECORD_PREFIX_BYTES + record.encoded_len());
-        if let Waiting::Delayed { level, .. } = waiting {
+        if let PendingMessage::Delayed { level, .. } = waiting {
             self.buffer.put_u32_le(level);
         }
         self.buffer.put_i64_le(offset);

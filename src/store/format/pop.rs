@@ -18,7 +18,7 @@ pub struct Pop {
 
 /// The messages that a pop has read of one queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Take {
+pub struct PopSelection {
     pub queue: i32,
     pub offsets: Vec<i64>,
     /// For new messages the first offset that was looked at, and the one to go on from.

@@ -10,19 +10,19 @@ use super::entry::{
     PAYLOAD_HEADER_BYTES, PAYLOAD_VERSION, RECORD_PREFIX_BYTES, SEND_DEDUPLICATE, SEND_NUMBERED,
     UNIT_HEADER_BYTES,
 };
-use super::pending::Waiting;
+use super::pending::PendingMessage;
 use super::send_id::SendId;
 
 /// Why a payload cannot be read, and where (byte in the payload).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("payload byte {at}: {what}")]
-pub(crate) struct UnitError {
+pub(crate) struct EntryOpError {
     pub at: usize,
-    pub what: UnitErrorKind,
+    pub what: EntryOpErrorKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum UnitErrorKind {
+pub(crate) enum EntryOpErrorKind {
     #[error("cut short")]
     Short,
     #[error("payload version {0} is not known")]
@@ -45,14 +45,14 @@ pub(crate) enum UnitErrorKind {
 
 /// One unit, in place.
 #[derive(Clone)]
-pub(crate) enum Unit<'a> {
+pub(crate) enum EntryOp<'a> {
     Send {
         id: Option<SendId>,
         deduplicate: bool,
         records: Records<'a>,
     },
     Delivery {
-        waiting: Waiting,
+        waiting: PendingMessage,
         record: Placed<'a>,
     },
     /// Encoded by `codec`; starts at this byte of the payload.
@@ -67,7 +67,7 @@ pub(crate) struct Placed<'a> {
 }
 
 /// The units of one payload. Ends after the last one or after an error.
-pub(crate) struct Units<'a> {
+pub(crate) struct EntryOps<'a> {
     /// When the first was put in, by the state's clock.
     pub time_ms: i64,
     cursor: Cursor<'a>,
@@ -75,20 +75,20 @@ pub(crate) struct Units<'a> {
     done: bool,
 }
 
-impl<'a> Units<'a> {
-    pub(crate) fn new(payload: &'a [u8]) -> Result<Units<'a>, UnitError> {
+impl<'a> EntryOps<'a> {
+    pub(crate) fn new(payload: &'a [u8]) -> Result<EntryOps<'a>, EntryOpError> {
         let mut cursor = Cursor {
             bytes: payload,
             at: 0,
         };
         let version = cursor.u8()?;
         if version != PAYLOAD_VERSION {
-            return Err(cursor.error_at(0, UnitErrorKind::Version(version)));
+            return Err(cursor.error_at(0, EntryOpErrorKind::Version(version)));
         }
         let left = cursor.u32()?;
         let time_ms = cursor.u64()? as i64;
         debug_assert_eq!(cursor.at, PAYLOAD_HEADER_BYTES);
-        Ok(Units {
+        Ok(EntryOps {
             time_ms,
             cursor,
             left,
@@ -101,7 +101,7 @@ impl<'a> Units<'a> {
         (self.left as usize).min(self.cursor.rest() / UNIT_HEADER_BYTES)
     }
 
-    fn read(&mut self) -> Result<Unit<'a>, UnitError> {
+    fn read(&mut self) -> Result<EntryOp<'a>, EntryOpError> {
         let start = self.cursor.at;
         let kind = self.cursor.u8()?;
         let length = self.cursor.u32()? as usize;
@@ -115,7 +115,7 @@ impl<'a> Units<'a> {
             KIND_SEND => {
                 let flags = inner.u8()?;
                 if flags & !(SEND_DEDUPLICATE | SEND_NUMBERED) != 0 {
-                    return Err(inner.error_at(at, UnitErrorKind::Flags(flags)));
+                    return Err(inner.error_at(at, EntryOpErrorKind::Flags(flags)));
                 }
                 let id = match flags & SEND_NUMBERED {
                     0 => None,
@@ -123,9 +123,9 @@ impl<'a> Units<'a> {
                 };
                 let left = inner.u32()?;
                 if left == 0 {
-                    return Err(inner.error_at(at, UnitErrorKind::NoRecords));
+                    return Err(inner.error_at(at, EntryOpErrorKind::NoRecords));
                 }
-                Ok(Unit::Send {
+                Ok(EntryOp::Send {
                     id,
                     deduplicate: flags & SEND_DEDUPLICATE != 0,
                     records: Records {
@@ -137,18 +137,18 @@ impl<'a> Units<'a> {
             }
             KIND_DELIVERY => {
                 let level = inner.u32()?;
-                inner.delivery(|offset| Waiting::Delayed { level, offset })
+                inner.delivery(|offset| PendingMessage::Delayed { level, offset })
             }
-            KIND_TIMER_DELIVERY => inner.delivery(Waiting::Timer),
-            KIND_HALF_DELIVERY => inner.delivery(Waiting::Half),
-            KIND_COMMAND => Ok(Unit::Command { at, bytes: content }),
-            other => Err(inner.error_at(start, UnitErrorKind::Kind(other))),
+            KIND_TIMER_DELIVERY => inner.delivery(PendingMessage::Timer),
+            KIND_HALF_DELIVERY => inner.delivery(PendingMessage::Half),
+            KIND_COMMAND => Ok(EntryOp::Command { at, bytes: content }),
+            other => Err(inner.error_at(start, EntryOpErrorKind::Kind(other))),
         }
     }
 }
 
-impl<'a> Iterator for Units<'a> {
-    type Item = Result<Unit<'a>, UnitError>;
+impl<'a> Iterator for EntryOps<'a> {
+    type Item = Result<EntryOp<'a>, EntryOpError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.done {
@@ -175,7 +175,7 @@ pub(crate) struct Records<'a> {
 }
 
 impl<'a> Iterator for Records<'a> {
-    type Item = Result<Placed<'a>, UnitError>;
+    type Item = Result<Placed<'a>, EntryOpError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.done {
@@ -201,45 +201,45 @@ struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    fn error_at(&self, at: usize, what: UnitErrorKind) -> UnitError {
-        UnitError { at, what }
+    fn error_at(&self, at: usize, what: EntryOpErrorKind) -> EntryOpError {
+        EntryOpError { at, what }
     }
 
     fn rest(&self) -> usize {
         self.bytes.len() - self.at
     }
 
-    fn take(&mut self, length: usize) -> Result<&'a [u8], UnitError> {
+    fn take(&mut self, length: usize) -> Result<&'a [u8], EntryOpError> {
         let Some(taken) = self
             .bytes
             .get(self.at..)
             .and_then(|rest| rest.get(..length))
         else {
-            return Err(self.error_at(self.at, UnitErrorKind::Short));
+            return Err(self.error_at(self.at, EntryOpErrorKind::Short));
         };
         self.at += length;
         Ok(taken)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], UnitError> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], EntryOpError> {
         let mut array = [0; N];
         array.copy_from_slice(self.take(N)?);
         Ok(array)
     }
 
-    fn u8(&mut self) -> Result<u8, UnitError> {
+    fn u8(&mut self) -> Result<u8, EntryOpError> {
         Ok(self.array::<1>()?[0])
     }
 
-    fn u32(&mut self) -> Result<u32, UnitError> {
+    fn u32(&mut self) -> Result<u32, EntryOpError> {
         Ok(u32::from_le_bytes(self.array()?))
     }
 
-    fn u64(&mut self) -> Result<u64, UnitError> {
+    fn u64(&mut self) -> Result<u64, EntryOpError> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    fn send_id(&mut self) -> Result<SendId, UnitError> {
+    fn send_id(&mut self) -> Result<SendId, EntryOpError> {
         Ok(SendId {
             session: self.u64()?,
             number: self.u64()?,
@@ -248,26 +248,29 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    fn record(&mut self) -> Result<Placed<'a>, UnitError> {
+    fn record(&mut self) -> Result<Placed<'a>, EntryOpError> {
         self.take(RECORD_PREFIX_BYTES)?;
         let at = self.at;
         let record = Record::parse(&self.bytes[at..])
-            .map_err(|error| self.error_at(at, UnitErrorKind::Record(error)))?;
+            .map_err(|error| self.error_at(at, EntryOpErrorKind::Record(error)))?;
         self.take(record.len())?;
         Ok(Placed { at, record })
     }
 
-    fn delivery(&mut self, at_offset: impl FnOnce(i64) -> Waiting) -> Result<Unit<'a>, UnitError> {
+    fn delivery(
+        &mut self,
+        at_offset: impl FnOnce(i64) -> PendingMessage,
+    ) -> Result<EntryOp<'a>, EntryOpError> {
         let waiting = at_offset(self.u64()? as i64);
         let record = self.record()?;
         self.expect_end()?;
-        Ok(Unit::Delivery { waiting, record })
+        Ok(EntryOp::Delivery { waiting, record })
     }
 
-    fn expect_end(&self) -> Result<(), UnitError> {
+    fn expect_end(&self) -> Result<(), EntryOpError> {
         match self.rest() {
             0 => Ok(()),
-            rest => Err(self.error_at(self.at, UnitErrorKind::Trailing(rest))),
+            rest => Err(self.error_at(self.at, EntryOpErrorKind::Trailing(rest))),
         }
     }
 }

@@ -15,7 +15,7 @@ use quorumlog_raft::Position;
 use quorumlog_raft::env::LogFile;
 
 use super::key_item::{KeyItem, WantedKeys};
-use super::queue_item::{Item, QueueKey, Run, TimerItem};
+use super::queue_item::{IndexEntry, IndexRange, QueueKey, TimerItem};
 
 pub(crate) const ENDING: &str = ".index";
 const MAGIC: [u8; 8] = *b"QLINDEX\n";
@@ -30,7 +30,7 @@ pub(crate) struct SealedContent {
     /// By the state's running time.
     pub sealed_ms: i64,
     /// Each queue, the offset of its first item or else its end, and its items.
-    pub queues: Vec<(QueueKey, i64, Vec<Item>)>,
+    pub queues: Vec<(QueueKey, i64, Vec<IndexEntry>)>,
     pub keys: Vec<Arc<Vec<KeyItem>>>,
     /// Sorted.
     pub timers: Vec<TimerItem>,
@@ -82,15 +82,15 @@ impl Value for Row {
     }
 }
 
-impl Value for Item {
+impl Value for IndexEntry {
     fn put(&self, to: &mut Vec<u8>) {
         to.put_u64_le(self.position);
         to.put_u32_le(self.length);
         to.put_i32_le(self.tags);
     }
 
-    fn get(mut from: &[u8]) -> Item {
-        Item {
+    fn get(mut from: &[u8]) -> IndexEntry {
+        IndexEntry {
             position: from.get_u64_le(),
             length: from.get_u32_le(),
             tags: from.get_i32_le(),
@@ -260,7 +260,7 @@ pub(crate) struct IndexFile {
     segment: Position,
     pub sealed_ms: i64,
     rows: Table<Row>,
-    items: Table<Item>,
+    items: Table<IndexEntry>,
     keys: Table<KeyItem>,
     timers: Table<TimerItem>,
     first_hash: u64,
@@ -278,7 +278,7 @@ impl IndexFile {
             return Err(damaged("made for another segment"));
         }
         let rows = Table::<Row>::new(HEADER_BYTES, header.get_u32_le() as usize);
-        let items = Table::<Item>::new(rows.end(), header.get_u32_le() as usize);
+        let items = Table::<IndexEntry>::new(rows.end(), header.get_u32_le() as usize);
         let keys = Table::<KeyItem>::new(items.end(), header.get_u32_le() as usize);
         let timers = Table::new(keys.end(), header.get_u32_le() as usize);
         Ok(IndexFile {
@@ -364,19 +364,19 @@ impl IndexFile {
     }
 
     /// The row's items in the block of the one at `offset`, or of the first behind it.
-    pub(crate) fn run(&self, row: &Row, offset: i64) -> io::Result<Run> {
+    pub(crate) fn run(&self, row: &Row, offset: i64) -> io::Result<IndexRange> {
         let (place, count) = (row.place as usize, row.count as usize);
         let block = (place + (offset - row.first).max(0) as usize) / BLOCK;
         let (start, end) = (place.max(block * BLOCK), place + count);
         let items = self.block_bytes(self.items, block)?;
         let items = items
-            .chunks(Item::BYTES)
+            .chunks(IndexEntry::BYTES)
             .skip(start % BLOCK)
             .take(end - start);
-        Ok(Run {
+        Ok(IndexRange {
             segment: self.segment,
             first: row.first + (start - place) as i64,
-            items: items.map(Item::get).collect(),
+            items: items.map(IndexEntry::get).collect(),
         })
     }
 

@@ -3,5 +3,5 @@
 pub(super) mod index_file;
 pub(super) mod key_item;
 pub(super) mod queue_item;
-pub(super) mod run_cache;
+pub(super) mod range_cache;
 pub(super) mod sealed;

@@ -6,7 +6,7 @@ use quorumlog_raft::Position;
 
 /// Place of one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Item {
+pub(crate) struct IndexEntry {
     /// Of the record's first byte; its CRC lies in the four bytes before.
     pub position: Position,
     pub length: u32,
@@ -14,7 +14,7 @@ pub(crate) struct Item {
     pub tags: i32,
 }
 
-impl Item {
+impl IndexEntry {
     pub(crate) fn tags_code(&self) -> i64 {
         i64::from(self.tags)
     }
@@ -32,21 +32,21 @@ pub type QueueKey = (u64, i32);
 
 /// Items of one queue that follow each other, all in one segment.
 #[derive(Clone, Debug)]
-pub(crate) struct Run {
+pub(crate) struct IndexRange {
     /// First position of the segment.
     pub segment: Position,
     /// Queue offset of the first item.
     pub first: i64,
-    pub items: Arc<[Item]>,
+    pub items: Arc<[IndexEntry]>,
 }
 
-impl Run {
+impl IndexRange {
     pub(crate) fn end(&self) -> i64 {
         self.first + self.items.len() as i64
     }
 
     /// The items from a queue offset on, with their offsets.
-    pub(crate) fn from(&self, offset: i64) -> impl Iterator<Item = (i64, &Item)> {
+    pub(crate) fn from(&self, offset: i64) -> impl Iterator<Item = (i64, &IndexEntry)> {
         let first = offset.clamp(self.first, self.end());
         (first..).zip(&self.items[(first - self.first) as usize..])
     }

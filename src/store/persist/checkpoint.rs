@@ -19,7 +19,7 @@ use crate::store::format::codec;
 use crate::store::format::command::TopicConfig;
 use crate::store::state::dedup::Window;
 use crate::store::state::queue::Queue;
-use crate::store::state::{Small, State, Topic};
+use crate::store::state::{Metadata, State, Topic};
 
 pub(crate) const ENDING: &str = ".ckpt";
 const MAGIC: [u8; 8] = *b"QLCHECK\n";
@@ -48,7 +48,7 @@ pub(crate) fn encode(state: &State) -> Bytes {
     bytes.put_u32_le(VERSION);
     for part in [
         codec::encode(&state.mark),
-        codec::encode(&(&state.small, topics.collect::<Vec<_>>())),
+        codec::encode(&(&state.metadata, topics.collect::<Vec<_>>())),
     ] {
         bytes.put_u64_le(part.len() as u64);
         bytes.put_slice(&part);
@@ -79,9 +79,9 @@ pub(crate) fn read(files: &dyn Files, dir: &Path, end: Position) -> io::Result<C
 /// The state of a checkpoint. It knows no sealed segments.
 pub(crate) fn decode(checkpoint: Checkpoint) -> io::Result<State> {
     let [_, body, window] = split(&checkpoint.bytes)?;
-    let (small, rows): (Small, Vec<TopicRow<'_>>) = codec::decode(body).map_err(damaged)?;
+    let (metadata, rows): (Metadata, Vec<TopicRow<'_>>) = codec::decode(body).map_err(damaged)?;
     let mut state = State {
-        small,
+        metadata,
         window: Window::decode(window).ok_or_else(|| damaged("the window is cut"))?,
         segment: checkpoint.mark.end,
         mark: Some(checkpoint.mark),

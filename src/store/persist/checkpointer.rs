@@ -16,7 +16,7 @@ use quorumlog_raft::env::WriterMode;
 
 use super::checkpoint;
 use super::files::keep_only;
-use super::route_cache::Tables;
+use super::route_cache::RouteCache;
 use super::shared::Shared;
 use crate::store::error::StoreError;
 use crate::store::index::index_file::{self, IndexFile};
@@ -36,17 +36,17 @@ pub(crate) enum Job {
 }
 
 /// The apply path's end of the keeper. Dropping it lets the keeper finish what waits.
-pub(crate) enum Keeper {
+pub(crate) enum Checkpointer {
     Thread(Option<(Sender<Job>, JoinHandle<()>)>),
     Inline(Box<Worker>),
 }
 
-impl Keeper {
+impl Checkpointer {
     pub(crate) fn start(
         shared: Arc<Shared>,
-        tables: Option<Tables>,
+        tables: Option<RouteCache>,
         mode: WriterMode,
-    ) -> io::Result<Keeper> {
+    ) -> io::Result<Checkpointer> {
         let first = shared.log.first_position();
         let mut worker = Worker {
             shared,
@@ -58,11 +58,11 @@ impl Keeper {
             failing: false,
         };
         if mode == WriterMode::Task {
-            return Ok(Keeper::Inline(Box::new(worker)));
+            return Ok(Checkpointer::Inline(Box::new(worker)));
         }
         let (sender, jobs) = mpsc::channel();
         let thread = std::thread::Builder::new().name("store-keeper".to_string());
-        Ok(Keeper::Thread(Some((
+        Ok(Checkpointer::Thread(Some((
             sender,
             thread.spawn(move || worker.run(&jobs))?,
         ))))
@@ -72,15 +72,15 @@ impl Keeper {
     pub(crate) fn hand_over(&mut self, job: Job) {
         match self {
             // A panic of the thread ends the process.
-            Keeper::Thread(running) => drop(running.as_ref().map(|(jobs, _)| jobs.send(job))),
-            Keeper::Inline(worker) => worker.work([job].into_iter()),
+            Checkpointer::Thread(running) => drop(running.as_ref().map(|(jobs, _)| jobs.send(job))),
+            Checkpointer::Inline(worker) => worker.work([job].into_iter()),
         }
     }
 }
 
-impl Drop for Keeper {
+impl Drop for Checkpointer {
     fn drop(&mut self) {
-        if let Keeper::Thread(running) = self
+        if let Checkpointer::Thread(running) = self
             && let Some((jobs, thread)) = running.take()
         {
             drop(jobs);
@@ -93,7 +93,7 @@ impl Drop for Keeper {
 
 pub(crate) struct Worker {
     shared: Arc<Shared>,
-    tables: Option<Tables>,
+    tables: Option<RouteCache>,
     /// Segments whose files are not written, oldest first.
     waiting: VecDeque<(Arc<Sealed>, Option<Bytes>)>,
     /// Up to where the log was told to purge, this store's files were removed, and the check has come.

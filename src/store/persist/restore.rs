@@ -23,7 +23,7 @@ pub(crate) fn restore(files: &dyn Files, log: &dyn LogBytes, dir: &Path) -> io::
     keep_only(files, dir, checkpoint::ENDING, first + 1..=active)?;
     keep_only(files, &log.dir(), index_file::ENDING, first..active)?;
     let mut state = newest_state(files, log, dir, active)?;
-    let kept = state.small.trimmed + 1..=state.applied_end();
+    let kept = state.metadata.trimmed + 1..=state.applied_end();
     let sealed = segments
         .into_iter()
         .filter(|(first, end)| first < end && kept.contains(end));

@@ -59,7 +59,7 @@ impl State {
 
     fn node_rows(&self, changes: &Changes) -> TableRows {
         let value = |node: &NodeInfo| codec::encode(node);
-        let nodes = &self.small.nodes;
+        let nodes = &self.metadata.nodes;
         match &changes.nodes {
             Rows::All => TableRows::all(
                 nodes
@@ -92,12 +92,12 @@ impl TableRows {
 
 /// What the tables said when they were opened.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Warm {
+pub(crate) struct CachedRoutes {
     pub topics: Vec<TopicConfig>,
     pub nodes: Vec<NodeInfo>,
 }
 
-pub(crate) struct Tables {
+pub(crate) struct RouteCache {
     db: sled::Db,
     topics: sled::Tree,
     nodes: sled::Tree,
@@ -105,19 +105,19 @@ pub(crate) struct Tables {
     mark: PathBuf,
 }
 
-impl Tables {
+impl RouteCache {
     /// Opens `<dir>/tables` and reads what is warm. Tables that cannot be opened are removed and begun
     /// anew; where that fails too there are none.
-    pub(crate) fn open(dir: &Path) -> (Option<Tables>, Warm) {
+    pub(crate) fn open(dir: &Path) -> (Option<RouteCache>, CachedRoutes) {
         let path = dir.join("tables");
         let mark = dir.join("tables.busy");
         let first = if mark.exists() {
             Err("the process before this one ended, or failed, while it used them".to_string())
         } else {
-            Tables::try_open(&path, &mark)
+            RouteCache::try_open(&path, &mark)
         };
         let error = match first {
-            Ok((tables, warm)) => return (Some(tables), warm),
+            Ok((tables, cached_routes)) => return (Some(tables), cached_routes),
             Err(error) => error,
         };
         tracing::warn!(
@@ -126,29 +126,29 @@ impl Tables {
         );
         if let Err(error) = remove(&path) {
             tracing::warn!("{}: {error}: there are no tables", path.display());
-            return (None, Warm::default());
+            return (None, CachedRoutes::default());
         }
-        match Tables::try_open(&path, &mark) {
-            Ok((tables, warm)) => (Some(tables), warm),
+        match RouteCache::try_open(&path, &mark) {
+            Ok((tables, cached_routes)) => (Some(tables), cached_routes),
             Err(error) => {
                 tracing::warn!("{}: {error}: there are no tables", path.display());
-                (None, Warm::default())
+                (None, CachedRoutes::default())
             }
         }
     }
 
-    fn try_open(path: &PathBuf, mark: &Path) -> Result<(Tables, Warm), String> {
+    fn try_open(path: &PathBuf, mark: &Path) -> Result<(RouteCache, CachedRoutes), String> {
         marked(mark, || {
-            let tables = Tables::open_at(path, mark)?;
-            let warm = Warm {
+            let tables = RouteCache::open_at(path, mark)?;
+            let cached_routes = CachedRoutes {
                 topics: values(&tables.topics)?,
                 nodes: values(&tables.nodes)?,
             };
-            Ok((tables, warm))
+            Ok((tables, cached_routes))
         })
     }
 
-    fn open_at(path: &PathBuf, mark: &Path) -> Result<Tables, sled::Error> {
+    fn open_at(path: &PathBuf, mark: &Path) -> Result<RouteCache, sled::Error> {
         let config = sled::Config::new()
             .path(path)
             .cache_capacity(CACHE_BYTES)
@@ -162,7 +162,7 @@ impl Tables {
             opened = config.open();
         }
         let db = opened?;
-        Ok(Tables {
+        Ok(RouteCache {
             topics: db.open_tree("topics")?,
             nodes: db.open_tree("nodes")?,
             mark: mark.to_path_buf(),

@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLo
 use quorumlog_raft::env::Files;
 
 use super::log_bytes::LogBytes;
-use super::route_cache::Warm;
+use super::route_cache::CachedRoutes;
 use crate::store::arriving::MessageArrivingListener;
-use crate::store::index::run_cache::RunCache;
+use crate::store::index::range_cache::RangeCache;
 use crate::store::state::State;
 
 pub(crate) struct Shared {
@@ -21,9 +21,9 @@ pub(crate) struct Shared {
     pub checkpoints: PathBuf,
     /// Held while an index or a checkpoint is written.
     pub writing: Mutex<()>,
-    pub runs: RunCache,
+    pub runs: RangeCache,
     pub arrivals: OnceLock<Arc<dyn MessageArrivingListener>>,
-    pub warm: Warm,
+    pub cached_routes: CachedRoutes,
     /// Says whether what is stored now is counted.
     pub counts: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// As in the state, for whoever only wants to know the time.
@@ -38,18 +38,18 @@ impl Shared {
         log: Arc<dyn LogBytes>,
         files: Arc<dyn Files>,
         checkpoints: PathBuf,
-        warm: Warm,
+        cached_routes: CachedRoutes,
     ) -> Shared {
         Shared {
-            now_ms: AtomicI64::new(state.small.now_ms),
+            now_ms: AtomicI64::new(state.metadata.now_ms),
             state: RwLock::new(state),
             log,
             files,
             checkpoints,
             writing: Mutex::default(),
-            runs: RunCache::default(),
+            runs: RangeCache::default(),
             arrivals: OnceLock::new(),
-            warm,
+            cached_routes,
             counts: OnceLock::new(),
             oldest: AtomicU64::new(0),
         }

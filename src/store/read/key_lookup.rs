@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 
 use crate::protocol::message::Record;
-use crate::store::format::pending::Waiting;
+use crate::store::format::pending::PendingMessage;
 use crate::store::index::key_item::{KeyKind, WantedKeys};
 use crate::store::persist::shared::Shared;
 use crate::store::state::keys;
@@ -68,7 +68,7 @@ impl Shared {
         &self,
         query: &KeyQuery,
         store_host: SocketAddrV4,
-        ended: &mut Vec<Waiting>,
+        ended: &mut Vec<PendingMessage>,
     ) -> Result<Vec<Bytes>, StoreError> {
         let topic = query.topic.as_deref();
         let wanted = WantedKeys::new(topic, query.kind, &query.key, &query.stored_ms);
@@ -110,7 +110,7 @@ impl Shared {
                 if !query.fits(&record) {
                     continue;
                 }
-                if let Some(waiting) = Waiting::of(&record)
+                if let Some(waiting) = PendingMessage::of(&record)
                     && !self.read().is_waiting(waiting)
                 {
                     ended.push(waiting);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorumlog_raft::Position;
 
 use crate::store::index::index_file::partition_point;
-use crate::store::index::queue_item::{QueueKey, Run};
+use crate::store::index::queue_item::{IndexRange, QueueKey};
 use crate::store::index::sealed::Sealed;
 use crate::store::persist::shared::Shared;
 use crate::store::{StoreError, Wait};
@@ -16,7 +16,7 @@ const ACTIVE_ITEMS: usize = 64;
 
 pub(crate) enum Located {
     /// It ends behind the offset, and begins there too if no message has that offset.
-    Run(Run),
+    IndexRange(IndexRange),
     /// The queue is not what it was, or ends before.
     Nothing,
     WouldBlock,
@@ -49,7 +49,7 @@ impl Shared {
                 .take(ACTIVE_ITEMS)
                 .copied()
                 .collect();
-            return Ok(Located::Run(Run {
+            return Ok(Located::IndexRange(IndexRange {
                 segment: state.segment,
                 first: offset,
                 items,
@@ -58,13 +58,13 @@ impl Shared {
         let sealed = state.sealed.clone();
         drop(state);
         let near = match self.runs.nearest(key, offset) {
-            Some(run) if offset < run.end() => return Ok(Located::Run(run)),
+            Some(run) if offset < run.end() => return Ok(Located::IndexRange(run)),
             _ if wait == Wait::No => return Ok(Located::WouldBlock),
             near => near.map_or(Position::MAX, |run| run.segment),
         };
         // Only a log that was cut back to before a `Trim` which it had obeyed has no row: the queue goes on with what is there.
         let run = self.find_sealed(&sealed, key, offset, near)?;
-        Ok(Located::Run(run.unwrap_or(Run {
+        Ok(Located::IndexRange(run.unwrap_or(IndexRange {
             segment: 0,
             first: active_first,
             items: Arc::default(),
@@ -78,7 +78,7 @@ impl Shared {
         key: QueueKey,
         offset: i64,
         near: Position,
-    ) -> Result<Option<Run>, StoreError> {
+    ) -> Result<Option<IndexRange>, StoreError> {
         let (mut found, mut block) = (None, 0);
         let guess = sealed.partition_point(|segment| segment.first < near);
         let at = partition_point(sealed.len(), guess, |at| {

@@ -22,7 +22,7 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 
 use self::locate::Located;
 use super::format::entry::RECORD_PREFIX_BYTES;
-use super::index::queue_item::Item;
+use super::index::queue_item::IndexEntry;
 use super::persist::shared::Shared;
 use super::{ReadLimits, ReadOutcome, StoreError, Wait};
 use crate::protocol::filter::Filter;
@@ -44,7 +44,7 @@ const GAP_BYTES_MAX: u64 = 4 * 1024;
 #[derive(Clone, Copy)]
 struct Pick {
     offset: i64,
-    item: Item,
+    item: IndexEntry,
     segment: Position,
 }
 
@@ -208,7 +208,7 @@ impl Shared {
         let mut next = request.from;
         while next < bounds.max && next - request.from < EXAMINED_MAX as i64 {
             let run = match self.locate(request.topic, key, next, request.wait)? {
-                Located::Run(run) => run,
+                Located::IndexRange(run) => run,
                 Located::Nothing => break,
                 Located::WouldBlock => return Ok(None),
             };
@@ -287,7 +287,7 @@ impl Shared {
             return Ok(None);
         };
         match self.fetch(topic, queue, &[pick], store_host, Wait::Yes) {
-            Err(_) if pick.item.position < self.read().small.trimmed => Ok(None),
+            Err(_) if pick.item.position < self.read().metadata.trimmed => Ok(None),
             fetched => fetched,
         }
     }
@@ -309,7 +309,7 @@ impl Shared {
         let Some(bounds) = self.bounds(topic, queue) else {
             return Ok(None);
         };
-        let Located::Run(run) =
+        let Located::IndexRange(run) =
             self.locate(topic, (bounds.incarnation, queue), offset, Wait::Yes)?
         else {
             return Ok(None);
@@ -329,7 +329,7 @@ impl Shared {
         queue: i32,
         segment: Position,
         position: Position,
-    ) -> Result<Option<(i64, Item)>, StoreError> {
+    ) -> Result<Option<(i64, IndexEntry)>, StoreError> {
         let Range { mut start, mut end } = self.offsets_in_segment(topic, queue, segment)?;
         while start < end {
             let middle = start + (end - start) / 2;

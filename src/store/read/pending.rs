@@ -4,7 +4,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::store::format::pending::Waiting;
+use crate::store::format::pending::PendingMessage;
 use crate::store::index::queue_item::TimerItem;
 use crate::store::index::sealed::Sealed;
 use crate::store::state::waiting::Half;
@@ -12,12 +12,12 @@ use crate::store::{Store, StoreError};
 
 impl Store {
     /// Whether the message was neither delivered nor discarded.
-    pub fn is_waiting(&self, waiting: Waiting) -> bool {
+    pub fn is_waiting(&self, waiting: PendingMessage) -> bool {
         self.shared.read().is_waiting(waiting)
     }
 
     pub fn waiting_timers(&self) -> u64 {
-        self.shared.read().small.timers.len()
+        self.shared.read().metadata.timers.len()
     }
 
     /// Queue offsets of the first `limit` timer messages whose time has passed, the earliest first. May block.
@@ -28,7 +28,7 @@ impl Store {
                 .timers
                 .iter()
                 .take_while(|timer| timer.due_ms < now_ms);
-            let active = active.filter(|timer| state.small.timers.contains(timer.offset));
+            let active = active.filter(|timer| state.metadata.timers.contains(timer.offset));
             (active.take(limit).copied().collect(), state.sealed.clone())
         };
         for segment in sealed.iter() {
@@ -59,7 +59,7 @@ impl Store {
             let mut block = block.unwrap_or_default();
             let last_ms = block.last().map_or(i64::MAX, |last| last.due_ms);
             let state = self.shared.read();
-            block.retain(|timer| state.small.timers.contains(timer.offset));
+            block.retain(|timer| state.metadata.timers.contains(timer.offset));
             if due.is_empty() {
                 let first_ms = block.first().map_or(last_ms, |first| first.due_ms);
                 segment.first_timer_block.fetch_max(number, Relaxed);
@@ -75,13 +75,19 @@ impl Store {
 
     /// The open transaction of the half message at a queue offset.
     pub fn half(&self, offset: i64) -> Option<Half> {
-        self.shared.read().small.halves.all().get(&offset).cloned()
+        self.shared
+            .read()
+            .metadata
+            .halves
+            .all()
+            .get(&offset)
+            .cloned()
     }
 
     /// The first `limit` open transactions from a queue offset on.
     pub fn halves(&self, from: i64, limit: usize) -> Vec<(i64, Half)> {
         let state = self.shared.read();
-        let halves = state.small.halves.all().range(from..).take(limit);
+        let halves = state.metadata.halves.all().range(from..).take(limit);
         halves
             .map(|(offset, half)| (*offset, half.clone()))
             .collect()
@@ -89,7 +95,7 @@ impl Store {
 
     /// How many transactions are open: of a producer group, and of all.
     pub fn open_transactions(&self, group: &str) -> (usize, usize) {
-        let halves = &self.shared.read().small.halves;
+        let halves = &self.shared.read().metadata.halves;
         (halves.count_of(group), halves.all().len())
     }
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use crate::store::Store;
 use crate::store::format::command::{CommandOutcome, RequestMode};
-use crate::store::format::pop::{Pop, Receipt, Take};
+use crate::store::format::pop::{Pop, PopSelection, Receipt};
 use crate::store::state::popped::{Available, Popped};
 use crate::store::state::{State, Topic};
 
@@ -19,9 +19,9 @@ impl State {
 
     /// `None`: the group has no offset there.
     fn popped(&self, group: &str, topic: &str, queue: i32) -> Option<Cow<'_, Popped>> {
-        let kept = || self.small.popped.get(topic)?.get(group)?.get(&queue);
+        let kept = || self.metadata.popped.get(topic)?.get(group)?.get(&queue);
         kept().map(Cow::Borrowed).or_else(|| {
-            let offset = *self.small.offsets.get(group)?.get(topic)?.get(&queue)?;
+            let offset = *self.metadata.offsets.get(group)?.get(topic)?.get(&queue)?;
             let (min, end) = self.bounds(topic, queue);
             Some(Cow::Owned(Popped::beginning_at(offset.clamp(min, end))))
         })
@@ -29,7 +29,7 @@ impl State {
 
     /// Takes out what a group has popped of a queue: it goes on at its offset.
     pub(crate) fn remove_popped(&mut self, group: &str, topic: &str, queue: i32) -> Option<Popped> {
-        self.small
+        self.metadata
             .popped
             .get_mut(topic)?
             .get_mut(group)?
@@ -46,10 +46,10 @@ impl State {
         let kept = self.remove_popped(group, topic, queue);
         let mut popped = kept.or_else(|| self.popped(group, topic, queue).map(Cow::into_owned))?;
         let outcome = change(&mut popped);
-        let offsets = self.small.offsets.get_mut(group)?.get_mut(topic)?;
+        let offsets = self.metadata.offsets.get_mut(group)?.get_mut(topic)?;
         offsets.insert(queue, popped.committed());
         if !popped.is_empty() {
-            let groups = self.small.popped.entry(topic.to_string()).or_default();
+            let groups = self.metadata.popped.entry(topic.to_string()).or_default();
             groups
                 .entry(group.to_string())
                 .or_default()
@@ -68,7 +68,7 @@ impl State {
             return CommandOutcome::NoSuchTopic;
         };
         let known = self
-            .small
+            .metadata
             .offsets
             .entry(group)
             .or_default()
@@ -84,7 +84,7 @@ impl State {
         CommandOutcome::Done
     }
 
-    pub(crate) fn pop(&mut self, pop: &Pop, takes: &[Take]) -> CommandOutcome {
+    pub(crate) fn pop(&mut self, pop: &Pop, takes: &[PopSelection]) -> CommandOutcome {
         let given = takes.iter().flat_map(|take| {
             // A pop begins at the group's offset by itself.
             self.end_reset(&pop.group, &pop.topic, take.queue);
@@ -148,6 +148,6 @@ impl Store {
 
     pub fn request_mode(&self, group: &str, topic: &str) -> Option<RequestMode> {
         let state = self.shared.read();
-        state.small.request_modes.get(topic)?.get(group).copied()
+        state.metadata.request_modes.get(topic)?.get(group).copied()
     }
 }

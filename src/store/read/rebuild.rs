@@ -32,7 +32,7 @@ impl Shared {
             };
             read(&IndexFile::open(source, sealed.first, sealed.end)?)
         };
-        let is_gone = || sealed.end <= self.read().small.trimmed;
+        let is_gone = || sealed.end <= self.read().metadata.trimmed;
         match attempt() {
             Ok(found) => return Ok(Some(found)),
             Err(_) if is_gone() => return Ok(None),

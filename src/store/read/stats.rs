@@ -52,8 +52,14 @@ impl State {
     fn lag(&self, group: &str, topic: &Topic, id: i32) -> QueueLag {
         let empty = Queue::default();
         let queue = topic.queues.get(&id).unwrap_or(&empty);
-        let offset = || self.small.offsets.get(group)?.get(&*topic.name)?.get(&id);
-        let popped = || self.small.popped.get(&*topic.name)?.get(group)?.get(&id);
+        let offset = || {
+            self.metadata
+                .offsets
+                .get(group)?
+                .get(&*topic.name)?
+                .get(&id)
+        };
+        let popped = || self.metadata.popped.get(&*topic.name)?.get(group)?.get(&id);
         let within = |offset: i64| queue.skip_gap(offset.clamp(queue.min, queue.next()));
         let offset = offset().copied();
         let next = within(offset.unwrap_or(queue.min));
@@ -128,7 +134,7 @@ impl Store {
 
     pub fn topic_and_group_count(&self) -> (usize, usize) {
         let state = self.shared.read();
-        (state.topics.iter().count(), state.small.groups.len())
+        (state.topics.iter().count(), state.metadata.groups.len())
     }
 
     pub fn stored_in(&self, topic: &str) -> Stored {
@@ -215,7 +221,7 @@ impl Store {
     /// The topics in which a group has an offset.
     pub fn topics_of(&self, group: &str) -> BTreeSet<String> {
         let state = self.shared.read();
-        let topics = state.small.offsets.get(group).into_iter().flatten();
+        let topics = state.metadata.offsets.get(group).into_iter().flatten();
         topics.map(|(topic, _)| topic.clone()).collect()
     }
 
@@ -223,7 +229,7 @@ impl Store {
     pub fn groups_in(&self, topic: &str) -> BTreeSet<String> {
         let state = self.shared.read();
         let groups = state
-            .small
+            .metadata
             .offsets
             .iter()
             .filter(|(_, topics)| topics.contains_key(topic));
@@ -232,7 +238,7 @@ impl Store {
 
     /// Looks at the settings, while no entry is applied.
     pub fn settings<T>(&self, look: impl FnOnce(&Settings) -> T) -> T {
-        look(&self.shared.read().small.settings)
+        look(&self.shared.read().metadata.settings)
     }
 
     /// Store time of the last message before a queue offset, if it is still there. May block.

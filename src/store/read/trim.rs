@@ -6,7 +6,7 @@ use quorumlog_raft::Position;
 
 use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 use crate::store::format::command::{Command, CommandOutcome};
-use crate::store::format::pending::Waiting;
+use crate::store::format::pending::PendingMessage;
 use crate::store::index::index_file::{IndexFile, partition_point};
 use crate::store::index::queue_item::QueueKey;
 use crate::store::persist::checkpoint;
@@ -25,10 +25,10 @@ pub struct WaitingQueue {
 
 impl State {
     pub(crate) fn trim(&mut self, position: Position, mins: &[(QueueKey, i64)]) -> CommandOutcome {
-        if position <= self.small.trimmed {
+        if position <= self.metadata.trimmed {
             return CommandOutcome::Done;
         }
-        self.small.trimmed = position;
+        self.metadata.trimmed = position;
         Arc::make_mut(&mut self.sealed).retain(|sealed| sealed.end > position);
         for topic in self.topics.iter_mut() {
             for (&id, queue) in &mut topic.queues {
@@ -38,7 +38,7 @@ impl State {
                 }
             }
             let groups = self
-                .small
+                .metadata
                 .popped
                 .get_mut(&*topic.name)
                 .into_iter()
@@ -51,17 +51,17 @@ impl State {
         let [timers, halves] = [TIMER_TOPIC, TRANSACTION_HALF_TOPIC]
             .map(|topic| self.queue(topic, 0).map_or(0, |queue| queue.min));
         let timers = self
-            .small
+            .metadata
             .timers
             .iter()
             .take_while(|offset| *offset < timers)
-            .map(Waiting::Timer);
+            .map(PendingMessage::Timer);
         let halves = self
-            .small
+            .metadata
             .halves
             .all()
             .range(..halves)
-            .map(|(offset, _)| Waiting::Half(*offset));
+            .map(|(offset, _)| PendingMessage::Half(*offset));
         for gone in Vec::from_iter(timers.chain(halves)) {
             self.end_waiting(gone);
         }
@@ -72,7 +72,7 @@ impl State {
 impl Store {
     /// The position before which all messages are forgotten.
     pub fn trimmed(&self) -> Position {
-        self.shared.read().small.trimmed
+        self.shared.read().metadata.trimmed
     }
 
     /// Where the sealed segments end that hold messages, oldest first, and where the log does.
@@ -86,7 +86,7 @@ impl Store {
 
     /// The end of the last segment whose last entry is `age_ms` old when the state's clock shows `now_ms`, or 0. May block.
     pub fn older_than(&self, age_ms: i64, now_ms: i64) -> Result<Position, StoreError> {
-        let before_ms = self.shared.read().small.running_ms_at(now_ms) - age_ms;
+        let before_ms = self.shared.read().metadata.running_ms_at(now_ms) - age_ms;
         let sealed = self.shared.read().sealed.clone();
         let count = partition_point(sealed.len(), 0, |at| {
             let is_old = self
@@ -106,7 +106,7 @@ impl Store {
             count,
             offsets: offsets.take(limit).collect(),
         };
-        let (timers, halves) = (&state.small.timers, state.small.halves.all());
+        let (timers, halves) = (&state.metadata.timers, state.metadata.halves.all());
         let mut all = vec![
             of(TIMER_TOPIC, 0, timers.len(), &mut timers.iter()),
             of(

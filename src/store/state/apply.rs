@@ -18,10 +18,10 @@ use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 use crate::store::format::codec;
 use crate::store::format::command::Command;
 use crate::store::format::entry::{OutcomeWriter, WriteOutcome};
-use crate::store::format::pending::Waiting;
+use crate::store::format::pending::PendingMessage;
 use crate::store::format::send_id::SendId;
-use crate::store::format::unit::{Placed, Unit, UnitError, UnitErrorKind, Units};
-use crate::store::index::queue_item::{Item, TimerItem};
+use crate::store::format::unit::{EntryOp, EntryOpError, EntryOpErrorKind, EntryOps, Placed};
+use crate::store::index::queue_item::{IndexEntry, TimerItem};
 
 /// A queue that an entry made grow.
 pub(crate) struct Grown {
@@ -47,27 +47,27 @@ impl State {
         &mut self,
         payload: &[u8],
         context: &mut EntryContext<'_>,
-    ) -> Result<Bytes, UnitError> {
-        let units = Units::new(payload)?;
-        self.small.running_ms = self.small.running_ms_at(units.time_ms);
-        self.small.now_ms = match sabotage::on(Sabotage::ClockFollows) {
+    ) -> Result<Bytes, EntryOpError> {
+        let units = EntryOps::new(payload)?;
+        self.metadata.running_ms = self.metadata.running_ms_at(units.time_ms);
+        self.metadata.now_ms = match sabotage::on(Sabotage::ClockFollows) {
             true => units.time_ms, // I-14: what has expired or is due must stay so.
-            false => self.small.now_ms.max(units.time_ms),
+            false => self.metadata.now_ms.max(units.time_ms),
         };
-        self.window.advance(self.small.now_ms);
+        self.window.advance(self.metadata.now_ms);
         let mut outcomes = OutcomeWriter::with_units(units.len());
         for unit in units {
             let outcome = match unit? {
-                Unit::Send {
+                EntryOp::Send {
                     id,
                     deduplicate,
                     records,
                 } => self.send_once(id, deduplicate, records, context)?,
-                Unit::Delivery { waiting, record } => self.deliver(waiting, record, context)?,
-                Unit::Command { at, bytes } => {
-                    let command: Command = codec::decode(bytes).map_err(|error| UnitError {
+                EntryOp::Delivery { waiting, record } => self.deliver(waiting, record, context)?,
+                EntryOp::Command { at, bytes } => {
+                    let command: Command = codec::decode(bytes).map_err(|error| EntryOpError {
                         at,
-                        what: UnitErrorKind::Command(error),
+                        what: EntryOpErrorKind::Command(error),
                     })?;
                     WriteOutcome::Command(self.command(command))
                 }
@@ -79,13 +79,13 @@ impl State {
 
     fn deliver<'a>(
         &mut self,
-        waiting: Waiting,
+        waiting: PendingMessage,
         record: Placed<'a>,
         context: &mut EntryContext<'_>,
-    ) -> Result<WriteOutcome, UnitError> {
+    ) -> Result<WriteOutcome, EntryOpError> {
         let is_next = match waiting {
-            Waiting::Delayed { level, offset } => self.next_delivery(level) == offset,
-            Waiting::Timer(_) | Waiting::Half(_) => self.is_waiting(waiting),
+            PendingMessage::Delayed { level, offset } => self.next_delivery(level) == offset,
+            PendingMessage::Timer(_) | PendingMessage::Half(_) => self.is_waiting(waiting),
         };
         if !is_next {
             return Ok(WriteOutcome::NotNext);
@@ -99,9 +99,9 @@ impl State {
             && let Some(topic) = self.topics.by_name_mut(topic)
         {
             let kind = match waiting {
-                Waiting::Delayed { .. } => Kind::Delayed,
-                Waiting::Timer(_) => Kind::Timer,
-                Waiting::Half(_) => Kind::Transaction,
+                PendingMessage::Delayed { .. } => Kind::Delayed,
+                PendingMessage::Timer(_) => Kind::Timer,
+                PendingMessage::Half(_) => Kind::Transaction,
             };
             topic
                 .delivered
@@ -123,10 +123,10 @@ impl State {
                     .properties()
                     .number(property::TIMER_OUT_MS)
                     .unwrap_or(0);
-                self.small.timers.insert(offset);
+                self.metadata.timers.insert(offset);
                 self.timers.insert(TimerItem { due_ms, offset });
             }
-            TRANSACTION_HALF_TOPIC => self.small.halves.insert(offset, record),
+            TRANSACTION_HALF_TOPIC => self.metadata.halves.insert(offset, record),
             _ => {}
         }
     }
@@ -136,17 +136,17 @@ impl State {
         &mut self,
         id: Option<SendId>,
         deduplicate: bool,
-        records: impl Iterator<Item = Result<Placed<'a>, UnitError>>,
+        records: impl Iterator<Item = Result<Placed<'a>, EntryOpError>>,
         context: &mut EntryContext<'_>,
-    ) -> Result<WriteOutcome, UnitError> {
+    ) -> Result<WriteOutcome, EntryOpError> {
         let Some(id) = id else {
             return self.send(deduplicate, records, context);
         };
-        if let Some(known) = self.small.sessions.outcome_of(&id, self.small.now_ms) {
+        if let Some(known) = self.metadata.sessions.outcome_of(&id, self.metadata.now_ms) {
             return Ok(known);
         }
         let outcome = self.send(deduplicate, records, context)?;
-        self.small.sessions.keep(&id, &outcome);
+        self.metadata.sessions.keep(&id, &outcome);
         Ok(outcome)
     }
 
@@ -154,9 +154,9 @@ impl State {
     fn send<'a>(
         &mut self,
         deduplicate: bool,
-        mut records: impl Iterator<Item = Result<Placed<'a>, UnitError>>,
+        mut records: impl Iterator<Item = Result<Placed<'a>, EntryOpError>>,
         context: &mut EntryContext<'_>,
-    ) -> Result<WriteOutcome, UnitError> {
+    ) -> Result<WriteOutcome, EntryOpError> {
         let first = records.next().expect("a unit has at least one record")?;
         let position = context.payload_position + first.at as u64;
         let Some(topic) = self.topics.by_name_mut(first.record.topic()) else {
@@ -193,7 +193,7 @@ impl State {
             topic.stored.add(items.iter().map(|item| item.length));
             self.stored.add(items.iter().map(|item| item.length));
         }
-        let begin = self.small.first_offset;
+        let begin = self.metadata.first_offset;
         let queue = topic.queues.entry(queue_id);
         let queue = queue.or_insert_with(|| Queue::beginning_at(begin));
         let queue_offset = queue.next();
@@ -223,18 +223,18 @@ fn gather<'a>(
     topic: &Topic,
     queue_id: i32,
     recognised: bool,
-    records: impl Iterator<Item = Result<Placed<'a>, UnitError>>,
+    records: impl Iterator<Item = Result<Placed<'a>, EntryOpError>>,
     payload_position: Position,
     keys: &mut Keys,
-) -> Result<(SmallVec<[Item; 1]>, Option<Key>), UnitError> {
+) -> Result<(SmallVec<[IndexEntry; 1]>, Option<Key>), EntryOpError> {
     let mut items = SmallVec::new();
     let mut key = recognised.then(|| KeyOf::send_to(&topic.name, topic.incarnation));
     for placed in records {
         let Placed { at, record } = placed?;
         if record.queue_id() != queue_id || record.topic() != &*topic.name {
-            return Err(UnitError {
+            return Err(EntryOpError {
                 at,
-                what: UnitErrorKind::MixedQueues,
+                what: EntryOpErrorKind::MixedQueues,
             });
         }
         let hot = record.properties().hot();
@@ -244,7 +244,7 @@ fn gather<'a>(
         });
         let position = payload_position + at as u64;
         keys.add(&record, &hot, position);
-        items.push(Item {
+        items.push(IndexEntry {
             position,
             length: record.len() as u32,
             // The code is a sign-extended 32-bit hash: nothing is cut off.

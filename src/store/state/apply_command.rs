@@ -8,11 +8,14 @@ use quorumlog_raft::NodeName;
 
 use super::popped::Popped;
 use super::queue::Queue;
-use super::{ENDED_TOPICS_MAX, EPOCH_OFFSETS, EndedTopic, Lock, SETTING_CHANGES_MAX, State, Topic};
-use crate::store::format::command::{
-    Command, CommandOutcome, GroupConfig, LOCK_EXPIRY_MS, NodeInfo, QueueId, TopicConfig,
+use super::{
+    EPOCH_OFFSETS, Lock, SETTING_CHANGES_MAX, State, TOMBSTONES_MAX, Topic, TopicTombstone,
 };
-use crate::store::format::pending::Waiting;
+use crate::store::format::command::{
+    Command, CommandOutcome, LOCK_EXPIRY_MS, NodeInfo, QueueId, SubscriptionGroupConfig,
+    TopicConfig,
+};
+use crate::store::format::pending::PendingMessage;
 
 /// How often the expired locks of all groups go, at most: all replicas do it at the same command.
 const LOCK_SWEEP_MS: i64 = 10_000;
@@ -35,13 +38,13 @@ impl State {
                 key,
                 value,
             } => {
-                self.small.settings.set_key_value(namespace, key, value);
+                self.metadata.settings.set_key_value(namespace, key, value);
                 CommandOutcome::Done
             }
             Command::DeleteTopic { name } => self.delete_topic(&name),
             Command::PutGroup(config) => self.put_group(config),
             Command::EnsureGroup(config) => {
-                if !self.small.groups.contains_key(&config.name) {
+                if !self.metadata.groups.contains_key(&config.name) {
                     self.put_group(config);
                 }
                 CommandOutcome::Done
@@ -77,16 +80,16 @@ impl State {
             Command::AnnounceNode(info) => {
                 self.changes.nodes.add(info.node);
                 self.note_settings(&info);
-                self.small.nodes.insert(info.node, info);
+                self.metadata.nodes.insert(info.node, info);
                 CommandOutcome::Done
             }
             Command::OpenSession { node, id, replaces } => {
-                self.small.sessions.open(node, id, replaces);
+                self.metadata.sessions.open(node, id, replaces);
                 CommandOutcome::Done
             }
             Command::BeginEpoch { epoch } => self.begin_epoch(epoch),
-            Command::Recall(offset) => self.discard(Waiting::Timer(offset)),
-            Command::RollBack(offset) => self.discard(Waiting::Half(offset)),
+            Command::Recall(offset) => self.discard(PendingMessage::Timer(offset)),
+            Command::RollBack(offset) => self.discard(PendingMessage::Half(offset)),
             Command::CheckHalves { node, halves } => self.check_halves(node, &halves),
             Command::EnsureOffsets {
                 group,
@@ -103,7 +106,7 @@ impl State {
                 popped.hide_until(offset, pop_ms, until_ms, suspend)
             }),
             Command::SetRequestMode { group, topic, mode } => {
-                self.small
+                self.metadata
                     .request_modes
                     .entry(topic)
                     .or_default()
@@ -112,16 +115,16 @@ impl State {
             }
             Command::Trim { position, mins } => self.trim(position, &mins),
             Command::RenewLocks => {
-                let locks = self.small.locks.values_mut();
+                let locks = self.metadata.locks.values_mut();
                 for lock in locks.flat_map(BTreeMap::values_mut) {
-                    lock.renewed_ms = self.small.now_ms;
+                    lock.renewed_ms = self.metadata.now_ms;
                 }
                 CommandOutcome::Done
             }
         }
     }
 
-    fn discard(&mut self, waiting: Waiting) -> CommandOutcome {
+    fn discard(&mut self, waiting: PendingMessage) -> CommandOutcome {
         if !self.is_waiting(waiting) {
             return CommandOutcome::Gone;
         }
@@ -131,16 +134,16 @@ impl State {
 
     fn check_halves(&mut self, node: u64, halves: &[(i64, u32)]) -> CommandOutcome {
         for &(offset, checks) in halves {
-            self.small
+            self.metadata
                 .halves
-                .check(offset, checks, node, self.small.now_ms);
+                .check(offset, checks, node, self.metadata.now_ms);
         }
         CommandOutcome::Done
     }
 
     /// Who runs a group must see later what a node was changed from, and when.
     fn note_settings(&mut self, info: &NodeInfo) {
-        let Some(before) = self.small.nodes.get(&info.node) else {
+        let Some(before) = self.metadata.nodes.get(&info.node) else {
             return;
         };
         let known: BTreeMap<_, _> = before.settings.iter().cloned().collect();
@@ -153,8 +156,8 @@ impl State {
     }
 
     fn note_change(&mut self, change: &str) {
-        let at = DateTime::from_timestamp_millis(self.small.now_ms).unwrap_or_default();
-        let changes = &mut self.small.setting_changes;
+        let at = DateTime::from_timestamp_millis(self.metadata.now_ms).unwrap_or_default();
+        let changes = &mut self.metadata.setting_changes;
         if changes.len() == SETTING_CHANGES_MAX {
             changes.pop_front();
         }
@@ -165,8 +168,12 @@ impl State {
         for (key, value) in changes {
             let now = Some(value).filter(|value| !value.is_empty());
             let was = match &now {
-                Some(now) => self.small.settings.config.insert(key.clone(), now.clone()),
-                None => self.small.settings.config.remove(&key),
+                Some(now) => self
+                    .metadata
+                    .settings
+                    .config
+                    .insert(key.clone(), now.clone()),
+                None => self.metadata.settings.config.remove(&key),
             };
             if was != now {
                 let [was, now] = [was, now].map(|value| value.unwrap_or("as in the files".into()));
@@ -177,18 +184,18 @@ impl State {
     }
 
     fn begin_epoch(&mut self, epoch: u64) -> CommandOutcome {
-        if epoch <= self.small.epoch {
+        if epoch <= self.metadata.epoch {
             return CommandOutcome::Done;
         }
         let queues = self
             .topics
             .iter_mut()
             .flat_map(|topic| topic.queues.values());
-        let ends = queues.map(Queue::next).chain([self.small.first_offset]);
+        let ends = queues.map(Queue::next).chain([self.metadata.first_offset]);
         let last = ends.max().unwrap_or_default();
         let first = (last / EPOCH_OFFSETS + 1) * EPOCH_OFFSETS;
-        self.small.epoch = epoch;
-        self.small.first_offset = first;
+        self.metadata.epoch = epoch;
+        self.metadata.first_offset = first;
         for topic in self.topics.iter_mut() {
             let queues = topic.queues.values_mut();
             queues.for_each(|queue| queue.go_on_at(first));
@@ -214,17 +221,22 @@ impl State {
     }
 
     fn create_topic(&mut self, config: TopicConfig) {
-        let incarnation = self.small.next_incarnation;
-        self.small.next_incarnation += 1;
+        let incarnation = self.metadata.next_incarnation;
+        self.metadata.next_incarnation += 1;
         let mut topic = Topic::new(config, incarnation);
-        let ended_topics = &mut self.small.ended_topics;
+        let ended_topics = &mut self.metadata.ended_topics;
         let ended = ended_topics
             .iter()
             .position(|ended| ended.name == *topic.name);
         if let Some(ended) = ended.and_then(|ended| ended_topics.remove(ended)) {
             let queues = ended.ends.into_iter();
             topic.queues = queues
-                .map(|(queue, end)| (queue, Queue::beginning_at(end.max(self.small.first_offset))))
+                .map(|(queue, end)| {
+                    (
+                        queue,
+                        Queue::beginning_at(end.max(self.metadata.first_offset)),
+                    )
+                })
                 .collect();
         }
         self.topics.insert(topic);
@@ -235,21 +247,21 @@ impl State {
             return CommandOutcome::Done;
         };
         self.remember_ends(&topic);
-        self.small.popped.remove(name);
-        self.small.request_modes.remove(name);
+        self.metadata.popped.remove(name);
+        self.metadata.request_modes.remove(name);
         self.changes.topics.add(name.to_string());
-        for group in self.small.offsets.values_mut() {
+        for group in self.metadata.offsets.values_mut() {
             group.remove(name);
         }
-        self.small.offsets.retain(|_, topics| !topics.is_empty());
-        self.small.resets.retain(|_, resets| {
+        self.metadata.offsets.retain(|_, topics| !topics.is_empty());
+        self.metadata.resets.retain(|_, resets| {
             resets.retain(|queue, _| queue.topic != name);
             !resets.is_empty()
         });
-        for locks in self.small.locks.values_mut() {
+        for locks in self.metadata.locks.values_mut() {
             locks.retain(|queue, _| queue.topic != name);
         }
-        self.small.locks.retain(|_, locks| !locks.is_empty());
+        self.metadata.locks.retain(|_, locks| !locks.is_empty());
         CommandOutcome::Done
     }
 
@@ -259,31 +271,33 @@ impl State {
         if ends.is_empty() {
             return;
         }
-        if self.small.ended_topics.len() == ENDED_TOPICS_MAX {
-            self.small.ended_topics.pop_front();
+        if self.metadata.ended_topics.len() == TOMBSTONES_MAX {
+            self.metadata.ended_topics.pop_front();
         }
         let name = topic.name.to_string();
-        self.small.ended_topics.push_back(EndedTopic { name, ends });
+        self.metadata
+            .ended_topics
+            .push_back(TopicTombstone { name, ends });
     }
 
-    fn put_group(&mut self, config: GroupConfig) -> CommandOutcome {
-        self.small.groups.insert(config.name.clone(), config);
+    fn put_group(&mut self, config: SubscriptionGroupConfig) -> CommandOutcome {
+        self.metadata.groups.insert(config.name.clone(), config);
         CommandOutcome::Done
     }
 
     fn delete_group(&mut self, name: &str, with_offsets: bool) -> CommandOutcome {
-        let small = &mut self.small;
-        small.groups.remove(name);
-        small.locks.remove(name);
-        small.resets.remove(name);
-        for groups in small.popped.values_mut() {
+        let metadata = &mut self.metadata;
+        metadata.groups.remove(name);
+        metadata.locks.remove(name);
+        metadata.resets.remove(name);
+        for groups in metadata.popped.values_mut() {
             groups.remove(name);
         }
-        for groups in small.request_modes.values_mut() {
+        for groups in metadata.request_modes.values_mut() {
             groups.remove(name);
         }
         if with_offsets {
-            small.offsets.remove(name);
+            metadata.offsets.remove(name);
         }
         CommandOutcome::Done
     }
@@ -295,7 +309,7 @@ impl State {
         queue: i32,
         offset: i64,
     ) -> CommandOutcome {
-        if !self.small.groups.contains_key(&group) {
+        if !self.metadata.groups.contains_key(&group) {
             return CommandOutcome::NoSuchGroup;
         }
         let Some(known) = self.topics.by_name(&topic) else {
@@ -309,19 +323,19 @@ impl State {
         if self.pending_reset(&group, &topic, queue).is_some() {
             return CommandOutcome::Done;
         }
-        let topics = self.small.offsets.entry(group).or_default();
+        let topics = self.metadata.offsets.entry(group).or_default();
         topics.entry(topic).or_default().insert(queue, offset);
         CommandOutcome::Done
     }
 
     /// A group that asks no more would else keep what it held for good.
     fn drop_expired_locks(&mut self) {
-        let now_ms = self.small.now_ms;
-        if now_ms - self.small.locks_swept_ms < LOCK_SWEEP_MS {
+        let now_ms = self.metadata.now_ms;
+        if now_ms - self.metadata.locks_swept_ms < LOCK_SWEEP_MS {
             return;
         }
-        self.small.locks_swept_ms = now_ms;
-        self.small.locks.retain(|_, locks| {
+        self.metadata.locks_swept_ms = now_ms;
+        self.metadata.locks.retain(|_, locks| {
             locks.retain(|_, lock| !expired(lock, now_ms));
             !locks.is_empty()
         });
@@ -329,8 +343,8 @@ impl State {
 
     fn lock(&mut self, group: String, client: Arc<str>, queues: Vec<QueueId>) -> CommandOutcome {
         self.drop_expired_locks();
-        let now_ms = self.small.now_ms;
-        let locks = self.small.locks.entry(group.clone()).or_default();
+        let now_ms = self.metadata.now_ms;
+        let locks = self.metadata.locks.entry(group.clone()).or_default();
         locks.retain(|_, lock| !expired(lock, now_ms));
         let granted = Lock {
             client,
@@ -350,20 +364,20 @@ impl State {
             held.push(queue);
         }
         if locks.is_empty() {
-            self.small.locks.remove(&group);
+            self.metadata.locks.remove(&group);
         }
         CommandOutcome::Locked(held)
     }
 
     fn unlock(&mut self, group: &str, client: &str, queues: &[QueueId]) -> CommandOutcome {
-        if let Some(locks) = self.small.locks.get_mut(group) {
+        if let Some(locks) = self.metadata.locks.get_mut(group) {
             for queue in queues {
                 if locks.get(queue).is_some_and(|lock| *lock.client == *client) {
                     locks.remove(queue);
                 }
             }
             if locks.is_empty() {
-                self.small.locks.remove(group);
+                self.metadata.locks.remove(group);
             }
         }
         CommandOutcome::Done

@@ -32,9 +32,11 @@ use self::popped::Popped;
 use self::queue::Queue;
 use self::sessions::Sessions;
 use self::settings::Settings;
-use self::waiting::{Halves, WaitingTimers};
-use super::format::command::{GroupConfig, NodeInfo, QueueId, RequestMode, TopicConfig};
-use super::format::pending::Waiting;
+use self::waiting::{OpenTransactions, WaitingTimers};
+use super::format::command::{
+    NodeInfo, QueueId, RequestMode, SubscriptionGroupConfig, TopicConfig,
+};
+use super::format::pending::PendingMessage;
 use super::index::index_file::SealedContent;
 use super::index::queue_item::{QueueKey, TimerItem};
 use super::index::sealed::Sealed;
@@ -161,8 +163,8 @@ fn read_name<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<str>, D::Error> {
 
 /// The part of the state that is a plain value: goes into checkpoints as it is.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Small {
-    pub groups: BTreeMap<String, GroupConfig>,
+pub(crate) struct Metadata {
+    pub groups: BTreeMap<String, SubscriptionGroupConfig>,
     pub nodes: BTreeMap<u64, NodeInfo>,
     /// Group, topic, queue: next offset to consume.
     pub offsets: BTreeMap<String, BTreeMap<String, BTreeMap<i32, i64>>>,
@@ -173,7 +175,7 @@ pub(crate) struct Small {
     /// Delay level: next queue offset to deliver.
     pub delay_progress: BTreeMap<u32, i64>,
     pub timers: WaitingTimers,
-    pub halves: Halves,
+    pub halves: OpenTransactions,
     /// Topic, group, queue: only while something is not acknowledged.
     pub popped: BTreeMap<String, BTreeMap<String, BTreeMap<i32, Popped>>>,
     /// Topic, then group.
@@ -195,8 +197,8 @@ pub(crate) struct Small {
     pub epoch: u64,
     /// No queue gives a message an offset below.
     pub first_offset: i64,
-    /// Oldest first, at most [`ENDED_TOPICS_MAX`].
-    pub ended_topics: VecDeque<EndedTopic>,
+    /// Oldest first, at most [`TOMBSTONES_MAX`].
+    pub ended_topics: VecDeque<TopicTombstone>,
 }
 
 /// In each epoch queue offsets begin at a multiple of this: beyond all that the master before can have given out unseen.
@@ -205,7 +207,7 @@ pub(crate) const EPOCH_OFFSETS: i64 = 1 << 40;
 /// The most that the time between two entries counts for retention, be it a jump of the clock or an outage.
 pub const RUNNING_STEP_MS: i64 = 15 * 60_000;
 
-impl Small {
+impl Metadata {
     /// The running time when the state's clock shows `now_ms`.
     pub(crate) fn running_ms_at(&self, now_ms: i64) -> i64 {
         self.running_ms + now_ms.saturating_sub(self.now_ms).clamp(0, RUNNING_STEP_MS)
@@ -215,7 +217,7 @@ impl Small {
 /// Where the queues of a deleted topic ended: one that is made again under its name goes on there. Its consumers may run on,
 /// and nothing that they ask tells the one topic from the other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct EndedTopic {
+pub(crate) struct TopicTombstone {
     pub name: String,
     /// Queue, next queue offset.
     pub ends: Vec<(i32, i64)>,
@@ -224,12 +226,12 @@ pub(crate) struct EndedTopic {
 /// Changes of settings that are remembered.
 pub(crate) const SETTING_CHANGES_MAX: usize = 32;
 /// Deleted topics that are remembered.
-pub(crate) const ENDED_TOPICS_MAX: usize = 10_000;
+pub(crate) const TOMBSTONES_MAX: usize = 10_000;
 
 #[derive(Default)]
 pub(crate) struct State {
     pub topics: Topics,
-    pub small: Small,
+    pub metadata: Metadata,
     pub window: Window,
     pub keys: Keys,
     /// Of the active segment.
@@ -256,7 +258,7 @@ impl State {
 
     /// Queue offset of the next message to be delivered of a delay level.
     pub(crate) fn next_delivery(&self, level: u32) -> i64 {
-        let delivered = self.small.delay_progress.get(&level).copied();
+        let delivered = self.metadata.delay_progress.get(&level).copied();
         let queue = self.queue(SCHEDULE_TOPIC, level as i32 - 1);
         let first = queue.map_or(0, |queue| queue.min);
         let next = delivered.unwrap_or(0).max(first);
@@ -264,31 +266,31 @@ impl State {
     }
 
     /// Whether the message was neither delivered nor discarded.
-    pub(crate) fn is_waiting(&self, waiting: Waiting) -> bool {
+    pub(crate) fn is_waiting(&self, waiting: PendingMessage) -> bool {
         match waiting {
-            Waiting::Delayed { level, offset } => offset >= self.next_delivery(level),
-            Waiting::Timer(offset) => self.small.timers.contains(offset),
-            Waiting::Half(offset) => self.small.halves.all().contains_key(&offset),
+            PendingMessage::Delayed { level, offset } => offset >= self.next_delivery(level),
+            PendingMessage::Timer(offset) => self.metadata.timers.contains(offset),
+            PendingMessage::Half(offset) => self.metadata.halves.all().contains_key(&offset),
         }
     }
 
-    pub(crate) fn end_waiting(&mut self, waiting: Waiting) {
+    pub(crate) fn end_waiting(&mut self, waiting: PendingMessage) {
         match waiting {
-            Waiting::Delayed { level, offset } => {
-                self.small.delay_progress.insert(level, offset + 1);
+            PendingMessage::Delayed { level, offset } => {
+                self.metadata.delay_progress.insert(level, offset + 1);
             }
-            Waiting::Timer(offset) => {
-                self.small.timers.remove(offset);
+            PendingMessage::Timer(offset) => {
+                self.metadata.timers.remove(offset);
                 self.timers_ended += u64::from(self.counts);
                 while self
                     .timers
                     .first()
-                    .is_some_and(|first| !self.small.timers.contains(first.offset))
+                    .is_some_and(|first| !self.metadata.timers.contains(first.offset))
                 {
                     self.timers.pop_first();
                 }
             }
-            Waiting::Half(offset) => self.small.halves.remove(offset),
+            PendingMessage::Half(offset) => self.metadata.halves.remove(offset),
         }
     }
 
@@ -314,11 +316,11 @@ impl State {
         }
         let timers = std::mem::take(&mut self.timers).into_iter();
         let content = SealedContent {
-            sealed_ms: self.small.running_ms,
+            sealed_ms: self.metadata.running_ms,
             queues,
             keys: self.keys.seal(),
             timers: timers
-                .filter(|timer| self.small.timers.contains(timer.offset))
+                .filter(|timer| self.metadata.timers.contains(timer.offset))
                 .collect(),
         };
         Sealed::new(

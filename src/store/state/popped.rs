@@ -2,7 +2,7 @@
 //!
 //! A message that becomes visible again is given out from where it is: nothing is copied to a retry topic.
 
-use crate::store::format::pop::{Pop, Take};
+use crate::store::format::pop::{Pop, PopSelection};
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -108,7 +108,7 @@ impl Popped {
     }
 
     /// Makes what was read invisible, as far as it is still available. For each offset, how often it was tried before.
-    pub(crate) fn take(&mut self, pop: &Pop, take: &Take) -> Vec<Option<i32>> {
+    pub(crate) fn take(&mut self, pop: &Pop, take: &PopSelection) -> Vec<Option<i32>> {
         let is_repeated = self.is_repeated(pop);
         let is_stale = match take.new {
             Some((from, _)) => from != self.next || (pop.orderly && !self.is_empty()),

@@ -6,7 +6,7 @@ use std::ops::Range;
 use quorumlog_raft::Position;
 use serde::{Deserialize, Serialize};
 
-use crate::store::index::queue_item::Item;
+use crate::store::index::queue_item::IndexEntry;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Queue {
@@ -21,7 +21,7 @@ pub(crate) struct Queue {
     positions: (Position, Position),
     /// Items of the active segment. Checkpoints are taken where there are none.
     #[serde(skip)]
-    pub active: Vec<Item>,
+    pub active: Vec<IndexEntry>,
     /// Last entry that made the queue grow, and its place in that entry's list of arrivals.
     #[serde(skip)]
     pub grown_by: (u64, usize),
@@ -48,7 +48,7 @@ impl Queue {
         self.next - self.active.len() as i64
     }
 
-    pub(crate) fn push(&mut self, item: Item) {
+    pub(crate) fn push(&mut self, item: IndexEntry) {
         if self.min == self.next {
             self.positions.0 = item.position;
         }

@@ -19,7 +19,7 @@ impl State {
             self.end_reset(group, topic, queue);
             match self.commit_offset(group.to_string(), topic.to_string(), queue, offset) {
                 CommandOutcome::Done if by_pull => {
-                    let resets = self.small.resets.entry(group.to_string()).or_default();
+                    let resets = self.metadata.resets.entry(group.to_string()).or_default();
                     resets.insert(id, false);
                 }
                 CommandOutcome::Done => {}
@@ -42,7 +42,7 @@ impl State {
                 self.end_reset(group, &queue.topic, queue.queue)
             }
             Some((to, false)) if to == offset && !arrived => {
-                let resets = self.small.resets.entry(group.to_string()).or_default();
+                let resets = self.metadata.resets.entry(group.to_string()).or_default();
                 resets.insert(queue, true);
             }
             _ => {}
@@ -56,23 +56,23 @@ impl State {
         topic: &str,
         queue: i32,
     ) -> Option<(i64, bool)> {
-        let resets = self.small.resets.get(group)?;
+        let resets = self.metadata.resets.get(group)?;
         let told = resets.get(&QueueId {
             topic: topic.to_string(),
             queue,
         })?;
-        let offset = self.small.offsets.get(group)?.get(topic)?.get(&queue)?;
+        let offset = self.metadata.offsets.get(group)?.get(topic)?.get(&queue)?;
         Some((*offset, *told))
     }
 
     pub(crate) fn end_reset(&mut self, group: &str, topic: &str, queue: i32) {
-        if let Some(resets) = self.small.resets.get_mut(group) {
+        if let Some(resets) = self.metadata.resets.get_mut(group) {
             resets.remove(&QueueId {
                 topic: topic.to_string(),
                 queue,
             });
             if resets.is_empty() {
-                self.small.resets.remove(group);
+                self.metadata.resets.remove(group);
             }
         }
     }

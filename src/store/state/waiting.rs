@@ -51,12 +51,12 @@ pub struct Half {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Halves {
+pub(crate) struct OpenTransactions {
     by_offset: BTreeMap<i64, Half>,
     count_by_group: BTreeMap<String, usize>,
 }
 
-impl Halves {
+impl OpenTransactions {
     pub(crate) fn all(&self) -> &BTreeMap<i64, Half> {
         &self.by_offset
     }

@@ -76,7 +76,7 @@ fn an_existing_topic_is_replaced_by_put_and_kept_by_ensure() {
 fn a_deleted_topic_takes_everything_with_it_but_its_ends() {
     let mut node = node();
     node.command(Command::PutTopic(topic("bills", 1)));
-    node.command(Command::PutGroup(GroupConfig::new("g")));
+    node.command(Command::PutGroup(SubscriptionGroupConfig::new("g")));
     let message = Message::new("orders", 0, "m").key("K");
     stored(node.send(&message));
     for topic in ["orders", "bills"] {
@@ -304,7 +304,10 @@ fn the_locks_of_one_command_share_the_name_of_their_client() {
     let mut node = node();
     node.command(lock("a", "orders", &[0, 1]));
     let state = node.store.shared.read();
-    let names: Vec<_> = state.small.locks["g"].values().map(|l| &l.client).collect();
+    let names: Vec<_> = state.metadata.locks["g"]
+        .values()
+        .map(|l| &l.client)
+        .collect();
     assert!(Arc::ptr_eq(names[0], names[1]));
 }
 
@@ -381,7 +384,7 @@ fn consumer_offsets_need_a_group_and_a_queue() {
         node.command(commit("g", "orders", 0, 5)),
         CommandOutcome::NoSuchGroup
     );
-    node.command(Command::EnsureGroup(GroupConfig::new("g")));
+    node.command(Command::EnsureGroup(SubscriptionGroupConfig::new("g")));
     for (topic, queue) in [("nothing", 0), ("orders", 4), ("orders", -1)] {
         assert_eq!(
             node.command(commit("g", topic, queue, 5)),
@@ -401,13 +404,13 @@ fn consumer_offsets_need_a_group_and_a_queue() {
 #[test]
 fn groups_and_nodes_are_kept() {
     let mut node = node();
-    let mut other = GroupConfig::new("g");
+    let mut other = SubscriptionGroupConfig::new("g");
     other.retry_max_times = 3;
     node.command(Command::PutGroup(other.clone()));
-    node.command(Command::EnsureGroup(GroupConfig::new("g")));
+    node.command(Command::EnsureGroup(SubscriptionGroupConfig::new("g")));
     assert_eq!(node.store.group("g"), Some(other));
-    node.command(Command::PutGroup(GroupConfig::new("g")));
-    assert_eq!(node.store.groups(), [GroupConfig::new("g")]);
+    node.command(Command::PutGroup(SubscriptionGroupConfig::new("g")));
+    assert_eq!(node.store.groups(), [SubscriptionGroupConfig::new("g")]);
     let info = |node, address: &str| NodeInfo {
         node,
         broker_id: node,

@@ -7,7 +7,7 @@ use crate::store::format::codec;
 use crate::store::format::command;
 use crate::store::format::entry::{OutcomeWriter, decode_outcomes};
 use crate::store::format::unit;
-use crate::store::format::unit::{Unit, UnitErrorKind, Units};
+use crate::store::format::unit::{EntryOp, EntryOpErrorKind, EntryOps};
 use crate::store::*;
 
 fn payload() -> Bytes {
@@ -30,11 +30,11 @@ fn payload() -> Bytes {
 }
 
 /// What a payload says, as text; an error where it cannot be read.
-fn describe(payload: &[u8]) -> Result<Vec<String>, unit::UnitError> {
+fn describe(payload: &[u8]) -> Result<Vec<String>, unit::EntryOpError> {
     let mut said = Vec::new();
-    for unit in Units::new(payload)? {
+    for unit in EntryOps::new(payload)? {
         said.push(match unit? {
-            Unit::Send {
+            EntryOp::Send {
                 id,
                 deduplicate,
                 records,
@@ -48,11 +48,11 @@ fn describe(payload: &[u8]) -> Result<Vec<String>, unit::UnitError> {
                 }
                 text
             }
-            Unit::Delivery { waiting, record } => format!(
+            EntryOp::Delivery { waiting, record } => format!(
                 "deliver {waiting:?} {}",
                 String::from_utf8_lossy(record.record.body())
             ),
-            Unit::Command { bytes, .. } => format!("{:?}", codec::decode::<Command>(bytes)),
+            EntryOp::Command { bytes, .. } => format!("{:?}", codec::decode::<Command>(bytes)),
         });
     }
     Ok(said)
@@ -76,8 +76,8 @@ fn units_come_back_as_they_were_pushed() {
 fn records_stand_behind_their_own_crc() {
     let payload = payload();
     let mut seen = 0;
-    for unit in Units::new(&payload).unwrap() {
-        let Unit::Send { records, .. } = unit.unwrap() else {
+    for unit in EntryOps::new(&payload).unwrap() {
+        let EntryOp::Send { records, .. } = unit.unwrap() else {
             continue;
         };
         for placed in records {
@@ -114,7 +114,7 @@ fn a_payload_cut_at_any_byte_is_an_error() {
     longer.push(0);
     assert_eq!(
         describe(&longer).unwrap_err().what,
-        UnitErrorKind::Trailing(1)
+        EntryOpErrorKind::Trailing(1)
     );
 }
 

@@ -19,7 +19,7 @@ fn node() -> Node {
     let mut node = Node::new(2_000);
     node.command(Command::PutTopic(topic("orders", 3)));
     node.command(Command::PutTopic(topic("old", 1)));
-    node.command(Command::PutGroup(GroupConfig::new("g")));
+    node.command(Command::PutGroup(SubscriptionGroupConfig::new("g")));
     for number in 0..100 {
         let text = format!("message {number}");
         let message = Message::new("orders", number % 3, &text).key(&text);

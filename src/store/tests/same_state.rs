@@ -55,7 +55,7 @@ fn command() -> impl Strategy<Value = Command> {
     prop_oneof![
         4 => name.clone().prop_map(|name| Command::EnsureTopic(topic(&name, QUEUES as u32))),
         1 => name.clone().prop_map(|name| Command::DeleteTopic { name }),
-        1 => Just(Command::EnsureGroup(GroupConfig::new("g"))),
+        1 => Just(Command::EnsureGroup(SubscriptionGroupConfig::new("g"))),
         2 => (name.clone(), queue.clone(), 0..9i64).prop_map(|(topic, queue, offset)| {
             let group = "g".to_string();
             Command::CommitOffset { group, topic, queue, offset }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::world::{Node, topic};
-use crate::store::persist::route_cache::Tables;
+use crate::store::persist::route_cache::RouteCache;
 use crate::store::state::changes;
 use crate::store::*;
 
@@ -11,7 +11,7 @@ fn node_with_everything() -> Node {
     let mut node = Node::new(1 << 20);
     node.command(Command::PutTopic(topic("orders", 4)));
     node.command(Command::PutTopic(topic("bills", 1)));
-    node.command(Command::PutGroup(GroupConfig::new("g")));
+    node.command(Command::PutGroup(SubscriptionGroupConfig::new("g")));
     node.command(Command::CommitOffset {
         group: "g".to_string(),
         topic: "orders".to_string(),
@@ -33,13 +33,17 @@ fn node_with_everything() -> Node {
 fn write(node: &Node, dir: &Path) {
     let changes = std::mem::take(&mut node.store.shared.write().changes);
     let rows = node.store.shared.read().changed_rows(&changes);
-    Tables::open(dir).0.unwrap().write(&rows).unwrap();
+    RouteCache::open(dir).0.unwrap().write(&rows).unwrap();
 }
 
 fn cached_topics(dir: &Path) -> Vec<String> {
-    let (tables, warm) = Tables::open(dir);
+    let (tables, cached_routes) = RouteCache::open(dir);
     assert!(tables.is_some());
-    warm.topics.into_iter().map(|topic| topic.name).collect()
+    cached_routes
+        .topics
+        .into_iter()
+        .map(|topic| topic.name)
+        .collect()
 }
 
 #[test]
@@ -48,7 +52,7 @@ fn topics_and_nodes_are_warm_after_a_restart() {
     let mut node = node_with_everything();
     write(&node, dir.path());
     assert_eq!(cached_topics(dir.path()), ["bills", "orders"]);
-    assert_eq!(Tables::open(dir.path()).1.nodes, node.store.nodes());
+    assert_eq!(RouteCache::open(dir.path()).1.nodes, node.store.nodes());
     node.command(Command::DeleteTopic {
         name: "bills".to_string(),
     });
@@ -71,8 +75,8 @@ fn a_whole_table_replaces_what_was_there() {
 fn tables_that_cannot_be_opened_are_begun_anew() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("tables"), b"not a directory").unwrap();
-    let (tables, warm) = Tables::open(dir.path());
-    assert!(warm.topics.is_empty());
+    let (tables, cached_routes) = RouteCache::open(dir.path());
+    assert!(cached_routes.topics.is_empty());
     // A file in the way cannot be removed as a directory: the node runs without tables.
     assert!(tables.is_none());
     std::fs::remove_file(dir.path().join("tables")).unwrap();
@@ -84,7 +88,7 @@ fn tables_that_cannot_be_opened_are_begun_anew() {
             std::fs::write(path, b"noise").unwrap();
         }
     }
-    let (tables, _) = Tables::open(dir.path());
+    let (tables, _) = RouteCache::open(dir.path());
     assert!(tables.is_some());
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::fake_log::FakeLog;
 use super::world::{HOST, Message, Node, stored, topic};
 use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
-use crate::store::format::pop::{Pop, Take};
+use crate::store::format::pop::{Pop, PopSelection};
 use crate::store::persist::log_bytes::LogBytes;
 use crate::store::state::popped::Available;
 use crate::store::*;
@@ -95,13 +95,13 @@ fn a_message_that_waits_is_not_forgotten() {
     for (name, waiting) in [
         (
             SCHEDULE_TOPIC,
-            Waiting::Delayed {
+            PendingMessage::Delayed {
                 level: 1,
                 offset: 0,
             },
         ),
-        (TIMER_TOPIC, Waiting::Timer(0)),
-        (TRANSACTION_HALF_TOPIC, Waiting::Half(0)),
+        (TIMER_TOPIC, PendingMessage::Timer(0)),
+        (TRANSACTION_HALF_TOPIC, PendingMessage::Half(0)),
     ] {
         let mut node = node();
         fill(&mut node, 30);
@@ -160,7 +160,7 @@ fn a_pop_goes_on_with_what_is_there() {
     };
     node.command(Command::Pop(
         pop.clone(),
-        vec![Take {
+        vec![PopSelection {
             queue: 0,
             offsets: vec![0, 1],
             new: Some((0, 2)),
@@ -216,7 +216,7 @@ fn a_log_that_was_purged_without_its_trim_goes_on() {
 fn lag_and_age_count_only_messages_that_are_there() {
     let mut node = node();
     assert_eq!(node.store.earliest_store_time().unwrap(), None);
-    node.command(Command::PutGroup(GroupConfig::new("g")));
+    node.command(Command::PutGroup(SubscriptionGroupConfig::new("g")));
     node.command(Command::CommitOffset {
         group: "g".into(),
         topic: "busy".into(),

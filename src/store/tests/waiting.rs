@@ -2,7 +2,7 @@
 
 use super::world::{Message, Node, stored, topic};
 use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
-use crate::store::format::pop::{Pop, Receipt, Take};
+use crate::store::format::pop::{Pop, PopSelection, Receipt};
 use crate::store::state::popped::Available;
 use crate::store::*;
 
@@ -14,7 +14,7 @@ fn node(segment_bytes: u64) -> Node {
     node
 }
 
-fn deliver(node: &mut Node, waiting: Waiting, topic: &str) -> WriteOutcome {
+fn deliver(node: &mut Node, waiting: PendingMessage, topic: &str) -> WriteOutcome {
     let copy = Message::new(topic, 0, "m");
     node.commit(|builder| copy.with_records(|records| builder.push_delivery(waiting, &records[0])))
         .remove(0)
@@ -52,7 +52,7 @@ fn timers_are_due_in_the_order_of_their_times_wherever_they_lie() {
         for some in due.chunks(300) {
             assert_eq!(node.store.due_timers(now_ms, 300).unwrap(), some);
             for offset in some {
-                stored(deliver(&mut node, Waiting::Timer(*offset), "orders"));
+                stored(deliver(&mut node, PendingMessage::Timer(*offset), "orders"));
             }
         }
         assert!(node.store.due_timers(now_ms, 300).unwrap().is_empty());
@@ -63,10 +63,14 @@ fn timers_are_due_in_the_order_of_their_times_wherever_they_lie() {
 
 #[test]
 fn the_first_outcome_of_a_waiting_message_counts() {
-    type Kind = (&'static str, fn(i64) -> Waiting, fn(i64) -> Command);
+    type Kind = (&'static str, fn(i64) -> PendingMessage, fn(i64) -> Command);
     let kinds: [Kind; 2] = [
-        (TIMER_TOPIC, Waiting::Timer, Command::Recall),
-        (TRANSACTION_HALF_TOPIC, Waiting::Half, Command::RollBack),
+        (TIMER_TOPIC, PendingMessage::Timer, Command::Recall),
+        (
+            TRANSACTION_HALF_TOPIC,
+            PendingMessage::Half,
+            Command::RollBack,
+        ),
     ];
     for (topic, waiting, discard) in kinds {
         let mut node = node(1_000);
@@ -112,7 +116,7 @@ fn one_node_gets_each_check() {
 #[test]
 fn what_is_popped_outlives_a_restart_but_no_reset_of_the_offset() {
     let mut node = node(1_000);
-    node.command(Command::PutGroup(GroupConfig::new("g")));
+    node.command(Command::PutGroup(SubscriptionGroupConfig::new("g")));
     node.send(&Message::new("orders", 0, "m").batch(3));
     let reset = Command::CommitOffset {
         group: "g".into(),
@@ -131,7 +135,7 @@ fn what_is_popped_outlives_a_restart_but_no_reset_of_the_offset() {
     };
     node.command(Command::Pop(
         pop.clone(),
-        vec![Take {
+        vec![PopSelection {
             queue: 0,
             offsets: vec![0, 1, 2],
             new: Some((0, 3)),

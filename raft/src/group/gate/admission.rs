@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::quorum::{Quorum, read_lease};
 use crate::sabotage::{self, Sabotage};
-use crate::types::{NodeId, Refusal, Role, Weight};
+use crate::types::{NodeId, Refusal, Role, WriteKind};
 
 /// What the gate looks at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +106,7 @@ impl LastOpen {
     /// Asks `gate` unless it was open a moment ago.
     pub fn check(
         &self,
-        weight: Weight,
+        write_kind: WriteKind,
         gate: impl FnOnce() -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
         let now = self.start.elapsed();
@@ -114,7 +114,7 @@ impl LastOpen {
             return Ok(());
         }
         gate()?;
-        if weight == Weight::Messages {
+        if write_kind == WriteKind::Messages {
             let until = (now + OPEN_FOR).as_micros() as u64;
             self.until_us.store(until, Ordering::Relaxed);
         }
@@ -155,10 +155,10 @@ impl SpaceLevel {
     }
 
     /// The heaviest entries that may be proposed.
-    pub(crate) fn accepts(self) -> Option<Weight> {
+    pub(crate) fn accepts(self) -> Option<WriteKind> {
         match (self.refuse_messages, self.refuse_proposals) {
-            (false, _) => Some(Weight::Messages),
-            (true, false) => Some(Weight::State),
+            (false, _) => Some(WriteKind::Messages),
+            (true, false) => Some(WriteKind::State),
             (true, true) => None,
         }
     }

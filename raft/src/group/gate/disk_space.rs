@@ -19,13 +19,13 @@ use tokio::time::{Instant, sleep};
 
 use super::admission::SpaceLevel;
 use crate::env::{Env, WriterMode};
-use crate::group::config::GroupConfig;
+use crate::group::config::RaftConfig;
 use crate::group::status;
 use crate::log::Log;
 use crate::peer::{Links, PeerStatus};
 use crate::storage::RaftNode;
 use crate::storage::entry::{LogEntry, TypeConfig};
-use crate::types::{EntryId, NodeId, NodeName, Refusal, Role, View, Weight};
+use crate::types::{EntryId, NodeId, NodeName, Refusal, Role, View, WriteKind};
 
 /// How often the free space of the disk is looked at, and the others are asked for theirs.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -39,7 +39,7 @@ const UNDER_WAY: u64 = 32 << 20;
 /// What is known of the disks.
 pub(crate) struct DiskSpace {
     log: Log,
-    config: GroupConfig,
+    config: RaftConfig,
     disk: watch::Sender<SpaceLevel>,
     /// What the others said last and when; only while leading.
     others: Mutex<BTreeMap<NodeId, (Instant, PeerStatus)>>,
@@ -78,7 +78,7 @@ fn reached_by_majority(mut percents: Vec<u8>) -> u8 {
 }
 
 impl DiskSpace {
-    pub fn new(log: Log, config: GroupConfig) -> DiskSpace {
+    pub fn new(log: Log, config: RaftConfig) -> DiskSpace {
         DiskSpace {
             log,
             config,
@@ -91,20 +91,20 @@ impl DiskSpace {
 
     /// May such an entry be proposed here? Small changes go on longer than messages: consumers that read what is there on
     /// full disks commit how far they are, and keep their locks.
-    pub fn check(&self, voters: &[NodeId], weight: Weight) -> Result<(), Refusal> {
-        if self.accepts() < Some(weight) {
+    pub fn check(&self, voters: &[NodeId], write_kind: WriteKind) -> Result<(), Refusal> {
+        if self.accepts() < Some(write_kind) {
             let reserve = self.config.disk_reserve;
             return Err(Refusal::DiskFull {
                 free: self.disk.borrow().free,
-                reserve: match (weight, self.log.bytes_before_roll()) {
-                    (Weight::Messages, None) => reserve.max(self.kept_free()),
+                reserve: match (write_kind, self.log.bytes_before_roll()) {
+                    (WriteKind::Messages, None) => reserve.max(self.kept_free()),
                     // A segment more than the reserve is needed.
-                    (Weight::Messages, Some(_)) => reserve / 2 + self.config.segment_bytes,
-                    (Weight::State, _) => reserve / 4 * 3,
+                    (WriteKind::Messages, Some(_)) => reserve / 2 + self.config.segment_bytes,
+                    (WriteKind::State, _) => reserve / 4 * 3,
                 },
             });
         }
-        if majority_is_full(self.disks(voters, weight)) {
+        if majority_is_full(self.disks(voters, write_kind)) {
             Err(Refusal::ReplicasFull)
         } else {
             Ok(())
@@ -126,11 +126,11 @@ impl DiskSpace {
     }
 
     /// The heaviest entries that this node has room for.
-    pub fn accepts(&self) -> Option<Weight> {
+    pub fn accepts(&self) -> Option<WriteKind> {
         // Without a next segment: others may have more under way for this one.
         let in_log = match self.log.bytes_before_roll() {
-            None => Some(Weight::Messages),
-            Some(left) if left >= UNDER_WAY + UNDER_WAY / 2 => Some(Weight::State),
+            None => Some(WriteKind::Messages),
+            Some(left) if left >= UNDER_WAY + UNDER_WAY / 2 => Some(WriteKind::State),
             Some(_) => None,
         };
         self.disk.borrow().accepts().min(in_log)
@@ -167,18 +167,18 @@ impl DiskSpace {
     }
 
     /// Who has room for such entries.
-    fn disks(&self, voters: &[NodeId], weight: Weight) -> Disks {
+    fn disks(&self, voters: &[NodeId], write_kind: WriteKind) -> Disks {
         let others = self.others.lock();
         let said = |full: bool| {
             let lately = others.iter().filter(|(node, (at, status))| {
-                let said = status.accepts < Some(weight);
+                let said = status.accepts < Some(write_kind);
                 voters.contains(node) && at.elapsed() <= ANSWER_BOUND && said == full
             });
             lately.count()
         };
         Disks {
             voters: voters.len(),
-            own_full: self.accepts() < Some(weight),
+            own_full: self.accepts() < Some(write_kind),
             full: said(true),
             free: said(false),
         }
@@ -275,19 +275,19 @@ impl DiskSpace {
                 others.insert(node, (Instant::now(), said));
             }
             let lately = transfer_started.is_some_and(|at| at.elapsed() < HAND_OVER_EVERY);
-            let weights = [Weight::Messages, Weight::State];
+            let weights = [WriteKind::Messages, WriteKind::State];
             let better = weights
                 .into_iter()
-                .find(|weight| should_transfer(self.disks(&view.voters, *weight)));
-            if let Some(weight) = better.filter(|_| !lately) {
+                .find(|write_kind| should_transfer(self.disks(&view.voters, *write_kind)));
+            if let Some(write_kind) = better.filter(|_| !lately) {
                 transfer_started = Some(Instant::now());
-                self.hand_over(&raft, &links, &view, weight).await;
+                self.hand_over(&raft, &links, &view, write_kind).await;
             }
         }
     }
 
     /// To a node that has room for such entries.
-    async fn hand_over(&self, raft: &RaftNode, links: &Links, view: &View, weight: Weight) {
+    async fn hand_over(&self, raft: &RaftNode, links: &Links, view: &View, write_kind: WriteKind) {
         use openraft::async_runtime::watch::WatchReceiver;
         let metrics = raft.metrics().borrow_watched().clone();
         let mut replicas = status::replicas(&metrics, links);
@@ -296,7 +296,7 @@ impl DiskSpace {
             replicas.retain(|replica| {
                 let said = others.get(&replica.node);
                 said.is_some_and(|(at, status)| {
-                    status.accepts >= Some(weight) && at.elapsed() <= ANSWER_BOUND
+                    status.accepts >= Some(write_kind) && at.elapsed() <= ANSWER_BOUND
                 })
             });
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use openraft::metrics::RaftMetrics;
 use tokio::time::Instant;
 
-use crate::group::config::GroupConfig;
+use crate::group::config::RaftConfig;
 use crate::group::status;
 use crate::peer::{LeaseGrant, Links};
 use crate::storage::entry::TypeConfig;
@@ -37,7 +37,7 @@ pub(crate) struct Quorum {
 impl Quorum {
     /// Of the promises of `voters` to this node as the leader of its term.
     pub(crate) fn now(
-        config: &GroupConfig,
+        config: &RaftConfig,
         links: &Links,
         metrics: &RaftMetrics<TypeConfig>,
         voters: &[NodeId],

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::env::{Env, WriterMode};
 use crate::group::before_start::{ANSWER_BOUND, BeforeStart};
-use crate::group::config::GroupConfig;
+use crate::group::config::RaftConfig;
 use crate::log::format::codec::Expected;
 use crate::log::{Checked, Directory, Extent, Held, Locked, Log, Patch, Proven};
 use crate::peer::{self, Identity, Link, Links};
@@ -195,7 +195,7 @@ pub(crate) async fn while_running(log: Log, links: Links, mode: WriterMode) {
 
 /// A node that has neither links nor a listener yet.
 pub(crate) struct Starting {
-    config: GroupConfig,
+    config: RaftConfig,
     us: Identity,
     env: Env,
     pub directory: Directory,
@@ -211,7 +211,7 @@ impl Drop for Waiting {
 }
 
 impl Starting {
-    pub fn new(config: &GroupConfig, us: &Identity, env: &Env) -> Starting {
+    pub fn new(config: &RaftConfig, us: &Identity, env: &Env) -> Starting {
         Starting {
             directory: Directory::new(env.files.clone(), &config.dir, &config.group),
             config: config.clone(),

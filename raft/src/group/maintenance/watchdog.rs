@@ -96,7 +96,7 @@ mod tests {
 
     use super::*;
     use crate::env::Env;
-    use crate::group::{Group, GroupConfig};
+    use crate::group::{Group, RaftConfig};
     use crate::types::{AppliedMark, Committed, NodeId, PeerService, StateMachine};
 
     /// A machine that keeps nothing.
@@ -125,10 +125,10 @@ mod tests {
         // Closed again at once: the node binds it.
         let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr());
         let listen = free.unwrap().to_string();
-        let config = GroupConfig {
+        let config = RaftConfig {
             segment_bytes: 1 << 20,
             cache_bytes: 1 << 20,
-            ..GroupConfig::voter("g", 1, &[(1, listen.clone())].into(), &listen, dir)
+            ..RaftConfig::voter("g", 1, &[(1, listen.clone())].into(), &listen, dir)
         };
         let said = Arc::new(Mutex::new(None));
         let last_words = said.clone();

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::lost_data::LostDataGuard;
-use crate::group::config::{GroupConfig, StartError};
+use crate::group::config::{RaftConfig, StartError};
 use crate::group::view::LeaderCommitIndex;
 use crate::peer::{ConfigChecksum, Links};
 use crate::storage::RaftNode;
@@ -32,11 +32,11 @@ const ASK_BOUND: Duration = Duration::from_secs(1);
 /// word for it, it waits for a leader of old a while.
 pub(crate) async fn bootstrap_group(
     raft: RaftNode,
-    config: GroupConfig,
+    config: RaftConfig,
     lost_data: Arc<LostDataGuard>,
     heard: watch::Receiver<Option<LeaderCommitIndex>>,
 ) {
-    let GroupConfig { node, peers, .. } = config;
+    let RaftConfig { node, peers, .. } = config;
     let nodes: BTreeSet<NodeId> = peers.keys().copied().collect();
     match raft.is_initialized().await {
         Ok(true) if config.grows => return,
@@ -85,7 +85,7 @@ async fn wait_for_leader(mut heard: watch::Receiver<Option<LeaderCommitIndex>>) 
 }
 
 /// Asks each other node once how it is configured, as soon as it answers, and warns of what must not differ.
-pub(crate) async fn compare_config(links: Links, config: GroupConfig) {
+pub(crate) async fn compare_config(links: Links, config: RaftConfig) {
     let ours = ConfigChecksum::of(&config.peers, &config.alike);
     let others: Vec<&str> = config.alike.iter().map(|(key, _)| *key).collect();
     let others = others.join(", ");
@@ -119,7 +119,7 @@ pub(crate) async fn compare_config(links: Links, config: GroupConfig) {
 
 /// Refuses a directory that holds a group of its own: a node that was founded alone, and is now configured as one of
 /// several, would elect itself for ever and take the others' writes with it.
-pub(crate) async fn check_members(raft: &RaftNode, config: &GroupConfig) -> Result<(), StartError> {
+pub(crate) async fn check_members(raft: &RaftNode, config: &RaftConfig) -> Result<(), StartError> {
     let members = raft.with_raft_state(|state| {
         let stored = state.membership_state.effective();
         stored.voter_ids().collect::<BTreeSet<NodeId>>()

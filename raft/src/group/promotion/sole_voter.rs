@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::rules::{CannotGrow, Step, has_only_vote, may_grow, next_epoch, next_step};
 use crate::env::Env;
 use crate::group::before_start::{ANSWER_BOUND, Contacts};
-use crate::group::config::{GroupConfig, StartError};
+use crate::group::config::{RaftConfig, StartError};
 use crate::group::membership::lost_data_rules::Others;
 use crate::log::format::codec::{Kind, encode_members};
 use crate::log::{Log, NewEntry, Vote};
@@ -34,7 +34,7 @@ fn core(error: std::io::Error) -> StartError {
 /// Settles who has the vote before the node starts; it may come out as a learner. Groups of several voters elect. The epoch up to
 /// which this log is known to be the beginning of its leader's.
 pub(crate) async fn settle(
-    config: &mut GroupConfig,
+    config: &mut RaftConfig,
     log: &Log,
     us: &Identity,
     env: &Env,
@@ -86,7 +86,7 @@ pub(crate) async fn settle(
     }
 }
 
-fn check_promotion(config: &GroupConfig, log: &Log, voters: &[NodeId]) -> Result<(), StartError> {
+fn check_promotion(config: &RaftConfig, log: &Log, voters: &[NodeId]) -> Result<(), StartError> {
     let why = match (log.needs_resync(), voters.len()) {
         (true, _) => {
             "has not got all messages of its master yet, and cannot take its place: start it as a slave again, or make \
@@ -103,7 +103,7 @@ fn check_promotion(config: &GroupConfig, log: &Log, voters: &[NodeId]) -> Result
 /// Makes all peers voters, if this node has the only vote. One entry is enough: nobody else could lead before it, and nobody
 /// campaigns without it.
 pub(crate) async fn share(
-    config: &GroupConfig,
+    config: &RaftConfig,
     log: &Log,
     us: &Identity,
     env: &Env,
@@ -158,7 +158,7 @@ enum Outcome {
 }
 
 struct Settling<'a> {
-    config: &'a GroupConfig,
+    config: &'a RaftConfig,
     log: &'a Log,
     contacts: &'a Contacts,
     /// Those whose place this node takes: one that answers hands over, and none is waited for.

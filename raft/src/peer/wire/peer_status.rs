@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{EntryId, NodeId, Weight};
+use crate::types::{EntryId, NodeId, WriteKind};
 
 /// How a node stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ pub(crate) struct PeerStatus {
     /// The term that it leads.
     pub leads: Option<u64>,
     /// The heaviest entries that its disk has room for.
-    pub accepts: Option<Weight>,
+    pub accepts: Option<WriteKind>,
     /// How much of its disk is used.
     pub disk_percent: u8,
     pub config: ConfigChecksum,

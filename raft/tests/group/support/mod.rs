@@ -16,8 +16,8 @@ use futures_util::future::BoxFuture;
 use quorumlog_raft::env::{Env, WriterMode};
 use quorumlog_raft::group::Timers;
 use quorumlog_raft::{
-    AppliedMark, Checkpoint, Committed, EntryId, Group, GroupConfig, NodeId, PeerService, Proposal,
-    ProposeError, Role, StateMachine, Weight,
+    AppliedMark, Checkpoint, Committed, EntryId, Group, NodeId, PeerService, Proposal,
+    ProposeError, RaftConfig, Role, StateMachine, WriteKind,
 };
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
@@ -130,12 +130,12 @@ pub fn config(
     group: &str,
     node: NodeId,
     peers: &BTreeMap<NodeId, String>,
-) -> GroupConfig {
+) -> RaftConfig {
     let dir = dir.join(format!("node{node}"));
-    GroupConfig {
+    RaftConfig {
         segment_bytes: 4 << 20,
         cache_bytes: 8 << 20,
-        ..GroupConfig::voter(group, node, peers, &peers[&node], &dir)
+        ..RaftConfig::voter(group, node, peers, &peers[&node], &dir)
     }
 }
 
@@ -190,8 +190,8 @@ impl Cluster {
         cluster
     }
 
-    pub fn config(&self, node: NodeId) -> GroupConfig {
-        GroupConfig {
+    pub fn config(&self, node: NodeId) -> RaftConfig {
+        RaftConfig {
             disk_reserve: self.disk_reserve,
             timers: self.timers,
             ..config(self.dir.path(), "g", node, &self.peers)
@@ -217,7 +217,7 @@ impl Cluster {
         self.start_node_with(node, self.config(node)).await;
     }
 
-    pub async fn start_node_with(&mut self, node: NodeId, config: GroupConfig) {
+    pub async fn start_node_with(&mut self, node: NodeId, config: RaftConfig) {
         let machine = Recorder {
             poison: self.poison.clone(),
             ..Recorder::default()
@@ -278,7 +278,7 @@ impl Cluster {
         let until = Instant::now() + PATIENCE;
         loop {
             for node in nodes {
-                if self.group(*node).gate(Weight::Messages).is_ok() {
+                if self.group(*node).gate(WriteKind::Messages).is_ok() {
                     return *node;
                 }
             }
@@ -290,7 +290,7 @@ impl Cluster {
     /// Proposes on `node`, and does not wait for the result.
     pub async fn propose(&self, node: NodeId, payload: &[u8]) -> Result<Proposal, ProposeError> {
         let payload = Bytes::copy_from_slice(payload);
-        self.group(node).propose(payload, Weight::Messages).await
+        self.group(node).propose(payload, WriteKind::Messages).await
     }
 
     /// Proposes on `node` and waits for the result.
@@ -320,7 +320,7 @@ impl Cluster {
         loop {
             for node in self.nodes.values() {
                 let payload = Bytes::copy_from_slice(payload);
-                if let Ok(proposal) = node.group.propose(payload, Weight::State).await
+                if let Ok(proposal) = node.group.propose(payload, WriteKind::State).await
                     && timeout(PATIENCE, proposal.result()).await.unwrap().is_ok()
                 {
                     return;

@@ -124,18 +124,18 @@ fn every_answer_carries_all_offsets() {
 
 #[test]
 fn checks_come_in_rocketmqs_order_with_its_words() {
-    let group = || Some(GroupConfig::new("g"));
+    let group = || Some(SubscriptionGroupConfig::new("g"));
     let disabled = || {
-        Some(GroupConfig {
+        Some(SubscriptionGroupConfig {
             consume_enable: false,
-            ..GroupConfig::new("g")
+            ..SubscriptionGroupConfig::new("g")
         })
     };
     let at = |queue_id| Pull { queue_id, ..pull() };
     let illegal = "topic:[t] topicConfig.readQueueNums:[2] consumer:[/1.2.3.4:5]";
     type Case<'a> = (
         Pull<'a>,
-        Option<GroupConfig>,
+        Option<SubscriptionGroupConfig>,
         Option<TopicConfig>,
         (i32, String, Option<i32>),
     );

@@ -217,8 +217,8 @@ fn a_heartbeat_costs_no_look_at_the_topics_of_others() {
 #[test]
 fn a_client_with_two_connections_is_one_member_until_the_last_is_gone() {
     let clients = Clients::default();
-    let (door, front) = (line(1), line(2));
-    assert_eq!(beat(&clients, &door, "a", any("t")), ["g"]);
+    let (listener, front) = (line(1), line(2));
+    assert_eq!(beat(&clients, &listener, "a", any("t")), ["g"]);
     assert!(beat(&clients, &front, "a", any("t")).is_empty());
     assert_eq!(clients.members("g"), ["a"]);
     assert_eq!(clients.connections("g").len(), 1);
@@ -233,8 +233,8 @@ fn a_client_with_two_connections_is_one_member_until_the_last_is_gone() {
 #[test]
 fn leaving_takes_the_place_on_that_connection_only() {
     let clients = Clients::default();
-    let (door, front) = (line(1), line(2));
-    beat(&clients, &door, "a", any("t"));
+    let (listener, front) = (line(1), line(2));
+    beat(&clients, &listener, "a", any("t"));
     beat(&clients, &front, "a", any("t"));
     assert!(!clients.unregister(1, "a", "g", true));
     assert_eq!(clients.members("g"), ["a"]);
@@ -251,8 +251,8 @@ fn leaving_takes_the_place_on_that_connection_only() {
 #[test]
 fn a_member_is_told_on_its_newest_open_connection() {
     let clients = Clients::default();
-    let (door, front) = (line(1), line(2));
-    beat(&clients, &door, "a", any("t"));
+    let (listener, front) = (line(1), line(2));
+    beat(&clients, &listener, "a", any("t"));
     beat(&clients, &front, "a", any("t"));
     front.closed.set(true);
     let told: Vec<u64> = clients
@@ -261,7 +261,7 @@ fn a_member_is_told_on_its_newest_open_connection() {
         .map(|line| line.id)
         .collect();
     assert_eq!(told, [1]);
-    door.closed.set(true);
+    listener.closed.set(true);
     assert!(clients.connections("g").is_empty());
 }
 

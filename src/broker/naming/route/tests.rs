@@ -3,7 +3,7 @@
 use quorumlog_raft::Role;
 
 use super::*;
-use crate::config::GroupKeys;
+use crate::config::MembershipConfig;
 
 fn config() -> Config {
     let ids = 1..=3u64;
@@ -15,7 +15,7 @@ fn config() -> Config {
         front_port: 30912,
         namesrv_port: 9876,
         dir: "store".into(),
-        group: GroupKeys {
+        group: MembershipConfig {
             name: "b".into(),
             node: 1,
             names: ids.clone().map(|id| (id, format!("n{}", id - 1))).collect(),

@@ -77,7 +77,7 @@ fn no_topic_is_made_without_a_template_that_may_be_inherited() {
 
 #[test]
 fn a_retry_topic_is_made_for_its_group_without_a_template() {
-    let mut group = GroupConfig::new("g");
+    let mut group = SubscriptionGroupConfig::new("g");
     group.retry_queues = 3;
     let made = topic_to_make(&send("%RETRY%g"), None, Some(&group), false).unwrap();
     assert_eq!(made, TopicConfig::plain("%RETRY%g", 3, 6));
@@ -120,7 +120,7 @@ fn queue_ids_are_resolved_by_the_table() {
 
 #[test]
 fn a_message_is_given_up_after_more_tries_than_its_limit() {
-    let group = GroupConfig::new("g");
+    let group = SubscriptionGroupConfig::new("g");
     let table = [
         // tries, limit of the request, client version, given up
         (16, None, 477, false),

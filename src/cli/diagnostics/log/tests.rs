@@ -62,8 +62,8 @@ async fn written_log(dir: &Path) {
     let encode =
         |(): &(), entry: &mut EntryBuilder| entry.push_send(&[record.clone(), record], false, None);
     let done = move |(), result| done.send(result).unwrap();
-    let weight = quorumlog_raft::Weight::Messages;
-    cluster.proposer.put(weight, deadline, (), encode, done);
+    let write_kind = quorumlog_raft::WriteKind::Messages;
+    cluster.proposer.put(write_kind, deadline, (), encode, done);
     let outcome = tokio::task::spawn_blocking(move || outcome.recv())
         .await
         .unwrap();

@@ -20,16 +20,16 @@ fn orderly(pop_ms: i64, attempt: &str) -> Pop {
     }
 }
 
-fn new(from: i64, next: i64) -> Take {
-    Take {
+fn new(from: i64, next: i64) -> PopSelection {
+    PopSelection {
         queue: 0,
         offsets: (from..next).collect(),
         new: Some((from, next)),
     }
 }
 
-fn again(offsets: &[i64]) -> Take {
-    Take {
+fn again(offsets: &[i64]) -> PopSelection {
+    PopSelection {
         queue: 0,
         offsets: offsets.to_vec(),
         new: None,

@@ -207,22 +207,22 @@ fn reads_end_when_no_majority_is_bound_and_when_leadership_was_handed_over() {
 async fn a_gate_that_was_open_for_messages_is_asked_again_after_a_millisecond() {
     let last_open = LastOpen::new();
     let shut = || Err(Refusal::Stopping);
-    last_open.check(Weight::State, || Ok(())).unwrap();
-    assert_eq!(last_open.check(Weight::State, shut), shut());
-    last_open.check(Weight::Messages, || Ok(())).unwrap();
+    last_open.check(WriteKind::State, || Ok(())).unwrap();
+    assert_eq!(last_open.check(WriteKind::State, shut), shut());
+    last_open.check(WriteKind::Messages, || Ok(())).unwrap();
     tokio::time::advance(Duration::from_micros(999)).await;
-    assert_eq!(last_open.check(Weight::Messages, shut), Ok(()));
-    assert_eq!(last_open.check(Weight::State, shut), Ok(()));
+    assert_eq!(last_open.check(WriteKind::Messages, shut), Ok(()));
+    assert_eq!(last_open.check(WriteKind::State, shut), Ok(()));
     tokio::time::advance(Duration::from_micros(1)).await;
-    assert_eq!(last_open.check(Weight::Messages, shut), shut());
+    assert_eq!(last_open.check(WriteKind::Messages, shut), shut());
 }
 
 #[test]
 fn a_full_disk_takes_what_is_under_way_from_half_of_the_reserve() {
     for (free, accepts, refuses) in [
-        (1600, Some(Weight::Messages), false),
-        (1599, Some(Weight::State), false),
-        (1200, Some(Weight::State), false),
+        (1600, Some(WriteKind::Messages), false),
+        (1599, Some(WriteKind::State), false),
+        (1200, Some(WriteKind::State), false),
         (1199, None, false),
         (800, None, false),
         (799, None, true),
@@ -236,7 +236,7 @@ fn a_full_disk_takes_what_is_under_way_from_half_of_the_reserve() {
         );
     }
     let unlimited = SpaceLevel::default().look(0, 0);
-    assert_eq!(unlimited.accepts(), Some(Weight::Messages));
+    assert_eq!(unlimited.accepts(), Some(WriteKind::Messages));
 }
 
 #[test]

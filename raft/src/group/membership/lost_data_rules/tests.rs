@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::peer::ConfigChecksum;
-use crate::types::Weight;
+use crate::types::WriteKind;
 
 fn id(term: u64, index: u64) -> Option<EntryId> {
     Some(EntryId { term, index })
@@ -23,7 +23,7 @@ fn full(voted: Option<(u64, NodeId)>, last: Option<EntryId>) -> Option<PeerStatu
         last,
         leads: None,
         disk_percent: 0,
-        accepts: Some(Weight::Messages),
+        accepts: Some(WriteKind::Messages),
         config: peers(3),
     })
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
 
-use super::queue_item::{QueueKey, Run};
+use super::queue_item::{IndexRange, QueueKey};
 
 /// Of at most 4 KiB each.
 const RUNS: usize = 1024;
@@ -12,18 +12,18 @@ const RUNS: usize = 1024;
 type Key = (QueueKey, i64);
 
 #[derive(Default)]
-pub(crate) struct RunCache(Mutex<(BTreeMap<Key, Run>, VecDeque<Key>)>);
+pub(crate) struct RangeCache(Mutex<(BTreeMap<Key, IndexRange>, VecDeque<Key>)>);
 
-impl RunCache {
+impl RangeCache {
     /// The last run of the queue that begins at or before `offset`.
-    pub(crate) fn nearest(&self, queue: QueueKey, offset: i64) -> Option<Run> {
+    pub(crate) fn nearest(&self, queue: QueueKey, offset: i64) -> Option<IndexRange> {
         let (runs, _) = &*self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let found = runs.range((queue, i64::MIN)..=(queue, offset)).next_back();
         found.map(|(_, run)| run.clone())
     }
 
     /// The oldest one makes room.
-    pub(crate) fn keep(&self, queue: QueueKey, run: &Run) {
+    pub(crate) fn keep(&self, queue: QueueKey, run: &IndexRange) {
         let (runs, order) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if runs.insert((queue, run.first), run.clone()).is_none() {
             order.push_back((queue, run.first));
