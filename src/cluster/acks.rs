@@ -3,11 +3,12 @@
 //! The log gives every message a majority first. Whatever a policy asks for comes on top of that.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::DateTime;
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use quorumlog_raft::{EntryId, Group, InSync, NodeId, NodeName, Role};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -129,7 +130,7 @@ impl Acks {
     }
 
     fn look<T>(&self, then: impl FnOnce(&Seen) -> T) -> T {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         let now = Instant::now();
         if now >= seen.at + LOOK_AGAIN {
             seen.at = now;
@@ -258,7 +259,7 @@ impl Acks {
         tracing::info!(in_sync = %there, %gone, %writes, "replicas in sync");
         let at =
             DateTime::from_timestamp_millis(self.group.env().clock.wall_ms()).unwrap_or_default();
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         if seen.changes.len() == CHANGES_MAX {
             seen.changes.pop_front();
         }

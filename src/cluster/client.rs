@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
@@ -166,7 +166,7 @@ impl Client {
 
     fn calls(&self) -> MutexGuard<'_, BTreeMap<i32, oneshot::Sender<Frame>>> {
         let waiting = &self.calls.waiting;
-        waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        waiting.lock()
     }
 
     /// Waits until the connection is closed, from whichever side.
@@ -355,7 +355,7 @@ impl Client {
     }
 
     fn lock(&self) -> MutexGuard<'_, SendBuffer> {
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffer.lock()
     }
 }
 

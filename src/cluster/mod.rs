@@ -19,9 +19,10 @@ pub mod stats;
 pub mod write;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorumlog_raft::{Group, NodeId, Refusal as LogRefusal, Role, View, WriteKind};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -309,12 +310,12 @@ struct Lag(Mutex<Option<Instant>>);
 
 impl Lag {
     fn is_recent(&self) -> bool {
-        let seen = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = *self.0.lock();
         seen.is_some_and(|at| at.elapsed() < LAG_FOR)
     }
 
     fn begin(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.0.lock() = Some(Instant::now());
     }
 }
 

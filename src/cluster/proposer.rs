@@ -4,10 +4,11 @@
 //! gathers, bounded in bytes, writes and entries in flight.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus::Histogram;
 use quorumlog_raft::group::MAX_PAYLOAD_BYTES;
 use quorumlog_raft::sabotage::{self, Sabotage};
@@ -345,7 +346,7 @@ impl Proposer {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

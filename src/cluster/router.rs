@@ -8,10 +8,11 @@ mod reads;
 mod writes;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{CallError, NodeId, NodeName, WriteKind, poll_once};
 use tokio::time::sleep;
@@ -149,9 +150,7 @@ impl<N: Send + Sync> Router<N> {
 
     fn held_writes(&self) -> MutexGuard<'_, HeldWrites<N>> {
         // No code panics while it holds this lock: a poisoned one is whole.
-        self.held_writes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.held_writes.lock()
     }
 }
 

@@ -2,9 +2,10 @@
 //! still stored once.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::store::{OPEN_NUMBERS_MAX, SendId};
@@ -58,7 +59,7 @@ impl Numbers {
 impl Session {
     fn lock(&self) -> MutexGuard<'_, Numbers> {
         // No code panics while it changes the numbers: a poisoned lock is whole.
-        self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.numbers.lock()
     }
 
     /// The group knows of this process's session.

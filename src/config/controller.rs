@@ -6,7 +6,8 @@ use std::net::TcpListener;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::read::Source;
 use super::{ConfigError, MembershipConfig, group};
@@ -145,7 +146,7 @@ fn claim(address: &str) -> Claim {
     };
     match TcpListener::bind(address) {
         Ok(_) => {
-            *CLAIMED.lock().unwrap_or_else(PoisonError::into_inner) = Some(claimed);
+            *CLAIMED.lock() = Some(claimed);
             Claim::Ours
         }
         Err(error) if error.kind() == ErrorKind::AddrInUse => Claim::Taken,

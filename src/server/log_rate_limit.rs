@@ -1,8 +1,8 @@
 //! Log lines that clients can cause: one per second, however many there would be.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Lets one line through per second and counts the others.
@@ -15,7 +15,7 @@ impl LogRateLimit {
 
     /// `Some(n)`: log now, and say that n were left out since the last line.
     pub(super) fn line(&self) -> Option<u64> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let now = Instant::now();
         match &mut *state {
             Some((last, left_out)) if now.duration_since(*last) < Duration::from_secs(1) => {
@@ -41,7 +41,7 @@ mod tests {
         assert_eq!(limit.line(), Some(0));
         assert_eq!(limit.line(), None);
         assert_eq!(limit.line(), None);
-        if let Some((last, left_out)) = &mut *limit.0.lock().unwrap() {
+        if let Some((last, left_out)) = &mut *limit.0.lock() {
             assert_eq!(*left_out, 2);
             *last -= Duration::from_secs(1);
         }

@@ -1,8 +1,9 @@
 //! A name server by itself: brokers register with it, clients ask it for routes.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
@@ -81,7 +82,7 @@ impl Handler for NameServer {
 
 impl NameServer {
     fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock()
     }
 
     fn answer(&self, connection: u64, request: &Request) -> Reply {

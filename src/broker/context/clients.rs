@@ -8,9 +8,10 @@ mod group;
 mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::Instant;
 
 use self::bounds::check_bounds;
@@ -71,11 +72,11 @@ impl<C> Default for Clients<C> {
 impl<C: Channel> Clients<C> {
     fn read(&self) -> RwLockReadGuard<'_, State<C>> {
         // No code panics while it holds the lock for writing: a poisoned one is whole.
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, State<C>> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 
     /// Registers what a heartbeat says. Returns the groups whose members or topics changed, sorted; a new

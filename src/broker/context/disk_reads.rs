@@ -3,9 +3,10 @@
 //! disk gives them waits, so that they do not pile up.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorumlog_raft::NodeId;
 use quorumlog_raft::env::WriterMode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -112,7 +113,7 @@ impl DiskReads {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Requester, Arc<Semaphore>>> {
         // No code panics while it holds this lock: a poisoned one is whole.
-        self.shares.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shares.lock()
     }
 }
 
@@ -202,7 +203,7 @@ mod tests {
             running.push(tokio::spawn(async move {
                 let read = reads.run(&request, move || {
                     done.fetch_add(1, Ordering::Relaxed);
-                    let _ = opened.lock().unwrap().recv();
+                    let _ = opened.lock().recv();
                 });
                 tokio::select! {
                     biased;

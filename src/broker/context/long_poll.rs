@@ -1,10 +1,11 @@
 //! Pulls in long polling: which queues are waited for, and waking those who wait when one grows.
 
 use std::hash::{Hash, Hasher};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use hashbrown::{Equivalent, HashMap};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
@@ -70,7 +71,7 @@ pub struct LongPoll {
 impl LongPolls {
     fn lock(&self) -> MutexGuard<'_, State> {
         // No code panics while it holds this lock: a poisoned one is whole.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Has those who wait for a queue look at it again.

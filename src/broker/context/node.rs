@@ -1,12 +1,13 @@
 //! The node as handlers get it: its configuration and state, its part in the group, its clients.
 
 use std::net::SocketAddrV4;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use futures_util::future::try_join_all;
+use parking_lot::RwLock;
 use quorumlog_raft::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -90,7 +91,7 @@ impl Node {
 
     /// The configuration with what requests have changed.
     pub fn live(&self) -> Arc<Config> {
-        let known = self.live.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.live.read();
         let news = self
             .store
             .settings(|now| (now.config != known.0).then(|| now.config.clone()));
@@ -102,7 +103,7 @@ impl Node {
             tracing::error!("what updateBrokerConfig has set does not count on this node: {why}");
             self.config.clone()
         }));
-        *self.live.write().unwrap_or_else(PoisonError::into_inner) = (changes, config.clone());
+        *self.live.write() = (changes, config.clone());
         config
     }
 

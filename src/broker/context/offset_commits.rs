@@ -4,8 +4,9 @@
 //! often, and of theirs only the newest waits until the way is free.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorumlog_raft::WriteKind;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -93,7 +94,7 @@ impl OffsetCommits {
 
     fn lock(&self) -> MutexGuard<'_, Table> {
         // No code panics while it changes the table: a poisoned one is whole.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Begins a commit that its client waits for. `None`: nothing would change.

@@ -2,7 +2,9 @@
 //! decided when a pop is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::long_poll::{ANY_QUEUE, LongPolls};
 use crate::protocol::pop::PopRequest;
@@ -36,7 +38,7 @@ pub struct Claim<'a> {
 
 impl PopClaims {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Pops>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn enter<'a>(&'a self, held: &'a LongPolls, asked: &PopRequest<'_>) -> Claim<'a> {

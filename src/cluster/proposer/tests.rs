@@ -26,10 +26,10 @@ impl Log for FakeLog {
         payload: Bytes,
         _: WriteKind,
     ) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
-        if let Some(refusal) = self.refuse.lock().unwrap().clone() {
+        if let Some(refusal) = self.refuse.lock().clone() {
             return async move { Err(ProposeError::Refused(refusal)) }.boxed();
         }
-        if *self.stuck.lock().unwrap() {
+        if *self.stuck.lock() {
             return std::future::pending().boxed();
         }
         let (settle, settled) = oneshot::channel();
@@ -171,12 +171,12 @@ async fn a_batch_ends_at_its_bound_of_units() {
 #[tokio::test]
 async fn a_refused_proposal_refuses_its_units_and_frees_the_place() {
     let mut rig = rig();
-    *rig.log.refuse.lock().unwrap() = Some(LogRefusal::NotLeader { leader: Some(2) });
+    *rig.log.refuse.lock() = Some(LogRefusal::NotLeader { leader: Some(2) });
     for n in 0..IN_FLIGHT_MAX + 1 {
         let outcome = rig.submit(&format!("r{n}")).await.unwrap();
         assert!(matches!(outcome, Err(Refusal::NotLeader { .. })));
     }
-    *rig.log.refuse.lock().unwrap() = None;
+    *rig.log.refuse.lock() = None;
     let told = rig.submit("after");
     rig.next().await.settle.send(Ok(stored([5]))).unwrap();
     assert_eq!(offset_of(told).await, 5);
@@ -222,13 +222,13 @@ async fn a_deadline_makes_a_proposed_unit_unknown_and_a_gathering_one_refused() 
 #[tokio::test]
 async fn what_a_stuck_log_does_not_take_is_refused_at_its_deadline() {
     let mut rig = rig();
-    *rig.log.stuck.lock().unwrap() = true;
+    *rig.log.stuck.lock() = true;
     let first = rig.submit_until(in_ms(50), "first");
     let second = rig.submit_until(in_ms(60), "second");
     for told in [first, second] {
         assert!(matches!(told.await.unwrap(), Err(Refusal::NoQuorum(_))));
     }
-    *rig.log.stuck.lock().unwrap() = false;
+    *rig.log.stuck.lock() = false;
     let after = rig.submit("after");
     rig.next().await.settle.send(Ok(stored([3]))).unwrap();
     assert_eq!(offset_of(after).await, 3);

@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hash};
 use std::net::SocketAddr;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
+use parking_lot::Mutex;
 use prometheus::{Histogram, HistogramOpts};
 use tokio::time::Instant;
 
@@ -179,7 +180,7 @@ impl Metrics {
 
     /// Takes note of where the log ends now.
     pub fn log_ends_at(&self, end: u64) {
-        let mut ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ends = self.ends.lock();
         // A follower's log may have been cut.
         while ends.pop_back_if(|(before, _)| *before > end).is_some() {}
         if ends.len() == ENDS_MAX {
@@ -197,7 +198,7 @@ impl Metrics {
 
     /// For how long the log has been longer than this, at least.
     pub fn longer_since(&self, position: u64) -> Duration {
-        let ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
+        let ends = self.ends.lock();
         let first = ends.get(ends.partition_point(|(end, _)| *end <= position));
         first.map_or(Duration::ZERO, |(_, at)| at.elapsed())
     }
@@ -233,6 +234,6 @@ mod tests {
         }
         let lags = [0, 4990, 5000].map(|position| metrics.longer_since(position).as_secs());
         assert_eq!(lags, [5000, 10, 0]);
-        assert!(metrics.ends.lock().unwrap().len() <= ENDS_MAX);
+        assert!(metrics.ends.lock().len() <= ENDS_MAX);
     }
 }

@@ -5,9 +5,10 @@ pub(super) mod send_times;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorumlog_raft::View;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch::Receiver;
@@ -105,7 +106,7 @@ impl Stats {
         };
         self.refused[at].fetch_add(1, Ordering::Relaxed);
         // Nobody waits for it: one example is as good as another.
-        if let Ok(mut last) = self.last_refused[at].try_lock() {
+        if let Some(mut last) = self.last_refused[at].try_lock() {
             *last = Some((
                 Instant::now(),
                 refusal.to_string().chars().take(WHY_CHARS_MAX).collect(),
@@ -115,9 +116,7 @@ impl Stats {
 
     pub fn refusals(&self) -> Vec<Refused> {
         let of = |at: usize| {
-            let last = self.last_refused[at]
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let last = self.last_refused[at].lock();
             let (when, why) = last.clone().unzip();
             Refused {
                 reason: REASONS[at].to_string(),

@@ -1,8 +1,9 @@
 //! How long this node's senders waited for their replies, by the millisecond.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// Longer times count as this.
 const MS_MAX: usize = 10_000;
@@ -38,18 +39,12 @@ impl SendTimes {
             .iter()
             .map(|count| count.swap(0, Ordering::Relaxed));
         let counted = (0..).zip(counts).filter(|(_, count)| *count > 0).collect();
-        *self
-            .last_minute
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = counted;
+        *self.last_minute.lock() = counted;
     }
 
     /// Milliseconds, rising, and how many sends of the last whole minute took them.
     pub fn last_minute(&self) -> Vec<(u64, u32)> {
-        self.last_minute
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.last_minute.lock().clone()
     }
 
     /// Since this process began.

@@ -1,7 +1,7 @@
-use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::yield_now;
@@ -27,7 +27,7 @@ impl Handler for Echo {
 
     fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplyTo) {
         self.seen.fetch_add(1, Ordering::SeqCst);
-        let mut kept = self.kept.lock().unwrap();
+        let mut kept = self.kept.lock();
         if frame.header.code == 777 {
             return kept.push((frame.header.opaque, reply));
         }

@@ -1,7 +1,8 @@
 //! The items that were read from index files lately: pulls through a backlog need the same ones many times.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::queue_item::{IndexRange, QueueKey};
 
@@ -17,14 +18,14 @@ pub(crate) struct RangeCache(Mutex<(BTreeMap<Key, IndexRange>, VecDeque<Key>)>);
 impl RangeCache {
     /// The last run of the queue that begins at or before `offset`.
     pub(crate) fn nearest(&self, queue: QueueKey, offset: i64) -> Option<IndexRange> {
-        let (runs, _) = &*self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (runs, _) = &*self.0.lock();
         let found = runs.range((queue, i64::MIN)..=(queue, offset)).next_back();
         found.map(|(_, run)| run.clone())
     }
 
     /// The oldest one makes room.
     pub(crate) fn keep(&self, queue: QueueKey, run: &IndexRange) {
-        let (runs, order) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (runs, order) = &mut *self.0.lock();
         if runs.insert((queue, run.first), run.clone()).is_none() {
             order.push_back((queue, run.first));
         }

@@ -1,9 +1,9 @@
 //! What is in memory of a sealed segment: its bounds, and its index until that is in a file.
 
 use std::sync::atomic::{AtomicI64, AtomicUsize};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorumlog_raft::Position;
 
 use super::index_file::{self, SealedContent};
@@ -41,9 +41,7 @@ impl Sealed {
     }
 
     fn lock(&self) -> MutexGuard<'_, Unwritten> {
-        self.unwritten
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.unwritten.lock()
     }
 
     /// The bytes of its index, unless they are in a file. May take some milliseconds.

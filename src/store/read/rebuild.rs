@@ -2,8 +2,8 @@
 //! segment is replayed on the checkpoint before it. When they are first written is the keeper's to say.
 
 use std::io;
-use std::sync::{MutexGuard, PoisonError};
 
+use parking_lot::MutexGuard;
 use quorumlog_raft::log::ScannedEntry;
 use quorumlog_raft::{AppliedMark, Checkpoint, Position};
 
@@ -69,7 +69,7 @@ impl Shared {
     }
 
     pub(crate) fn writing(&self) -> MutexGuard<'_, ()> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writing.lock()
     }
 
     /// Moves an index from memory to its file. The name need not be durable: a missing file is made again.

@@ -1,7 +1,8 @@
 //! What entries do to the state.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorumlog_raft::StateMachine;
 
 use super::world::{Message, Node, stored, topic};
@@ -431,7 +432,7 @@ struct Heard(Mutex<Vec<(String, i32, i64)>>);
 
 impl MessageArrivingListener for Heard {
     fn arrived(&self, topic: &str, queue: i32, end: i64) {
-        let mut heard = self.0.lock().unwrap();
+        let mut heard = self.0.lock();
         heard.push((topic.to_string(), queue, end));
     }
 }
@@ -449,7 +450,7 @@ fn each_queue_that_grew_is_told_once_per_entry() {
     });
     node.send(&Message::new("orders", 0, "d"));
     node.command(Command::PutTopic(topic("bills", 1)));
-    let heard = std::mem::take(&mut *heard.0.lock().unwrap());
+    let heard = std::mem::take(&mut *heard.0.lock());
     let orders = |queue, end| ("orders".to_string(), queue, end);
     assert_eq!(heard, [orders(2, 4), orders(0, 1), orders(0, 2)]);
 }

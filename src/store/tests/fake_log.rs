@@ -1,10 +1,11 @@
 //! A log of segments in memory, which refuses what the real one refuses.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorumlog_raft::log::{ReadError, ScannedEntry};
 use quorumlog_raft::{AppliedMark, Checkpoint, Committed, EntryId, Members, Position};
 
@@ -49,7 +50,7 @@ impl FakeLog {
 
     /// Appends an entry and returns it as it will be committed.
     pub fn append(&self, payload: Bytes) -> Committed {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let position = state.bytes.len() as u64;
         let full = |first: &Position| position - first >= self.segment_bytes;
         if state.segments.last().is_none_or(full) {
@@ -65,26 +66,26 @@ impl FakeLog {
 
     /// The next entry begins a segment.
     pub fn begin_segment(&self) {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let position = state.bytes.len() as u64;
         state.segments.push(position);
     }
 
     /// Entries from now on are of another leader.
     pub fn elect(&self) {
-        self.state.lock().unwrap().elections += 1;
+        self.state.lock().elections += 1;
     }
 
     pub fn committed(&self, number: usize) -> Committed {
-        self.state.lock().unwrap().committed(number)
+        self.state.lock().committed(number)
     }
 
     pub fn entries(&self) -> usize {
-        self.state.lock().unwrap().entries.len()
+        self.state.lock().entries.len()
     }
 
     pub fn flip(&self, position: Position) {
-        self.state.lock().unwrap().bytes[position as usize] ^= 0x10;
+        self.state.lock().bytes[position as usize] ^= 0x10;
     }
 }
 
@@ -141,7 +142,7 @@ impl LogBytes for FakeLog {
 
     fn read(&self, position: Position, len: usize) -> Result<Bytes, ReadError> {
         self.reads.fetch_add(1, Ordering::Relaxed);
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         let end = position + len as u64;
         let whole = |(first, behind): &(Position, Position)| *first <= position && end <= *behind;
         if !state.segments().iter().any(whole) {
@@ -153,7 +154,7 @@ impl LogBytes for FakeLog {
     }
 
     fn segments(&self) -> Vec<(Position, Position)> {
-        self.state.lock().unwrap().segments()
+        self.state.lock().segments()
     }
 
     fn segment_at(&self, position: Position) -> Option<(Position, Position)> {
@@ -187,11 +188,11 @@ impl LogBytes for FakeLog {
     }
 
     fn snapshot(&self) -> std::io::Result<Option<Checkpoint>> {
-        Ok(self.state.lock().unwrap().snapshot.clone())
+        Ok(self.state.lock().snapshot.clone())
     }
 
     fn purge_before(&self, checkpoint: Checkpoint) {
-        self.state.lock().unwrap().snapshot = Some(checkpoint);
+        self.state.lock().snapshot = Some(checkpoint);
     }
 
     fn dir(&self) -> PathBuf {
