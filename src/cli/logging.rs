@@ -38,9 +38,10 @@ pub(super) fn start(keys: &LoggingConfig) -> Result<(), CliError> {
         // Would be told to standard error, with a panic where that fails.
         .log_internal_errors(false);
     // Only a second subscriber in one process can fail, and then the first one logs.
-    drop(match keys.json {
-        true => lines.json().flatten_event(true).try_init(),
-        false => lines.try_init(),
+    drop(if keys.json {
+        lines.json().flatten_event(true).try_init()
+    } else {
+        lines.try_init()
     });
     Ok(())
 }

@@ -90,9 +90,10 @@ pub(super) async fn start(
             tokio::spawn(slave::follow(config.clone(), group.clone()));
         }
         Some(BrokerRole::Master) => {
-            let lost = match args.alone {
-                true => group.others().into_iter().collect(),
-                false => lost,
+            let lost = if args.alone {
+                group.others().into_iter().collect()
+            } else {
+                lost
             };
             tokio::spawn(slave::watch_lost_slaves(
                 config.clone(),
@@ -118,11 +119,12 @@ fn group_config(config: &Config) -> RaftConfig {
             Some(BrokerRole::Slave { .. } | BrokerRole::Learner)
         ),
         segment_bytes: config.segment_bytes,
-        flush: match config.sync_flush {
-            true => FlushMode::Sync,
-            false => FlushMode::Async {
+        flush: if config.sync_flush {
+            FlushMode::Sync
+        } else {
+            FlushMode::Async {
                 interval: config.flush_interval,
-            },
+            }
         },
         timers: Timers {
             heartbeat: config.heartbeat,

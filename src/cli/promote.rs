@@ -92,9 +92,10 @@ async fn promote(args: &PromoteArgs, config: &Config) -> Result<(), CliError> {
         )));
     }
     write(&before)?;
-    let next = match serves_with(slave, path) && kill_process(slave, START_AGAIN).is_ok() {
-        true => "the broker starts again as a slave",
-        false => "the broker has ended: start it again",
+    let next = if serves_with(slave, path) && kill_process(slave, START_AGAIN).is_ok() {
+        "the broker starts again as a slave"
+    } else {
+        "the broker has ended: start it again"
     };
     Err(CliError::new(format!(
         "{late}. {file} is as it was, and {next}"

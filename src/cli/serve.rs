@@ -159,10 +159,7 @@ async fn serve(config: Config, args: &ServeArgs) -> Result<Ended, CliError> {
         );
     }
     tracing::info!("stopped");
-    Ok(match again {
-        true => Ended::Again,
-        false => Ended::Stopped,
-    })
+    Ok(if again { Ended::Again } else { Ended::Stopped })
 }
 
 /// What becomes of the process.
@@ -427,9 +424,10 @@ mod tests {
             let dir = tempfile::tempdir().expect("a directory");
             for name in names {
                 let path = dir.path().join(name);
-                match name.ends_with('/') {
-                    true => std::fs::create_dir(path).expect("a directory"),
-                    false => std::fs::write(path, b"").expect("a file"),
+                if name.ends_with('/') {
+                    std::fs::create_dir(path).expect("a directory")
+                } else {
+                    std::fs::write(path, b"").expect("a file")
                 }
             }
             let outcome = prepare_dir(dir.path()).map_err(|error| error.to_string());

@@ -141,9 +141,10 @@ impl Acks {
             // A leader is in sync with itself; on other nodes there is nothing to look at.
             let leads = !seen.in_sync.is_empty();
             let too_few = leads && self.required(seen.in_sync.len()) == RequiredAcks::Refuse;
-            seen.too_few_since = match too_few {
-                true => seen.too_few_since.or(Some(now)),
-                false => None,
+            seen.too_few_since = if too_few {
+                seen.too_few_since.or(Some(now))
+            } else {
+                None
             };
         }
         then(&seen)

@@ -106,9 +106,10 @@ impl Client {
 
     /// One that a PROXY header has `told` of. Anybody can send such a header.
     pub(crate) fn behind(id: u64, socket: SocketAddr, told: SocketAddr, access: &Access) -> Client {
-        let (peer, other) = match access.is_proxy(socket.ip()) && !told.ip().is_unspecified() {
-            true => (told, socket),
-            false => (socket, told),
+        let (peer, other) = if access.is_proxy(socket.ip()) && !told.ip().is_unspecified() {
+            (told, socket)
+        } else {
+            (socket, told)
         };
         Client {
             other_address: Some(other.ip()),

@@ -151,9 +151,10 @@ impl Cluster {
     /// Why this node may not propose such a write now.
     fn gate(&self, write_kind: WriteKind) -> Result<(), LogRefusal> {
         self.group.gate(write_kind)?;
-        match self.clock.is_known() {
-            true => Ok(()),
-            false => Err(LogRefusal::NotReady),
+        if self.clock.is_known() {
+            Ok(())
+        } else {
+            Err(LogRefusal::NotReady)
         }
     }
 
@@ -274,9 +275,10 @@ impl Cluster {
             Ok(()) => Freshness::Current,
             Err(LogRefusal::NoLease { .. } | LogRefusal::NotReady) => Freshness::Uncertain,
             Err(_) if self.follower_serves() => {
-                match self.forwarding.has_reached_monotonic_read_index() {
-                    true => Freshness::Current,
-                    false => Freshness::Uncertain,
+                if self.forwarding.has_reached_monotonic_read_index() {
+                    Freshness::Current
+                } else {
+                    Freshness::Uncertain
                 }
             }
             Err(_) => Freshness::NotServing,

@@ -132,9 +132,10 @@ impl Queue {
 
     /// Is there a place in flight for the batch to propose next?
     fn may_propose(&self) -> bool {
-        let places = match self.full.is_empty() {
-            true => IN_FLIGHT_MAX,
-            false => FULL_IN_FLIGHT_MAX,
+        let places = if self.full.is_empty() {
+            IN_FLIGHT_MAX
+        } else {
+            FULL_IN_FLIGHT_MAX
         };
         self.in_flight < places
     }
@@ -355,9 +356,10 @@ async fn drive(shared: Arc<Shared>) {
     loop {
         let (batch, deadline) = {
             let mut queue = shared.lock();
-            let batch = match queue.may_propose() {
-                true => queue.next(),
-                false => None,
+            let batch = if queue.may_propose() {
+                queue.next()
+            } else {
+                None
             };
             queue.in_flight += usize::from(batch.is_some());
             queue.watched = queue.first_deadline();
@@ -384,11 +386,12 @@ async fn drive(shared: Arc<Shared>) {
         }
         let (deadline, write_kind) = (batch.first_deadline(), batch.write_kind());
         let begun = Instant::now();
-        let proposed = match deadline <= begun {
-            true => None,
-            false => timeout_at(deadline, shared.log.propose(batch.payload, write_kind))
+        let proposed = if deadline <= begun {
+            None
+        } else {
+            timeout_at(deadline, shared.log.propose(batch.payload, write_kind))
                 .await
-                .ok(),
+                .ok()
         };
         match proposed {
             Some(Ok(outcome)) => {
@@ -442,20 +445,22 @@ async fn settle(shared: Arc<Shared>, mut outcome: Outcome, writes: Vec<Queued>, 
             break outcome.await;
         };
         tokio::select! {
-            result = &mut outcome => break result,
-            () = sleep_until(deadline) => {
-                let now = Instant::now();
-                for write in writes.iter_mut() {
-                    if let Some(write) = write.take_if(|write| write.deadline <= now) {
-                        let why = "no majority confirmed it in time".to_string();
-                        (write.done)(Err(match sabotage::on(Sabotage::LateRefused) {
-                            true => Refusal::NoQuorum(why), // I-3: it may appear yet.
-                            false => Refusal::Unknown(why),
-                        }));
+                    result = &mut outcome => break result,
+                    () = sleep_until(deadline) => {
+                        let now = Instant::now();
+                        for write in writes.iter_mut() {
+                            if let Some(write) = write.take_if(|write| write.deadline <= now) {
+                                let why = "no majority confirmed it in time".to_string();
+                                (write.done)(Err(if sabotage::on(Sabotage::LateRefused) {
+        // I-3: it may appear yet.
+        Refusal::NoQuorum(why)
+        } else {
+        Refusal::Unknown(why)
+        }));
+                            }
+                        }
                     }
                 }
-            }
-        }
     };
     shared.lock().in_flight -= 1;
     shared.driver.notify_one();

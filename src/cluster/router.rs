@@ -241,9 +241,10 @@ impl<N: Send + Sync> Pending<N> {
         let forwarding = &self.router.cluster.forwarding;
         let is_write = matches!(self.endpoint.placement, Placement::Write(_));
         let wanted = (self.endpoint.hold)(&self.request);
-        let place = match wanted.is_zero() {
-            true => None,
-            false => forwarding.hold(&self.request),
+        let place = if wanted.is_zero() {
+            None
+        } else {
+            forwarding.hold(&self.request)
         };
         let hold = place.as_ref().map_or(Duration::ZERO, |_| wanted);
         let give_up = self.request.deadline + hold;
@@ -278,9 +279,10 @@ impl<N: Send + Sync> Pending<N> {
         match served {
             Served::Here(reply) => self.answer(reply),
             Served::Elsewhere(frame) => self.reply_to.send_frame(frame),
-            Served::HandedBack => self.reply_to.reject_forwarded(match self.request.is_retry {
-                true => PeerReply::Lost,
-                false => PeerReply::NotServed,
+            Served::HandedBack => self.reply_to.reject_forwarded(if self.request.is_retry {
+                PeerReply::Lost
+            } else {
+                PeerReply::NotServed
             }),
             Served::Nobody => {}
         }
@@ -350,8 +352,9 @@ async fn pause_if_nothing(reply: &Bytes, wanted: Duration) {
 fn unanswered(leader: NodeId, why: &str) -> Refusal {
     let why = format!("node {} did not answer: {why}", NodeName(leader));
     // I-3: the leader may have taken it.
-    match sabotage::on(Sabotage::UnansweredRefused) {
-        true => Refusal::NotLeader { leader: None },
-        false => Refusal::Unknown(why),
+    if sabotage::on(Sabotage::UnansweredRefused) {
+        Refusal::NotLeader { leader: None }
+    } else {
+        Refusal::Unknown(why)
     }
 }

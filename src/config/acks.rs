@@ -98,14 +98,15 @@ pub(super) fn of_pair(
         let text = "has no effect beside inSyncReplicas: senders wait for so many replicas";
         warnings.push(source.warn("brokerRole", text));
     }
-    Ok(match is_sync && !is_counted {
-        true => AckPolicy {
+    Ok(if is_sync && !is_counted {
+        AckPolicy {
             is_asked_for: true,
             copies: Copies::Exactly(2),
             in_sync_min: 1,
             ..policy
-        },
-        false => policy,
+        }
+    } else {
+        policy
     })
 }
 

@@ -196,20 +196,20 @@ impl Config {
         let (broker_host, broker_ip) = network::broker_host(&source, &mut warnings)?;
         let is_controlled = source.flag("enableControllerMode", false)?;
         let is_voted = is_controlled || source.flag("enableDLegerCommitLog", false)?;
-        let (group, controllers) = match is_controlled {
-            true => {
-                let read = controller::read(&source, &broker_name, owner_of, &mut warnings);
-                let (group, controllers) = read?;
-                (group, Some(controllers))
-            }
-            false => (
+        let (group, controllers) = if is_controlled {
+            let read = controller::read(&source, &broker_name, owner_of, &mut warnings);
+            let (group, controllers) = read?;
+            (group, Some(controllers))
+        } else {
+            (
                 Some(group::read(&source, &broker_name, &mut warnings)?),
                 None,
-            ),
+            )
         };
-        let role = match is_voted {
-            true => group.is_none().then_some(BrokerRole::Learner),
-            false => pair::read(&source, &mut warnings)?,
+        let role = if is_voted {
+            group.is_none().then_some(BrokerRole::Learner)
+        } else {
+            pair::read(&source, &mut warnings)?
         };
         let group = match group.filter(|_| role.is_none()) {
             Some(group) => group,
@@ -249,12 +249,9 @@ impl Config {
             vip_channel: source.flag("vipChannelEnabled", true)?,
             access: network::access(&source)?,
             permission: source.number("brokerPermission", 4, 7)?.unwrap_or(6) as u32,
-            namesrv_port: source.port("namesrvListenPort", 0)?.unwrap_or(
-                match name_servers.is_empty() {
-                    true => 9876,
-                    false => 0,
-                },
-            ),
+            namesrv_port: source
+                .port("namesrvListenPort", 0)?
+                .unwrap_or(if name_servers.is_empty() { 9876 } else { 0 }),
             name_servers,
             dir: dir(&source),
             group,

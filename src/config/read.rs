@@ -38,9 +38,10 @@ impl<'a> Source<'a> {
                 return Err(ConfigError {
                     file: file.to_string(),
                     line: Some(line),
-                    problem: match is_read(&key) {
-                        true => format!("{key}={} is not UTF-8", property.value),
-                        false => format!("{key} is not UTF-8"),
+                    problem: if is_read(&key) {
+                        format!("{key}={} is not UTF-8", property.value)
+                    } else {
+                        format!("{key} is not UTF-8")
                     },
                     fix: "Save the file as UTF-8; only comments may be in another encoding"
                         .to_string(),

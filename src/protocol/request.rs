@@ -190,9 +190,10 @@ impl<'a> SendFields<'a> {
     /// The letters' fields when there is a group or topic by letter, else the whole names'.
     fn find(ext: &'a Ext) -> SendFields<'a> {
         let mut names = ext.raw_fields().map(|(name, _)| name);
-        let place_of = match names.any(|name| name == b"a" || name == b"b") {
-            true => place::of_letter,
-            false => place::of_name,
+        let place_of = if names.any(|name| name == b"a" || name == b"b") {
+            place::of_letter
+        } else {
+            place::of_name
         };
         let mut fields = [None; place::COUNT];
         for (name, value) in ext.raw_fields() {

@@ -43,9 +43,10 @@ impl Sql {
             column: error.location.column,
             expected: error.expected.to_string(),
         })?;
-        match condition.comparisons() <= COMPARISONS_MAX {
-            true => Ok(Sql { condition, names }),
-            false => Err(SqlError::TooMany),
+        if condition.comparisons() <= COMPARISONS_MAX {
+            Ok(Sql { condition, names })
+        } else {
+            Err(SqlError::TooMany)
         }
     }
 

@@ -104,17 +104,16 @@ impl NameServer {
             code::GET_ROUTEINFO_BY_TOPIC => {
                 let topic = text("topic");
                 let brokers = self.registry().route(topic);
-                match brokers.is_empty() {
-                    false => Reply::new(response::SUCCESS).with_body(with_ids_for(
+                if brokers.is_empty() {
+                    let remark =
+                        format!("No topic route info in name server for the topic: {topic}");
+                    Reply::new(response::TOPIC_NOT_EXIST).with_remark(remark)
+                } else {
+                    Reply::new(response::SUCCESS).with_body(with_ids_for(
                         request,
                         topic_route(&brokers),
                         &brokers,
-                    )),
-                    true => {
-                        let remark =
-                            format!("No topic route info in name server for the topic: {topic}");
-                        Reply::new(response::TOPIC_NOT_EXIST).with_remark(remark)
-                    }
+                    ))
                 }
             }
             code::GET_BROKER_CLUSTER_INFO => {

@@ -56,9 +56,10 @@ async fn one_left(leader_survives: bool) {
     }
     let committed = connection.commit_offset(GROUP, TOPIC, 0, 2).await;
     committed.expect("a commit");
-    let left = match leader_survives {
-        true => leader,
-        false => (leader + 1) % 3,
+    let left = if leader_survives {
+        leader
+    } else {
+        (leader + 1) % 3
     };
     let node = cluster.connect(left).await;
     read_at_least(&node, Pull::new(GROUP, TOPIC, 0, 0), MESSAGES, PATIENCE).await;

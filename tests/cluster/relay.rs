@@ -18,9 +18,10 @@ const MOVED: i32 = 21;
 async fn start(setup: Setup, at_leader: bool) -> (Cluster, Connection) {
     let cluster = Cluster::start_with(setup).await;
     cluster.create_topic(TOPIC, 1).await;
-    let client = match at_leader {
-        true => cluster.connect_leader().await,
-        false => cluster.connect(cluster.followers().await[0]).await,
+    let client = if at_leader {
+        cluster.connect_leader().await
+    } else {
+        cluster.connect(cluster.followers().await[0]).await
     };
     for key in ["a", "b", "c"] {
         send(&client, &Message::new(TOPIC, 0, key, key)).await;

@@ -133,18 +133,20 @@ async fn a_slave_takes_its_master_s_place_and_nothing_acknowledged_is_missing() 
         pair.until_filled(new).await;
         until_more_is_stored(&pair, old).await;
         // One that stands still believes afterwards that it is the master.
-        match stands_still {
-            true => pair.pause(old),
-            false => pair.kill(old),
+        if stands_still {
+            pair.pause(old)
+        } else {
+            pair.kill(old)
         }
         let took = match round {
             0 => pair.promote_by_command(new).await,
             _ => pair.promote(new).await,
         };
         println!("round {round}: serving again after {took:?}");
-        match stands_still {
-            true => pair.resume(old),
-            false => pair.spawn(old),
+        if stands_still {
+            pair.resume(old)
+        } else {
+            pair.spawn(old)
         }
         // Its own file still says that it is the master.
         let follows = Instant::now();

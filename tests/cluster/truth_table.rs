@@ -34,10 +34,13 @@ fn told(is_elected: bool, in_sync: usize, need: &str) -> Option<i32> {
         "refuse" => None,
         _ if !has_majority => None,
         "all" => Some(0),
-        copies => match copies.parse::<usize>().expect("a number") <= in_sync {
-            true => Some(0),
-            false => Some(code::SLAVE_NOT_AVAILABLE),
-        },
+        copies => {
+            if copies.parse::<usize>().expect("a number") <= in_sync {
+                Some(0)
+            } else {
+                Some(code::SLAVE_NOT_AVAILABLE)
+            }
+        }
     }
 }
 
@@ -123,9 +126,10 @@ async fn try_out(keys: String, rows: Vec<Row>) {
     for (number, row) in rows.iter().enumerate() {
         while others.len() + 1 > row.in_sync {
             let other = others.pop().expect("another broker");
-            match row.lagging {
-                true => group.pause(other),
-                false => group.kill(other),
+            if row.lagging {
+                group.pause(other)
+            } else {
+                group.kill(other)
             }
         }
         if row.lagging {

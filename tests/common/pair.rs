@@ -197,9 +197,10 @@ impl Pair {
         let file = &self.brokers[at].file;
         let text = std::fs::read_to_string(file).expect("a file");
         let id = format!("brokerId = {}", if is_master { 0 } else { at + 1 });
-        let role = match is_master {
-            true => "brokerRole = SYNC_MASTER",
-            false => "brokerRole = SLAVE",
+        let role = if is_master {
+            "brokerRole = SYNC_MASTER"
+        } else {
+            "brokerRole = SLAVE"
         };
         let lines = text
             .lines()

@@ -211,9 +211,10 @@ impl<'a> Player<'a> {
             return self.differ(line.number, request.code, "no reply".to_owned());
         };
         self.compared += 1;
-        let supported = match line.conn.ends_with("->ns") {
-            true => NAME_SERVER_CODES.contains(&request.code),
-            false => BROKER_CODES.contains(&request.code),
+        let supported = if line.conn.ends_with("->ns") {
+            NAME_SERVER_CODES.contains(&request.code)
+        } else {
+            BROKER_CODES.contains(&request.code)
         };
         if !supported {
             if ours.code != NOT_SUPPORTED {
@@ -297,12 +298,11 @@ impl<'a> Player<'a> {
         for frame in wire.inbox.rest() {
             let call = (conn.to_owned(), i64::from(frame.opaque));
             let group = frame.ext.get("consumerGroup").cloned();
-            let unanswered = match frame.is_response() {
-                true => self.asked.contains_key(&call),
+            let unanswered = if frame.is_response() {
+                self.asked.contains_key(&call)
+            } else {
                 // A C++ consumer is told once more, if it stays that long.
-                false => {
-                    self.asks_still(conn, HEARTBEAT) || self.told.remove(&(conn.to_owned(), group))
-                }
+                self.asks_still(conn, HEARTBEAT) || self.told.remove(&(conn.to_owned(), group))
             };
             if !unanswered {
                 let what = format!("not recorded: {frame:?}");

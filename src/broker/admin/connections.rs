@@ -88,13 +88,14 @@ fn producers(node: &Node, request: &Request) -> Result<Reply, Refusal> {
             .iter()
             .map(connection),
     );
-    match members.is_empty() {
-        true => Err((
+    if members.is_empty() {
+        Err((
             response::SYSTEM_ERROR,
             format!("the producer group[{group}] not exist"),
         )
-            .into()),
-        false => Ok(reply(json!({"connectionSet": members}))),
+            .into())
+    } else {
+        Ok(reply(json!({"connectionSet": members})))
     }
 }
 

@@ -60,15 +60,17 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
 async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let asked = QueryMessage::read(&request.frame.header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
-    let messages_max = match asked.unique {
-        true => SAME_ID_MAX,
-        false => usize::try_from(asked.max_num).unwrap_or(0),
+    let messages_max = if asked.unique {
+        SAME_ID_MAX
+    } else {
+        usize::try_from(asked.max_num).unwrap_or(0)
     };
     let query = KeyQuery {
         topic: (!asked.topic.is_empty()).then(|| asked.topic.to_string()),
-        kind: match asked.tag {
-            true => KeyKind::Tag,
-            false => KeyKind::Key,
+        kind: if asked.tag {
+            KeyKind::Tag
+        } else {
+            KeyKind::Key
         },
         key: asked.key.to_string(),
         stored_ms: asked.begin_ms..=asked.end_ms,
@@ -78,22 +80,22 @@ async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         },
     };
     let nothing = request.listener == Listener::WriteFront || messages_max == 0;
-    let found = match nothing {
-        true => Vec::new(),
-        false => {
-            let host = node.address();
-            let search = move |store: &Store| store.messages_by_key(&query, host);
-            look_up(node, request, asked.unique, search).await?
-        }
+    let found = if nothing {
+        Vec::new()
+    } else {
+        let host = node.address();
+        let search = move |store: &Store| store.messages_by_key(&query, host);
+        look_up(node, request, asked.unique, search).await?
     };
     let newest = found.last().and_then(|newest| Record::parse(newest).ok());
     let (position, stored_ms) = newest.map_or((0, 0), |newest| {
         (newest.physical_offset(), newest.store_ms())
     });
-    let reply = match found.is_empty() {
-        true => Reply::new(response::QUERY_NOT_FOUND)
-            .with_remark("can not find message, maybe time range not correct"),
-        false => Reply::new(response::SUCCESS),
+    let reply = if found.is_empty() {
+        Reply::new(response::QUERY_NOT_FOUND)
+            .with_remark("can not find message, maybe time range not correct")
+    } else {
+        Reply::new(response::SUCCESS)
     };
     let shown: Vec<Bytes> = found.into_iter().map(in_its_topic).collect();
     Ok(reply
@@ -147,9 +149,10 @@ async fn look_up(
     }
     let is_newest = one || node.cluster.group.lease_read().is_ok();
     let until = Instant::now() + NEWEST_WITHIN;
-    match is_newest || node.cluster.read_barrier(until).await.is_err() {
-        true => Ok(found),
-        false => search().await,
+    if is_newest || node.cluster.read_barrier(until).await.is_err() {
+        Ok(found)
+    } else {
+        search().await
     }
 }
 
@@ -157,9 +160,10 @@ async fn look_up(
 /// properties say that it waits, and no consumer has come as far as its queue offset.
 fn in_its_topic(message: Bytes) -> Bytes {
     let record = Record::stored(&message);
-    match is_waiting_topic(record.topic()) {
-        true => record.in_real_topic(i64::MAX, record.properties().0),
-        false => message,
+    if is_waiting_topic(record.topic()) {
+        record.in_real_topic(i64::MAX, record.properties().0)
+    } else {
+        message
     }
 }
 

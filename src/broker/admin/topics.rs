@@ -96,13 +96,13 @@ fn create_all(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     }
     let list: List = from_json("a list of topics", &request.frame.body)?;
     let topics = list.topic_config_list.iter().map(|topic| {
-        let attributes = topic
-            .attributes
-            .iter()
-            .map(|(key, value)| match value.is_empty() {
-                true => key.clone(),
-                false => format!("{key}={value}"),
-            });
+        let attributes = topic.attributes.iter().map(|(key, value)| {
+            if value.is_empty() {
+                key.clone()
+            } else {
+                format!("{key}={value}")
+            }
+        });
         let asked = CreateTopic {
             topic: &topic.topic_name,
             read_queue_nums: topic.read_queue_nums as i32,

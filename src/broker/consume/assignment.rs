@@ -73,12 +73,12 @@ fn set_mode(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
 
 async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let asked: QueryAssignment = from_json("a query for queues", &request.frame.body)?;
-    let mode = match names::is_retry_topic(&asked.topic) {
-        true => RequestMode::default(),
-        false => node
-            .store
+    let mode = if names::is_retry_topic(&asked.topic) {
+        RequestMode::default()
+    } else {
+        node.store
             .request_mode(&asked.consumer_group, &asked.topic)
-            .unwrap_or(node.live().request_mode),
+            .unwrap_or(node.live().request_mode)
     };
     let assigned = |message_queue| Assignment {
         message_queue,

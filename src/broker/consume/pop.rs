@@ -180,11 +180,12 @@ async fn peek(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let (_, messages) = plan
         .read(plan.queues.clone().map(new).collect(), limits, &Filter::All)
         .await?;
-    let reply = match messages.is_empty() {
-        true => Reply::new(response::PULL_NOT_FOUND).with_remark("NO_MESSAGE_IN_QUEUE"),
-        false => Reply::new(response::SUCCESS)
+    let reply = if messages.is_empty() {
+        Reply::new(response::PULL_NOT_FOUND).with_remark("NO_MESSAGE_IN_QUEUE")
+    } else {
+        Reply::new(response::SUCCESS)
             .with_remark("FOUND")
-            .with_body(messages.concat()),
+            .with_body(messages.concat())
     };
     Ok(rules::without_pop(reply, plan.rest()))
 }
@@ -246,9 +247,10 @@ impl<'a> Plan<'a> {
         let asked = PopRequest::read(&request.frame.header.ext)?;
         node.ensure_group(asked.group, request).await?;
         let queues = queues_of(node, request, &asked)?;
-        let hold = match request.frame.raw.len() <= HELD_FRAME_BYTES_MAX {
-            true => hold_wanted(request).min(request.hold_max),
-            false => Duration::ZERO,
+        let hold = if request.frame.raw.len() <= HELD_FRAME_BYTES_MAX {
+            hold_wanted(request).min(request.hold_max)
+        } else {
+            Duration::ZERO
         };
         Ok(Plan {
             node,
@@ -356,9 +358,10 @@ impl<'a> Plan<'a> {
                     .pop_offset(self.asked.group, self.asked.topic, queue)
                     .is_some()
             });
-            match has_offset {
-                true => turn.claim(wanted, || self.available()).map(Some),
-                false => Ok(None),
+            if has_offset {
+                turn.claim(wanted, || self.available()).map(Some)
+            } else {
+                Ok(None)
             }
         })
         .await?

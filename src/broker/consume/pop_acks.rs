@@ -48,9 +48,10 @@ fn acknowledge(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
 }
 
 fn acknowledge_batch(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let batch: BatchAcks = match request.frame.body.is_empty() {
-        true => BatchAcks::default(),
-        false => from_json("a batch of acknowledgements", &request.frame.body)?,
+    let batch: BatchAcks = if request.frame.body.is_empty() {
+        BatchAcks::default()
+    } else {
+        from_json("a batch of acknowledgements", &request.frame.body)?
     };
     let (mut receipts, mut count) = (Vec::new(), 0);
     for ack in batch.acks.unwrap_or_default() {

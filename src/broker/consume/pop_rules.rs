@@ -113,15 +113,17 @@ pub fn reply(pop: &Pop, given: &[PoppedMessage], rest: i64) -> Reply {
         starts.push(format!("{flag} {queue} {}", each[0]));
         offsets.push(format!("{flag} {queue} {}", each.join(",")));
     }
-    let reply = match given.is_empty() {
-        true => Reply::new(response::POLLING_TIMEOUT).with_remark("NO_MESSAGE_IN_QUEUE"),
-        false => Reply::new(response::SUCCESS).with_remark("FOUND"),
+    let reply = if given.is_empty() {
+        Reply::new(response::POLLING_TIMEOUT).with_remark("NO_MESSAGE_IN_QUEUE")
+    } else {
+        Reply::new(response::SUCCESS).with_remark("FOUND")
     };
-    let reply = match pop.orderly {
-        true => reply
+    let reply = if pop.orderly {
+        reply
             .with("reviveQid", ORDERLY_REVIVE_QUEUE)
-            .with("orderCountInfo", counts.join(";")),
-        false => reply.with("reviveQid", 0),
+            .with("orderCountInfo", counts.join(";"))
+    } else {
+        reply.with("reviveQid", 0)
     };
     reply
         .with("popTime", pop.pop_ms)

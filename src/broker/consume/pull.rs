@@ -75,9 +75,10 @@ async fn pull(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         return Ok(moved);
     }
     // How far the group is, for a client that asks for an offset below 0.
-    let progress = match pull.queue_offset < 0 {
-        true => node.store.consumer_offset(group, pull.topic, pull.queue_id),
-        false => None,
+    let progress = if pull.queue_offset < 0 {
+        node.store.consumer_offset(group, pull.topic, pull.queue_id)
+    } else {
+        None
     };
     let found = read(node, request, &plan, pull.queue_offset).await?;
     let found = found.where_group_is(progress);
@@ -111,13 +112,14 @@ fn plan(node: &Node, pull: &Pull<'_>, request: &Request) -> Result<Plan, PullRef
     let filter = filter_of(pull, &registered, group.broadcast_enable, sql).or_else(|refusal| {
         let language = request.frame.header.language;
         let may_be_unheard = registered.awaits_subscriptions || !node.knows_all_clients();
-        match is_late(&refusal, pull, language) && may_be_unheard {
-            true => Ok(Filter::All),
-            false => Err(PullRefusal {
+        if is_late(&refusal, pull, language) && may_be_unheard {
+            Ok(Filter::All)
+        } else {
+            Err(PullRefusal {
                 code: refusal.code,
                 remark: refusal.remark,
                 forbidden: (refusal.code == response::NO_PERMISSION).then_some(4),
-            }),
+            })
         }
     })?;
     if pull.sys_flag & PULL_COMMIT_OFFSET != 0 && !request.was_delayed {
@@ -209,9 +211,10 @@ async fn hold(
     found: PullAnswer,
 ) -> Result<Reply, Refusal> {
     let until = request.arrived + hold_wanted(request).min(request.hold_max);
-    let held = match Instant::now() < until && request.frame.raw.len() <= HELD_FRAME_BYTES_MAX {
-        true => node.long_polls.hold(&plan.topic, plan.queue),
-        false => None,
+    let held = if Instant::now() < until && request.frame.raw.len() <= HELD_FRAME_BYTES_MAX {
+        node.long_polls.hold(&plan.topic, plan.queue)
+    } else {
+        None
     };
     let Some(held) = held else {
         return nothing_new(node, request, plan, found.next).await;
@@ -268,9 +271,10 @@ async fn nothing_new(
 ) -> Result<Reply, Refusal> {
     let certain = node.cluster.becomes_current(CERTAIN_WITHIN).await;
     let found = read(node, request, plan, from).await?;
-    match found.code == response::SUCCESS || certain {
-        true => Ok(reply(node, plan, found)),
-        false => Err(outdated()),
+    if found.code == response::SUCCESS || certain {
+        Ok(reply(node, plan, found))
+    } else {
+        Err(outdated())
     }
 }
 

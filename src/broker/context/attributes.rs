@@ -58,9 +58,12 @@ pub fn changed(before: Option<&str>, asked: &str) -> Result<String, String> {
 }
 
 fn check(key: &str, value: &str) -> Result<(), String> {
-    let one_of = |values: &[&str]| match values.contains(&value) {
-        true => Ok(()),
-        false => Err(format!("{key}={value} is none of {}", values.join(", "))),
+    let one_of = |values: &[&str]| {
+        if values.contains(&value) {
+            Ok(())
+        } else {
+            Err(format!("{key}={value} is none of {}", values.join(", ")))
+        }
     };
     let up_to = |most: i64| match value.parse::<i64>() {
         Ok(number) if (-1..=most).contains(&number) => Ok(()),

@@ -152,9 +152,10 @@ impl Node {
         {
             return 0;
         }
-        match *self.stops.borrow() {
-            true => view.leader.unwrap_or_default(),
-            false => self.config.broker_id(),
+        if *self.stops.borrow() {
+            view.leader.unwrap_or_default()
+        } else {
+            self.config.broker_id()
         }
     }
 

@@ -34,9 +34,10 @@ impl Node {
         }
         let behind = self.store.bytes_behind(topic, queue, offset);
         let is_slow = behind.is_some_and(|behind| behind > self.recent_bytes());
-        let wanted = match is_slow {
-            true => group.broker_id_when_slow,
-            false => group.broker_id,
+        let wanted = if is_slow {
+            group.broker_id_when_slow
+        } else {
+            group.broker_id
         };
         if wanted == 0 {
             return self.suggested_broker();

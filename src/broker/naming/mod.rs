@@ -112,9 +112,10 @@ fn topic_route_of(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 
 /// A route with its brokers' ids as the client reads them.
 pub fn with_ids_for(request: &Request, body: Vec<u8>, brokers: &[RouteBroker]) -> Vec<u8> {
-    match reads_quoted_ids(request) {
-        true => body,
-        false => with_bare_ids(body, brokers),
+    if reads_quoted_ids(request) {
+        body
+    } else {
+        with_bare_ids(body, brokers)
     }
 }
 
@@ -150,9 +151,10 @@ fn topics(node: &Node) -> Result<Reply, Refusal> {
 }
 
 fn topics_of_cluster(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    match request.frame.header.ext.required("cluster")? == node.config.cluster {
-        true => topics(node),
-        false => told_if(true, topic_list(&[])),
+    if request.frame.header.ext.required("cluster")? == node.config.cluster {
+        topics(node)
+    } else {
+        told_if(true, topic_list(&[]))
     }
 }
 
@@ -165,9 +167,10 @@ fn system_topics(config: &Config) -> Reply {
 
 fn told_if(known: bool, body: Vec<u8>) -> Result<Reply, Refusal> {
     let reply = Reply::new(response::SUCCESS).with_body(body);
-    match known {
-        true => Ok(reply),
-        false => Err(Refusal::NotHere(Box::new(reply))),
+    if known {
+        Ok(reply)
+    } else {
+        Err(Refusal::NotHere(Box::new(reply)))
     }
 }
 
@@ -205,9 +208,10 @@ struct ClusterSnapshot {
 impl ClusterSnapshot {
     fn of(node: &Node) -> ClusterSnapshot {
         let now = node.store.nodes();
-        let cached = match now.len() < node.config.group.peers.len() {
-            true => node.store.cached_nodes(),
-            false => &[],
+        let cached = if now.len() < node.config.group.peers.len() {
+            node.store.cached_nodes()
+        } else {
+            &[]
         };
         let group = &node.cluster.group;
         let view = group.view().borrow().clone();

@@ -116,9 +116,10 @@ impl RouteInputs<'_> {
         is_shown: fn(&NodeInfo) -> bool,
     ) -> Option<BTreeMap<u64, String>> {
         let leader = self.leader()?;
-        let members = match self.view.members.is_empty() {
-            true => self.voters(),
-            false => self.view.members.iter().copied().collect(),
+        let members = if self.view.members.is_empty() {
+            self.voters()
+        } else {
+            self.view.members.iter().copied().collect()
         };
         let followers = members
             .into_iter()
@@ -221,9 +222,10 @@ impl RouteInputs<'_> {
     /// only of nodes that certainly do not run.
     fn gone(&self) -> &BTreeSet<NodeId> {
         let voters = self.voters();
-        match voters.difference(self.silent).count() > voters.len() / 2 {
-            true => self.silent,
-            false => self.stopped,
+        if voters.difference(self.silent).count() > voters.len() / 2 {
+            self.silent
+        } else {
+            self.stopped
         }
     }
 

@@ -76,9 +76,10 @@ fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let send = Send::read(&request.frame.header)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let mut target = target(node, &send, request)?;
-    let messages = match send.batch {
-        true => batch(node, &send, request, &target)?,
-        false => one(node, &send, request, &target)?,
+    let messages = if send.batch {
+        batch(node, &send, request, &target)?
+    } else {
+        one(node, &send, request, &target)?
     };
     ensure_waiting_topic(node, &messages, &mut target.ensure);
     Ok(Prepared::Write(Write {
@@ -208,9 +209,10 @@ fn one(
     let came_ms = request.id.map_or(now_ms, |id| {
         now_ms.min(id.latest_ms - REPLY_WITHIN.as_millis() as i64)
     });
-    let hold = match target.given_up {
-        true => None,
-        false => rules::hold(send, &found, &node.config, came_ms, now_ms)?,
+    let hold = if target.given_up {
+        None
+    } else {
+        rules::hold(send, &found, &node.config, came_ms, now_ms)?
     };
     // One that may be in a log already is found there by its number.
     if matches!(hold, Some(Hold::Level(_) | Hold::Timer { .. })) && !request.is_retry {
@@ -331,9 +333,10 @@ fn answer(
         } => {
             // A retry that is recognised may have asked for another queue than the send that landed; a delayed message's
             // place in its level is none of the client's business.
-            let queue = match names::is_waiting_topic(&messages.topic) {
-                true => messages.queue,
-                false => queue,
+            let queue = if names::is_waiting_topic(&messages.topic) {
+                messages.queue
+            } else {
+                queue
             };
             let reply = Reply::new(response::SUCCESS)
                 .with("msgId", message_ids(node, messages, position))

@@ -45,9 +45,10 @@ fn forced(keys: &RetentionConfig, disk_percent: u8, ends: &[Position], end: Posi
         .bytes
         .map_or(0, |kept| ends.partition_point(|at| end - at >= kept));
     // A hundredth at a time: then the disks are looked at again.
-    let by_disk = match keys.forces && disk_percent > keys.forced_percent {
-        true => ends.len().div_ceil(100),
-        false => 0,
+    let by_disk = if keys.forces && disk_percent > keys.forced_percent {
+        ends.len().div_ceil(100)
+    } else {
+        0
     };
     ends[..by_size.max(by_disk)].last().copied().unwrap_or(0)
 }
@@ -59,9 +60,10 @@ fn deletes_expired(keys: &RetentionConfig, disk_percent: u8, hour: u32) -> bool 
 
 /// Whether one more message may wait for its time. Such messages alone could fill the disks, and so stop all others.
 pub(crate) fn check_room_to_wait(node: &Node) -> Result<(), Refusal> {
-    match node.too_much_waits.load(Ordering::Relaxed) {
-        true => Err(Refusal::Busy(TOO_MUCH_WAITS.into())),
-        false => Ok(()),
+    if node.too_much_waits.load(Ordering::Relaxed) {
+        Err(Refusal::Busy(TOO_MUCH_WAITS.into()))
+    } else {
+        Ok(())
     }
 }
 
@@ -158,9 +160,12 @@ async fn trim(node: &Node, forced: Position, expired: bool) -> Result<Option<Com
         i64::from(node.live().retention.hours) * 3_600_000,
         node.now_ms(),
     );
-    let command = node.blocking(move |store| match expired {
-        true => store.trim_up_to(forced.max(store.older_than(age_ms, now_ms)?)),
-        false => store.trim_up_to(forced),
+    let command = node.blocking(move |store| {
+        if expired {
+            store.trim_up_to(forced.max(store.older_than(age_ms, now_ms)?))
+        } else {
+            store.trim_up_to(forced)
+        }
     });
     command.await?.map_err(unreadable)
 }

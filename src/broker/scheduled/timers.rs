@@ -101,9 +101,10 @@ async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     }
     let handle = handle_of(request)?;
     let waited = node.store.is_waiting(PendingMessage::Timer(handle.offset));
-    let offset = match waited {
-        true => handle.offset,
-        false => moved_to(node, &handle).await?.unwrap_or(handle.offset),
+    let offset = if waited {
+        handle.offset
+    } else {
+        moved_to(node, &handle).await?.unwrap_or(handle.offset)
     };
     let found = delivery::read(node, TIMER_TOPIC, vec![offset]).await?;
     let was_waiting = waited || offset != handle.offset;
@@ -128,9 +129,10 @@ async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     }
     // What waits no more well before its time was recalled.
     let due_ms: Option<i64> = record.properties().number(property::TIMER_OUT_MS);
-    match due_ms > Some(node.now_ms() + CLOCKS_APART_MS) {
-        true => Ok(success(&handle).into()),
-        false => Err(too_late()),
+    if due_ms > Some(node.now_ms() + CLOCKS_APART_MS) {
+        Ok(success(&handle).into())
+    } else {
+        Err(too_late())
     }
 }
 

@@ -100,11 +100,12 @@ fn progress(
         .map(|topic| broker.topic(topic))
         .transpose()?;
     let queues = broker.progress(group, topic.as_deref())?;
-    match topic.is_none() && topics(&queues).is_empty() {
-        true => Err(CliError::new(format!(
+    if topic.is_none() && topics(&queues).is_empty() {
+        Err(CliError::new(format!(
             "group {group} has consumed no topic yet: name one with --topic"
-        ))),
-        false => Ok(queues),
+        )))
+    } else {
+        Ok(queues)
     }
 }
 
@@ -193,13 +194,14 @@ fn check_offsets(
     offsets: &[i64],
 ) -> Result<(), CliError> {
     let mut ends = broker.queues(topic)?.into_iter().zip(offsets);
-    match offsets.len() == queues
+    if offsets.len() == queues
         && ends.all(|((_, ends), offset)| (ends.min_offset..=ends.max_offset).contains(offset))
     {
-        true => Ok(()),
-        false => Err(CliError::new(format!(
+        Ok(())
+    } else {
+        Err(CliError::new(format!(
             "--to-offsets takes {}, each within its queue: see `quorumlog topic show {topic}`",
             counted(queues as i64, "offset")
-        ))),
+        )))
     }
 }

@@ -9,9 +9,10 @@ use crate::cli::{CliError, table};
 
 /// Prints one of the two as a line. A reader that has had enough ends the program.
 pub(super) fn print(as_json: bool, json: &Value, text: &str) -> Result<(), CliError> {
-    let written = match as_json {
-        true => writeln!(std::io::stdout(), "{json}"),
-        false => writeln!(std::io::stdout(), "{}", text.trim_end_matches('\n')),
+    let written = if as_json {
+        writeln!(std::io::stdout(), "{json}")
+    } else {
+        writeln!(std::io::stdout(), "{}", text.trim_end_matches('\n'))
     };
     written.map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => std::process::exit(141),
@@ -40,9 +41,12 @@ pub(super) fn table(columns: &[&str], rows: &[Value], empty: &str) -> String {
 
 /// Nothing that a sender has written may steer the terminal.
 pub(super) fn cell(value: &Value) -> String {
-    let shown = |char: char| match char.is_control() {
-        true => char.escape_default().to_string(),
-        false => char.to_string(),
+    let shown = |char: char| {
+        if char.is_control() {
+            char.escape_default().to_string()
+        } else {
+            char.to_string()
+        }
     };
     match value {
         Value::Null => "-".to_string(),

@@ -121,10 +121,7 @@ async fn where_now(
     }
     let id = record.properties().hot().unique_key.unwrap_or_default();
     let now = node.query_messages(record.real_topic(), id).await?;
-    Ok(match now.is_empty() {
-        true => vec![message],
-        false => now,
-    })
+    Ok(if now.is_empty() { vec![message] } else { now })
 }
 
 fn describe(message: &Record<'_>) -> String {
@@ -142,19 +139,21 @@ fn describe(message: &Record<'_>) -> String {
             "stored at {time}, and then recalled, rolled back or given up: position {position}, unique id {id}"
         );
     }
-    let what = match properties.value(property::TRAN_MSG).is_some()
+    let what = if properties.value(property::TRAN_MSG).is_some()
         && properties.value(property::DELAY).is_none()
     {
-        true => "the outcome of its transaction",
-        false => "its time",
+        "the outcome of its transaction"
+    } else {
+        "its time"
     };
     // The node gives no queue offset to what waits to be delivered.
-    match offset == i64::MAX {
-        true => format!(
+    if offset == i64::MAX {
+        format!(
             "stored, and waits for {what}: topic {topic}, queue {queue}, position {position}, stored at {time}, unique id {id}"
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "stored: topic {topic}, queue {queue}, offset {offset}, position {position}, stored at {time}, unique id {id}"
-        ),
+        )
     }
 }

@@ -76,9 +76,10 @@ pub(in crate::cli) fn run(args: &StatusArgs) -> CliResult {
     } else {
         print!("{}\n\n{}", sentence(&nodes), render(&nodes));
     }
-    Ok(match leader(&nodes).is_some_and(has_majority) {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    Ok(if leader(&nodes).is_some_and(has_majority) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     })
 }
 
@@ -210,11 +211,13 @@ fn follow_a_master(nodes: &[NodeStatus]) -> bool {
 fn state(own: &NodeReport, leader: Option<&NodeReport>) -> &'static str {
     match leader {
         Some(leader) if !has_majority(leader) => "no majority",
-        Some(leader) if (own.term, &own.leader) == (leader.term, &leader.leader) => match own.ready
-        {
-            true => "serving",
-            false => "catching up",
-        },
+        Some(leader) if (own.term, &own.leader) == (leader.term, &leader.leader) => {
+            if own.ready {
+                "serving"
+            } else {
+                "catching up"
+            }
+        }
         _ => "no leader",
     }
 }
@@ -294,9 +297,10 @@ fn watched_lines(leader: &NodeReport) -> String {
         let results = leader.send_results.iter().filter(|(_, count)| **count > 0);
         let results = results.map(|(status, count)| format!("{count} {status}"));
         let results = results.collect::<Vec<_>>().join(", ");
-        let results = match results.is_empty() {
-            true => "nothing yet".to_string(),
-            false => results,
+        let results = if results.is_empty() {
+            "nothing yet".to_string()
+        } else {
+            results
         };
         text.push_str(&format!(
             "  {in_sync} in sync; {seconds:.1} s without writes since it was started; senders were told: {results}\n"

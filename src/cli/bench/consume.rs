@@ -104,9 +104,10 @@ pub(super) fn run(args: &ConsumeArgs) -> CliResult {
         )));
     }
     // A connection that ended early leaves queues unread.
-    Ok(match report.messages > 0 && report.errors.is_empty() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    Ok(if report.messages > 0 && report.errors.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     })
 }
 

@@ -180,9 +180,10 @@ fn how_to_connect(nodes: &[Node]) -> String {
     let servers: Vec<String> = nodes.iter().map(Node::namesrv).collect();
     let list = servers.join(";");
     let quoted: Vec<String> = servers.iter().map(|s| format!("\"{s}\"")).collect();
-    let option = match list == super::client::known_name_servers() {
-        true => String::new(),
-        false => format!(" --namesrv '{list}'"),
+    let option = if list == super::client::known_name_servers() {
+        String::new()
+    } else {
+        format!(" --namesrv '{list}'")
     };
     format!(
         "connect with any RocketMQ client:\n  \

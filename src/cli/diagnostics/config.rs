@@ -35,9 +35,10 @@ pub(in crate::cli) fn run(command: &ConfigCommand) -> CliResult {
 fn explain(config: &Config) -> Vec<(String, String)> {
     let nodes = config.group.peers.len();
     let row = |what: &str, meaning: String| (what.to_string(), meaning);
-    let (here, place) = match config.sync_flush {
-        true => ("on this node's disk", "on the disks of"),
-        false => ("in this node's memory", "in the memory of"),
+    let (here, place) = if config.sync_flush {
+        ("on this node's disk", "on the disks of")
+    } else {
+        ("in this node's memory", "in the memory of")
     };
     if config.role == Some(BrokerRole::Learner) {
         let fails = "writing goes on; it counts for inSyncReplicas, and for no majority";
@@ -57,9 +58,10 @@ fn explain(config: &Config) -> Vec<(String, String)> {
         return explain_pair(config, part, here);
     }
     if nodes == 1 {
-        let reads = match config.sync_flush {
-            true => "nobody serves until it is back; messages are lost with its disk",
-            false => "nobody serves until it is back; a power cut loses the newest messages",
+        let reads = if config.sync_flush {
+            "nobody serves until it is back; messages are lost with its disk"
+        } else {
+            "nobody serves until it is back; a power cut loses the newest messages"
         };
         return vec![
             row("mode", "a single broker".to_string()),
@@ -87,11 +89,10 @@ fn explain(config: &Config) -> Vec<(String, String)> {
         if left < majority {
             return "writes are refused until more nodes are back; nothing acknowledged is lost while one of its disks lives";
         }
-        match left < policy.in_sync_min {
-            true => {
-                "writes are refused until it is back (inSyncReplicas, minInSyncReplicas); nothing is lost"
-            }
-            false => "no acknowledged message is lost; writing goes on within about half a second",
+        if left < policy.in_sync_min {
+            "writes are refused until it is back (inSyncReplicas, minInSyncReplicas); nothing is lost"
+        } else {
+            "no acknowledged message is lost; writing goes on within about half a second"
         }
     };
     vec![
@@ -107,9 +108,10 @@ fn explain_pair(config: &Config, part: BrokerRole, here: &str) -> Vec<(String, S
     let row = |what: &str, meaning: String| (what.to_string(), meaning);
     let policy = config.acks;
     if let BrokerRole::Slave { broker_id } = part {
-        let reads = match config.slave_read {
-            true => "serves reads, also while its master is gone",
-            false => "serves no reads (slaveReadEnable)",
+        let reads = if config.slave_read {
+            "serves reads, also while its master is gone"
+        } else {
+            "serves no reads (slaveReadEnable)"
         };
         return vec![
             row("mode", format!("a slave (brokerId {broker_id}): it {reads}")),

@@ -56,9 +56,10 @@ impl Level {
 
     /// `advice` is left out where all is well.
     fn found(self, check: &'static str, fact: impl fmt::Display, advice: &str) -> Finding {
-        let text = match self == Level::Ok || advice.is_empty() {
-            true => fact.to_string(),
-            false => format!("{fact}. {advice}"),
+        let text = if self == Level::Ok || advice.is_empty() {
+            fact.to_string()
+        } else {
+            format!("{fact}. {advice}")
         };
         Finding {
             level: self,
@@ -343,13 +344,14 @@ fn ports(config: &Config, group: Option<&GroupReport>) -> Finding {
         .iter()
         .filter_map(|(port, bound)| Some(format!("{port}: {}", bound.as_ref().err()?)))
         .collect();
-    match taken.is_empty() {
-        true => Level::Ok.found("ports", format!("all {} are free", bound.len()), ""),
-        false => Level::Fail.found(
+    if taken.is_empty() {
+        Level::Ok.found("ports", format!("all {} are free", bound.len()), "")
+    } else {
+        Level::Fail.found(
             "ports",
             taken.join("; "),
             "See who has it with `ss -ltnp`, or change the key",
-        ),
+        )
     }
 }
 

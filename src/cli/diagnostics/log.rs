@@ -65,9 +65,10 @@ fn read(
     let files = Env::real().files;
     let lock = dir.join("LOCK");
     // A directory that was never used has no lock file, and a look must not make one.
-    let held = match force || !lock.exists() {
-        true => None,
-        false => match files.lock(&lock) {
+    let held = if force || !lock.exists() {
+        None
+    } else {
+        match files.lock(&lock) {
             Ok(held) => Some(held),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 return Err(CliError::new(format!(
@@ -82,7 +83,7 @@ fn read(
                     lock.display()
                 )));
             }
-        },
+        }
     };
     let report = inspect(dir, &*files, visit).map_err(|error| {
         CliError::new(format!(

@@ -126,9 +126,10 @@ async fn interruptible<T>(work: impl Future<Output = Result<T, CliError>>) -> Re
     let mut interrupt = handler(SignalKind::interrupt())?;
     let mut terminate = handler(SignalKind::terminate())?;
     // `nohup`: the terminal may go. With a handler the nodes would not inherit that, and go with it.
-    let mut hangup = match ignores_hangup() {
-        true => None,
-        false => Some(handler(SignalKind::hangup())?),
+    let mut hangup = if ignores_hangup() {
+        None
+    } else {
+        Some(handler(SignalKind::hangup())?)
     };
     let hangup = async {
         match &mut hangup {

@@ -111,9 +111,10 @@ mod tests {
                 (Access::Write, 1_000, false),
             ] {
                 let refusal = no_lease(since_ms);
-                let wanted = match waits {
-                    true => Decision::WaitForLease(refusal.clone()),
-                    false => refuse(&refusal),
+                let wanted = if waits {
+                    Decision::WaitForLease(refusal.clone())
+                } else {
+                    refuse(&refusal)
                 };
                 let decision = decide(1, access, Err(refusal), forwarded, hold);
                 assert_eq!(decision, wanted, "{access:?} after {since_ms} ms");

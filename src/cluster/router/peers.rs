@@ -41,9 +41,10 @@ impl<N: Send + Sync> Router<N> {
                 was_delayed,
                 budget_ms,
             } => {
-                let listener = match write_front {
-                    true => Listener::WriteFront,
-                    false => Listener::Broker,
+                let listener = if write_front {
+                    Listener::WriteFront
+                } else {
+                    Listener::Broker
                 };
                 let frame = match Frame::decode_whole(frame) {
                     Ok(frame) => frame,

@@ -75,15 +75,17 @@ impl<N: Send + Sync> Pending<N> {
         let leads = matches!(decision, Decision::Local | Decision::WaitForLease(_));
         if self.request.forwarded_by.is_some() && !leads {
             let is_definite = refusal.is_definite() && !self.request.is_retry;
-            return self.reply_to.reject_forwarded(match is_definite {
-                true => PeerReply::NotServed,
-                false => PeerReply::Lost,
+            return self.reply_to.reject_forwarded(if is_definite {
+                PeerReply::NotServed
+            } else {
+                PeerReply::Lost
             });
         }
-        let until = match self.request.is_retry {
+        let until = if self.request.is_retry {
             // Only the next leader can tell what became of it.
-            true => self.request.deadline,
-            false => (self.request.arrived + self.router.write_hold).min(self.request.deadline),
+            self.request.deadline
+        } else {
+            (self.request.arrived + self.router.write_hold).min(self.request.deadline)
         };
         if Instant::now() >= until || (!leads && self.router.cluster.has_lost_majority()) {
             return self.answer(Err(refusal));
@@ -112,9 +114,10 @@ impl<N: Send + Sync> Pending<N> {
             && !self.request.is_retry
             && let Err((refusal, since)) = cluster.acks.check()
         {
-            return match since < self.router.write_hold {
-                true => self.detached().hold(refusal),
-                false => self.answer(Err(refusal)),
+            return if since < self.router.write_hold {
+                self.detached().hold(refusal)
+            } else {
+                self.answer(Err(refusal))
             };
         }
         let proposer = cluster.proposer.clone();

@@ -19,9 +19,10 @@ impl SentExt {
     /// Adds a field. Its name is one of ours: nothing in it needs to be escaped.
     pub fn push(&mut self, name: &str, value: impl Display) {
         debug_assert!(is_clean(name), "{name:?}");
-        match self.0.is_empty() {
-            true => self.0.reserve(FIELDS_BYTES),
-            false => self.0.push(b','),
+        if self.0.is_empty() {
+            self.0.reserve(FIELDS_BYTES)
+        } else {
+            self.0.push(b',')
         }
         self.0.push(b'"');
         self.0.extend_from_slice(name.as_bytes());

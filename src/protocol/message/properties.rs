@@ -112,9 +112,10 @@ pub fn push_property(out: &mut Vec<u8>, name: &str, value: &str) {
 fn push_clean(out: &mut Vec<u8>, text: &str, end: u8) {
     let is_end = |byte: u8| byte == end || byte == PROPERTY_END;
     // Without an early end: the compiler makes it a comparison of many bytes at a time.
-    match text.bytes().fold(false, |any, byte| any | is_end(byte)) {
-        true => out.extend(text.bytes().filter(|byte| !is_end(*byte))),
-        false => out.extend_from_slice(text.as_bytes()),
+    if text.bytes().fold(false, |any, byte| any | is_end(byte)) {
+        out.extend(text.bytes().filter(|byte| !is_end(*byte)))
+    } else {
+        out.extend_from_slice(text.as_bytes())
     }
 }
 

@@ -287,12 +287,12 @@ impl<'a> Record<'a> {
 
     /// The topic that it is for: another one than its own while it waits.
     pub fn real_topic(&self) -> &'a str {
-        match is_waiting_topic(self.topic) {
-            true => self
-                .properties()
+        if is_waiting_topic(self.topic) {
+            self.properties()
                 .value(property::REAL_TOPIC)
-                .unwrap_or_default(),
-            false => self.topic,
+                .unwrap_or_default()
+        } else {
+            self.topic
         }
     }
 

@@ -52,9 +52,10 @@ pub const EQUAL: &[Ordering] = &[Ordering::Equal];
 
 impl Condition {
     pub fn negated_if(self, negated: bool) -> Condition {
-        match negated {
-            true => Condition::Not(Box::new(self)),
-            false => self,
+        if negated {
+            Condition::Not(Box::new(self))
+        } else {
+            self
         }
     }
 

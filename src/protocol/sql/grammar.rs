@@ -113,13 +113,13 @@ fn property(name: &str, names: &mut Names) -> Result<Operand, &'static str> {
 }
 
 fn number(text: &str) -> Result<Value<'static>, &'static str> {
-    let number = match text.contains(['.', 'e', 'E']) {
-        true => text
-            .parse()
+    let number = if text.contains(['.', 'e', 'E']) {
+        text.parse()
             .ok()
             .filter(|float: &f64| float.is_finite())
-            .map(Value::Float),
-        false => text.parse().ok().map(Value::Integer),
+            .map(Value::Float)
+    } else {
+        text.parse().ok().map(Value::Integer)
     };
     number.ok_or("a number")
 }
@@ -135,9 +135,10 @@ fn ordered(
             Operand::Text(_) | Operand::Constant(Value::Boolean(_))
         )
     };
-    match has_no_order(left) || has_no_order(&right) {
-        true => Err("a number or a property on each side of <, > and BETWEEN"),
-        false => Ok(Condition::Compare(left.clone(), ways, right)),
+    if has_no_order(left) || has_no_order(&right) {
+        Err("a number or a property on each side of <, > and BETWEEN")
+    } else {
+        Ok(Condition::Compare(left.clone(), ways, right))
     }
 }
 

@@ -321,9 +321,10 @@ fn lags(out: &mut Series, node: &Node, named_max: usize) {
             in_flight,
             ..
         } = *lag;
-        let labels = &match rank < named_max {
-            true => consumed(&lag.group, &lag.topic),
-            false => consumed(OTHER, OTHER),
+        let labels = &if rank < named_max {
+            consumed(&lag.group, &lag.topic)
+        } else {
+            consumed(OTHER, OTHER)
         };
         out.put("rocketmq_consumer_lag_messages", labels, messages as f64);
         out.put(

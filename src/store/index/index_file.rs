@@ -429,13 +429,15 @@ pub(crate) fn partition_point<E>(
     const GUESSES: usize = 3;
     let (mut start, mut end, mut tries) = (0, len, 0);
     while start < end {
-        guess = match tries < GUESSES {
-            true => guess.clamp(start, end - 1),
-            false => start.midpoint(end),
+        guess = if tries < GUESSES {
+            guess.clamp(start, end - 1)
+        } else {
+            start.midpoint(end)
         };
-        match before(guess)? {
-            true => start = guess + 1,
-            false => end = guess,
+        if before(guess)? {
+            start = guess + 1
+        } else {
+            end = guess
         }
         tries += 1;
     }

@@ -53,9 +53,11 @@ pub(crate) fn encode(state: &State) -> Bytes {
         bytes.put_u64_le(part.len() as u64);
         bytes.put_slice(&part);
     }
-    match sabotage::on(Sabotage::WindowNotKept) {
-        true => Window::new().encode(&mut bytes), // I-4: retries are recognised after a restart.
-        false => state.window.encode(&mut bytes),
+    if sabotage::on(Sabotage::WindowNotKept) {
+        // I-4: retries are recognised after a restart.
+        Window::new().encode(&mut bytes)
+    } else {
+        state.window.encode(&mut bytes)
     }
     bytes.put_u32_le(crc32c::crc32c(&bytes));
     bytes.into()

@@ -112,9 +112,10 @@ impl State {
                 });
             all_count &= known.is_some();
         }
-        match all_count {
-            true => CommandOutcome::Done,
-            false => CommandOutcome::Gone,
+        if all_count {
+            CommandOutcome::Done
+        } else {
+            CommandOutcome::Gone
         }
     }
 }

@@ -50,9 +50,11 @@ impl State {
     ) -> Result<Bytes, EntryOpError> {
         let units = EntryOps::new(payload)?;
         self.metadata.running_ms = self.metadata.running_ms_at(units.time_ms);
-        self.metadata.now_ms = match sabotage::on(Sabotage::ClockFollows) {
-            true => units.time_ms, // I-14: what has expired or is due must stay so.
-            false => self.metadata.now_ms.max(units.time_ms),
+        self.metadata.now_ms = if sabotage::on(Sabotage::ClockFollows) {
+            // I-14: what has expired or is due must stay so.
+            units.time_ms
+        } else {
+            self.metadata.now_ms.max(units.time_ms)
         };
         self.window.advance(self.metadata.now_ms);
         let mut outcomes = OutcomeWriter::with_units(units.len());

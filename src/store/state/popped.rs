@@ -72,15 +72,16 @@ impl Popped {
     /// `end`: the queue's.
     pub(crate) fn available(&self, pop: &Pop, end: i64) -> Available {
         if let Some(&(last_ms, _)) = self.by_time.last().filter(|_| pop.orderly) {
-            return match last_ms < pop.pop_ms || self.is_repeated(pop) {
-                true => Available::Again(
+            return if last_ms < pop.pop_ms || self.is_repeated(pop) {
+                Available::Again(
                     self.messages
                         .keys()
                         .take(POP_MESSAGES_MAX)
                         .copied()
                         .collect(),
-                ),
-                false => Available::NotBefore(last_ms + 1),
+                )
+            } else {
+                Available::NotBefore(last_ms + 1)
             };
         }
         let room = UNACKNOWLEDGED_MAX.saturating_sub(self.messages.len());
@@ -97,9 +98,10 @@ impl Popped {
                 count,
             };
         }
-        match again.is_empty() {
-            true => Available::NotBefore(self.by_time.first().map_or(i64::MAX, |(ms, _)| ms + 1)),
-            false => Available::Again(again),
+        if again.is_empty() {
+            Available::NotBefore(self.by_time.first().map_or(i64::MAX, |(ms, _)| ms + 1))
+        } else {
+            Available::Again(again)
         }
     }
 

@@ -33,9 +33,10 @@ pub enum ClientsError {
 
 /// Checks a name that a client gives and that is kept.
 pub fn check_name(name: &str) -> Result<(), ClientsError> {
-    match name.len() <= NAME_BYTES_MAX {
-        true => Ok(()),
-        false => Err(ClientsError::Name),
+    if name.len() <= NAME_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(ClientsError::Name)
     }
 }
 

@@ -114,9 +114,10 @@ impl<C> Consumers<C> {
         if self.notified > now {
             return None;
         }
-        self.notified = match self.members.len() <= SMALL_GROUP {
-            true => now,
-            false => now.max(self.notified + NOTIFY_INTERVAL),
+        self.notified = if self.members.len() <= SMALL_GROUP {
+            now
+        } else {
+            now.max(self.notified + NOTIFY_INTERVAL)
         };
         Some(self.notified)
     }
@@ -158,8 +159,9 @@ pub(super) fn remove_connection<C>(
 ) -> Option<Member<C>> {
     let member = members.get_mut(client)?;
     member.connections.remove(&connection_id);
-    match member.connections.is_empty() {
-        true => members.remove(client),
-        false => None,
+    if member.connections.is_empty() {
+        members.remove(client)
+    } else {
+        None
     }
 }
