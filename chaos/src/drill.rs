@@ -5,25 +5,23 @@
 //! their history, `judge` asks the checker, `must` judges what is promised of one kind of drill, `report` tells people.
 
 mod claims;
-mod commands;
-mod discover;
 mod error;
-mod given;
+mod expectations;
+mod external_cluster;
 mod group;
 mod judge;
 mod kind;
-mod must;
+mod phase;
 pub mod report;
 mod run;
 mod scene;
 mod scripts;
-mod stretch;
 mod watch;
 
 pub use error::DrillError;
-pub use given::{Given, GivenError};
+pub use external_cluster::{Given, GivenError};
 pub use group::Group;
 pub use kind::{Kind, Verb};
+pub use phase::{PROBE_TIMEOUT, Settings};
 pub use run::{Drilled, drill, skipped};
-pub use stretch::{PROBE_TIMEOUT, Settings};
 pub use watch::{Watch, watch};

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorumlog_chaos::checker::{Invariant, Options, judge};
+use quorumlog_chaos::checker::{Invariant, Options, common_prefix, judge};
 use quorumlog_chaos::history::Recorder;
 use quorumlog_chaos::offline::{self, NodeFiles};
 
@@ -181,7 +181,7 @@ fn replicas(good: &Path, whole: &NodeFiles) {
         node.voters = vec![1, 2, 3];
         node
     });
-    assert_eq!(offline::common(&nodes), short.last());
+    assert_eq!(common_prefix(&nodes), short.last());
     assert_eq!(found(&nodes, short.last()), []);
     assert_eq!(found(&nodes, whole.last()), [Invariant::Quorum]);
 }

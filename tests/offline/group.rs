@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumlog_chaos::checker::{Floor, Invariant, Options, Verdict, check, run_dir, save_options};
+use quorumlog_chaos::checker::{
+    Floor, Invariant, Options, Verdict, check, common_prefix, compare_files, run_dir, save_options,
+};
 use quorumlog_chaos::history::{Call, Event, Got, KEPT, MAJORITY, NODE, Recorder, Reply, What};
 use quorumlog_chaos::offline::{self, NodeFiles};
 use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome, Stored};
@@ -143,7 +145,7 @@ async fn what_nodes_say_and_serve_is_what_lies_in_their_files() {
         .map(|at| offline::read(&cluster.dir().join(format!("n{at}"))).expect("readable files"))
         .collect();
     judge_files(&files);
-    let committed = offline::common(&files);
+    let committed = common_prefix(&files);
     for (node, files) in cluster.nodes().iter().zip(&files) {
         recorder.exit(&node.name, "killed", true);
         offline::record(&recorder, &node.name, files, &[(TOPIC, QUEUES)], committed);
@@ -189,8 +191,8 @@ async fn what_nodes_say_and_serve_is_what_lies_in_their_files() {
 }
 
 fn judge_files(files: &[NodeFiles]) {
-    let committed = offline::common(files).expect("a common log");
-    assert_eq!(offline::compare(files), []);
+    let committed = common_prefix(files).expect("a common log");
+    assert_eq!(compare_files(files), []);
     for node in files {
         assert_eq!(node.damage, []);
         assert_eq!(node.bad_indexes, []);

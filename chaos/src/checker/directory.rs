@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use super::files::compare_files;
 use super::{Options, Report, check};
 use crate::history::{self, Event, HistoryError, What};
 use crate::offline::{self, NodeFiles, OfflineError};
@@ -47,7 +48,7 @@ pub fn run_dir(dir: &Path) -> Result<Report, RunDirError> {
 /// Checks a history together with the files that its nodes had at its end, as far as they are known.
 pub fn judge(events: &[Event], options: &Options, files: &[NodeFiles]) -> Report {
     let mut report = check(events, options);
-    report.extend(offline::compare(files));
+    report.extend(compare_files(files));
     report
 }
 
@@ -80,7 +81,7 @@ mod tests {
 
     /// A run that is valid.
     fn write(dir: &Path) {
-        fs_err::write(dir.join(HISTORY), include_str!("good.jsonl")).unwrap();
+        fs_err::write(dir.join(HISTORY), include_str!("tests/good.jsonl")).unwrap();
         save_options(dir, &options()).unwrap();
     }
 

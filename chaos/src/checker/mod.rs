@@ -3,39 +3,20 @@
 //! `index` joins the clients' side once for all of them, `nodes` the nodes' own. Five million events with three
 //! drains of 2,500,000 messages took 4,837 MiB at most, 1,989 of them for the history itself (`scale`).
 
-mod coverage;
 mod directory;
-mod elections;
+mod files;
 mod index;
 mod invariant;
-mod liveness;
-mod logs;
 mod nodes;
-mod offsets;
 mod options;
-mod order;
-mod progress;
-mod queues;
-mod quorum;
-mod reads;
-mod refusals;
 mod report;
-mod resources;
-mod retention;
-mod sends;
+mod rules;
 
-#[cfg(test)]
-mod brute;
-#[cfg(test)]
-mod brute_logs;
-#[cfg(test)]
-mod good;
-#[cfg(test)]
-mod scale;
 #[cfg(test)]
 mod tests;
 
 pub use directory::{HISTORY, OPTIONS, RunDirError, judge, run_dir, save_options};
+pub use files::{common_prefix, compare_files};
 pub use invariant::Invariant;
 pub use options::{Floor, Limits, Options};
 pub use report::{Coverage, Report, Verdict, Violation};
@@ -44,6 +25,10 @@ use crate::history::Event;
 use index::Index;
 use nodes::Nodes;
 use report::Findings;
+use rules::{
+    coverage, elections, liveness, logs, offsets, order, progress, queues, quorum, reads, refusals,
+    resources, retention, sends,
+};
 
 /// Checks a whole history.
 pub fn check(events: &[Event], options: &Options) -> Report {

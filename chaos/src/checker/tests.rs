@@ -1,15 +1,20 @@
 //! The checker's own tests: a good history passes, and each change to it breaks the promises that are meant for it,
 //! and no other. Where nothing is to break, the change is allowed.
 
+mod brute;
+mod brute_logs;
+mod good;
+mod scale;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Invariant::*;
-use super::good::{History, end, good, is_ok, number, set, start};
 use super::*;
 use crate::history::{
     Call, FaultResult, Got, KEPT, MAJORITY, NODE, QUORUM_LOSS, Reply, WIPE, What,
 };
+use good::{History, end, good, is_ok, number, set, start};
 
 /// What the run that the history is of was held to.
 pub(super) fn options() -> Options {

@@ -10,11 +10,11 @@ use fs_err::os::unix::fs::FileExt as _;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::ClusterError;
-use super::clock::WallClock;
-use super::disk::{Disk, DiskHome, Kind};
-use super::fsync_fail_disk::FsyncFailDisk;
-use super::netns::Namespace;
-use super::tool::tool;
+use super::faults::clock::WallClock;
+use super::faults::disk::{Disk, DiskHome, Kind};
+use super::faults::fsync_fail_disk::FsyncFailDisk;
+use super::host::tool::tool;
+use super::network::netns::Namespace;
 
 /// Something that a fault needs and not every machine has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -149,7 +149,7 @@ fn switch_rules() -> Result<(), ClusterError> {
 }
 
 fn queue() -> Result<(), ClusterError> {
-    Namespace::scratch()?.run(super::nfq::trial)
+    Namespace::scratch()?.run(super::network::nfq::trial)
 }
 
 fn bandwidth() -> Result<(), ClusterError> {

@@ -5,9 +5,11 @@ use std::ffi::OsStr;
 use procfs::process::all_processes;
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::ClusterError;
+use super::host::cgroup;
+use super::host::owner::is_of_a_dead_run;
+use super::network::netns;
 use super::node_process::OWNER;
-use super::owner::is_of_a_dead_run;
-use super::{ClusterError, cgroup, netns};
 
 /// Returns the names of what there was.
 pub fn remove_leftovers() -> Result<Vec<String>, ClusterError> {

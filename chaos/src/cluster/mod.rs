@@ -8,45 +8,32 @@
 //! stood still, `leftover` removes what killed runs left, `doctor` says which faults this machine can do. What is checked
 //! is the scenarios' own.
 
-pub mod cgroup;
-pub mod clock;
-pub mod damage;
-pub mod disk;
 #[cfg(feature = "harness")]
 pub mod doctor;
-pub mod fsync_fail_disk;
-pub mod inject;
+mod faults;
+mod host;
 mod leading;
 mod leftover;
-mod links;
-mod netns;
-#[cfg(feature = "harness")]
-mod nfq;
+mod network;
 mod node_process;
 mod observe;
-mod owner;
-pub mod peer_handshake;
-mod ports;
 mod processes;
-pub mod proxy;
-mod site;
-pub mod switch;
-mod timer_lag;
-mod tool;
-pub mod usage;
 mod view;
 
+pub use faults::{clock, damage, disk, fsync_fail_disk, inject};
+pub use host::timer_lag::TimerLag;
+pub use host::tool::{Command, tool};
+pub use host::{cgroup, usage};
 pub use leading::wait_leader;
 pub use leftover::remove_leftovers;
-pub use netns::{Handle, Namespace, Network};
+pub use network::netns::{Handle, Namespace, Network};
 #[cfg(feature = "harness")]
-pub use nfq::{Queued, Treatment};
+pub use network::nfq::{Queued, Treatment};
+pub use network::site::{Placement, Site};
+pub use network::{peer_handshake, proxy, switch};
 pub use node_process::{Launch, NodeProcess};
 pub use observe::{Observed, observe_all};
 pub use processes::{Cluster, Ended, Setup};
-pub use site::{Placement, Site};
-pub use timer_lag::TimerLag;
-pub use tool::{Command, tool};
 pub use view::{View, Views, agreed_leader, newest_leader, views};
 
 use std::path::PathBuf;

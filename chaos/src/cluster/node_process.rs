@@ -10,9 +10,10 @@ use std::sync::atomic::AtomicU32;
 use fs_err::OpenOptions;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::site::Site;
-use super::usage::Usage;
-use super::{BROKER, ClusterError, Setup, owner};
+use super::host::owner;
+use super::host::usage::Usage;
+use super::network::site::Site;
+use super::{BROKER, ClusterError, Setup};
 use crate::workload::Node;
 
 /// Environment variable of every node: the process that started it. A node ends with that process by itself,
@@ -205,7 +206,10 @@ fn configuration(site: &Site, at: usize, store: &Path, setup: &Setup) -> BTreeMa
         ("dLegerGroup", BROKER.to_owned()),
         ("dLegerPeers", peers.join(";")),
         ("dLegerSelfId", format!("n{at}")),
-        ("adminWhitelist", super::netns::Network::CLIENTS.to_string()),
+        (
+            "adminWhitelist",
+            super::network::netns::Network::CLIENTS.to_string(),
+        ),
         ("slaveReadEnable", "true".to_owned()),
         // The checker then holds every key to one place.
         ("brokerDeduplication", "true".to_owned()),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::usage::Usage;
+use super::host::usage::Usage;
 use crate::history::Recorder;
 use crate::wire::Connection;
 use crate::workload::Node;

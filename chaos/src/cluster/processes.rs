@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
+use super::ClusterError;
+use super::host::usage;
+use super::network::site::Site;
 use super::node_process::{Launch, NodeProcess};
 use super::observe::Observed;
-use super::site::Site;
-use super::{ClusterError, usage};
 use crate::history::Recorder;
 use crate::workload::Node;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::commands::CommandError;
+use super::external_cluster::commands::CommandError;
 use crate::cluster::ClusterError;
 use crate::history::HistoryError;
 use crate::wire::WireError;

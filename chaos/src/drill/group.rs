@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::DrillError;
-use super::given::Given;
+use super::external_cluster::Given;
 use super::kind::{Kind, Verb};
 use crate::cluster::disk::{Disk, Disks, Frozen, Kind as FileSystem};
 use crate::cluster::switch::isolated;

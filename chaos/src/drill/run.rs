@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use super::error::DrillError;
+use super::expectations;
 use super::group::Group;
 use super::kind::Kind;
-use super::must;
+use super::phase::Settings;
 use super::report::timeline::Timeline;
 use super::report::{self, Drill, Figure, Run, answers, ms};
 use super::scene::Scene;
 use super::scripts::{self, Done, From, Lost};
-use super::stretch::Settings;
 use crate::measure::{self, Measured, Sample};
 use crate::rng::Rng;
 
@@ -54,7 +54,7 @@ pub async fn drill(
     let drill = scene.meter.look(|measured| {
         let mut promises = judged.promises();
         // Behind what matters most: that nothing is lost.
-        let own = must::promises(kind, &runs, &done, &measured.writes);
+        let own = expectations::promises(kind, &runs, &done, &measured.writes);
         promises.splice(1..1, own);
         Drill {
             name: kind.name(),

@@ -8,7 +8,7 @@ use super::claims::Claims;
 use super::error::DrillError;
 use super::group::Group;
 use super::judge::Judged;
-use super::stretch::{Ground, Meter, Settings, Stretch, create_topic, new_topic};
+use super::phase::{Ground, Meter, Settings, Stretch, create_topic, new_topic};
 use crate::history::Recorder;
 
 /// Repetitions of one stretch: some ten thousand messages.

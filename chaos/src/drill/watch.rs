@@ -1,7 +1,8 @@
 //! The measuring half alone: any RocketMQ-compatible group is probed while somebody else does the damage, by hand or by
 //! hook commands, and everything is read back at the end.
 
-mod told;
+mod discover;
+mod summary;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -11,14 +12,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::told::Hooked;
+use self::discover::Found;
+use self::summary::Hooked;
 use super::claims::Claims;
-use super::commands::run_shell;
-use super::discover::{self, Found};
 use super::error::DrillError;
+use super::external_cluster::commands::run_shell;
 use super::judge::Judged;
+use super::phase::{Ground, Meter, Settings, Stretch, create_topic, new_topic};
 use super::report::Drill;
-use super::stretch::{Ground, Meter, Settings, Stretch, create_topic, new_topic};
 use crate::history::Recorder;
 use crate::measure::{LABEL, ROLE};
 use crate::retry::retry;
@@ -114,12 +115,12 @@ pub async fn watch(
     let leader = *master.borrow();
     let judgement = stretch.judge(leader, &mut judged, true).await;
     tasks.shutdown().await;
-    let judgement = told::Judgement {
+    let judgement = summary::Judgement {
         judged,
         reason: judgement.err().map(|error| error.to_string()),
         stranger: stranger.get().cloned(),
     };
-    let drill = meter.look(|measured| told::report(&found, measured, &hooked, until, judgement));
+    let drill = meter.look(|measured| summary::report(&found, measured, &hooked, until, judgement));
     Ok(Watched {
         drill,
         broker: found.broker,

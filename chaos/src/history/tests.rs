@@ -23,7 +23,7 @@ fn what_is_written_meanwhile_does_not_disturb_who_reads() {
 /// A run with every kind of line that there is.
 #[test]
 fn a_recorded_run_is_written_as_it_was_read() {
-    for line in include_str!("../checker/good.jsonl").lines() {
+    for line in include_str!("../checker/tests/good.jsonl").lines() {
         let event: Event = serde_json::from_str(line).unwrap();
         let again = serde_json::to_value(event).unwrap();
         let first: serde_json::Value = serde_json::from_str(line).unwrap();

@@ -5,25 +5,23 @@
 //! offsets are known only of a log that still has its beginning.
 
 mod bytes;
-mod compare;
 mod index_file;
+mod metadata;
 mod payload;
 mod record;
 mod replay;
 mod segment;
-mod small;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::history::Got;
 
-pub use compare::{common, compare};
 pub use index_file::{IndexFile, Item, Key, Row};
+pub use metadata::{Identity, Mark, Vote, vote};
 pub use record::{dump, record};
 pub use replay::{Replayed, Stored};
 pub use segment::{Entry, HEADER_BYTES as SEGMENT_HEADER_BYTES, Kind};
-pub use small::{Identity, Mark, Vote, vote};
 
 use payload::{units, voters};
 use replay::Replay;
@@ -114,7 +112,7 @@ impl NodeFiles {
 
 /// Reads the directory of a node that stands still. Changes nothing.
 pub fn read(dir: &Path) -> Result<NodeFiles, OfflineError> {
-    let identity = small::identity(&dir.join("node.id"))?;
+    let identity = metadata::identity(&dir.join("node.id"))?;
     let mut files = NodeFiles {
         dir: dir.to_owned(),
         identity,
@@ -140,13 +138,13 @@ impl NodeFiles {
 
     fn small_files(&mut self) -> Result<(), OfflineError> {
         let path = self.dir.join("vote");
-        match read_if_there(&path)?.map(|bytes| small::vote(&bytes)) {
+        match read_if_there(&path)?.map(|bytes| metadata::vote(&bytes)) {
             Some(Ok(vote)) => self.vote = vote,
             Some(Err(what)) => self.damaged(&path, what),
             None => self.damaged(&path, "missing"),
         }
         let path = self.dir.join("purged");
-        match read_if_there(&path)?.map(|bytes| small::purged(&bytes)) {
+        match read_if_there(&path)?.map(|bytes| metadata::purged(&bytes)) {
             Some(Ok(purged)) => self.purged = purged,
             Some(Err(what)) => self.damaged(&path, what),
             None => {}

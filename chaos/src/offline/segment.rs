@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use super::bytes::{u32_at, u64_at};
-use super::small::{Mark, mark};
+use super::metadata::{Mark, mark};
 
 /// Bytes of a segment before its first entry.
 pub const HEADER_BYTES: usize = 16384;

@@ -3,11 +3,10 @@
 
 use clap::ValueEnum;
 
+use super::network::{links, partition, peers};
+use super::process::{clock, graceful, kill, pause, starve, syscall};
 use super::storage::directory::Lack;
-use super::{
-    Fault, Result, Run, clients, clock, graceful, invalid, kill, kinds, links, operator, partition,
-    pause, peers, starve, storage, syscall,
-};
+use super::{Fault, Result, Run, clients, invalid, kinds, operator, storage};
 use crate::checker::Floor;
 use crate::cluster::doctor::Facility;
 use crate::cluster::switch::isolated;

@@ -1,6 +1,9 @@
 //! What a scenario works with: the cluster, its load, the history, seeded choices, and what it finds. What hurts
 //! the cluster and ends again is `fault`'s.
 
+mod evidence;
+pub mod fault;
+
 use std::any::Any;
 use std::fmt::Display;
 use std::path::PathBuf;

@@ -5,30 +5,19 @@
 
 mod catalogue;
 mod clients;
-mod clock;
 mod context;
-mod evidence;
-mod fault;
-mod finish;
-mod graceful;
-mod kill;
 mod kinds;
-mod links;
+mod network;
 mod operator;
-mod partition;
-mod pause;
-mod peers;
+mod process;
 mod refusal;
 mod runner;
-mod starve;
 mod storage;
-mod strangers;
-mod syscall;
 mod verdict;
 
 pub use catalogue::{Scenario, Tier, all, find};
 pub use context::Run;
-pub use fault::{Active, Fault};
+pub use context::fault::{Active, Fault};
 pub use runner::{RunError, Runner};
 pub use verdict::{Record, Verdict, exit_status};
 
@@ -52,10 +41,10 @@ mod prelude {
     pub use tokio::task::JoinSet;
     pub use tokio::time::sleep;
 
+    pub use super::context::fault::{Active, Fault};
     pub use super::context::{
         CLIENT_LIMIT, PATIENCE, QUEUES, RECOVERS_WITHIN, Run, TOPIC, wait_until,
     };
-    pub use super::fault::{Active, Fault};
     pub use super::{Result, ScenarioError};
     pub(super) use super::{invalid, violated};
     pub use crate::cluster::disk::{Disk, Disks, Kind};

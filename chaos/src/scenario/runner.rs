@@ -1,5 +1,7 @@
 //! Runs one scenario: its directory, its place, the scenario itself, then heal, drain, check, and the verdict.
 
+mod finish;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +12,6 @@ use tokio::task::JoinSet;
 
 use super::catalogue::{Scenario, perform};
 use super::context::Run;
-use super::finish;
 use super::verdict::{Found, Record, Verdict};
 use crate::checker::{self, Invariant, Limits, Options};
 use crate::cluster::disk::Disks;

@@ -1,7 +1,7 @@
 //! R8: administration that would change files or reveal them, and names that are paths.
 
-use super::super::prelude::*;
 use super::neighbour::Neighbour;
+use crate::scenario::prelude::*;
 use crate::wire::Topic;
 
 /// For a message that is in no history.

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::super::prelude::*;
 use super::neighbour::{Neighbour, processor_share};
+use crate::scenario::prelude::*;
 
 const LIMIT: u64 = 64;
 /// A node that holds almost as many already is left this many more.

@@ -1,9 +1,9 @@
 //! R6: many connections whose requests arrive one byte at a time, each between those of the others. That each message is
 //! stored as it was sent is the checker's to judge.
 
-use super::super::prelude::*;
 use super::neighbour::Neighbour;
 use super::{message, send_until_stored};
+use crate::scenario::prelude::*;
 use crate::workload::{Dial, Environment};
 
 const CONNECTIONS: usize = 48;

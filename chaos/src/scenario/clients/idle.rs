@@ -1,7 +1,7 @@
 //! R2: connections that do nothing, that trickle, and that stop in the middle of a frame.
 
-use super::super::prelude::*;
 use super::neighbour::{Neighbour, bounded_growth};
+use crate::scenario::prelude::*;
 
 const TRICKLE_EVERY: Duration = secs(10);
 /// The server gives up a connection without a byte, and a frame that does not end, after 120 s.

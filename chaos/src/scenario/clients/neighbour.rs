@@ -1,8 +1,8 @@
 //! The other client: it sends and asks all the time while its neighbours misbehave. That it gets back what it sent is the
 //! checker's to judge; here is how long its sends take, and that each has an answer.
 
-use super::super::prelude::*;
 use crate::measure::{End, Measured, Sample};
+use crate::scenario::prelude::*;
 use crate::workload::{FixedRate, Running};
 
 /// Its actors begin so.

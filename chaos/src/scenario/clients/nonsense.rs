@@ -2,9 +2,9 @@
 
 use futures_util::stream::{self, StreamExt as _};
 
-use super::super::prelude::*;
 use super::malformed::{self, Malformed};
 use super::neighbour::{Neighbour, bounded_growth};
+use crate::scenario::prelude::*;
 use crate::wire::{Reaction, poke};
 
 const AT_ONCE: usize = 16;

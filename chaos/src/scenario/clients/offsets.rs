@@ -3,7 +3,7 @@
 
 use tokio::sync::Barrier;
 
-use super::super::prelude::*;
+use crate::scenario::prelude::*;
 
 const TOPIC: &str = "progress";
 const QUEUES: i32 = 16;

@@ -3,10 +3,10 @@
 use bytes::{Bytes, BytesMut};
 use tokio::net::tcp::OwnedReadHalf;
 
-use super::super::prelude::*;
 use super::neighbour::Neighbour;
 use super::next_frame;
 use super::sizes::end_of;
+use crate::scenario::prelude::*;
 use crate::wire::classify;
 
 const REQUESTS: usize = 10_000;

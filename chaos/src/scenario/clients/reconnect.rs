@@ -1,7 +1,7 @@
 //! R7: the leader dies with a thousand clients attached, and all of them come to the others at once.
 
-use super::super::prelude::*;
 use super::{message, send_until_stored};
+use crate::scenario::prelude::*;
 use crate::workload::Node;
 
 const CLIENTS: usize = 1000;

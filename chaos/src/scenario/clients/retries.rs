@@ -1,9 +1,9 @@
 //! R9: sends whose result stays unknown, sent again under the same key: answers that come too late, a majority
 //! that stands still, and a leader that dies.
 
-use super::super::prelude::*;
 use super::{message, send_until_stored};
 use crate::measure::End;
+use crate::scenario::prelude::*;
 
 const CUT: usize = 200;
 /// Each has one message on the way.

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::super::prelude::*;
 use super::neighbour::Neighbour;
+use crate::scenario::prelude::*;
 use crate::wire::{SendForm, batch_body};
 
 const TOPIC: &str = "sizes";

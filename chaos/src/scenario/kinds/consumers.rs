@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::super::prelude::*;
 use super::steps::{
     Answered, CLOCK_ERROR, Counts, GROUP, MESSAGES, TOPIC, all_with_kill, ask, follower,
     kill_leader, sends, start, with_kill,
 };
+use crate::scenario::prelude::*;
 use crate::wire::Popped;
 
 const INVISIBLE: Duration = secs(8);

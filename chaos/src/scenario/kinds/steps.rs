@@ -1,6 +1,6 @@
 //! What these scenarios share: requests with a kill in their middle, and the counts that they end with.
 
-use super::super::prelude::*;
+use crate::scenario::prelude::*;
 use crate::wire::Record;
 
 pub const TOPIC: &str = "kinds";

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use tokio::sync::watch;
 
-use super::super::prelude::*;
 use super::steps::{
     Answered, CLOCK_ERROR, Counts, GROUP, MESSAGES, TOPIC, all_with_kill, follower, kill_leader,
     number_of, sends, start, with_kill,
 };
+use crate::scenario::prelude::*;
 use crate::wire::Record;
 
 /// Long enough for the kills that come before the delivery.

@@ -1,11 +1,11 @@
 //! Files beside the log that are damaged (D11 to D13). What the log can make again is made again; without its vote a
 //! node takes the care of an emptied one.
 
-use super::super::prelude::*;
 use super::damage::start_sealed;
 use super::readback::read_all;
 use super::{elects_nobody, kill_one, note_loss, start};
 use crate::cluster::damage::VoteDamage;
+use crate::scenario::prelude::*;
 
 const GROUP: &str = "chaos_damage";
 

@@ -1,10 +1,10 @@
 //! Entries that rot (D7 to D10). A node never serves them, never takes them for a torn tail, and never votes on a log
 //! that they shorten. It fetches them from any node that has them. What a newer version wrote is no damage (O8).
 
-use super::super::prelude::*;
 use super::readback::{read_all, read_back};
 use super::{kill_one, refuses_to_start, small_segments, start_large, wait_segments, wipe};
 use crate::cluster::damage::{Entry, Segment};
+use crate::scenario::prelude::*;
 
 /// Segments that must be sealed before the damage.
 const SEALED: usize = 2;

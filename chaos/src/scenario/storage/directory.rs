@@ -2,12 +2,12 @@
 //! exchanged. A node that lacks what it once acknowledged must not help to elect one that lacks it, too. An older
 //! copy is whole in itself and not recognised: it may be put back while the other nodes are up, and is tried so.
 
-use super::super::prelude::*;
 use super::readback::read_back;
 use super::{
     elects_nobody, ends_by_itself, kill_one, may_end, note_loss, refuses_to_start, segments, start,
     start_large, wait_segments, wipe,
 };
+use crate::scenario::prelude::*;
 
 /// What the directory lacks of what its node acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

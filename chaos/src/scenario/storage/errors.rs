@@ -1,7 +1,6 @@
 //! Single calls that fail (D19, D20, D23, D24): a failed write or sync ends the node at once and nothing of it is
 //! acknowledged; a failed read fails one request; an interrupted or short one is done again.
 
-use super::super::prelude::*;
 use super::readback::{read_all, read_back};
 use super::{
     ends_by_itself, kill_one, may_end, small_segments, start, start_large, start_on_disks,
@@ -10,6 +9,7 @@ use super::{
 use crate::cluster::disk::DiskHome;
 use crate::cluster::fsync_fail_disk::FsyncFailDisk;
 use crate::cluster::tool;
+use crate::scenario::prelude::*;
 
 /// The calls that write the log.
 const WRITES: &str = "pwritev,pwrite64,pwritev2";

@@ -1,9 +1,9 @@
 //! No room (D17, D18): a full disk is refused for certain, hurts nobody else, and is over when there is room again.
 
-use super::super::prelude::*;
 use super::readback::{read_back, read_through, require_all};
 use super::{elects_nobody, may_end, segments, start_large, wait_segments};
 use crate::history::{Event, What};
+use crate::scenario::prelude::*;
 
 async fn start_on_disks(run: &mut Run) -> Result {
     run.disks = Disks::create(3, Kind::Xfs, Disk::create)?;

@@ -1,9 +1,9 @@
 //! Power cuts (D1 to D4): what was not synced is lost, as a machine that loses power loses it. A kill alone
 //! proves nothing of this, because the page cache survives it.
 
-use super::super::prelude::*;
 use super::start_on_disks;
 use crate::cluster::damage::read_node;
+use crate::scenario::prelude::*;
 
 async fn start(run: &mut Run) -> Result {
     // Every fourth run stands on ext4, the others on XFS, which is the stricter one.

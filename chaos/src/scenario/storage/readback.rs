@@ -1,7 +1,7 @@
 //! Reading everything from one node with damaged files: what it serves must be what was sent, and what it
 //! cannot serve it must say.
 
-use super::super::prelude::*;
+use crate::scenario::prelude::*;
 use crate::wire::Pulled;
 use crate::workload;
 

@@ -1,7 +1,7 @@
 //! Logs whose beginning is deleted all the time (O3 to O6): nodes that need the snapshot, crashes on the way, full disks.
 
-use super::super::prelude::*;
 use super::{kill_one, small_segments, wait_segments, wipe};
+use crate::scenario::prelude::*;
 
 /// What a node logs when it has got a snapshot.
 const RECEIVED: &str = "starts again from the leader's snapshot";

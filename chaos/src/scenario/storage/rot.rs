@@ -1,8 +1,8 @@
 //! Bits that flip anywhere, one after the other, under load. Nobody helps: the scenario only kills and starts nodes.
 
-use super::super::prelude::*;
 use super::readback::read_all;
 use super::{small_segments, wait_segments};
+use crate::scenario::prelude::*;
 
 /// Several rounds of the slow checks.
 const HEALED_WITHIN: Duration = secs(300);

@@ -1,8 +1,8 @@
 //! Disks that stand still or crawl (D21, D22): the group goes on as long as a majority of the disks does, and the
 //! network part of a node never waits for its disk.
 
-use super::super::prelude::*;
 use super::{small_segments, start_on_disks};
+use crate::scenario::prelude::*;
 
 /// Memory of a node that waits for its disk.
 const RESIDENT_MAX: u64 = 512 << 20;

@@ -1,9 +1,9 @@
 //! Torn tails (D5, D6): what a crash leaves behind the last durable entry. It is dropped, nothing before it is,
 //! and old bytes are never taken for entries. The walk over every byte is `trial`'s.
 
-use super::super::prelude::*;
 use super::{note_loss, small_segments};
 use crate::cluster::damage::{TEARS, Tear, tear};
+use crate::scenario::prelude::*;
 
 /// Stops the cluster after a while under load, as a kill of all nodes leaves it.
 async fn write_and_kill(run: &mut Run) -> Result {

@@ -1,11 +1,11 @@
 //! Recovery, many times: a copy of one node's files is torn at one byte, a server is started on it, and what it
 //! serves is compared with what must be left. Clusters of one, several at a time; none of them is in the history.
 
-use super::super::prelude::*;
 use super::{ENDS_WITHIN, small_segments};
 use crate::cluster::damage::{Segment, TEARS, Tear, tear};
 use crate::history::Got;
 use crate::offline::NodeFiles;
+use crate::scenario::prelude::*;
 use crate::workload::{body, got_of, hash};
 
 /// Servers that run at a time.

@@ -1,0 +1,164 @@
+//! What was watched, told as a report: one repetition for each hook, or for each outage when there were no hooks.
+
+use super::discover::Found;
+use crate::drill::judge::Judged;
+use crate::drill::report::timeline::Timeline;
+use crate::drill::report::{Drill, Promise, Run, Verdict, answers, figures, verdict};
+use crate::drill::run::seen;
+use crate::drill::scripts::Done;
+use crate::measure::{self, Measured, Sample};
+
+/// Shorter times without an acknowledgement are no outage; without hooks, outages are taken for the damage.
+const OUTAGE: u64 = 200_000_000;
+
+/// A hook that was started.
+#[derive(Clone, Debug)]
+pub(super) struct Hooked {
+    pub label: String,
+    pub start: u64,
+    /// Why nobody knows what it did.
+    pub failed: Option<String>,
+}
+
+/// What is known beside the samples.
+pub(super) struct Judgement {
+    pub judged: Judged,
+    /// Why the checker could not judge.
+    pub reason: Option<String>,
+    /// A master that was not probed, since no name server had told of it at the start.
+    pub stranger: Option<String>,
+}
+
+pub(super) fn report(
+    found: &Found,
+    measured: &Measured,
+    hooked: &[Hooked],
+    until: u64,
+    judgement: Judgement,
+) -> Drill {
+    let Judgement {
+        judged,
+        reason,
+        stranger,
+    } = judgement;
+    let names: Vec<&str> = found.nodes.iter().map(|node| node.name.as_str()).collect();
+    let damages = damages(measured, hooked, until);
+    let mut promises = judged.promises();
+    promises.insert(1, service(&damages, stranger.as_deref()));
+    let runs: Vec<Run> = damages.into_iter().map(|damage| damage.run).collect();
+    let write = "Damage to the first acknowledged write";
+    Drill {
+        name: "watch".to_owned(),
+        what: format!(
+            "The group was probed while {}. A write counts as gone through when any node acknowledges it; nodes that \
+             take none are shown as refusing.",
+            match hooked.len() {
+                0 => "somebody else did the damage".to_owned(),
+                hooks => format!("{hooks} hooks ran"),
+            }
+        ),
+        verdict: verdict(&promises, reason.is_none()),
+        reason,
+        promises,
+        figures: figures(&runs, write, None, None),
+        answers: answers(&measured.writes),
+        totals: judged.totals,
+        timeline: Timeline::build(measured, &names, 0, until),
+        runs,
+    }
+}
+
+/// One damage, and what the probe saw of it.
+struct Damage {
+    run: Run,
+    /// Writes were acknowledged again after it.
+    back: bool,
+}
+
+/// One for each hook; without hooks one for each time without an acknowledgement.
+fn damages(measured: &Measured, hooked: &[Hooked], until: u64) -> Vec<Damage> {
+    let writes = &measured.writes;
+    let begun = match hooked {
+        [] => {
+            let first = writes.iter().find(|sample| sample.is_acknowledged());
+            let first = first.map_or(0, |sample| sample.done);
+            let outages = measure::windows(writes, first, until, OUTAGE).into_iter();
+            let seen = outages.map(|outage| Hooked {
+                label: "seen by the probe".to_owned(),
+                start: outage.start,
+                failed: None,
+            });
+            seen.collect()
+        }
+        hooked => hooked.to_vec(),
+    };
+    let ends = begun.iter().skip(1).map(|next| next.start).chain([until]);
+    let damage = |(number, (hook, until)): (u32, (&Hooked, u64))| {
+        let outages = measure::windows(writes, hook.start, until, OUTAGE);
+        let done = Done {
+            hit: hook.label.clone(),
+            begun: hook.start,
+            recovers: (!outages.is_empty()).then(|| hook.start.into()),
+            is_outage: !outages.is_empty(),
+            until,
+            by_command: true,
+            problem: hook.failed.clone(),
+            ..Done::default()
+        };
+        // If writes are away for good, they are since the last one.
+        let is_after = |sample: &Sample, end| sample.is_acknowledged() && sample.done >= end;
+        let back = outages.last().is_none_or(|outage| {
+            let mut writes = writes.iter();
+            writes.any(|sample| is_after(sample, outage.end))
+        });
+        let run = Run {
+            number,
+            ..seen(&done, measured)
+        };
+        Damage { run, back }
+    };
+    (1..).zip(begun.iter().zip(ends)).map(damage).collect()
+}
+
+/// Whether service was back after each damage. How long it may take is for the reader to judge.
+fn service(damages: &[Damage], stranger: Option<&str>) -> Promise {
+    let longest = damages
+        .iter()
+        .filter_map(|damage| damage.run.write_gap_ms)
+        .fold(0.0, f64::max);
+    let failed = damages.iter().filter(|damage| damage.run.problem.is_some());
+    let failed = failed.count();
+    let away = damages.iter().filter(|damage| !damage.back).count();
+    let verdict = match (damages.len(), away, failed) {
+        // What it acknowledged was not seen.
+        _ if stranger.is_some() => Verdict::Unjudged,
+        (_, 1.., _) => Verdict::Broken,
+        // Nothing was damaged, or nobody knows what was.
+        (0, ..) | (_, _, 1..) => Verdict::Unjudged,
+        _ => Verdict::Held,
+    };
+    let mut found = match damages.len() {
+        0 => format!(
+            "no damage was seen: writes were never away for {} ms",
+            OUTAGE / 1_000_000
+        ),
+        all => format!(
+            "{} of {all} times; the longest time without an acknowledged write was {longest:.0} ms",
+            all - away
+        ),
+    };
+    if failed > 0 {
+        found.push_str(&format!("; {failed} hooks failed"));
+    }
+    if let Some(name) = stranger {
+        found.push_str(&format!(
+            "; {name} became master and was not probed, so the times are too long: no name server told of it at the \
+             start. A quorumlog group tells of its followers with slaveReadEnable = true"
+        ));
+    }
+    let text = "Writes came back after each damage";
+    Promise::new("rto", text, verdict, found)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,206 @@
+//! Peers and name servers that are not what they should be: strangers at the peer port, damaged frames, routes
+//! that are old (N12 to N14).
+
+use std::collections::BTreeSet;
+
+use super::strangers;
+use crate::cluster::peer_handshake::{call, frame};
+use crate::cluster::proxy::Proxy;
+use crate::scenario::prelude::*;
+
+/// How long a route may name a leader that is none any more.
+const ROUTES_AGREE_WITHIN: Duration = secs(10);
+/// A connection that was damaged or talked nonsense has ended by then.
+const CUT_OFF_WITHIN: Duration = secs(10);
+
+pub async fn strangers(run: &mut Run) -> Result {
+    run.start_loaded(run.setup(), 200).await?;
+    for at in 0..3 {
+        strangers::require_refusals(run, at).await;
+        nonsense(run, at).await;
+        run.wait_acknowledged_within(20, RECOVERS_WITHIN).await?;
+    }
+    Ok(())
+}
+
+/// One that knows the right words comes in, in the place of a member that is there. Then it says nothing that
+/// can be understood.
+async fn nonsense(run: &mut Run, at: usize) {
+    let _fault = run.fault("stranger", "nonsense");
+    let hello = strangers::member(at).frame();
+    let (answer, stream) = call(run.cluster[at].peer, &hello).await;
+    let Some(mut stream) = stream else {
+        run.require(false, || format!("n{at} answered a member with {answer:?}"));
+        return;
+    };
+    let mut body = [0; 200];
+    run.rng.fill(&mut body);
+    // Appended entries, as far as the frame tells.
+    let sent = stream.write_all(&frame(21, &body)).await;
+    let mut rest = Vec::new();
+    let closed = tokio::time::timeout(CUT_OFF_WITHIN, stream.read_to_end(&mut rest)).await;
+    run.require(sent.is_err() || closed.is_ok(), || {
+        format!("n{at} keeps a peer that talks nonsense")
+    });
+}
+
+pub async fn other_groups_node(run: &mut Run) -> Result {
+    run.start_loaded(run.long_timeouts(), 200).await?;
+    let leader = run.cluster.leader().await?;
+    let victim = (leader + 1) % 3;
+    run.cluster.kill(&[victim])?;
+    let own = run.cluster[victim].lines.clone();
+    let dir = run.dir.join("foreign").display().to_string();
+    for (key, value) in [
+        ("dLegerGroup", "foreign"),
+        ("brokerName", "foreign"),
+        ("storePathRootDir", &dir),
+    ] {
+        run.cluster[victim]
+            .lines
+            .insert(key.to_owned(), value.to_owned());
+    }
+    let foreign = run.fault("foreign-node", format!("n{victim}"));
+    run.cluster.spawn(victim)?;
+    run.wait_acknowledged(100).await?;
+    sleep(secs(4)).await;
+    let view = View::of(run.cluster[victim].address, secs(2)).await;
+    run.cluster.kill(&[victim])?;
+    run.cluster[victim].lines = own;
+    match view {
+        Ok(view) => run.require(!view.leads && view.applied.unwrap_or(0) == 0, || {
+            format!("a node of another group joined this one: {view:?}")
+        }),
+        Err(error) => run.fault_indeterminate("foreign-node", &error.to_string()),
+    }
+    run.end(foreign).await?;
+    run.require_leader(leader).await
+}
+
+pub async fn flipped_bits(run: &mut Run) -> Result {
+    // Founded with the nodes' own addresses: they stand in the first entry, which is the same everywhere.
+    run.start(run.setup()).await?;
+    run.cluster.kill(&[0, 1, 2])?;
+    let site = run.site.clone();
+    let real = |at: usize| SocketAddr::new(site.address(at), site.first_port(at) + 4);
+    let proxied = |at: usize| SocketAddr::new(site.address(at), site.first_port(at) + 5);
+    let mut proxies = Vec::new();
+    for at in 0..3 {
+        proxies.push(Proxy::start(proxied(at), real(at), run.seed + at as u64).await?);
+        let peer = |other| match other == at {
+            true => format!("n{other}-{}", real(other)),
+            false => format!("n{other}-{}", proxied(other)),
+        };
+        let peers = [0, 1, 2].map(peer).join(";");
+        let lines = &mut run.cluster[at].lines;
+        lines.insert("dLegerPeers".to_owned(), peers);
+    }
+    run.cluster.restart_dead().await?;
+    run.begin_load();
+    run.wait_acknowledged(100).await?;
+    for _ in 0..12 {
+        let proxy = &proxies[run.rng.below(3)];
+        flip_one(run, proxy).await?;
+    }
+    run.keep(proxies);
+    Ok(())
+}
+
+/// A bit is flipped on the way through a proxy, and the connection must end.
+async fn flip_one(run: &mut Run, proxy: &Proxy) -> Result {
+    let (flipped, connections) = (proxy.flipped(), proxy.connections());
+    proxy.flip_once();
+    let begun = Instant::now();
+    while proxy.flipped() == flipped && begun.elapsed() < secs(3) {
+        sleep(ms(5)).await;
+    }
+    if proxy.flipped() == flipped {
+        // Nothing large enough came by: the others send to the leader, which does not send to itself.
+        proxy.disarm();
+        run.fault_skipped("flip", "no large frame came by");
+        return Ok(());
+    }
+    let flip = run.fault("flip", "one bit");
+    let begun = Instant::now();
+    while proxy.connections() == connections && begun.elapsed() < CUT_OFF_WITHIN {
+        sleep(ms(5)).await;
+    }
+    run.require_in_time(proxy.connections() > connections, || {
+        format!("a connection lived on for {CUT_OFF_WITHIN:?} after a flipped bit")
+    });
+    run.figure_ms("a damaged connection was replaced", begun.elapsed());
+    drop(flip);
+    run.wait_acknowledged_within(20, RECOVERS_WITHIN).await
+}
+
+pub async fn old_routes(run: &mut Run) -> Result {
+    run.start_loaded(run.setup(), 200).await?;
+    routes_agree(run, &[0, 1, 2]).await?;
+    for cut_off in [false, true] {
+        let old = run.cluster.leader().await?;
+        // With a killed leader its name server is gone, too; the producers keep the route they had.
+        let fault = match cut_off {
+            false => run.inject(Fault::Kill(vec![old])).await?,
+            true => run.inject(Fault::Cut(isolated(old, 3))).await?,
+        };
+        run.wait_acknowledged_within(100, RECOVERS_WITHIN).await?;
+        routes_agree(run, &[(old + 1) % 3, (old + 2) % 3]).await?;
+        sleep(secs(2)).await;
+        run.end(fault).await?;
+        routes_agree(run, &[0, 1, 2]).await?;
+        sends_by_the_old_route(run, old).await?;
+    }
+    Ok(())
+}
+
+/// Waits until the name servers of `nodes` name one leader, the one that leads.
+async fn routes_agree(run: &mut Run, nodes: &[usize]) -> Result {
+    let begun = Instant::now();
+    wait_until(ROUTES_AGREE_WITHIN, async || {
+        let leader = run
+            .cluster
+            .leader()
+            .await
+            .map_err(|error| error.to_string())?;
+        let wanted = BTreeSet::from([run.cluster[leader].address.to_string()]);
+        let mut named = BTreeSet::new();
+        for at in nodes {
+            let named_by_it = leader_by_route(run, *at).await;
+            named.insert(named_by_it.unwrap_or_else(|error| error.to_string()));
+        }
+        match named == wanted {
+            true => Ok(()),
+            false => Err(format!(
+                "the name servers of {nodes:?} name {named:?}, not {wanted:?}"
+            )),
+        }
+    })
+    .await?;
+    run.figure_ms("the routes agreed", begun.elapsed());
+    Ok(())
+}
+
+/// The address of the leader in a node's route.
+async fn leader_by_route(run: &Run, at: usize) -> Result<String> {
+    let name_server = run.cluster.connect_name_server(at).await?;
+    let route = name_server.route(TOPIC).await.map_err(violated)?;
+    let broker = route.broker(BROKER);
+    let leader = broker.and_then(|broker| broker.broker_addrs.get(&0).cloned());
+    Ok(leader.unwrap_or_else(|| "nobody".to_owned()))
+}
+
+/// A client that still dials the old leader: what it sends is passed on, at the latest after a few tries, and
+/// never answered by a code that does not say what became of it (the checker looks at that).
+async fn sends_by_the_old_route(run: &mut Run, old: usize) -> Result {
+    let now = run.cluster.leader().await?;
+    if now == old {
+        return Err(invalid(format!("n{old} leads again")));
+    }
+    let steady = run.begin_steady(old);
+    let passed_on = steady.progress(1, secs(2)).await;
+    steady.stop().await;
+    run.require(passed_on, || {
+        format!("n{old} passed no send on to the leader n{now}")
+    });
+    Ok(())
+}

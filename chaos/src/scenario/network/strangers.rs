@@ -1,0 +1,99 @@
+//! Calls to the port between the nodes from somebody who is no node: hellos with wrong names, requests without a
+//! hello, and noise. All must be refused.
+
+use crate::cluster::peer_handshake::{Answer, HELLO, Hello, VERSION, call, frame};
+use crate::scenario::prelude::*;
+
+/// Vote, pre-vote, append, stream append, transfer, call.
+const REQUESTS: [u8; 6] = [16, 18, 20, 21, 23, 32];
+const PING: u8 = 4;
+
+/// The hello of a member to node `at`, whose id is `at + 1`.
+pub fn member(at: usize) -> Hello<'static> {
+    let to = at as u8 + 1;
+    Hello {
+        version: VERSION,
+        group: BROKER,
+        from: to % 3 + 1,
+        to,
+    }
+}
+
+/// Hellos that are well-formed: the node must say why it rejects them.
+fn wrong_hellos(at: usize) -> [(&'static str, Hello<'static>); 5] {
+    let right = member(at);
+    let (group, version) = ("other-group", VERSION + 1);
+    [
+        ("a node of another group", Hello { group, ..right }),
+        ("another version", Hello { version, ..right }),
+        ("a caller of another node", Hello { to: 99, ..right }),
+        ("an unknown node", Hello { from: 77, ..right }),
+        (
+            "the node itself",
+            Hello {
+                from: right.to,
+                ..right
+            },
+        ),
+    ]
+}
+
+/// Whatever else may come; some of it the node answers by closing the connection.
+fn nonsense(at: usize, rng: &mut Rng) -> Vec<(String, Vec<u8>)> {
+    let mut random = |len: usize| {
+        let mut bytes = vec![0; len];
+        rng.fill(&mut bytes);
+        bytes
+    };
+    let mut damaged = member(at).frame();
+    damaged[30] ^= 1;
+    let mut calls = vec![
+        ("a damaged hello".to_owned(), damaged),
+        (
+            "a hello without its magic".to_owned(),
+            frame(HELLO, &[0; 40]),
+        ),
+        ("an empty hello".to_owned(), frame(HELLO, &[])),
+        ("a ping without a hello".to_owned(), frame(PING, &[])),
+        ("1 MiB of noise".to_owned(), random(1 << 20)),
+        (
+            "HTTP".to_owned(),
+            b"GET / HTTP/1.1\r\nHost: broker\r\nAccept: */*\r\n\r\n".to_vec(),
+        ),
+    ];
+    let stranger = Hello {
+        from: 77,
+        ..member(at)
+    }
+    .frame();
+    for kind in REQUESTS {
+        let request = frame(kind, &random(64));
+        let behind = [&stranger[..], &request].concat();
+        calls.push((format!("request {kind} without a hello"), request));
+        calls.push((format!("request {kind} behind a stranger's hello"), behind));
+    }
+    for length in [0, 13, 0x7fff_ffff, u32::MAX] {
+        let bytes = [&u32::to_le_bytes(length)[..], &[0; 60]].concat();
+        calls.push((format!("a length of {length:#x}"), bytes));
+    }
+    calls
+}
+
+/// Sends all of them to the peer port of node `at`.
+pub async fn require_refusals(run: &mut Run, at: usize) {
+    let to = run.cluster[at].peer;
+    for (what, hello) in wrong_hellos(at) {
+        let _fault = run.fault("stranger", what);
+        let (answer, _) = call(to, &hello.frame()).await;
+        let rejected = matches!(&answer, Answer::Reject(why) if !why.is_empty());
+        run.require(rejected, || {
+            format!("n{at} answered {what} with {answer:?}")
+        });
+    }
+    for (what, bytes) in nonsense(at, &mut run.rng) {
+        let _fault = run.fault("stranger", &what);
+        let (answer, _) = call(to, &bytes).await;
+        let refused = matches!(answer, Answer::Reject(_) | Answer::Closed);
+        run.require(refused, || format!("n{at} answered {what} with {answer:?}"));
+    }
+}

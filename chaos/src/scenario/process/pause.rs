@@ -1,0 +1,97 @@
+//! Processes that stand still (SIGSTOP) and go on: the leader, followers, all, and the leader in a stutter
+//! (P6 to P9). A pause is what a stopped virtual machine looks like.
+
+use crate::scenario::prelude::*;
+use crate::scenario::refusal::{LEASE, without_majority};
+use crate::workload::group;
+
+/// A pause from which others take over for sure.
+const OTHERS_LEAD_AFTER: u64 = 700;
+
+pub async fn leader_pause(run: &mut Run, pauses_ms: &[u64]) -> Result {
+    run.start_loaded(run.setup(), 200).await?;
+    for (round, pause_ms) in pauses_ms.iter().enumerate() {
+        let leader = run.cluster.leader().await?;
+        // Most of what is asked in the pause lies in its sockets when it wakes.
+        let steady = run.begin_steady(leader);
+        let mut woken = run.client(&format!("woken-{round}"), leader);
+        woken.connect().await.map_err(invalid)?;
+        let pause = run.inject(Fault::Pause(vec![leader])).await?;
+        let begun = Instant::now();
+        if *pause_ms >= OTHERS_LEAD_AFTER {
+            // The others must go on: what they acknowledge is what the woken one does not know.
+            run.wait_acknowledged_within(100, RECOVERS_WITHIN).await?;
+        }
+        sleep(ms(*pause_ms).saturating_sub(begun.elapsed())).await;
+        // Of a group that commits and asks elsewhere, and so went on in the pause.
+        let group = group((leader + 1) % 3);
+        let ask = async {
+            let begun = Instant::now();
+            while begun.elapsed() < ms(500) {
+                // What it may answer is the checker's to say.
+                let _answer = woken.consumer_offset(&group, 0).await;
+            }
+        };
+        let ((), resumed) = tokio::join!(ask, async {
+            sleep(ms(50)).await;
+            run.cluster.resume(leader)
+        });
+        resumed?;
+        run.end(pause).await?;
+        steady.stop().await;
+    }
+    Ok(())
+}
+
+pub async fn majority_pause(run: &mut Run) -> Result {
+    run.start_loaded(run.setup(), 200).await?;
+    let leader = run.cluster.leader().await?;
+    let followers = Fault::Pause(run.cluster.followers().await?);
+    let time = CLIENT_LIMIT + LEASE;
+    without_majority(run, followers, &[leader], time).await?;
+    Ok(())
+}
+
+pub async fn pause_all(run: &mut Run) -> Result {
+    run.start_loaded(run.setup(), 200).await?;
+    for time in [secs(2), secs(30)] {
+        let mut order = vec![0, 1, 2];
+        let pause = run.inject(Fault::Pause(order.to_vec())).await?;
+        run.quorum_lost();
+        sleep(time).await;
+        run.quorum_back();
+        while !order.is_empty() {
+            let at = order.swap_remove(run.rng.below(order.len()));
+            run.cluster.resume(at)?;
+            sleep(ms(run.rng.below(400) as u64)).await;
+        }
+        run.end(pause).await?;
+    }
+    Ok(())
+}
+
+pub async fn leader_stutter(run: &mut Run) -> Result {
+    run.start_loaded(run.setup(), 200).await?;
+    let usual = 2 * run.acknowledged_in(secs(5)).await;
+    let leader = run.cluster.leader().await?;
+    let stutter = run.fault("stutter", format!("n{leader}"));
+    for _ in 0..2 {
+        let (begun, from, before) = (Instant::now(), run.now(), run.acknowledged());
+        while begun.elapsed() < secs(10) {
+            run.cluster.pause(leader)?;
+            sleep(ms(50 + run.rng.below(150) as u64)).await;
+            run.cluster.resume(leader)?;
+            sleep(ms(50 + run.rng.below(150) as u64)).await;
+        }
+        let acknowledged = run.acknowledged() - before;
+        run.figure(
+            "acknowledged in ten seconds of stutter",
+            acknowledged as f64,
+        );
+        let changes = leader_changes(&run.events()?, from, u64::MAX);
+        run.require(acknowledged * 100 >= usual || changes > 0, || {
+            format!("n{leader} led on, and acknowledged {acknowledged} instead of {usual}")
+        });
+    }
+    run.end(stutter).await
+}

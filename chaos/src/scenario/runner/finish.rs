@@ -1,0 +1,163 @@
+//! The end of every run: heal everything, see the cluster come together and make progress, stop the load, read
+//! every queue from every node, look at the nodes themselves, and read their files once they stand still.
+
+use std::time::Duration;
+
+use crate::cluster::damage::copy_dir;
+use crate::cluster::usage::Usage;
+use crate::offline;
+use crate::scenario::context::{QUEUES, Run, TOPIC, wait_until};
+use crate::scenario::{Result, ScenarioError, violated};
+use crate::workload::Drainer;
+
+/// Messages that a healed cluster must acknowledge.
+const PROGRESS: u64 = 50;
+/// Descriptors that a node may have more at the end than at the start. A third of them is for files of its log: however
+/// long that is, it keeps open only those that it read last.
+const MORE_FDS: u64 = 48;
+const RESIDENT_MAX: u64 = 1 << 30;
+const THREADS_MAX: u64 = 64;
+/// Closed connections are noticed within this time.
+const CONNECTIONS_END_WITHIN: Duration = Duration::from_secs(5);
+
+/// Heals, drains and looks. What went wrong is in the run's findings.
+pub async fn finish(run: &mut Run) {
+    let healed = heal(run).await;
+    let whole = note(run, healed);
+    if whole {
+        // The healed cluster acknowledges messages (I-20), of a load of its own where the scenario has none.
+        run.begin_load();
+        let progress = run.wait_acknowledged(PROGRESS).await;
+        note(run, progress);
+    }
+    run.stop_load().await;
+    if let Some(reading) = run.reading.take() {
+        reading.stop().await;
+    }
+    if let Some(committing) = run.committing.take() {
+        let answered = committing.stop().await;
+        run.figure("offset requests answered", answered as f64);
+    }
+    if whole {
+        let drainer = Drainer::new(run.cluster.nodes(), TOPIC, QUEUES);
+        let drained = drainer.drain_all(&run.recorder).await;
+        note(run, drained.map(drop).map_err(ScenarioError::from));
+    }
+    run.observer.shutdown().await;
+    if let Some(timer_lag) = run.timer_lag.take() {
+        run.found.stall = timer_lag.stop().await;
+        let ms = run.found.stall.as_millis() as f64;
+        run.figure("ms by which the clients' timers were late", ms);
+    }
+    let looked = look(run, whole).await;
+    note(run, looked);
+    if whole {
+        let read = read_files(run);
+        note(run, read);
+    }
+}
+
+/// True when it went well.
+fn note(run: &mut Run, result: Result) -> bool {
+    result.map_err(|error| run.found.add(&error)).is_ok()
+}
+
+/// Stops all nodes and puts into the history what lies in their files. Every scenario has mended or given back what it
+/// damaged when it ends: nothing is left out.
+fn read_files(run: &mut Run) -> Result {
+    let cluster = &mut run.cluster;
+    let all: Vec<usize> = (0..cluster.len()).collect();
+    cluster.kill(&all)?;
+    for at in all {
+        let kept = run.dir.join(&cluster[at].name);
+        if cluster[at].store != kept {
+            // On a disk of its own, which goes with the run.
+            copy_dir(&cluster[at].store, &kept)?;
+        }
+        run.files.push(offline::read(&kept).map_err(violated)?);
+    }
+    // Everything acknowledged is on a majority.
+    let common = crate::checker::common_prefix(&run.files);
+    for (at, files) in run.files.iter().enumerate() {
+        let queues = [(TOPIC, QUEUES)];
+        offline::record(&run.recorder, &cluster[at].name, files, &queues, common);
+    }
+    Ok(())
+}
+
+/// Undoes every fault: the last one first, then the network and the disks are whole, paused nodes go on and dead ones
+/// are started.
+async fn heal(run: &mut Run) -> Result {
+    let mut first = Ok(());
+    while let Some(undo) = run.undo.pop() {
+        first = first.and(undo());
+    }
+    first?;
+    if let Some(network) = run.site.network() {
+        network.heal()?;
+    }
+    for disk in run.disks.iter() {
+        disk.empty()?;
+    }
+    let cluster = &mut run.cluster;
+    for at in 0..cluster.len() {
+        if cluster[at].is_paused {
+            cluster.resume(at)?;
+        }
+    }
+    // Notes the ends of nodes that died by themselves, so that they are started again.
+    cluster.unexpected_ends()?;
+    cluster.restart_dead().await?;
+    run.recorder.heal();
+    Ok(())
+}
+
+/// Panics, and what the nodes hold at the end (I-22). Ends that nobody asked for are noticed here, and judged by the checker.
+async fn look(run: &mut Run, whole: bool) -> Result {
+    run.cluster.unexpected_ends()?;
+    for at in 0..run.cluster.len() {
+        let log = fs_err::read(&run.cluster[at].log)?;
+        let panic = first_panic(&log);
+        run.require(panic.is_none(), || format!("n{at} panicked: {panic:?}"));
+        if whole && run.cluster[at].is_running() {
+            holds_little(run, at).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The line that tells of it.
+fn first_panic(log: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(log);
+    let line = text.lines().find(|line| line.contains("panicked at"));
+    line.map(str::to_owned)
+}
+
+async fn holds_little(run: &mut Run, at: usize) -> Result {
+    let (cluster, before) = (&run.cluster, run.fds_at_start);
+    let fds = wait_until(CONNECTIONS_END_WITHIN, async || match cluster[at].usage() {
+        Ok(Usage { fds, .. }) if fds > before + MORE_FDS => Err(format!(
+            "n{at} has {fds} open files, {before} at the start; at most {MORE_FDS} more are explained"
+        )),
+        _ => Ok(()),
+    });
+    if let Err(error) = fds.await {
+        run.require(false, || error.to_string());
+    }
+    let usage = run.cluster[at].usage()?;
+    let little = usage.resident <= RESIDENT_MAX && usage.threads <= THREADS_MAX;
+    run.require(little, || format!("n{at} holds too much: {usage:?}"));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::first_panic;
+
+    #[test]
+    fn a_panic_is_found_in_a_log() {
+        assert_eq!(first_panic(b"started\nready\n"), None);
+        let log = b"started\n\xffthread 'b' panicked at b.rs:2:\noh\n";
+        assert!(first_panic(log).is_some_and(|line| line.ends_with("b.rs:2:")));
+    }
+}
