@@ -15,9 +15,9 @@ mod topic;
 
 pub use client::{Client, Dial, Environment, READERS};
 pub use consume::{Offsets, Readers, group};
-pub use drain::{DrainError, Drainer, got_of};
+pub use drain::{DrainError, Drainer};
 pub use fixed_rate::FixedRate;
-pub use payload::{body, hash, key_of};
+pub use payload::{body, got_of, hash, key_of};
 pub use produce::Producers;
 pub use running::Running;
 pub use topic::create_topic;

@@ -13,21 +13,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::host::owner;
 use super::host::usage::Usage;
 use super::network::site::Site;
-use super::{BROKER, ClusterError, Setup};
+use super::{BROKER, ClusterError, Launch, Setup};
 use crate::workload::Node;
 
 /// Environment variable of every node: the process that started it. A node ends with that process by itself,
 /// unless it stands still.
 pub(super) const OWNER: &str = "QUORUMLOG_CHAOS_OWNER";
-
-/// How a node's process is started.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Launch {
-    /// Words in front of the server's own (`strace -D ...`). What they start must become the server itself:
-    /// signals go to the process that was started.
-    pub wrapper: Vec<String>,
-    pub environment: Vec<(String, String)>,
-}
 
 /// A node.
 pub struct NodeProcess {

@@ -2,7 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,57 +14,14 @@ use tokio::time::sleep;
 use super::ClusterError;
 use super::host::usage;
 use super::network::site::Site;
-use super::node_process::{Launch, NodeProcess};
+use super::node_process::NodeProcess;
 use super::observe::Observed;
+use super::setup::Setup;
 use crate::history::Recorder;
 use crate::workload::Node;
 
 const ENDING_WITHIN: Duration = Duration::from_secs(15);
 const STANDS_WITHIN: Duration = Duration::from_secs(2);
-
-/// What differs from group to group.
-#[derive(Clone, Debug)]
-pub struct Setup {
-    /// The server's program.
-    pub server: PathBuf,
-    /// For configuration, logs and, where none is given, the nodes' own directories.
-    pub dir: PathBuf,
-    /// Configuration lines beyond the usual ones; a key given here replaces the usual one.
-    pub overrides: Vec<(String, String)>,
-    /// The nodes' own directories, in order.
-    pub stores: Vec<PathBuf>,
-    /// How the nodes' processes are started, in order.
-    pub launch: Vec<Launch>,
-    /// Where starts and ends of processes are recorded.
-    pub recorder: Option<Arc<Recorder>>,
-}
-
-impl Setup {
-    pub fn new(server: &Path, dir: &Path) -> Setup {
-        Setup {
-            server: server.to_owned(),
-            dir: dir.to_owned(),
-            overrides: Vec::new(),
-            stores: Vec::new(),
-            launch: Vec::new(),
-            recorder: None,
-        }
-    }
-
-    /// The value of a configuration line given here.
-    pub fn value(&self, key: &str) -> Option<&str> {
-        let mut lines = self.overrides.iter().rev();
-        lines
-            .find(|(name, _)| name == key)
-            .map(|(_, value)| &**value)
-    }
-
-    /// With one more configuration line.
-    pub fn with(mut self, key: &str, value: &str) -> Setup {
-        self.overrides.push((key.to_owned(), value.to_owned()));
-        self
-    }
-}
 
 /// An end of a process that nobody asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]

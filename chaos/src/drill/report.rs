@@ -12,7 +12,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 pub use html::page;
-pub use timeline::Timeline;
+pub use timeline::{Timeline, ms};
 
 pub use crate::checker::Verdict;
 use crate::measure::{Counts, End, Sample, percentile};
@@ -270,11 +270,6 @@ fn figure(
             met: p99_ms <= goal,
         }),
     })
-}
-
-/// Nanoseconds as milliseconds, to the microsecond.
-pub fn ms(nanos: u64) -> f64 {
-    (nanos as f64 / 1000.0).round() / 1000.0
 }
 
 /// What was answered, but for acknowledgements, the most frequent first.

@@ -5,6 +5,7 @@
 //! offsets are known only of a log that still has its beginning.
 
 mod bytes;
+mod error;
 mod index_file;
 mod metadata;
 mod payload;
@@ -17,6 +18,7 @@ use std::path::{Path, PathBuf};
 
 use crate::history::Got;
 
+pub use error::OfflineError;
 pub use index_file::{IndexFile, Item, Key, Row};
 pub use metadata::{Identity, Mark, Vote, vote};
 pub use record::{dump, record};
@@ -26,15 +28,6 @@ pub use segment::{Entry, HEADER_BYTES as SEGMENT_HEADER_BYTES, Kind};
 use payload::{units, voters};
 use replay::Replay;
 use segment::{Segment, Stop};
-
-/// Why a directory cannot be read at all.
-#[derive(Debug, thiserror::Error)]
-pub enum OfflineError {
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error("{path}: {what}; without it nothing tells whose directory this is")]
-    Damaged { path: PathBuf, what: String },
-}
 
 /// Something that is not as it should be; for it the node would not start, or not serve the entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

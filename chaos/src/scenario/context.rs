@@ -13,8 +13,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::error::{Result, ScenarioError, invalid};
 use super::verdict::Found;
-use super::{Result, ScenarioError, invalid};
 use crate::checker;
 use crate::cluster::disk::{Disk, Disks};
 use crate::cluster::{Cluster, ClusterError, Network, Setup, Site, TimerLag, observe_all};

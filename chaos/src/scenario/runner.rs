@@ -10,8 +10,9 @@ use std::time::Instant;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::catalogue::{Scenario, perform};
+use super::catalogue::Scenario;
 use super::context::Run;
+use super::dispatch::perform;
 use super::verdict::{Found, Record, Verdict};
 use crate::checker::{self, Invariant, Limits, Options};
 use crate::cluster::disk::Disks;

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{Coverage, Scenario, ScenarioError};
+use super::error::ScenarioError;
+use super::{Coverage, Scenario};
 pub use crate::checker::Verdict;
 
 /// One run, as `result.json` has it.

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{Client, Environment, Node, payload};
+use super::{Client, Environment, Node, got_of};
 use crate::history::{Call, Got, Reply, What};
 use crate::retry::retry;
-use crate::wire::{Message, Pull, Record, SendOutcome, WireError};
+use crate::wire::{Message, Pull, SendOutcome, WireError};
 
 /// Why a drain did not come to its end. A run with such an error proves nothing.
 #[derive(Debug, thiserror::Error)]
@@ -199,24 +199,4 @@ fn reached(ends: &Result<Vec<i64>, WireError>, at_least: &[i64]) -> bool {
     ends.as_ref().is_ok_and(|ends| {
         ends.len() == at_least.len() && ends.iter().zip(at_least).all(|(end, least)| end >= least)
     })
-}
-
-/// What the history keeps of a record. One that is not what it says gets a key that nobody sent.
-pub fn got_of(record: &Record, topic: &str, queue: i32) -> Got {
-    let key = match payload::key_of(&record.body) {
-        Err(error) => format!("damaged ({error}): {:?}", record.key()),
-        Ok(key) if record.key() != Some(&key) => {
-            format!("body of {key} under the key {:?}", record.key())
-        }
-        Ok(key) if record.topic != topic || record.queue != queue => {
-            format!("{key} of {} {}", record.topic, record.queue)
-        }
-        Ok(key) => key,
-    };
-    Got {
-        off: record.offset,
-        key,
-        hash: payload::hash(&record.body),
-        pos: record.position,
-    }
 }

@@ -3,7 +3,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::history::Got;
 use crate::rng::Rng;
+use crate::wire::Record;
 
 /// The body of the message `key`: `len` bytes, or more if its header needs them.
 pub fn body(key: &str, len: usize) -> Bytes {
@@ -47,6 +49,26 @@ pub fn hash(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })
+}
+
+/// What the history keeps of a record. One that is not what it says gets a key that nobody sent.
+pub fn got_of(record: &Record, topic: &str, queue: i32) -> Got {
+    let key = match key_of(&record.body) {
+        Err(error) => format!("damaged ({error}): {:?}", record.key()),
+        Ok(key) if record.key() != Some(&key) => {
+            format!("body of {key} under the key {:?}", record.key())
+        }
+        Ok(key) if record.topic != topic || record.queue != queue => {
+            format!("{key} of {} {}", record.topic, record.queue)
+        }
+        Ok(key) => key,
+    };
+    Got {
+        off: record.offset,
+        key,
+        hash: hash(&record.body),
+        pos: record.position,
+    }
 }
 
 #[cfg(test)]

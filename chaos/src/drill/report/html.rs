@@ -1,6 +1,6 @@
 //! The report for people: one page with everything in it, so that it opens from a disk, a mail or a ticket.
 
-use super::Report;
+use serde::Serialize;
 
 const PAGE: &str = include_str!("page.html");
 const STYLE: &str = include_str!("page.css");
@@ -11,7 +11,7 @@ const SCRIPTS: [&str; 3] = [
 ];
 
 /// The page.
-pub fn page(report: &Report) -> String {
+pub fn page(report: &impl Serialize) -> String {
     // Inside of a script element only `<` could end it; in JSON it only occurs in texts.
     let data = serde_json::to_string(report)
         .unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"))

@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ms;
 use crate::measure::{self, End, Measured, Sample, Span};
 
 /// Buckets of one timeline at most: enough for an engineer to zoom, small enough for a browser.
@@ -188,4 +187,9 @@ fn fault_spans(measured: &Measured, from: u64, to: u64) -> Vec<FaultSpan> {
         nodes: fault.nodes.clone(),
     };
     faults.filter(within).map(span).collect()
+}
+
+/// Nanoseconds as milliseconds, to the microsecond.
+pub fn ms(nanos: u64) -> f64 {
+    (nanos as f64 / 1000.0).round() / 1000.0
 }

@@ -7,7 +7,7 @@ use crate::cluster::damage::copy_dir;
 use crate::cluster::usage::Usage;
 use crate::offline;
 use crate::scenario::context::{QUEUES, Run, TOPIC, wait_until};
-use crate::scenario::{Result, ScenarioError, violated};
+use crate::scenario::error::{Result, ScenarioError, violated};
 use crate::workload::Drainer;
 
 /// Messages that a healed cluster must acknowledge.
