@@ -209,9 +209,10 @@ impl Measured {
             done: event.t,
             end,
         };
-        match open.is_write {
-            true => self.writes.push(sample),
-            false => self.reads.push(sample),
+        if open.is_write {
+            self.writes.push(sample)
+        } else {
+            self.reads.push(sample)
         }
     }
 

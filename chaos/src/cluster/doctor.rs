@@ -132,9 +132,10 @@ pub fn older_program() -> Result<std::path::PathBuf, ClusterError> {
 }
 
 fn root() -> Result<(), ClusterError> {
-    match rustix::process::geteuid().is_root() {
-        true => Ok(()),
-        false => Err(ClusterError::wrong("this user", "is not root")),
+    if rustix::process::geteuid().is_root() {
+        Ok(())
+    } else {
+        Err(ClusterError::wrong("this user", "is not root"))
     }
 }
 
@@ -217,9 +218,10 @@ fn power_cut(disk: &Disk) -> Result<(), ClusterError> {
     drop(file);
     disk.cut()?;
     disk.power_on()?;
-    match fs_err::read(&path)? == b"synced" {
-        true => Ok(()),
-        false => Err(ClusterError::wrong("a power cut", "keeps another state")),
+    if fs_err::read(&path)? == b"synced" {
+        Ok(())
+    } else {
+        Err(ClusterError::wrong("a power cut", "keeps another state"))
     }
 }
 
@@ -247,8 +249,9 @@ fn fake_time() -> Result<(), ClusterError> {
         .envs(clock.environment())
         .output()
         .map_err(ClusterError::io("date"))?;
-    match year.stdout.starts_with(b"19") {
-        true => Ok(()),
-        false => Err(ClusterError::wrong("faketime", "has no effect")),
+    if year.stdout.starts_with(b"19") {
+        Ok(())
+    } else {
+        Err(ClusterError::wrong("faketime", "has no effect"))
     }
 }

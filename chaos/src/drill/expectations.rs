@@ -27,9 +27,10 @@ fn service(kind: Kind, runs: &[Run]) -> Promise {
     let within = kind.recovers_within_ms();
     let longest =
         |field: fn(&Run) -> Option<f64>| runs.iter().filter_map(field).fold(0.0, f64::max);
-    let away = match kind.gap_counts() {
-        true => longest(|run| run.write_gap_ms),
-        false => longest(|run| run.rto_write_ms),
+    let away = if kind.gap_counts() {
+        longest(|run| run.write_gap_ms)
+    } else {
+        longest(|run| run.rto_write_ms)
     };
     let problem = runs.iter().find_map(|run| run.problem.as_ref());
     let verdict = match problem {

@@ -2,9 +2,10 @@
 //! judged at the end.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -65,14 +66,14 @@ impl Meter {
 
     /// Hands what was measured so far to `look`.
     pub fn look<T>(&self, look: impl FnOnce(&Measured) -> T) -> T {
-        look(&self.measured.lock().unwrap_or_else(PoisonError::into_inner))
+        look(&self.measured.lock())
     }
 
     /// Measures what is recorded in a new history.
     fn recorder(&self, path: &Path) -> Result<Arc<Recorder>, HistoryError> {
         let measured = Arc::clone(&self.measured);
         let recorder = Recorder::create_since(self.begun, path)?.watched(move |event| {
-            let mut measured = measured.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut measured = measured.lock();
             measured.add(event);
         });
         Ok(Arc::new(recorder))
@@ -171,9 +172,12 @@ impl Stretch {
             topic,
             ..
         } = self.ground;
-        let pick = |all| match all {
-            true => nodes.clone(),
-            false => vec![nodes[leader].clone()],
+        let pick = |all| {
+            if all {
+                nodes.clone()
+            } else {
+                vec![nodes[leader].clone()]
+            }
         };
         let mut drainer = Drainer::new(pick(claims.every_node), &topic, QUEUES);
         drainer.settle = SETTLE;

@@ -119,9 +119,12 @@ pub(super) fn seen(done: &Done, measured: &Measured) -> Run {
     let writes = since(&measured.writes, done.begun);
     let reads = since(&measured.reads, done.begun);
     // A command may run for long before and after its damage: that is taken to be where the longest silence begins.
-    let damaged = |samples: &[Sample], from: From, to| match done.by_command {
-        true => measure::longest_window(samples, from.start, to).map(|lost| lost.start.into()),
-        false => Some(from),
+    let damaged = |samples: &[Sample], from: From, to| {
+        if done.by_command {
+            measure::longest_window(samples, from.start, to).map(|lost| lost.start.into())
+        } else {
+            Some(from)
+        }
     };
     let recovery = |samples| {
         let from = damaged(samples, done.recovers?, to)?;
@@ -163,9 +166,10 @@ fn since(samples: &[Sample], from: u64) -> &[Sample] {
 
 /// The quantities that mean something in a drill, over all repetitions.
 fn figures(kind: Kind, runs: &[Run]) -> Vec<Figure> {
-    let write = match kind.ends_service() {
-        true => "Nodes or room given back to the first acknowledged write",
-        false => "Fault to the first acknowledged write (RTO)",
+    let write = if kind.ends_service() {
+        "Nodes or room given back to the first acknowledged write"
+    } else {
+        "Fault to the first acknowledged write (RTO)"
     };
     let goal = kind.recovery_goal_ms();
     let gap_counts = kind.gap_counts();

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use fs_err::File;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Call, Event, FaultResult, HistoryError, LogDump, What, nanos, read_first};
 
@@ -183,7 +183,7 @@ impl Recorder {
     }
 
     fn sink(&self) -> MutexGuard<'_, Sink> {
-        self.sink.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sink.lock()
     }
 
     fn write(&self, actor: &str, op: Option<u64>, what: What) -> u64 {

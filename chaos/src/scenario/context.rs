@@ -212,9 +212,10 @@ impl Run {
             return Ok(());
         }
         let text = format!("fewer than {more} messages were acknowledged within {within:?}");
-        Err(match self.is_hurt {
-            true => ScenarioError::Late(text),
-            false => invalid(format!("before any fault: {text}")),
+        Err(if self.is_hurt {
+            ScenarioError::Late(text)
+        } else {
+            invalid(format!("before any fault: {text}"))
         })
     }
 

@@ -37,9 +37,10 @@ async fn change_voter(run: &mut Run, change: &str, at: usize, steps: usize) -> R
     // `Run::end` would wait for a node that is no member.
     let fault = run.inject(fault).await?;
     sleep(secs(2)).await;
-    match run.cluster[leader].is_paused {
-        true => run.cluster.resume(leader)?,
-        false => run.cluster.spawn(leader)?,
+    if run.cluster[leader].is_paused {
+        run.cluster.resume(leader)?
+    } else {
+        run.cluster.spawn(leader)?
     }
     drop(fault);
     command.await.map_err(invalid)?.map_err(violated)?;
@@ -173,9 +174,10 @@ async fn routes_converge(
                 Ok(_) => wanted,
                 Err(error) => !wanted && matches!(error, WireError::Code { code: 17, .. }),
             };
-            match routes.iter().all(agrees) {
-                true => Ok(wanted),
-                false => Err(format!("{name} must exist: {exists:?}; routes: {routes:?}")),
+            if routes.iter().all(agrees) {
+                Ok(wanted)
+            } else {
+                Err(format!("{name} must exist: {exists:?}; routes: {routes:?}"))
             }
         });
         *exists = Some(agreed.await?);

@@ -122,9 +122,10 @@ impl Runner {
 
 fn run_once(scenario: &Scenario, seed: u64, dir: &Path, server: &Path) -> Result<Record, RunError> {
     let recorder = Arc::new(Recorder::create(&dir.join("history.jsonl"))?);
-    let placement = match scenario.needs.contains(&Facility::Namespaces) {
-        true => Placement::Namespaces,
-        false => Placement::Loopback,
+    let placement = if scenario.needs.contains(&Facility::Namespaces) {
+        Placement::Namespaces
+    } else {
+        Placement::Loopback
     };
     let site = Arc::new(Site::create(placement, scenario.nodes)?);
     let left = site.block_on(async || {
@@ -162,9 +163,10 @@ fn judge(scenario: &Scenario, seed: u64, dir: &Path, left: Left, events: &[Event
             Invariant::Recovers | Invariant::GoesOn => true,
             _ => false,
         };
-        match of_time {
-            true => found.late.push(text),
-            false => found.violations.push(text),
+        if of_time {
+            found.late.push(text)
+        } else {
+            found.violations.push(text)
         }
     }
     let (verdict, reason) = found.decide();

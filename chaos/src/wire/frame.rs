@@ -206,12 +206,13 @@ fn from_binary(mut header: Bytes, body: Bytes) -> Result<Frame, FrameError> {
 /// The next `requested` bytes.
 pub(super) fn take(from: &mut Bytes, requested: usize) -> Result<Bytes, TryGetError> {
     let available = from.len();
-    match requested <= available {
-        true => Ok(from.split_to(requested)),
-        false => Err(TryGetError {
+    if requested <= available {
+        Ok(from.split_to(requested))
+    } else {
+        Err(TryGetError {
             requested,
             available,
-        }),
+        })
     }
 }
 

@@ -134,9 +134,10 @@ fn decode(mut bytes: Bytes) -> Result<Record, RecordError> {
 }
 
 fn host(bytes: &mut Bytes, v6: bool) -> Result<SocketAddr, TryGetError> {
-    let ip = match v6 {
-        true => IpAddr::V6(Ipv6Addr::from(bytes.try_get_u128()?)),
-        false => IpAddr::V4(Ipv4Addr::from(bytes.try_get_u32()?)),
+    let ip = if v6 {
+        IpAddr::V6(Ipv6Addr::from(bytes.try_get_u128()?))
+    } else {
+        IpAddr::V4(Ipv4Addr::from(bytes.try_get_u32()?))
     };
     Ok(SocketAddr::new(ip, bytes.try_get_i32()? as u16))
 }

@@ -90,9 +90,10 @@ pub fn resolve(list: &str) -> Result<Vec<SocketAddr>, String> {
             Err(error) => why = format!("`{one}`: {error}"),
         }
     }
-    match found.is_empty() {
-        true => Err(why),
-        false => Ok(found),
+    if found.is_empty() {
+        Err(why)
+    } else {
+        Ok(found)
     }
 }
 

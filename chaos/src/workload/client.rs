@@ -158,9 +158,12 @@ impl Client {
             linear: self.linear,
         };
         let request = async |open: &Connection| open.group_offset(group, &self.topic, queue).await;
-        let reply = |known: &GroupOffset| match known.may_be_old {
-            true => Reply::OldOffset { off: known.offset },
-            false => Reply::Offset { off: known.offset },
+        let reply = |known: &GroupOffset| {
+            if known.may_be_old {
+                Reply::OldOffset { off: known.offset }
+            } else {
+                Reply::Offset { off: known.offset }
+            }
         };
         self.exchange(call, request, |result| ended(result, reply))
             .await

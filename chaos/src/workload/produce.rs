@@ -88,9 +88,10 @@ impl Producers {
                     return;
                 }
                 // Both spellings of the fields take part.
-                client.options.form = match rng.percent(20) {
-                    true => SendForm::V1,
-                    false => SendForm::V2,
+                client.options.form = if rng.percent(20) {
+                    SendForm::V1
+                } else {
+                    SendForm::V2
                 };
                 let outcome = client.attempt(&message, attempt).await;
                 if outcome.stored().is_some() {

@@ -2,9 +2,10 @@
 //! between two connections.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -125,7 +126,7 @@ impl Shared {
         if armed.is_err() {
             return;
         }
-        let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rng = self.rng.lock();
         let (byte, bit) = (rng.below(chunk.len()), rng.below(8));
         chunk[byte] ^= 1 << bit;
         self.flipped.fetch_add(1, Ordering::Relaxed);

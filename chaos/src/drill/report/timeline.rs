@@ -102,9 +102,10 @@ impl Timeline {
 
     fn count(&mut self, grid: &Grid, sample: &Sample) {
         // An acknowledgement counts when it arrives, a failure when the attempt began.
-        let at = match sample.is_acknowledged() {
-            true => sample.done,
-            false => sample.begun,
+        let at = if sample.is_acknowledged() {
+            sample.done
+        } else {
+            sample.begun
         };
         let Some(at) = grid.at(at) else { return };
         match sample.end {

@@ -47,11 +47,12 @@ impl Neighbour {
 
     /// Requires that the client goes on now.
     pub async fn goes_on(&self, what: &str) -> Result {
-        match self.load.progress(SENDS, SENT_WITHIN).await {
-            true => Ok(()),
-            false => Err(violated(format!(
+        if self.load.progress(SENDS, SENT_WITHIN).await {
+            Ok(())
+        } else {
+            Err(violated(format!(
                 "{what}: fewer than {SENDS} sends of the other client were acknowledged"
-            ))),
+            )))
         }
     }
 

@@ -70,10 +70,11 @@ async fn interrupted(run: &mut Run, what: &str) -> Result {
 /// Without unknown results nothing was tried.
 fn require_unknown(run: &mut Run, what: &str, unknown: usize, least: usize) -> Result {
     run.figure(format!("unknown results, {what}"), unknown as f64);
-    match unknown >= least {
-        true => Ok(()),
-        false => Err(invalid(format!(
+    if unknown >= least {
+        Ok(())
+    } else {
+        Err(invalid(format!(
             "{what}: only {unknown} results were unknown"
-        ))),
+        )))
     }
 }

@@ -72,9 +72,10 @@ impl Run {
             Fault::CutPower(nodes) => ("power-cut", without(nodes)),
             Fault::FreezeDisk(nodes) => ("freeze-disk", without(nodes)),
         };
-        let mut active = match keeps_majority {
-            true => self.fault_of_few(name, format!("{fault:?}")),
-            false => self.fault(name, format!("{fault:?}")),
+        let mut active = if keeps_majority {
+            self.fault_of_few(name, format!("{fault:?}"))
+        } else {
+            self.fault(name, format!("{fault:?}"))
         };
         match fault {
             Fault::Kill(nodes) => self.cluster.kill(&nodes)?,
@@ -122,9 +123,10 @@ impl Run {
         fault.held = None;
         self.cluster.restart_dead().await?;
         drop(fault);
-        match self.loads.is_empty() {
-            true => Ok(()),
-            false => self.wait_acknowledged(100).await,
+        if self.loads.is_empty() {
+            Ok(())
+        } else {
+            self.wait_acknowledged(100).await
         }
     }
 

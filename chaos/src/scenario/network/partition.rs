@@ -42,9 +42,10 @@ pub async fn one_way(run: &mut Run, of_leader: bool) -> Result {
         ("deaf", deaf as fn(usize, usize) -> Vec<Cut>),
         ("mute", mute),
     ] {
-        let victim = match of_leader {
-            true => run.cluster.leader().await?,
-            false => run.some_follower().await?,
+        let victim = if of_leader {
+            run.cluster.leader().await?
+        } else {
+            run.some_follower().await?
         };
         let cut = run.inject(Fault::Cut(cuts(victim, 3))).await?;
         let begun = cut.since;
@@ -86,9 +87,10 @@ pub async fn bridge(run: &mut Run) -> Result {
         let base = rate(run).await;
         let leader = run.cluster.leader().await?;
         let others = [(leader + 1) % 3, (leader + 2) % 3].map(End::Node);
-        let pair = match leader_in_the_middle {
-            true => both(others[0], others[1]),
-            false => both(End::Node(leader), others[0]),
+        let pair = if leader_in_the_middle {
+            both(others[0], others[1])
+        } else {
+            both(End::Node(leader), others[0])
         };
         let cut = run.inject(Fault::Cut(pair.to_vec())).await?;
         let begun = cut.since;

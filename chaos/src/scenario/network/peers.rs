@@ -87,9 +87,12 @@ pub async fn flipped_bits(run: &mut Run) -> Result {
     let mut proxies = Vec::new();
     for at in 0..3 {
         proxies.push(Proxy::start(proxied(at), real(at), run.seed + at as u64).await?);
-        let peer = |other| match other == at {
-            true => format!("n{other}-{}", real(other)),
-            false => format!("n{other}-{}", proxied(other)),
+        let peer = |other| {
+            if other == at {
+                format!("n{other}-{}", real(other))
+            } else {
+                format!("n{other}-{}", proxied(other))
+            }
         };
         let peers = [0, 1, 2].map(peer).join(";");
         let lines = &mut run.cluster[at].lines;
@@ -139,9 +142,10 @@ pub async fn old_routes(run: &mut Run) -> Result {
     for cut_off in [false, true] {
         let old = run.cluster.leader().await?;
         // With a killed leader its name server is gone, too; the producers keep the route they had.
-        let fault = match cut_off {
-            false => run.inject(Fault::Kill(vec![old])).await?,
-            true => run.inject(Fault::Cut(isolated(old, 3))).await?,
+        let fault = if cut_off {
+            run.inject(Fault::Cut(isolated(old, 3))).await?
+        } else {
+            run.inject(Fault::Kill(vec![old])).await?
         };
         run.wait_acknowledged_within(100, RECOVERS_WITHIN).await?;
         routes_agree(run, &[(old + 1) % 3, (old + 2) % 3]).await?;
@@ -168,11 +172,12 @@ async fn routes_agree(run: &mut Run, nodes: &[usize]) -> Result {
             let named_by_it = leader_by_route(run, *at).await;
             named.insert(named_by_it.unwrap_or_else(|error| error.to_string()));
         }
-        match named == wanted {
-            true => Ok(()),
-            false => Err(format!(
+        if named == wanted {
+            Ok(())
+        } else {
+            Err(format!(
                 "the name servers of {nodes:?} name {named:?}, not {wanted:?}"
-            )),
+            ))
         }
     })
     .await?;

@@ -31,9 +31,10 @@ pub async fn jumps(run: &mut Run) -> Result {
         for by in [HOUR, TEN_YEARS] {
             for ahead in [true, false] {
                 let jump = run.fault("clock", format!("n{at} by {by:?}, ahead: {ahead}"));
-                match ahead {
-                    true => clocks[at].ahead(by)?,
-                    false => clocks[at].behind(by)?,
+                if ahead {
+                    clocks[at].ahead(by)?
+                } else {
+                    clocks[at].behind(by)?
                 }
                 if ahead {
                     require_seen(run, at).await?;

@@ -92,9 +92,12 @@ pub async fn vote(run: &mut Run) -> Result {
         }
         run.end(damaged).await?;
         let marker = run.cluster[at].store.join("unfilled");
-        wait_until(PATIENCE, async || match marker.exists() {
-            true => Err(format!("n{at} does not vote again")),
-            false => Ok(()),
+        wait_until(PATIENCE, async || {
+            if marker.exists() {
+                Err(format!("n{at} does not vote again"))
+            } else {
+                Ok(())
+            }
         })
         .await?;
     }

@@ -20,9 +20,10 @@ const GIVES_UP_WITHIN: Duration = secs(10);
 
 /// The leader, or some follower.
 async fn node(run: &mut Run, leads: bool) -> Result<usize> {
-    match leads {
-        true => Ok(run.cluster.leader().await?),
-        false => run.some_follower().await,
+    if leads {
+        Ok(run.cluster.leader().await?)
+    } else {
+        run.some_follower().await
     }
 }
 

@@ -178,9 +178,10 @@ async fn outcome(started: Started) -> Result<Result<bool, String>> {
     cluster.kill(&[0])?;
     cluster.restart_dead().await?;
     let again = read(&cluster.connect(0).await?).await?;
-    Ok(match again == expected {
-        true => Ok(true),
-        false => Err(format!("after one more message serves {again:?}")),
+    Ok(if again == expected {
+        Ok(true)
+    } else {
+        Err(format!("after one more message serves {again:?}"))
     })
 }
 
