@@ -24,7 +24,7 @@ pub const QUORUM_LOSS: &str = "quorum-loss";
 
 /// Fault name for a node whose data directory was emptied or replaced by another one: what it had shown of
 /// its log before says nothing about the time after. Its argument is [`NODE`].
-pub const WIPE: &str = "wipe";
+pub(crate) const WIPE: &str = "wipe";
 
 /// Argument of a fault that is done to one node: its name, as [`What::Obs`] has it.
 pub const NODE: &str = "node";
@@ -147,7 +147,7 @@ impl LogDump {
 }
 
 /// How many logs have the entry at `index` that most of them have. One that gave it up has it.
-pub fn agreeing<'a>(logs: impl IntoIterator<Item = &'a LogDump>, index: u64) -> usize {
+pub(crate) fn agreeing<'a>(logs: impl IntoIterator<Item = &'a LogDump>, index: u64) -> usize {
     let mut same: BTreeMap<(u64, u64), usize> = BTreeMap::new();
     let mut given_up = 0;
     for log in logs {

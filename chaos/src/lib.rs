@@ -3,6 +3,9 @@
 //! processes that scenarios hurt meanwhile. Shares no code with the broker or the log, so that a mistake in
 //! their codec cannot hide itself.
 
+// Many fault helpers are called only by the scenarios.
+#![cfg_attr(not(feature = "harness"), allow(dead_code, unused_imports))]
+
 pub mod checker;
 pub mod cluster;
 pub mod drill;

@@ -41,12 +41,12 @@ impl Sample {
         self.end == End::Good
     }
 
-    pub fn is_refused(&self) -> bool {
+    pub(crate) fn is_refused(&self) -> bool {
         matches!(self.end, End::Refused { .. })
     }
 
     /// Refused for want of a majority, with the code and in the words of the contract.
-    pub fn is_refused_by_the_gate(&self) -> bool {
+    pub(crate) fn is_refused_by_the_gate(&self) -> bool {
         matches!(&self.end, End::Refused { code: code::SYSTEM_ERROR, why } if why.starts_with(GATE_WORDS))
     }
 
@@ -60,7 +60,7 @@ const GATE_WORDS: &str = "[REFUSED] in-sync replicas not enough";
 
 /// Writes that were acknowledged at these milliseconds.
 #[cfg(test)]
-pub fn acknowledged_at(times: impl IntoIterator<Item = u64>) -> Measured {
+pub(crate) fn acknowledged_at(times: impl IntoIterator<Item = u64>) -> Measured {
     let sample = |ms: u64| Sample {
         to: "n0".into(),
         begun: (ms * 1_000_000).saturating_sub(1),
@@ -85,7 +85,7 @@ pub struct RoleChange {
 const TEXT_CHARS: usize = 48;
 
 /// The role of a node that does not answer.
-pub const SILENT: &str = "silent";
+pub(crate) const SILENT: &str = "silent";
 /// The key of a role in an observation that is not the node's own.
 pub const ROLE: &str = "role";
 /// Nodes are asked several times in so long.
@@ -105,7 +105,7 @@ pub struct Span {
 }
 
 /// Arguments of faults: words for people, and names of nodes with commas between.
-pub const LABEL: &str = "label";
+pub(crate) const LABEL: &str = "label";
 pub const NODES: &str = "nodes";
 
 #[derive(Clone, Debug)]
@@ -136,7 +136,7 @@ pub struct Measured {
 
 impl Measured {
     /// Of all actors whose names begin with `actors`.
-    pub fn of_actors(actors: &str) -> Measured {
+    pub(crate) fn of_actors(actors: &str) -> Measured {
         Measured {
             actors: actors.to_owned(),
             ..Measured::default()
@@ -260,7 +260,7 @@ impl Measured {
     }
 
     /// Whether a write was acknowledged that was begun at `since` or later.
-    pub fn acknowledged_since(&self, since: u64) -> bool {
+    pub(crate) fn acknowledged_since(&self, since: u64) -> bool {
         let recent = self.writes.iter().rev();
         recent
             .take_while(|sample| sample.done >= since)
@@ -282,7 +282,7 @@ pub fn acknowledged(events: &[Event], from: u64, until: u64) -> usize {
 }
 
 /// All the time in a span during which nothing was acknowledged for longer than `over`.
-pub fn unavailable(events: &[Event], from: u64, until: u64, over: Duration) -> Duration {
+pub(crate) fn unavailable(events: &[Event], from: u64, until: u64, over: Duration) -> Duration {
     let windows = windows(&Measured::of(events).writes, from, until, nanos(over) + 1);
     Duration::from_nanos(windows.iter().map(Window::length).sum())
 }
@@ -299,7 +299,7 @@ pub fn recovery_after(events: &[Event], start: u64) -> Option<Duration> {
 }
 
 /// As [`recovery`], to the first refusal.
-pub fn time_to_refusal(samples: &[Sample], start: u64, effective: u64) -> Option<u64> {
+pub(crate) fn time_to_refusal(samples: &[Sample], start: u64, effective: u64) -> Option<u64> {
     first_end(samples, start, effective, Sample::is_refused)
 }
 
@@ -319,7 +319,7 @@ fn first_end(
 /// OpenChaos' recovery time: from the beginning of the first attempt from `start` on that was not acknowledged to
 /// the completion of the first acknowledged one that began later. `None` when nothing failed, or nothing
 /// succeeded after it.
-pub fn first_failure_to_success(samples: &[Sample], start: u64, until: u64) -> Option<u64> {
+pub(crate) fn first_failure_to_success(samples: &[Sample], start: u64, until: u64) -> Option<u64> {
     let failed = samples
         .iter()
         .filter(|sample| !sample.is_acknowledged() && (start..until).contains(&sample.begun))
@@ -366,7 +366,7 @@ fn acknowledgements(samples: &[Sample], from: u64, to: u64) -> impl Iterator<Ite
 
 /// The longest span within `from..to` without an acknowledgement. Where a command does damage, nobody knows when: it is
 /// taken to be where this begins.
-pub fn longest_window(samples: &[Sample], from: u64, to: u64) -> Option<Window> {
+pub(crate) fn longest_window(samples: &[Sample], from: u64, to: u64) -> Option<Window> {
     windows(samples, from, to, 1)
         .into_iter()
         .max_by_key(Window::length)
@@ -410,7 +410,12 @@ pub fn counts(samples: &[Sample], from: u64, to: u64) -> Counts {
 
 /// How the attempts at `node` ended that began within `from..to`, from the first one on that was refused; `None` when none
 /// was. Those under way when that refusal was answered do not count: the node may have taken them before.
-pub fn counts_from_refusal(samples: &[Sample], node: &str, from: u64, to: u64) -> Option<Counts> {
+pub(crate) fn counts_from_refusal(
+    samples: &[Sample],
+    node: &str,
+    from: u64,
+    to: u64,
+) -> Option<Counts> {
     let there = |sample: &&Sample| *sample.to == *node && (from..to).contains(&sample.begun);
     let there = || samples.iter().filter(there);
     let refused = there().filter(|sample| sample.is_refused());
@@ -421,7 +426,7 @@ pub fn counts_from_refusal(samples: &[Sample], node: &str, from: u64, to: u64) -
 }
 
 /// The value below or at which `percent` of the values lie (nearest rank); `None` of nothing.
-pub fn percentile(values: &[u64], percent: f64) -> Option<u64> {
+pub(crate) fn percentile(values: &[u64], percent: f64) -> Option<u64> {
     let mut sorted = values.to_vec();
     sorted.sort_unstable();
     let rank = (percent / 100.0 * sorted.len() as f64).ceil() as usize;
@@ -437,7 +442,7 @@ pub fn leaders(events: &[Event], from: u64, until: u64) -> BTreeMap<u64, &str> {
 }
 
 /// By how much the highest term that a node told grew in a span.
-pub fn term_growth(events: &[Event], from: u64, until: u64) -> u64 {
+pub(crate) fn term_growth(events: &[Event], from: u64, until: u64) -> u64 {
     let highest = |from, until| {
         let terms = observations(events, from, until).map(|(_, _, term)| term);
         terms.max().unwrap_or(0)

@@ -17,15 +17,16 @@ mod send;
 
 pub use calls::{Consumer, GroupOffset, Pull, Pulled, Topic};
 pub use connection::{Connection, WireError};
-pub use frame::{
-    FLAG_ONE_WAY, FLAG_RESPONSE, FRAME_BYTES_MAX, Frame, FrameError, HeaderKind, split,
-};
+#[cfg(test)]
+pub(crate) use frame::{FLAG_ONE_WAY, FLAG_RESPONSE};
+pub use frame::{FRAME_BYTES_MAX, Frame, FrameError, HeaderKind, split};
 pub use kinds::Popped;
 pub use outcome::{SendOutcome, Stored, classify};
-pub use raw::{Reaction, frame_bytes, poke};
-pub use record::{Record, RecordError, decode_records, properties_text};
+pub(crate) use raw::frame_bytes;
+pub use raw::{Reaction, poke};
+pub use record::{Record, RecordError, decode_records};
 pub use route::{BrokerData, Cluster, QueueData, Route, first_answer, resolve};
-pub use send::{Message, SendForm, SendOptions, batch_body, crc32};
+pub use send::{Message, SendForm, SendOptions, batch_body};
 
 /// Request and response codes used here.
 pub mod code {

@@ -13,11 +13,13 @@ mod running;
 mod tests;
 mod topic;
 
-pub use client::{Client, Dial, Environment, READERS};
+pub(crate) use client::READERS;
+pub use client::{Client, Dial, Environment};
 pub use consume::{Offsets, Readers, group};
 pub use drain::{DrainError, Drainer};
-pub use fixed_rate::FixedRate;
-pub use payload::{body, got_of, hash, key_of};
+pub(crate) use fixed_rate::FixedRate;
+pub(crate) use payload::key_of;
+pub use payload::{body, got_of, hash};
 pub use produce::Producers;
 pub use running::Running;
 pub use topic::create_topic;

@@ -10,9 +10,9 @@ use crate::history::{self, Event, HistoryError, What};
 use crate::offline::{self, NodeFiles, OfflineError};
 
 /// The history in a run's directory.
-pub const HISTORY: &str = "history.jsonl";
+pub(crate) const HISTORY: &str = "history.jsonl";
 /// What the run was held to, as JSON; the defaults where it is missing, or lacks a field.
-pub const OPTIONS: &str = "options.json";
+pub(crate) const OPTIONS: &str = "options.json";
 /// Says in a node's directory whose it is.
 const NODE_ID: &str = "node.id";
 

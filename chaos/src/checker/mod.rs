@@ -17,7 +17,7 @@ mod rules;
 mod tests;
 
 pub use check::check;
-pub use directory::{HISTORY, OPTIONS, RunDirError, judge, run_dir, save_options};
+pub use directory::{RunDirError, judge, run_dir, save_options};
 pub use files::{common_prefix, compare_files};
 pub use invariant::Invariant;
 pub use options::{Floor, Limits, Options};

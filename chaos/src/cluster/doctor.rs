@@ -124,7 +124,7 @@ impl Facility {
     }
 }
 
-pub fn older_program() -> Result<std::path::PathBuf, ClusterError> {
+pub(crate) fn older_program() -> Result<std::path::PathBuf, ClusterError> {
     let path = std::env::var("QUORUMLOG_OLDER");
     let path = path.map_err(|_| ClusterError::wrong("QUORUMLOG_OLDER", "is not set"))?;
     tool(&path, "--version").run()?;

@@ -64,7 +64,7 @@ impl ClusterError {
     }
 
     /// True when it is the group that failed, not the machine or this program.
-    pub fn is_the_groups(&self) -> bool {
+    pub(crate) fn is_the_groups(&self) -> bool {
         matches!(
             self,
             ClusterError::Ended { .. }

@@ -88,7 +88,7 @@ impl Group {
     }
 
     /// Commands do the damage: nobody knows when, only when they began and ended.
-    pub fn by_commands(&self) -> bool {
+    pub(crate) fn by_commands(&self) -> bool {
         matches!(self.how, How::Given(_))
     }
 
@@ -156,7 +156,7 @@ impl Group {
     }
 
     /// Waits until all nodes answer, agree on a leader, and lag behind it by less than a moment's writes.
-    pub async fn wait_whole(&self, within: Duration) -> Result<(), DrillError> {
+    pub(crate) async fn wait_whole(&self, within: Duration) -> Result<(), DrillError> {
         let whole = async || match apart(&self.views().await) {
             None => Ok(()),
             Some(why) => Err(DrillError::NotWhole { within, why }),
@@ -170,7 +170,7 @@ impl Group {
     }
 
     /// Ends of processes that nobody asked for, in words; empty when there are none.
-    pub fn unexpected_ends(&mut self) -> String {
+    pub(crate) fn unexpected_ends(&mut self) -> String {
         let How::Own(own) = &mut self.how else {
             return String::new();
         };

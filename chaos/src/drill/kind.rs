@@ -39,7 +39,7 @@ impl Verb {
     }
 
     /// What undoes the damage, in this order; nothing for what mends.
-    pub fn mended_by(self) -> &'static [Verb] {
+    pub(crate) fn mended_by(self) -> &'static [Verb] {
         match self {
             Verb::Kill | Verb::Stop => &[Verb::Start],
             Verb::Pause => &[Verb::Resume],
@@ -113,7 +113,7 @@ impl Kind {
     }
 
     /// Service may go on all the time: what counts is the longest gap, not the time from the damage on.
-    pub fn gap_counts(self) -> bool {
+    pub(crate) fn gap_counts(self) -> bool {
         matches!(
             self,
             Kind::Transfer | Kind::RollingRestart | Kind::SlowDisk | Kind::FollowerLag
@@ -121,13 +121,13 @@ impl Kind {
     }
 
     /// Nothing can recover before the damage is repaired.
-    pub fn ends_service(self) -> bool {
+    pub(crate) fn ends_service(self) -> bool {
         matches!(self, Kind::MajorityLoss | Kind::PowerCut | Kind::DiskFull)
     }
 
     /// The longest that writes may be away after the fault (of `majority-loss` and `power-cut`: after the nodes were
     /// ordered back). The bar is generous; the goal is what good looks like.
-    pub fn recovers_within_ms(self) -> f64 {
+    pub(crate) fn recovers_within_ms(self) -> f64 {
         match self {
             Kind::PowerCut => 30_000.0,
             Kind::MajorityLoss | Kind::DiskFull => 10_000.0,
@@ -136,7 +136,7 @@ impl Kind {
     }
 
     /// The p99 that is aimed at.
-    pub fn recovery_goal_ms(self) -> Option<f64> {
+    pub(crate) fn recovery_goal_ms(self) -> Option<f64> {
         match self {
             Kind::LeaderKill | Kind::LeaderPause | Kind::LeaderIsolate => Some(700.0),
             Kind::MajorityLoss => Some(3_000.0),

@@ -55,7 +55,7 @@ impl Recorder {
     }
 
     /// The same, with times since `begun`: several histories can have one time axis.
-    pub fn create_since(begun: Instant, path: &Path) -> Result<Recorder, HistoryError> {
+    pub(crate) fn create_since(begun: Instant, path: &Path) -> Result<Recorder, HistoryError> {
         let file = File::create(path)?;
         let clock = move || nanos(begun.elapsed());
         Ok(Recorder::new(

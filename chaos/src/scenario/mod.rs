@@ -19,9 +19,8 @@ mod storage;
 mod verdict;
 
 pub use catalogue::{Scenario, Tier, all, find};
-pub use context::Run;
-pub use context::fault::{Active, Fault};
-pub use error::{Result, ScenarioError};
+pub(crate) use context::Run;
+pub(crate) use context::fault::Fault;
 pub use runner::{RunError, Runner};
 pub use verdict::{Record, Verdict, exit_status};
 

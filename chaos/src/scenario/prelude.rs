@@ -1,41 +1,43 @@
 //! Imports and helpers that every scenario uses.
 
-pub use std::collections::BTreeMap;
-pub use std::net::SocketAddr;
-pub use std::path::{Path, PathBuf};
-pub use std::sync::Arc;
-pub use std::time::{Duration, Instant};
+pub(super) use std::collections::BTreeMap;
+pub(super) use std::net::SocketAddr;
+pub(super) use std::path::{Path, PathBuf};
+pub(super) use std::sync::Arc;
+pub(super) use std::time::{Duration, Instant};
 
-pub use futures_util::future::join_all;
-pub use tokio::io::{AsyncReadExt, AsyncWriteExt};
-pub use tokio::net::TcpStream;
-pub use tokio::task::JoinSet;
-pub use tokio::time::sleep;
+pub(super) use futures_util::future::join_all;
+pub(super) use tokio::io::{AsyncReadExt, AsyncWriteExt};
+pub(super) use tokio::net::TcpStream;
+pub(super) use tokio::task::JoinSet;
+pub(super) use tokio::time::sleep;
 
-pub use super::context::fault::{Active, Fault};
-pub use super::context::{CLIENT_LIMIT, PATIENCE, QUEUES, RECOVERS_WITHIN, Run, TOPIC, wait_until};
-pub use super::error::{Result, ScenarioError};
+pub(super) use super::context::fault::{Active, Fault};
+pub(super) use super::context::{
+    CLIENT_LIMIT, PATIENCE, QUEUES, RECOVERS_WITHIN, Run, TOPIC, wait_until,
+};
+pub(super) use super::error::{Result, ScenarioError};
 pub(super) use super::error::{invalid, violated};
-pub use crate::cluster::disk::{Disk, Disks, Kind};
-pub use crate::cluster::inject::{Effect, SyscallFault};
-pub use crate::cluster::switch::{Cut, both, isolated, mute};
-pub use crate::cluster::{
+pub(super) use crate::cluster::disk::{Disk, Disks, Kind};
+pub(super) use crate::cluster::inject::{Effect, SyscallFault};
+pub(super) use crate::cluster::switch::{Cut, both, isolated, mute};
+pub(super) use crate::cluster::{
     BROKER, Cluster, ClusterError, Launch, Placement, Setup, Site, View, damage, usage,
 };
-pub use crate::history::nanos;
-pub use crate::measure::{leader_changes, sends, term_growth};
-pub use crate::retry::retry;
-pub use crate::rng::Rng;
-pub use crate::wire::{
+pub(super) use crate::history::nanos;
+pub(super) use crate::measure::{leader_changes, sends, term_growth};
+pub(super) use crate::retry::retry;
+pub(super) use crate::rng::Rng;
+pub(super) use crate::wire::{
     Connection, Consumer, Frame, HeaderKind, Message, Pull, SendOptions, SendOutcome, WireError,
     code,
 };
-pub use crate::workload::Client;
+pub(super) use crate::workload::Client;
 
-pub const fn ms(ms: u64) -> Duration {
+pub(super) const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-pub const fn secs(secs: u64) -> Duration {
+pub(super) const fn secs(secs: u64) -> Duration {
     Duration::from_secs(secs)
 }

@@ -249,7 +249,7 @@ impl Connection {
         Ok(self.group_offset(group, topic, queue).await?.offset)
     }
 
-    pub async fn group_offset(
+    pub(crate) async fn group_offset(
         &self,
         group: &str,
         topic: &str,

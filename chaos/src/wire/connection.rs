@@ -112,7 +112,7 @@ impl Connection {
     }
 
     /// Writes headers in `kind` from now on.
-    pub fn with_headers(mut self, kind: HeaderKind) -> Connection {
+    pub(crate) fn with_headers(mut self, kind: HeaderKind) -> Connection {
         self.kind = kind;
         self
     }
@@ -137,7 +137,7 @@ impl Connection {
     }
 
     /// Waits until the server closes the connection; false when it has not within `timeout`.
-    pub async fn wait_closed(&self, timeout: Duration) -> bool {
+    pub(crate) async fn wait_closed(&self, timeout: Duration) -> bool {
         let mut closed = self.closed.clone();
         // An error means that the reader is gone, which is closed, too.
         tokio::time::timeout(timeout, closed.wait_for(Option::is_some))

@@ -9,8 +9,8 @@ use serde_json::json;
 
 /// Largest frame, length word included.
 pub const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
-pub const FLAG_RESPONSE: i32 = 1;
-pub const FLAG_ONE_WAY: i32 = 2;
+pub(crate) const FLAG_RESPONSE: i32 = 1;
+pub(crate) const FLAG_ONE_WAY: i32 = 2;
 
 /// Version told to servers: 5.5-like, so that standard JSON is answered.
 const VERSION: i32 = 513;

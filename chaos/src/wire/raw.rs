@@ -41,7 +41,7 @@ pub async fn poke(
 }
 
 /// A frame of any header kind and any header, its lengths right.
-pub fn frame_bytes(kind: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
+pub(crate) fn frame_bytes(kind: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     out.extend(((4 + header.len() + body.len()) as u32).to_be_bytes());
     out.extend((u32::from(kind) << 24 | header.len() as u32).to_be_bytes());

@@ -152,7 +152,7 @@ pub(super) fn parse_properties(text: &str) -> BTreeMap<String, String> {
 }
 
 /// The text of a properties field.
-pub fn properties_text<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
+pub(crate) fn properties_text<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     let mut text = String::new();
     for (name, value) in pairs {
         text.push_str(name);

@@ -11,7 +11,7 @@ use super::record::properties_text;
 use super::{SendOutcome, classify, code};
 
 /// CRC-32 (IEEE) as the protocol stores it.
-pub fn crc32(bytes: &[u8]) -> u32 {
+pub(crate) fn crc32(bytes: &[u8]) -> u32 {
     crc32fast::hash(bytes) & 0x7fff_ffff
 }
 

@@ -38,7 +38,7 @@ impl From<&Arc<Recorder>> for Environment {
 }
 
 /// The group in whose name all clients read.
-pub const READERS: &str = "chaos_readers";
+pub(crate) const READERS: &str = "chaos_readers";
 
 /// A client of one node. Used by one task at a time, as one actor.
 pub struct Client {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{Client, Environment, Node, got_of};
+use super::{Client, Environment, Node, body, got_of};
 use crate::history::{Call, Got, Reply, What};
 use crate::retry::retry;
 use crate::wire::{Message, Pull, SendOutcome, WireError};
@@ -86,7 +86,7 @@ impl Drainer {
         );
         for queue in 0..self.queues {
             let key = format!("barrier-{}-{queue}", environment.recorder.now());
-            let message = Message::new(&self.topic, queue, &key, payload::body(&key, 0));
+            let message = Message::new(&self.topic, queue, &key, body(&key, 0));
             for (number, node) in (1..).zip(self.nodes.iter().cycle()) {
                 client.visit(node);
                 match client.attempt(&message, number).await {

@@ -24,7 +24,7 @@ pub fn body(key: &str, len: usize) -> Bytes {
 }
 
 /// The key that a body says it has, if every byte is as it was made; otherwise what is wrong.
-pub fn key_of(got: &[u8]) -> Result<String, String> {
+pub(crate) fn key_of(got: &[u8]) -> Result<String, String> {
     let (key, expected) = header(got).ok_or("no header")?;
     if got.len() != expected {
         return Err(format!("{} bytes instead of {expected}", got.len()));

@@ -60,7 +60,11 @@ impl Disks {
 
     /// Cuts the power of nodes: at one moment nothing runs any more, and nothing more reaches the disks. The
     /// disks have power again when this returns; the nodes do not run.
-    pub fn cut_power(&self, cluster: &mut Cluster, nodes: &[usize]) -> Result<(), ClusterError> {
+    pub(crate) fn cut_power(
+        &self,
+        cluster: &mut Cluster,
+        nodes: &[usize],
+    ) -> Result<(), ClusterError> {
         for at in nodes {
             // A node that stands still cannot notice that its disk fails and say so.
             if !cluster[*at].is_paused {
@@ -130,7 +134,7 @@ impl Disk {
     }
 
     /// As [`Disk::create`], for [`Disk::limit`].
-    pub fn create_direct(dir: &Path, name: &str, kind: Kind) -> Result<Disk, ClusterError> {
+    pub(crate) fn create_direct(dir: &Path, name: &str, kind: Kind) -> Result<Disk, ClusterError> {
         Disk::make(dir, name, kind, true)
     }
 
@@ -180,7 +184,7 @@ impl Disk {
 
     /// Power is back: the file system recovers from what had reached the disk. No process may have files
     /// open here.
-    pub fn power_on(&self) -> Result<(), ClusterError> {
+    pub(crate) fn power_on(&self) -> Result<(), ClusterError> {
         tool("umount", "").arg(&self.mount).run()?;
         self.mount()
     }
@@ -192,7 +196,7 @@ impl Disk {
     }
 
     /// The device reports an error, and the file system goes read-only by itself (ext4).
-    pub fn fail_read_only(&self) -> Result<(), ClusterError> {
+    pub(crate) fn fail_read_only(&self) -> Result<(), ClusterError> {
         let trigger = Path::new("/sys/fs/ext4")
             .join(self.device()?.file_name().unwrap_or_default())
             .join("trigger_fs_error");
@@ -270,7 +274,7 @@ pub struct Frozen(PathBuf);
 
 impl Frozen {
     /// Lets it go on, and says when that fails.
-    pub fn thaw(self) -> Result<(), ClusterError> {
+    pub(crate) fn thaw(self) -> Result<(), ClusterError> {
         let path = self.0.clone();
         std::mem::forget(self);
         tool("fsfreeze", "-u").arg(path).run()

@@ -39,12 +39,12 @@ impl Usage {
 }
 
 /// Lets the most memory that a process had resident be measured from now on.
-pub fn reset_peak(pid: u32) -> Result<(), ClusterError> {
+pub(crate) fn reset_peak(pid: u32) -> Result<(), ClusterError> {
     Ok(process(pid)?.clear_refs(ClearRefs::PeakRSS)?)
 }
 
 /// Processor time that a process has used so far, all threads together.
-pub fn processor_time(pid: u32) -> Result<Duration, ClusterError> {
+pub(crate) fn processor_time(pid: u32) -> Result<Duration, ClusterError> {
     let stat = process(pid)?.stat()?;
     let ticks = stat.utime + stat.stime;
     Ok(Duration::from_millis(
@@ -53,7 +53,7 @@ pub fn processor_time(pid: u32) -> Result<Duration, ClusterError> {
 }
 
 /// Sets how many files a running process may have open; the hard limit stays. Returns the old one.
-pub fn limit_files(pid: u32, limit: u64) -> Result<u64, ClusterError> {
+pub(crate) fn limit_files(pid: u32, limit: u64) -> Result<u64, ClusterError> {
     let of_process = format!("--pid={pid}");
     let old = tool("prlimit", "--nofile --output=SOFT --noheadings").arg(&of_process);
     let old = old.output()?.trim().parse().unwrap_or(u64::MAX);

@@ -42,7 +42,7 @@ impl Network {
     }
 
     /// Resets every connection of a node from or to `port`, at this end. Returns how many there were.
-    pub fn reset_connections(&self, at: usize, port: u16) -> Result<usize, ClusterError> {
+    pub(crate) fn reset_connections(&self, at: usize, port: u16) -> Result<usize, ClusterError> {
         let kill = self.nodes[at].tool("ss", "-H -n -K state established");
         let of_port = format!("( sport = :{port} or dport = :{port} )");
         Ok(kill.arg(of_port).output()?.lines().count())
@@ -50,7 +50,7 @@ impl Network {
 
     /// How often the kernels of all nodes send a packet again before they give a connection up: 15 unless set,
     /// which is many minutes.
-    pub fn set_tcp_retries(&self, retries: u32) -> Result<(), ClusterError> {
+    pub(crate) fn set_tcp_retries(&self, retries: u32) -> Result<(), ClusterError> {
         for node in &self.nodes {
             node.set("ipv4/tcp_retries2", &retries.to_string())?;
         }

@@ -62,14 +62,14 @@ impl Queued {
     }
 
     /// Packets that a later one overtook.
-    pub fn overtaken(&self) -> u64 {
+    pub(crate) fn overtaken(&self) -> u64 {
         self.counts.overtaken.load(Ordering::Relaxed)
     }
 }
 
 impl Network {
     /// Treats every packet that arrives at node `at` from the nodes `from`.
-    pub fn treat(
+    pub(crate) fn treat(
         &self,
         at: usize,
         from: &[usize],

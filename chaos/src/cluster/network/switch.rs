@@ -47,14 +47,14 @@ pub fn deaf(at: usize, nodes: usize) -> Vec<Cut> {
 }
 
 /// A node that no other node hears.
-pub fn mute(at: usize, nodes: usize) -> Vec<Cut> {
+pub(crate) fn mute(at: usize, nodes: usize) -> Vec<Cut> {
     others(at, nodes)
         .map(|other| (End::Node(at), End::Node(other)))
         .collect()
 }
 
 /// Whether some node still hears, and is heard by, as many others as it needs to lead.
-pub fn leaves_majority(cuts: &[Cut], nodes: usize) -> bool {
+pub(crate) fn leaves_majority(cuts: &[Cut], nodes: usize) -> bool {
     let joined = |a: usize, b: &usize| {
         let [there, back] = both(End::Node(a), End::Node(*b));
         !cuts.contains(&there) && !cuts.contains(&back)

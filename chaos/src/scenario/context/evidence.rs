@@ -2,7 +2,7 @@
 
 use super::Run;
 use crate::measure::{sends, term_growth};
-use crate::scenario::Result;
+use crate::scenario::error::Result;
 
 impl Run {
     /// New terms since a moment.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::Run;
 use crate::cluster::switch::{Cut, leaves_majority};
 use crate::history::{FaultResult, KEPT, MAJORITY, Recorder};
-use crate::scenario::Result;
+use crate::scenario::error::Result;
 
 /// What can be done to nodes and undone again.
 #[derive(Clone, Debug, PartialEq, Eq)]
