@@ -7,9 +7,9 @@ use std::process::{Command, Output};
 /// The registry's own source: the one place that has all the names.
 const REGISTRY: &str = include_str!("../raft/src/sabotage.rs");
 /// What notices each.
-const TABLE: &str = include_str!("../chaos/teeth.tsv");
+const TABLE: &str = include_str!("../chaos/mutation-tests.tsv");
 /// Mistakes in rules that a dependency keeps.
-const PATCH: &str = include_str!("../chaos/teeth.patch");
+const PATCH: &str = include_str!("../chaos/mutation-tests.patch");
 const PAGE: &str = include_str!("../chaos/README.md");
 const VARIABLE: &str = "QUORUMLOG_SABOTAGE";
 const PROGRAM: &str = env!("CARGO_BIN_EXE_quorumlog");
@@ -85,7 +85,7 @@ fn the_mistakes_of_dependencies_are_in_the_registry() {
 
 #[test]
 fn the_page_shows_the_table() {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/chaos/teeth");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/chaos/mutation-tests");
     let output = Command::new("bash").args([script, "--table"]).output();
     let output = output.expect("bash runs");
     assert!(output.status.success(), "{output:?}");
@@ -96,7 +96,7 @@ fn the_page_shows_the_table() {
     for (ours, theirs) in table.lines().zip(shown.lines()) {
         assert_eq!(
             ours, theirs,
-            "replace it with what `chaos/teeth --table` prints"
+            "replace it with what `chaos/mutation-tests --table` prints"
         );
     }
     let after = shown.lines().nth(table.lines().count());

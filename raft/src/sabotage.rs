@@ -2,9 +2,9 @@
 //! contains them; no member of the workspace asks for it, and no other build reads the variable.
 //!
 //! One registry for the whole program, so that there is one list of names: the broker's mistakes stand
-//! here too. Each is one condition at the place where the rule is kept; `chaos/teeth.tsv` says what catches it.
+//! here too. Each is one condition at the place where the rule is kept; `chaos/mutation-tests.tsv` says what catches it.
 //! The rules of `commit-by-count` and `progress-unsorted` are kept by openraft, that of `write-without-lease` by it
-//! as well: `chaos/teeth.patch` has those.
+//! as well: `chaos/mutation-tests.patch` has those.
 
 /// Names the mistake that a sabotage build makes: `QUORUMLOG_SABOTAGE=ack-before-sync`.
 #[cfg(feature = "sabotage")]
