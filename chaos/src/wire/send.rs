@@ -10,11 +10,6 @@ use super::frame::Frame;
 use super::record::properties_text;
 use super::{SendOutcome, classify, code};
 
-/// CRC-32 (IEEE) as the protocol stores it.
-pub(crate) fn crc32(bytes: &[u8]) -> u32 {
-    crc32fast::hash(bytes) & 0x7fff_ffff
-}
-
 /// Which request carries the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendForm {
