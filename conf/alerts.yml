@@ -1,4 +1,5 @@
-# Alert rules for Prometheus (rule_files). They expect all nodes in a job named quorumlog: see docs/operations.md.
+# Prometheus alert rules (rule_files). They expect all nodes in a job named quorumlog.
+# See docs/monitoring.md#metrics.
 groups:
   - name: quorumlog
     rules:
@@ -7,82 +8,82 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "Start it; `quorumlog doctor` says what is in its way."
+          summary: "{{ $labels.instance }} is unreachable"
+          description: "Start the node. If it fails to start, run `quorumlog doctor` on its machine."
       - alert: QuorumlogNoLeader
         expr: max by (cluster, node_id) (quorumlog_has_leader) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node_id }} has no leader: writes are refused"
-          description: "The web page of any node says which nodes are missing."
+          description: "Open the web page of any node to see which nodes are unreachable."
       - alert: QuorumlogLeaderChangesOften
         expr: max by (cluster, node_id) (increase(quorumlog_leader_changes_total[15m])) > 3
         for: 0s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node_id }} changes its leader again and again"
-          description: "A disk or the network is too slow for the timers: run `quorumlog doctor` on each node."
+          summary: "{{ $labels.node_id }} changes its leader frequently"
+          description: "A disk or the network is too slow for the election timeouts. Run `quorumlog doctor` on each node."
       - alert: QuorumlogWritesRefused
         expr: sum by (cluster, node_id, reason) (rate(quorumlog_writes_refused_total{reason!="invalid"}[1m])) > 0
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node_id }} refuses writes: {{ $labels.reason }}"
-          description: "The web page shows what senders are told."
+          description: "The web page shows the errors that producers receive."
       - alert: QuorumlogUnknownResults
         expr: sum by (cluster, node_id) (increase(quorumlog_writes_unknown_total[5m])) > 0
         for: 0s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node_id }} answered sends with [UNKNOWN]"
-          description: "`quorumlog query KEY` says whether such a message is stored."
+          summary: "{{ $labels.node_id }} returned [UNKNOWN] results for sends"
+          description: "Run `quorumlog query KEY` to check whether a message was stored."
       - alert: QuorumlogReplicaNotInSync
         expr: quorumlog_replica_in_sync == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.replica }} of {{ $labels.node_id }} is not in sync"
-          description: "One more failure may stop writes. Start it, or run `quorumlog doctor` there."
+          description: "One more failure may stop writes. Start the replica, or run `quorumlog doctor` on its machine."
       - alert: QuorumlogSlowDisk
         expr: histogram_quantile(0.99, rate(quorumlog_fsync_duration_seconds_bucket[5m])) > 0.075
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.node }} syncs too slowly for elections"
-          description: "Take other load off it, or raise the election timeouts and this bound."
+          summary: "The fsync latency of {{ $labels.node }} is too high for the election timeouts"
+          description: "Remove other load from the disk, or raise the election timeouts and this threshold."
       - alert: QuorumlogDiskNearlyFull
         expr: quorumlog_disk_free_bytes / quorumlog_disk_size_bytes < 0.2
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.node }} has less than 20 % left"
-          description: "Make room, or keep messages for a shorter time."
+          summary: "The disk of {{ $labels.node }} has less than 20% free space"
+          description: "Free disk space, or shorten the retention time."
       - alert: QuorumlogDiskFull
         expr: quorumlog_disk_full == 1
         for: 0s
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.node }} takes no messages"
-          description: "Make room: the node goes on by itself."
+          summary: "The disk of {{ $labels.node }} is full, and the node refuses messages"
+          description: "Free disk space. The node then resumes automatically."
       - alert: QuorumlogDamagedLog
         expr: quorumlog_log_damaged_segments + increase(quorumlog_log_repairs_total[1h]) > 0
         for: 0s
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.node }} has changed bytes of the log"
-          description: "They are fetched again from the other nodes. Replace the disk."
+          summary: "{{ $labels.node }} has detected corruption in its log"
+          description: "The node repairs the log from other replicas. Replace the disk."
       - alert: QuorumlogConsumersBehind
         expr: max by (cluster, consumer_group, topic) (rocketmq_consumer_lag_latency_milliseconds) > 600000
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.consumer_group }} is more than 10 minutes behind in {{ $labels.topic }}"
-          description: "See whether its consumers run, or add some."
+          description: "Check that the consumers are running, or add consumers."
       - alert: QuorumlogDeadLetters
         expr: sum by (cluster, consumer_group) (increase(rocketmq_send_to_dlq_messages_total[10m])) > 0
         for: 0s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.consumer_group }} gives messages up"
-          description: "They are in the topic %DLQ%{{ $labels.consumer_group }}."
+          summary: "{{ $labels.consumer_group }} is sending messages to its dead-letter queue"
+          description: "The messages are in the topic %DLQ%{{ $labels.consumer_group }}."
