@@ -3,7 +3,6 @@
 //! Each module may import those below it in this list, and no others:
 //!
 //! ```text
-//! cli         the commands
 //! server      the listeners: sockets, limits, the name server's port
 //! broker      what each request does: one file a family, each with its routes
 //! cluster     which node serves a request, and how a write gets its outcome
@@ -15,7 +14,6 @@
 //! ```
 
 pub mod broker;
-pub mod cli;
 pub mod client;
 pub mod cluster;
 pub mod config;

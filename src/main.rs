@@ -1,9 +1,12 @@
 //! The program: reads the command line, runs the command, says in one sentence why it failed.
 
+mod cli;
+
 use std::process::ExitCode;
 
 use clap::Parser;
-use quorumlog::cli::Cli;
+
+use self::cli::Cli;
 
 fn main() -> ExitCode {
     match quorumlog_raft::sabotage::warning() {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::CliError;
-use crate::broker::status::health::GroupReport;
-use crate::broker::status::report;
-use crate::client::{ClientError, Connection, Connector, Request, split_addresses};
-use crate::protocol::codes::request as code;
-use crate::protocol::names::FRONT;
+use quorumlog::broker::status::health::GroupReport;
+use quorumlog::broker::status::report;
+use quorumlog::client::{ClientError, Connection, Connector, Request, split_addresses};
+use quorumlog::protocol::codes::request as code;
+use quorumlog::protocol::names::FRONT;
 
 /// Where `quorumlog cluster` has its name servers.
 const NAMESRV: &str = "127.0.0.1:9876;127.0.0.1:9877;127.0.0.1:9878";

@@ -9,7 +9,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 use super::CliError;
-use crate::config::LoggingConfig;
+use quorumlog::config::LoggingConfig;
 
 /// `RUST_LOG` decides how much. openraft is silent unless asked for: what an operator must know of it, a dead core above all,
 /// is said by our own lines.

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use tokio::runtime::Builder;
 
 use super::{CliError, CliResult, runtime, serve};
-use crate::config;
-use crate::server::{listener, name_server};
+use quorumlog::config;
+use quorumlog::server::{listener, name_server};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct NamesrvArgs {

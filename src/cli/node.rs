@@ -8,12 +8,12 @@ use quorumlog_raft::group::{FlushMode, Timers};
 use quorumlog_raft::{Group, LogReader, RaftConfig};
 
 use super::{CliError, slave};
-use crate::broker::context::long_poll::LongPolls;
-use crate::broker::context::node::Node;
-use crate::cluster::router::Router;
-use crate::cluster::router::peer_slot::PeerSlot;
-use crate::config::{BrokerRole, Config};
-use crate::store::{Machine, Store, StoreOptions};
+use quorumlog::broker::context::long_poll::LongPolls;
+use quorumlog::broker::context::node::Node;
+use quorumlog::cluster::router::Router;
+use quorumlog::cluster::router::peer_slot::PeerSlot;
+use quorumlog::config::{BrokerRole, Config};
+use quorumlog::store::{Machine, Store, StoreOptions};
 
 /// What an operator says about one start, against the loss of messages that the node fears.
 #[derive(clap::Args, Debug, Default)]
@@ -106,7 +106,7 @@ pub(super) async fn start(
         }
         None => {}
     }
-    let router = crate::broker::start(config, group, store, long_polls);
+    let router = quorumlog::broker::start(config, group, store, long_polls);
     slot.set(&router);
     Ok(router)
 }

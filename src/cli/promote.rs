@@ -18,8 +18,8 @@ use tokio::time::{sleep, timeout};
 
 use super::serve::START_AGAIN;
 use super::{CliError, CliResult, runtime, slave};
-use crate::config::{BrokerRole, Config};
-use crate::store::replace_file;
+use quorumlog::config::{BrokerRole, Config};
+use quorumlog::store::replace_file;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct PromoteArgs {

@@ -17,14 +17,14 @@ use tokio::task::JoinSet;
 
 use super::node::{self, StartArgs};
 use super::{CliError, CliResult, logging, runtime};
-use crate::broker::context::node::Node;
-use crate::broker::naming::BrokerName;
-use crate::cluster::request::Listener;
-use crate::cluster::router::Router;
-use crate::config::{CONTROLLERS_FILE, Config};
-use crate::server::listener::{self, BoundPort};
-use crate::server::{registration, web};
-use crate::store::replace_file;
+use quorumlog::broker::context::node::Node;
+use quorumlog::broker::naming::BrokerName;
+use quorumlog::cluster::request::Listener;
+use quorumlog::cluster::router::Router;
+use quorumlog::config::{CONTROLLERS_FILE, Config};
+use quorumlog::server::listener::{self, BoundPort};
+use quorumlog::server::{registration, web};
+use quorumlog::store::replace_file;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct ServeArgs {

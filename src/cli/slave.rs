@@ -13,9 +13,9 @@ use quorumlog_raft::{Group, NodeId, NodeName};
 use tokio::time::{sleep, timeout};
 
 use super::CliError;
-use crate::config::{BrokerRole, Config, Copies, MembershipConfig, controller_voters};
-use crate::protocol::codes::request as code;
-use crate::store::replace_file;
+use quorumlog::config::{BrokerRole, Config, Copies, MembershipConfig, controller_voters};
+use quorumlog::protocol::codes::request as code;
+use quorumlog::store::replace_file;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 const TRY_AGAIN: Duration = Duration::from_secs(1);

@@ -10,12 +10,12 @@ use tokio::runtime::{Builder, Runtime};
 use super::output;
 use crate::cli::client::{self, Place};
 use crate::cli::{CliError, runtime};
-use crate::client::{ClientError, Connection, Connector, Request, Response, split_addresses};
-use crate::protocol::body::offsets::read_rows;
-use crate::protocol::body::stats::{Progress, QueueEnds};
-use crate::protocol::body::{MessageQueue, TopicSettings};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::names;
+use quorumlog::client::{ClientError, Connection, Connector, Request, Response, split_addresses};
+use quorumlog::protocol::body::offsets::read_rows;
+use quorumlog::protocol::body::stats::{Progress, QueueEnds};
+use quorumlog::protocol::body::{MessageQueue, TopicSettings};
+use quorumlog::protocol::codes::{request as code, response};
+use quorumlog::protocol::names;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// Longer than a node waits for a leader.

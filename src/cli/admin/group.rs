@@ -8,11 +8,11 @@ use super::broker::{Broker, Common, lag};
 use super::output::{counted, table};
 use super::when;
 use crate::cli::CliError;
-use crate::client::Request;
-use crate::protocol::body::MessageQueue;
-use crate::protocol::body::stats::Progress;
-use crate::protocol::codes::request as code;
-use crate::protocol::names::is_retry_topic;
+use quorumlog::client::Request;
+use quorumlog::protocol::body::MessageQueue;
+use quorumlog::protocol::body::stats::Progress;
+use quorumlog::protocol::codes::request as code;
+use quorumlog::protocol::names::is_retry_topic;
 
 const HOW_MADE: &str =
     "A group is made by its first consumer, such as `quorumlog read TOPIC --group NAME`";

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use chrono::{DateTime, SecondsFormat};
 
 use crate::cli::client::{self, Place};
-use crate::client::{ClientError, Connection, StoredMessage, resolves_to};
-use crate::protocol::message::{Record, parse_offset_message_id, property};
-use crate::protocol::names::is_waiting_topic;
+use quorumlog::client::{ClientError, Connection, StoredMessage, resolves_to};
+use quorumlog::protocol::message::{Record, parse_offset_message_id, property};
+use quorumlog::protocol::names::is_waiting_topic;
 
 #[derive(clap::Args, Debug)]
 #[command(

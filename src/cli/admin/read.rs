@@ -11,10 +11,10 @@ use super::broker::{Broker, Common, lag};
 use super::output::{cell, counted, time};
 use super::when;
 use crate::cli::CliError;
-use crate::client::{Pull, Request, StoredMessage};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::message::{BODY_BYTES_MAX, Record, SYS_FLAG_COMPRESSED};
-use crate::protocol::names;
+use quorumlog::client::{Pull, Request, StoredMessage};
+use quorumlog::protocol::codes::{request as code, response};
+use quorumlog::protocol::message::{BODY_BYTES_MAX, Record, SYS_FLAG_COMPRESSED};
+use quorumlog::protocol::names;
 
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 /// RocketMQ's group for tools; nothing is committed for it.

@@ -8,8 +8,8 @@ use serde_json::json;
 
 use super::broker::{Broker, Common};
 use crate::cli::CliError;
-use crate::client::{NewMessage, SendError};
-use crate::protocol::message::{new_unique_key, property};
+use quorumlog::client::{NewMessage, SendError};
+use quorumlog::protocol::message::{new_unique_key, property};
 
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct SendArgs {

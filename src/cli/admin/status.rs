@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::broker::status::health::{NodeReport, Replica};
-use crate::broker::status::report;
 use crate::cli::CliResult;
 use crate::cli::client::{self, AskError, Place};
 use crate::cli::table;
-use crate::client::{ClientError, Request};
-use crate::protocol::codes::request as code;
+use quorumlog::broker::status::health::{NodeReport, Replica};
+use quorumlog::broker::status::report;
+use quorumlog::client::{ClientError, Request};
+use quorumlog::protocol::codes::request as code;
 
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct StatusArgs {

@@ -7,11 +7,11 @@ use serde_json::json;
 use super::broker::{Broker, Common, lag};
 use super::output::{counted, table, time};
 use crate::cli::CliError;
-use crate::client::Request;
-use crate::protocol::body::stats::QueueEnds;
-use crate::protocol::body::{MessageQueue, TopicSettings};
-use crate::protocol::codes::request as code;
-use crate::protocol::names;
+use quorumlog::client::Request;
+use quorumlog::protocol::body::stats::QueueEnds;
+use quorumlog::protocol::body::{MessageQueue, TopicSettings};
+use quorumlog::protocol::codes::request as code;
+use quorumlog::protocol::names;
 
 #[derive(clap::Subcommand, Debug)]
 pub(in crate::cli) enum TopicCommand {

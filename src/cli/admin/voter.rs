@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use crate::cli::client::{Place, ask};
 use crate::cli::{CliError, CliResult};
-use crate::client::Request;
-use crate::protocol::codes::{request, response};
+use quorumlog::client::Request;
+use quorumlog::protocol::codes::{request, response};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 const ASK_EVERY: Duration = Duration::from_millis(100);

@@ -16,10 +16,10 @@ use super::report::{Latency, Report};
 use super::target::{Finder, Target};
 use super::{ConsumeArgs, progress};
 use crate::cli::{CliError, CliResult};
-use crate::protocol::codes::{request, response};
-use crate::protocol::frame::{Frame, encode_request};
-use crate::protocol::header::SentExt;
-use crate::protocol::message::Record;
+use quorumlog::protocol::codes::{request, response};
+use quorumlog::protocol::frame::{Frame, encode_request};
+use quorumlog::protocol::header::SentExt;
+use quorumlog::protocol::message::Record;
 
 const GROUP: &str = "BenchConsumer";
 /// A queue whose pulls fail is tried again after this long.

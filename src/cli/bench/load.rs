@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use super::target::{Finder, Target};
 use super::template::{Keys, OPAQUE_BASE, OPAQUE_RANGE, Shape, Template};
-use crate::protocol::codes::response;
+use quorumlog::protocol::codes::response;
 
 /// Longest reply that is looked at; a send's reply has no body.
 const REPLY_BYTES_MAX: usize = 1024 * 1024;
@@ -366,8 +366,8 @@ fn number_after(header: &[u8], name: &[u8]) -> Option<i32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::frame::Reply;
     use bytes::BytesMut;
+    use quorumlog::protocol::frame::Reply;
 
     fn feed(replies: &mut Replies, bytes: &[u8]) {
         for part in bytes.chunks(50_000) {

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use super::Common;
 use crate::cli::CliError;
 use crate::cli::client::{AskError, ask};
-use crate::client::{BrokerData, QueueData, TopicRoute};
-use crate::protocol::codes::response;
+use quorumlog::client::{BrokerData, QueueData, TopicRoute};
+use quorumlog::protocol::codes::response;
 
 /// A broker that takes writes for the topic.
 #[derive(Clone, Debug, PartialEq, Eq)]

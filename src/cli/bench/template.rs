@@ -2,10 +2,10 @@
 
 use bytes::BytesMut;
 
-use crate::protocol::codes::request;
-use crate::protocol::frame::encode_request;
-use crate::protocol::header::SentExt;
-use crate::protocol::message::{property, push_property};
+use quorumlog::protocol::codes::request;
+use quorumlog::protocol::frame::encode_request;
+use quorumlog::protocol::header::SentExt;
+use quorumlog::protocol::message::{property, push_property};
 
 /// Smallest opaque of a template: all have ten digits, so patching never moves a byte.
 pub(super) const OPAQUE_BASE: i32 = 1_000_000_000;
@@ -171,10 +171,10 @@ fn hex(number: u64, place: &mut [u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::frame::Frame;
-    use crate::protocol::message::{Properties, split_batch};
-    use crate::protocol::request::Send;
     use bytes::Bytes;
+    use quorumlog::protocol::frame::Frame;
+    use quorumlog::protocol::message::{Properties, split_batch};
+    use quorumlog::protocol::request::Send;
 
     fn shape(batch: usize) -> Shape<'static> {
         Shape {

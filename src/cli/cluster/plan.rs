@@ -135,7 +135,7 @@ fn escaped(path: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use quorumlog::config::Config;
 
     fn ports(nodes: &[Node]) -> Vec<(u16, u16, u16)> {
         nodes

@@ -11,7 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use super::doctor::{Examined, examine};
 use crate::cli::logging;
 use crate::cli::{CliError, CliResult};
-use crate::config::without_secrets;
+use quorumlog::config::without_secrets;
 
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct BundleArgs {

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use quorumlog_raft::log::identity_of;
 
 use crate::cli::{CliError, CliResult};
-use crate::config::{BrokerRole, Config, Copies};
+use quorumlog::config::{BrokerRole, Config, Copies};
 
 #[derive(clap::Subcommand, Debug)]
 pub(in crate::cli) enum ConfigCommand {

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use procfs::process::{LimitValue, Process};
 use quorumlog_raft::log::identity_of;
 
-use crate::broker::status::health::{GroupReport, State};
 use crate::cli::bench;
 use crate::cli::client::group_report;
 use crate::cli::serve;
-use crate::config::Config;
+use quorumlog::broker::status::health::{GroupReport, State};
+use quorumlog::config::Config;
 
 #[derive(clap::Args, Debug)]
 #[command(

@@ -11,9 +11,9 @@ use quorumlog_raft::log::inspect::{Inspected, Report, inspect};
 
 use crate::cli::table;
 use crate::cli::{CliError, CliResult};
-use crate::protocol::message::{Record, property};
-use crate::store::Command;
-use crate::store::format::describe::{Described, describe};
+use quorumlog::protocol::message::{Record, property};
+use quorumlog::store::Command;
+use quorumlog::store::format::describe::{Described, describe};
 
 /// Prints one line per entry (with `messages`, one per record too), then what is damaged.
 pub(in crate::cli) fn dump(dir: &Path, force: bool, messages: bool) -> CliResult {

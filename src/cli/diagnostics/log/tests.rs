@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::*;
 use crate::cli::node::{self, StartArgs};
-use crate::config::Config;
-use crate::protocol::message::{NewRecord, push_property};
-use crate::store::{EntryBuilder, TopicConfig, WriteOutcome};
+use quorumlog::config::Config;
+use quorumlog::protocol::message::{NewRecord, push_property};
+use quorumlog::store::{EntryBuilder, TopicConfig, WriteOutcome};
 
 fn topic(name: &str) -> TopicConfig {
     TopicConfig {
