@@ -55,7 +55,7 @@ fn read(text: &str) -> ReplicaConfig {
 }
 
 /// What RocketMQ 5.5.0 does with these keys; the table and `docs/modes.md` name the rows in which this decision differs.
-/// `tests/cluster/truth_table.rs` has the same rows with real brokers.
+/// `tests/integration/replication/truth_table.rs` has the same rows with real brokers.
 #[test]
 fn the_keys_mean_what_they_mean_to_rocketmq() {
     let table = include_str!("../../../tests/conf/truth-table.txt");

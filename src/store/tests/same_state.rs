@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use proptest::test_runner::FileFailurePersistence;
 
 use super::world::{Message, Node, topic};
 use crate::protocol::message::Record;
@@ -204,8 +205,16 @@ impl Model {
     }
 }
 
+/// Location of the saved failing cases, relative to the parent of `src`.
+const REGRESSIONS: FileFailurePersistence =
+    FileFailurePersistence::SourceParallel("tests/proptest-regressions");
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 150,
+        failure_persistence: Some(Box::new(REGRESSIONS)),
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn replicas_agree_with_one_another_and_with_a_plain_model(steps in steps()) {

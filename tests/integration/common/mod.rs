@@ -1,0 +1,338 @@
+//! A cluster of real server processes on loopback, as `quorumlog_chaos::cluster` runs it, for tests: whatever cannot be done is
+//! a panic, and the files of a failed test are kept. What is checked is the tests' own.
+
+pub mod pair;
+pub mod requests;
+
+use std::net::SocketAddr;
+use std::ops::Deref;
+use std::path::Path;
+use std::process::ExitStatus;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorumlog_chaos::checker::{self, Options, Report};
+use quorumlog_chaos::cluster::{self, ClusterError, Placement, Site, newest_leader};
+use quorumlog_chaos::history::Recorder;
+use quorumlog_chaos::wire::{Connection, Pull, Record, Route};
+use quorumlog_chaos::workload::{Drainer, Node, Producers, Readers};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// The broker name of every cluster.
+pub const BROKER: &str = cluster::BROKER;
+
+/// Number of clusters that may run at a time. With more, timing depends on the machine's load.
+const CLUSTERS_MAX: u32 = 2;
+static CLUSTERS: Semaphore = Semaphore::const_new(CLUSTERS_MAX as usize);
+
+/// Generous: test machines are busy.
+const ROUTED_WITHIN: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(20);
+
+/// What differs from cluster to cluster.
+#[derive(Clone, Debug)]
+pub struct Setup {
+    pub nodes: usize,
+    /// Configuration lines beyond the usual ones; a key given here replaces the usual one.
+    pub overrides: Vec<(String, String)>,
+    /// Whether the cluster must be the only one that runs.
+    pub exclusive: bool,
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        let setup = Setup {
+            nodes: 3,
+            overrides: Vec::new(),
+            exclusive: false,
+        };
+        setup.with("autoCreateTopicEnable", "true")
+    }
+}
+
+impl Setup {
+    /// Keeps other clusters from running at the same time, for tests that depend on timing.
+    pub fn exclusive(mut self) -> Setup {
+        self.exclusive = true;
+        self
+    }
+
+    pub fn with(mut self, key: &str, value: &str) -> Setup {
+        self.overrides.push((key.to_owned(), value.to_owned()));
+        self
+    }
+}
+
+/// A running cluster. Dropping it kills the processes.
+pub struct Cluster {
+    processes: cluster::Cluster,
+    dir: Option<tempfile::TempDir>,
+    _permit: SemaphorePermit<'static>,
+}
+
+/// What only looks.
+impl Deref for Cluster {
+    type Target = cluster::Cluster;
+
+    fn deref(&self) -> &cluster::Cluster {
+        &self.processes
+    }
+}
+
+fn done<T>(result: Result<T, ClusterError>) -> T {
+    result.unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// The first of eight free ports.
+pub fn free_port() -> u16 {
+    done(Site::create(Placement::Loopback, 1)).first_port(0)
+}
+
+impl Cluster {
+    /// Three nodes with the usual configuration, serving.
+    pub async fn start() -> Cluster {
+        Cluster::start_with(Setup::default()).await
+    }
+
+    pub async fn start_with(setup: Setup) -> Cluster {
+        let mut cluster = Cluster::prepare(setup).await;
+        cluster.restart_dead().await;
+        cluster
+    }
+
+    /// Configured, and none of its nodes runs yet.
+    pub async fn prepare(setup: Setup) -> Cluster {
+        let permits = if setup.exclusive { CLUSTERS_MAX } else { 1 };
+        let permit = CLUSTERS.acquire_many(permits).await.expect("never closed");
+        let dir = tempfile::Builder::new()
+            .prefix("quorumlog-test-")
+            .tempdir()
+            .expect("a temporary directory");
+        let site = Arc::new(done(Site::create(Placement::Loopback, setup.nodes)));
+        let server = Path::new(env!("CARGO_BIN_EXE_quorumlog"));
+        let setup = cluster::Setup {
+            overrides: setup.overrides,
+            ..cluster::Setup::new(server, dir.path())
+        };
+        Cluster {
+            processes: done(cluster::Cluster::prepare(&site, &setup)),
+            dir: Some(dir),
+            _permit: permit,
+        }
+    }
+
+    pub fn dir(&self) -> &Path {
+        self.dir.as_ref().expect("there until the drop").path()
+    }
+
+    /// Where a node's clients dial.
+    pub fn address(&self, at: usize) -> SocketAddr {
+        self[at].address
+    }
+
+    pub fn name_server(&self, at: usize) -> SocketAddr {
+        self[at].name_server
+    }
+
+    pub fn node(&self, at: usize) -> Node {
+        self[at].node()
+    }
+
+    /// A connection to a node.
+    pub async fn connect(&self, at: usize) -> Connection {
+        done(self.processes.connect(at).await)
+    }
+
+    pub async fn connect_name_server(&self, at: usize) -> Connection {
+        done(self.processes.connect_name_server(at).await)
+    }
+
+    pub async fn connect_leader(&self) -> Connection {
+        self.connect(self.leader().await).await
+    }
+
+    /// Starts a node that is not running. Does not wait for it.
+    pub fn spawn(&mut self, at: usize) {
+        done(self.processes.spawn(at));
+    }
+
+    /// Starts every node that is not running and waits until the cluster serves.
+    pub async fn restart_dead(&mut self) {
+        done(self.processes.restart_dead().await);
+    }
+
+    /// Kills a node and starts it again with one more line in its configuration.
+    pub async fn restart_with(&mut self, at: usize, line: &str) {
+        self.kill(&[at]);
+        let (key, value) = line.split_once('=').expect("KEY=VALUE");
+        let lines = &mut self.processes[at].lines;
+        lines.insert(key.to_owned(), value.to_owned());
+        self.restart_dead().await;
+    }
+
+    /// SIGKILL to all of them, before the first is waited for.
+    pub fn kill(&mut self, nodes: &[usize]) {
+        done(self.processes.kill(nodes));
+    }
+
+    /// SIGSTOP: the node stands still, its connections stay.
+    pub fn pause(&mut self, at: usize) {
+        done(self.processes.pause(at));
+    }
+
+    /// SIGCONT.
+    pub fn resume(&mut self, at: usize) {
+        done(self.processes.resume(at));
+    }
+
+    /// SIGTERM, and how the node ended.
+    pub async fn terminate(&mut self, at: usize) -> ExitStatus {
+        done(self.processes.terminate(at).await)
+    }
+
+    /// Process id of a running node.
+    pub fn pid(&self, at: usize) -> u32 {
+        done(self.processes[at].pid())
+    }
+
+    /// Resident memory of a node, bytes.
+    pub fn resident(&self, at: usize) -> u64 {
+        done(self.processes[at].usage()).resident
+    }
+
+    /// Waits until one running node leads and all running nodes say so.
+    pub async fn wait_serving(&mut self) {
+        done(self.processes.wait_serving().await);
+    }
+
+    /// Which node leads. Waits for one.
+    pub async fn leader(&self) -> usize {
+        done(self.processes.leader().await)
+    }
+
+    /// Does any running node say now that it leads?
+    pub async fn anyone_leads(&self) -> bool {
+        newest_leader(&self.views().await).is_some()
+    }
+
+    /// Running nodes that do not lead.
+    pub async fn followers(&self) -> Vec<usize> {
+        done(self.processes.followers().await)
+    }
+
+    /// Creates a topic at the leader and waits until every running node routes it.
+    pub async fn create_topic(&self, name: &str, queues: i32) {
+        done(self.processes.create_topic(name, queues).await);
+    }
+
+    /// The route of a topic as a node's name server tells it, once it does.
+    pub async fn wait_route(&self, at: usize, topic: &str) -> Route {
+        self.wait_route_where(at, topic, |_| true).await
+    }
+
+    /// The route of a topic once it is as `ready` wants it: a node learns of the others by and by.
+    pub async fn wait_route_where(
+        &self,
+        at: usize,
+        topic: &str,
+        ready: impl Fn(&Route) -> bool,
+    ) -> Route {
+        let name_server = self.connect_name_server(at).await;
+        let begun = Instant::now();
+        loop {
+            let answer = name_server.route(topic).await;
+            match answer {
+                Ok(route) if ready(&route) => return route,
+                answer => assert!(
+                    begun.elapsed() < ROUTED_WITHIN,
+                    "node {at} does not route {topic} as expected: {answer:?}"
+                ),
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// A history in the cluster's directory.
+    pub fn recorder(&self) -> Arc<Recorder> {
+        let path = self.dir().join("history.jsonl");
+        Arc::new(Recorder::create(&path).expect("a history file"))
+    }
+
+    pub fn producers(&self, topic: &str, queues: i32) -> Producers {
+        Producers::new(self.nodes(), topic, queues)
+    }
+
+    /// Readers that follow the topic on every node.
+    pub fn readers(&self, topic: &str, queues: i32) -> Readers {
+        Readers {
+            nodes: self.nodes(),
+            topic: topic.to_owned(),
+            queues,
+            timeout: Duration::from_secs(1),
+        }
+    }
+
+    /// Drains the topic from every node, checks the history, and requires it to be green.
+    pub async fn drain_and_check(
+        &self,
+        recorder: &Arc<Recorder>,
+        topic: &str,
+        queues: i32,
+        options: &Options,
+    ) -> Report {
+        Drainer::new(self.nodes(), topic, queues)
+            .drain_all(recorder)
+            .await
+            .unwrap_or_else(|error| panic!("drain: {error}"));
+        let events = recorder.events().expect("the history");
+        let report = checker::check(&events, options);
+        assert!(report.is_green(), "{report}");
+        println!("{topic}: {report}");
+        report
+    }
+}
+
+/// Everything in a queue from `offset` on, waiting until there are `count` records.
+pub async fn read_at_least(
+    connection: &Connection,
+    mut pull: Pull,
+    count: usize,
+    within: Duration,
+) -> Vec<Record> {
+    let begun = Instant::now();
+    let mut records = Vec::new();
+    while records.len() < count {
+        assert!(
+            begun.elapsed() < within,
+            "{} of {count} records in {} {} after {within:?}",
+            records.len(),
+            pull.topic,
+            pull.queue
+        );
+        match connection.pull(&pull).await {
+            Ok(pulled) if !pulled.records.is_empty() => {
+                pull.offset = pulled.next;
+                records.extend(pulled.records);
+            }
+            Ok(_) | Err(_) => tokio::time::sleep(POLL).await,
+        }
+    }
+    records
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        if let Some(dir) = self.dir.take() {
+            eprintln!("the cluster's files are kept in {}", dir.keep().display());
+        }
+        for node in self.iter() {
+            let log = node.log_text().unwrap_or_default();
+            let last = log.lines().rev().take(40).collect::<Vec<_>>();
+            eprintln!("--- {} ---", node.name);
+            last.iter().rev().for_each(|line| eprintln!("{line}"));
+        }
+    }
+}

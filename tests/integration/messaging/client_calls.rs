@@ -1,0 +1,229 @@
+//! What reaches a client through the broker: replies to its requests, questions of tools, new offsets.
+
+use std::time::Duration;
+
+use quorumlog_chaos::wire::{
+    Connection, Consumer, Frame, HeaderKind, Message, Pull, SendOptions, decode_records,
+};
+use tokio::join;
+
+use super::semantics::send;
+use crate::common::{BROKER, Cluster, Setup};
+
+const TOPIC: &str = "relay";
+const PATIENCE: Duration = Duration::from_secs(10);
+const MOVED: i32 = 21;
+
+/// A group with three messages, and a client `c` that one node knows: a follower, or the leader.
+async fn start(setup: Setup, at_leader: bool) -> (Cluster, Connection) {
+    let cluster = Cluster::start_with(setup).await;
+    cluster.create_topic(TOPIC, 1).await;
+    let client = if at_leader {
+        cluster.connect_leader().await
+    } else {
+        cluster.connect(cluster.followers().await[0]).await
+    };
+    for key in ["a", "b", "c"] {
+        send(&client, &Message::new(TOPIC, 0, key, key)).await;
+    }
+    introduce(&client).await;
+    (cluster, client)
+}
+
+async fn introduce(client: &Connection) {
+    let consumer = [Consumer::new("g", TOPIC, "*", 1)];
+    client
+        .heartbeat("c", &["p"], &consumer)
+        .await
+        .expect("joined");
+    assert_eq!(
+        client.server_request(PATIENCE).await.expect("told").code,
+        40
+    );
+}
+
+async fn front(cluster: &Cluster, at: usize) -> Connection {
+    let mut address = cluster.address(at);
+    address.set_port(address.port() + 1);
+    Connection::open(address, PATIENCE)
+        .await
+        .expect("a write front")
+}
+
+/// Answers the next request of the broker, and returns it.
+async fn answer(client: &Connection, body: &str) -> Frame {
+    let asked = client.server_request(PATIENCE).await.expect("a request");
+    let answer = Frame {
+        flag: 1,
+        opaque: asked.opaque,
+        ..Frame::request(0).with_body(body.to_owned())
+    };
+    client
+        .send_bytes(answer.encode(HeaderKind::Json))
+        .await
+        .expect("sent");
+    asked
+}
+
+fn table(offset: i64) -> String {
+    format!(r#"{{{{"brokerName":"{BROKER}","queueId":0,"topic":"{TOPIC}"}}:{offset}}}"#)
+}
+
+fn reset(timestamp: i64) -> Frame {
+    let reset = Frame::request(222).with("topic", TOPIC).with("group", "g");
+    reset.with("timestamp", timestamp)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reply_reaches_its_requester_once_wherever_the_two_are_connected() {
+    let cluster = Cluster::start().await;
+    let reply_to = |id| {
+        let message = Message::new("DefaultCluster_REPLY_TOPIC", 0, "k", "pong");
+        let send = SendOptions::default().request(&message.with_property("REPLY_TO_CLIENT", id));
+        Frame { code: 325, ..send }
+    };
+    let (first, second) = (front(&cluster, 0).await, cluster.connect(1).await);
+    introduce(&first).await;
+    introduce(&second).await;
+    for (at, requester) in [(0, &first), (1, &second), (2, &first)] {
+        let replier = cluster.connect(at).await;
+        let (replied, pushed) = join!(replier.call(reply_to("c")), answer(requester, ""));
+        assert_eq!(replied.expect("pushed").number("queueId"), Some(0));
+        assert_eq!((pushed.code, &pushed.body[..]), (326, &b"pong"[..]));
+        let nobody = replier.request(reply_to("gone")).await.expect("a reply");
+        assert!(
+            nobody.remark_text().contains("<gone> not found"),
+            "{nobody:?}"
+        );
+    }
+    let silent = front(&cluster, 2)
+        .await
+        .request(reply_to("c"))
+        .await
+        .expect("a reply");
+    assert!(
+        silent.remark_text().contains("did not answer"),
+        "{silent:?}"
+    );
+    assert_eq!(second.server_request(Duration::ZERO).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tool_reaches_a_consumer_of_another_node() {
+    let (cluster, consumer) = start(Setup::default(), false).await;
+    let tool = cluster.connect_leader().await;
+    let ask = |code| {
+        Frame::request(code)
+            .with("consumerGroup", "g")
+            .with("clientId", "c")
+    };
+    let (told, asked) = join!(tool.call(ask(307)), answer(&consumer, "running"));
+    assert_eq!(
+        (asked.code, told.expect("an answer").body),
+        (307, "running".into())
+    );
+
+    let sent = tool.call(SendOptions::default().request(&Message::new(TOPIC, 0, "k", "now")));
+    let directly = ask(309).with("msgId", &sent.await.expect("stored").ext["msgId"]);
+    let (told, asked) = join!(tool.call(directly), answer(&consumer, "consumed"));
+    assert_eq!(
+        decode_records(asked.body).expect("a message")[0].body,
+        "now"
+    );
+    assert_eq!(told.expect("an answer").body, "consumed");
+
+    let status = Frame::request(223).with("topic", TOPIC).with("group", "g");
+    let own = format!(r#"{{"messageQueueTable":{}}}"#, table(2));
+    let (told, asked) = join!(tool.call(status), answer(&consumer, &own));
+    let all = format!(
+        r#"{{"consumerTable":{{"c":{}}},"messageQueueTable":{{}}}}"#,
+        table(2)
+    );
+    assert_eq!(
+        (asked.code, told.expect("an answer").body),
+        (221, all.into())
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reset_outlives_old_commits_and_the_leader_until_the_consumer_has_followed() {
+    let (mut cluster, consumer) = start(Setup::default(), false).await;
+    let from = |offset| Pull::new("g", TOPIC, 0, offset);
+    let leader = cluster.leader().await;
+    let tool = cluster.connect(leader).await;
+    let held = Pull {
+        suspend: Some(Duration::from_secs(30)),
+        ..from(3)
+    };
+    let (held, told) = join!(
+        tool.request_within(held.request(), PATIENCE),
+        tool.call(reset(0))
+    );
+    assert_eq!(
+        told.expect("reset").body,
+        format!(r#"{{"offsetTable":{}}}"#, table(0))
+    );
+    assert_eq!(held.expect("woken").code, MOVED);
+    let at_front = front(&cluster, leader).await.call(reset(-1)).await;
+    assert_eq!(at_front.expect("nothing").body, r#"{"offsetTable":{}}"#);
+
+    cluster.kill(&[leader]);
+    cluster.wait_serving().await;
+    consumer
+        .commit_offset("g", TOPIC, 0, 3)
+        .await
+        .expect("taken");
+    assert_eq!(consumer.consumer_offset("g", TOPIC, 0).await, Ok(Some(0)));
+    let pulled = consumer.pull(&from(3)).await.expect("a reply");
+    assert_eq!(
+        (pulled.code, pulled.next),
+        (MOVED, 0),
+        "the first reply may be lost"
+    );
+    assert_eq!(consumer.pull(&from(0)).await.expect("found").next, 3);
+    consumer
+        .commit_offset("g", TOPIC, 0, 2)
+        .await
+        .expect("taken");
+    assert_eq!(consumer.consumer_offset("g", TOPIC, 0).await, Ok(Some(2)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn consumers_are_told_of_a_reset_where_pulls_are_not_to_tell_it() {
+    let setup = Setup::default().with("useServerSideResetOffset", "false");
+    let (_cluster, consumer) = start(setup, true).await;
+    consumer
+        .commit_offset("g", TOPIC, 0, 1)
+        .await
+        .expect("taken");
+    for (force, offset) in [(false, 1), (true, 3)] {
+        consumer
+            .call(reset(-1).with("isForce", force))
+            .await
+            .expect("reset");
+        let told = consumer.server_request(PATIENCE).await.expect("told");
+        let body = format!(r#"{{"offsetTable":{}}}"#, table(offset));
+        assert_eq!((told.code, told.body), (220, body.into()));
+    }
+    let pulled = consumer.pull(&Pull::new("g", TOPIC, 0, 0)).await;
+    assert_eq!(pulled.expect("found").records.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_reset_a_pop_gets_what_was_acknowledged_or_invisible() {
+    let (_cluster, consumer) = start(Setup::default(), true).await;
+    for _ in 0..2 {
+        consumer.call(reset(0)).await.expect("reset");
+        let reply = consumer
+            .call(Frame::pop("g", TOPIC, 3, 60 * PATIENCE))
+            .await;
+        let popped = reply.expect("found").popped("g").expect("messages");
+        assert_eq!(popped.len(), 3);
+        consumer
+            .call(popped[0].acknowledge())
+            .await
+            .expect("acknowledged");
+    }
+    let pulled = consumer.pull(&Pull::new("g", TOPIC, 0, 0)).await;
+    assert_eq!(pulled.expect("a reply").code, 0, "the reset has ended");
+}

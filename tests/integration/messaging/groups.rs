@@ -1,0 +1,239 @@
+//! Consumer groups: who is in one, who is told about changes, and queue locks.
+
+use std::time::{Duration, Instant};
+
+use quorumlog_chaos::wire::{Connection, Consumer, Frame, Pull, code};
+use serde_json::json;
+
+use super::bad_input::frame;
+use crate::common::requests::{QueueRef, consumer_list, lock, unlock, unregister};
+use crate::common::{BROKER, Cluster, Setup};
+
+const GROUP: &str = "members";
+const TOPIC: &str = "groups";
+const PATIENCE: Duration = Duration::from_secs(10);
+
+async fn join(connection: &Connection, client: &str) {
+    let consumer = Consumer::new(GROUP, TOPIC, "*", 1);
+    connection
+        .heartbeat(client, &["producers"], &[consumer])
+        .await
+        .expect("a heartbeat");
+}
+
+/// Waits for the notification that the group has changed.
+async fn told(connection: &Connection, why: &str) {
+    let pushed = connection
+        .server_request(PATIENCE)
+        .await
+        .unwrap_or_else(|| panic!("not told: {why}"));
+    assert_eq!(pushed.code, code::NOTIFY_CONSUMERS_CHANGED, "{why}");
+    assert_eq!(
+        pushed.ext.get("consumerGroup").map(String::as_str),
+        Some(GROUP)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_are_told_when_one_comes_or_goes() {
+    let cluster = Cluster::start().await;
+    cluster.create_topic(TOPIC, 4).await;
+    let first = cluster.connect_leader().await;
+    assert_eq!(consumer_list(&first, GROUP).await, Ok(vec![]));
+    join(&first, "c1").await;
+    assert_eq!(
+        consumer_list(&first, GROUP).await,
+        Ok(vec!["c1".to_owned()])
+    );
+    // Its own arrival may be announced to itself, once.
+    let _own = first.server_request(Duration::from_millis(200)).await;
+
+    let second = cluster.connect_leader().await;
+    join(&second, "c2").await;
+    told(&first, "c2 came").await;
+    let both = vec!["c1".to_owned(), "c2".to_owned()];
+    assert_eq!(consumer_list(&first, GROUP).await, Ok(both.clone()));
+    join(&second, "c2").await;
+    let again = first.server_request(Duration::from_millis(300)).await;
+    assert_eq!(again, None, "a repeated heartbeat changes nothing");
+
+    unregister(&second, "c2", GROUP).await.expect("an answer");
+    told(&first, "c2 unregistered").await;
+    assert_eq!(
+        consumer_list(&first, GROUP).await,
+        Ok(vec!["c1".to_owned()])
+    );
+
+    let third = cluster.connect_leader().await;
+    join(&third, "c3").await;
+    told(&first, "c3 came").await;
+    drop(third);
+    told(&first, "c3's connection closed").await;
+    assert_eq!(
+        consumer_list(&first, GROUP).await,
+        Ok(vec!["c1".to_owned()])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_hundred_members_are_told_of_each_other_a_few_times() {
+    let cluster = Cluster::start().await;
+    let leader = cluster.leader().await;
+    let (begun, mut members) = (Instant::now(), Vec::new());
+    for number in 0..200 {
+        members.push(cluster.connect(leader).await);
+        join(&members[number], &format!("c{number}")).await;
+    }
+    told(&members[199], "the last one came").await;
+    let mut times = 0;
+    while members[0]
+        .server_request(Duration::from_millis(100))
+        .await
+        .is_some()
+    {
+        times += 1;
+    }
+    assert!(
+        (5..=5 + begun.elapsed().as_secs()).contains(&times),
+        "told {times} times"
+    );
+}
+
+/// A heartbeat v2, with a subscription of that version or without any. Is the next one to carry them?
+async fn asks_for_subscriptions(connection: &Connection, version: Option<i64>) -> bool {
+    let subscription =
+        version.map(|version| json!({"topic": TOPIC, "subString": "*", "subVersion": version}));
+    let body = json!({"clientID": "c1", "heartbeatFingerprint": 7, "withoutSub": version.is_none(),
+        "consumerDataSet": [{"groupName": GROUP, "subscriptionDataSet": Vec::from_iter(subscription)}]});
+    let reply = connection
+        .call(Frame::request(34).with_body(body.to_string()))
+        .await;
+    reply.expect("a heartbeat").ext["IS_SUB_CHANGE"] == "true"
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn subscriptions_that_heartbeats_leave_out_are_asked_for_when_unknown_or_old() {
+    // A group would serve any pull in its first minute.
+    let cluster = Cluster::start_with(Setup {
+        nodes: 1,
+        ..Setup::default()
+    })
+    .await;
+    cluster.create_topic(TOPIC, 1).await;
+    let client = cluster.connect_leader().await;
+    let pull = async |subscription_version| {
+        let pull = Pull {
+            subscription: None,
+            subscription_version,
+            ..Pull::new(GROUP, TOPIC, 0, 0)
+        };
+        client.request(pull.request()).await.expect("a reply").code
+    };
+    assert!(asks_for_subscriptions(&client, None).await, "unknown");
+    assert_eq!(pull(1).await, code::PULL_NOT_FOUND, "served meanwhile");
+    assert!(!asks_for_subscriptions(&client, Some(1)).await);
+    assert!(!asks_for_subscriptions(&client, None).await);
+    assert_eq!(pull(1).await, code::PULL_NOT_FOUND, "it is kept");
+    assert_eq!(pull(2).await, 25);
+    assert!(asks_for_subscriptions(&client, None).await, "old");
+    asks_for_subscriptions(&client, Some(2)).await;
+    assert!(!asks_for_subscriptions(&client, None).await);
+}
+
+/// Asked again: on a busy machine the other nodes may answer too late for one reply.
+async fn knows_both(node: &Connection, when: &str) {
+    let both = Ok(vec!["c1".to_owned(), "c2".to_owned()]);
+    let begun = Instant::now();
+    loop {
+        let members = consumer_list(node, GROUP).await;
+        if members == both {
+            return;
+        }
+        assert!(begun.elapsed() < PATIENCE, "{when}: {members:?}");
+    }
+}
+
+/// Members share out the queues by the list that any node gives them: one that knows a part of them only would leave
+/// queues alone, or give them away twice.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_was_restarted_knows_all_members_at_once() {
+    let mut cluster = Cluster::start().await;
+    cluster.create_topic(TOPIC, 4).await;
+    let restarted = (cluster.leader().await + 1) % 3;
+    let mut kept = Vec::new();
+    for at in (0..3).filter(|at| *at != restarted) {
+        for client in ["c1", "c2"] {
+            let connection = cluster.connect(at).await;
+            join(&connection, client).await;
+            kept.push(connection);
+        }
+    }
+    cluster.kill(&[restarted]);
+    cluster.restart_dead().await;
+    let first = cluster.connect(restarted).await;
+    knows_both(&first, "nobody came yet").await;
+    join(&first, "c2").await;
+    knows_both(&first, "one came").await;
+    // Java's push consumer says in its heartbeat only what it wants.
+    let unheard = Pull {
+        subscription: None,
+        subscription_version: 1,
+        ..Pull::new("not_heard_of", TOPIC, 0, 0)
+    };
+    let pulled = first.pull(&unheard).await.expect("not refused");
+    assert_eq!(pulled.code, code::PULL_NOT_FOUND);
+}
+
+/// The C++ client may be too busy connecting to share out the queues when it is told first.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cpp_consumer_is_told_twice_that_it_came() {
+    let cluster = Cluster::start().await;
+    let consumer = cluster.connect_leader().await;
+    let header = br#"{"code":34,"flag":2,"language":"CPP","opaque":1,"version":253}"#;
+    let body = format!(
+        r#"{{"clientID":"cpp","consumerDataSet":[{{"groupName":"{GROUP}","consumeType":"CONSUME_PASSIVELY",
+            "messageModel":"CLUSTERING","subscriptionDataSet":[{{"topic":"{TOPIC}","subString":"*"}}]}}]}}"#
+    );
+    let heartbeat = frame(0, header, body.as_bytes());
+    consumer
+        .send_bytes(heartbeat.into())
+        .await
+        .expect("a heartbeat");
+    told(&consumer, "it came").await;
+    told(&consumer, "once more").await;
+    let third = consumer.server_request(Duration::from_secs(2)).await;
+    assert_eq!(third, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_is_locked_by_one_client_until_it_unlocks() {
+    let cluster = Cluster::start().await;
+    cluster.create_topic(TOPIC, 4).await;
+    let leader = cluster.connect_leader().await;
+    let queue = |queue_id| QueueRef {
+        broker_name: BROKER.to_owned(),
+        queue_id,
+        topic: TOPIC.to_owned(),
+    };
+    let (low, all) = ([queue(0), queue(1)], [queue(0), queue(1), queue(2)]);
+    let held = lock(&leader, GROUP, "c1", &low).await;
+    assert_eq!(held, Ok(vec![]), "no lock for a group that there is not");
+    // As consumers do: a heartbeat comes before the first lock, and makes the group.
+    let groups = [GROUP, "other_group"].map(|group| Consumer::new(group, TOPIC, "*", 1));
+    let joined = leader.heartbeat("c1", &[], &groups).await;
+    joined.expect("a heartbeat");
+    for what in ["locks", "renews"] {
+        let held = lock(&leader, GROUP, "c1", &low).await;
+        assert_eq!(held.as_deref(), Ok(&low[..]), "c1 {what}");
+    }
+    let held = lock(&leader, GROUP, "c2", &all).await;
+    assert_eq!(held, Ok(vec![queue(2)]), "only what is free");
+    let held = lock(&leader, "other_group", "c2", &low).await;
+    assert_eq!(held.as_deref(), Ok(&low[..]), "locks are a group's own");
+    unlock(&leader, GROUP, "c2", &low).await.expect("an answer");
+    let held = lock(&leader, GROUP, "c2", &low).await;
+    assert_eq!(held, Ok(vec![]), "another's lock cannot be undone");
+    unlock(&leader, GROUP, "c1", &low).await.expect("an answer");
+    let held = lock(&leader, GROUP, "c2", &all).await;
+    assert_eq!(held.as_deref(), Ok(&all[..]));
+}

@@ -1,0 +1,120 @@
+//! Messages that are large, compressed, traces, filtered by their properties, or given up by an orderly consumer.
+
+use std::time::Duration;
+
+use quorumlog_chaos::wire::{Consumer, Frame, Message, Pull, SendOptions, code, decode_records};
+use serde_json::json;
+
+use super::semantics::send;
+use crate::common::requests::{QueueRef, lock};
+use crate::common::{BROKER, Cluster, Setup, read_at_least};
+
+const TOPIC: &str = "kinds";
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_largest_message_goes_through_a_follower_and_outlives_a_restart() {
+    const LARGEST: usize = (16 << 20) - (256 << 10);
+    let setup = Setup::default().with("maxMessageSize", "67108864");
+    let mut cluster = Cluster::start_with(setup.with("slaveReadEnable", "false")).await;
+    cluster.create_topic(TOPIC, 1).await;
+    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let follower = follower.with_timeout(PATIENCE);
+    let of_bytes =
+        |bytes| SendOptions::default().request(&Message::new(TOPIC, 0, "k", vec![7; bytes]));
+    // On a busy machine so many bytes may take longer than a send may.
+    for (bytes, wanted) in [(LARGEST + 1, code::MESSAGE_ILLEGAL), (LARGEST, 0)] {
+        for attempt in 1.. {
+            let reply = follower.request(of_bytes(bytes)).await.expect("a reply");
+            if reply.code == wanted {
+                break;
+            }
+            assert!(attempt < 5, "{bytes} bytes: {reply:?}");
+        }
+    }
+    cluster.kill(&[0, 1, 2]);
+    cluster.restart_dead().await;
+    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let follower = follower.with_timeout(PATIENCE);
+    let read = read_at_least(&follower, Pull::new("g", TOPIC, 0, 0), 1, PATIENCE).await;
+    assert!(read[0].body == vec![7; LARGEST]);
+    let viewed = follower.view_message(read[0].position).await;
+    assert!(viewed.expect("a reply").is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_trace_topic_is_there_and_compressed_bodies_keep_their_flags() {
+    const TRACE: &str = "RMQ_SYS_TRACE_TOPIC";
+    const LZ4_AND_ZSTD: [i32; 2] = [0x101, 0x201];
+    let setup = Setup::default().with("autoCreateTopicEnable", "false");
+    let cluster = Cluster::start_with(setup.with("traceTopicEnable", "true")).await;
+    cluster.wait_route(0, TRACE).await;
+    let leader = cluster.connect_leader().await;
+    for flag in LZ4_AND_ZSTD {
+        let message = Message::new(TRACE, 0, &flag.to_string(), "opaque");
+        let request = SendOptions::default().request(&message).with("f", flag);
+        leader.call(request).await.expect("stored");
+    }
+    let pulled = leader.call(Pull::new("g", TRACE, 0, 0).request()).await;
+    let body = pulled.expect("found").body;
+    let read = quorumlog::protocol::message::records(&body)
+        .into_iter()
+        .flatten();
+    let read: Vec<_> = read
+        .map(|record| (record.sys_flag(), record.body()))
+        .collect();
+    assert_eq!(read, LZ4_AND_ZSTD.map(|flag| (flag, &b"opaque"[..])));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sql92_is_checked_at_the_subscription_and_a_pull_gets_what_matches() {
+    let cluster = Cluster::start_with(Setup::default().with("enablePropertyFilter", "true")).await;
+    cluster.create_topic(TOPIC, 1).await;
+    let leader = cluster.connect_leader().await;
+    for (text, wanted) in [("a > 1", 0), ("a >", 23)] {
+        let body = json!({"subscriptionData": {"expressionType": "SQL92", "subString": text}});
+        let reply = leader
+            .request(Frame::request(46).with_body(body.to_string()))
+            .await;
+        assert_eq!(reply.expect("a reply").code, wanted, "{text}");
+    }
+    for a in ["1", "2", "x", "3"] {
+        send(&leader, &Message::new(TOPIC, 0, a, a).with_property("a", a)).await;
+    }
+    let pull = Pull::new("g", TOPIC, 0, 0).request();
+    let pull = pull
+        .with("expressionType", "SQL92")
+        .with("subscription", "a > 1");
+    let records = decode_records(leader.call(pull).await.expect("found").body);
+    let bodies = records
+        .expect("records")
+        .into_iter()
+        .map(|record| record.body);
+    assert_eq!(bodies.collect::<Vec<_>>(), ["2", "3"]);
+}
+
+/// Java 4.9 sends it with as many tries as are allowed, not with more.
+#[tokio::test(flavor = "multi_thread")]
+async fn what_an_orderly_consumer_gives_up_is_a_dead_letter() {
+    let cluster = Cluster::start().await;
+    cluster.create_topic(TOPIC, 1).await;
+    let leader = cluster.connect_leader().await;
+    let consumer = [Consumer::new("g", TOPIC, "*", 1)];
+    leader.heartbeat("c", &[], &consumer).await.expect("joined");
+    let options = SendOptions {
+        reconsume_times: 2,
+        max_reconsume_times: Some(2),
+        ..SendOptions::default()
+    };
+    let again = options.request(&Message::new("%RETRY%g", 0, "k", "bad"));
+    leader.call(again.clone()).await.expect("stored");
+    assert_eq!(leader.max_offset("%DLQ%g", 0).await, Ok(0));
+    let queue = QueueRef {
+        broker_name: BROKER.to_owned(),
+        queue_id: 0,
+        topic: TOPIC.to_owned(),
+    };
+    lock(&leader, "g", "c", &[queue]).await.expect("locked");
+    leader.call(again).await.expect("stored");
+    assert_eq!(leader.max_offset("%DLQ%g", 0).await, Ok(1));
+}

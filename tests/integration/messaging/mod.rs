@@ -1,0 +1,15 @@
+//! Sending and consuming, as clients observe them.
+
+mod bad_input;
+mod client_calls;
+mod delay;
+mod group_settings;
+mod groups;
+mod limits;
+mod lookups;
+mod message_types;
+mod messages;
+mod retention;
+mod retry;
+mod routes;
+pub mod semantics;

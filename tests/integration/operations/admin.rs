@@ -1,0 +1,225 @@
+//! What operators do with a group: the commands for people, changes that outlive a leader, and the ways in to a node.
+
+use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
+use std::time::Duration;
+
+use quorumlog_chaos::retry::retry;
+use quorumlog_chaos::wire::{Connection, Consumer, Frame, Message, Pull, SendOptions};
+use serde_json::{Value, json};
+
+use crate::common::{BROKER, Cluster, Setup};
+
+const WITHIN: Duration = Duration::from_secs(20);
+
+/// What a command prints, or its error.
+fn run(cluster: &Cluster, words: &str) -> Result<String, String> {
+    let servers = Vec::from_iter(cluster.iter().map(|node| node.name_server.to_string()));
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
+    let output = command
+        .env("NAMESRV_ADDR", servers.join(";"))
+        .args(words.split(' '))
+        .output()
+        .unwrap();
+    if output.status.success() {
+        Ok(String::from_utf8(output.stdout).unwrap())
+    } else {
+        Err(String::from_utf8(output.stderr).unwrap())
+    }
+}
+
+/// One member of each line of JSON.
+fn each(cluster: &Cluster, words: &str, pointer: &str) -> Value {
+    let text = run(cluster, &format!("{words} --json")).unwrap();
+    text.lines()
+        .map(|line| line.parse::<Value>().unwrap().pointer(pointer).cloned())
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_person_makes_a_topic_sends_reads_and_resets_a_group() {
+    let mut cluster = Cluster::start().await;
+    for (words, pointer, wanted) in [
+        ("topic list", "", json!([[]])),
+        ("topic create orders --queues 2", "/queues", json!([2])),
+        ("send orders a b -q 1", "/offset", json!([0, 1])),
+        ("send orders c -q 0 --key k", "/queue", json!([0])),
+        ("topic list", "/0/messages", json!([3])),
+        ("read orders", "/body", json!(["a", "b", "c"])),
+        ("read orders -q 0 --from 1h", "/key", json!(["k"])),
+        ("read orders --from latest", "/body", json!([])),
+        ("read orders -g billing -n 1", "/body", json!(["a"])),
+        ("group lag billing", "/lag", json!([2])),
+        ("read orders -g billing", "/body", json!(["b", "c"])),
+        ("group reset billing --to earliest", "/lag", json!([3])),
+        ("read orders -g billing -n 2 -f", "/body", json!(["a", "b"])),
+        ("group list", "/0/lag", json!([1])),
+        (
+            "group reset billing -t orders --to-offsets 1,0",
+            "/offsets_before",
+            json!([[0, 2]]),
+        ),
+        ("group lag billing", "/lag", json!([2])),
+        ("group reset billing --to latest", "/lag", json!([0])),
+        ("send orders \u{1b}[2J -q 0", "/offset", json!([1])),
+        ("topic show orders", "/groups/0/lag", json!([1])),
+    ] {
+        assert_eq!(each(&cluster, words, pointer), wanted, "{words}");
+    }
+    assert!(
+        run(&cluster, "read orders")
+            .unwrap()
+            .ends_with("\\u{1b}[2J\n")
+    );
+    let follower = cluster.connect(cluster.followers().await[0]).await;
+    follower
+        .heartbeat("c1", &[], &[Consumer::new("busy", "orders", "*", 1)])
+        .await
+        .unwrap();
+    for (words, advice) in [
+        ("send order a", "quorumlog topic create order"),
+        ("topic create orders", "is there already"),
+        ("topic delete orders", "holds 4 messages: add --yes"),
+        ("group lag biling", "there is no group biling"),
+        (
+            "group reset billing -t orders --to-offsets 0,9",
+            "takes 2 offsets",
+        ),
+        ("read orders -q 2", "has 2 queues"),
+        ("read orders -g busy", "has running consumers"),
+    ] {
+        let error = run(&cluster, words).unwrap_err();
+        assert!(error.contains(advice), "{words}: {error}");
+    }
+    // The first name server of the list is gone.
+    cluster.kill(&[0]);
+    cluster.wait_serving().await;
+    assert_eq!(
+        each(&cluster, "topic delete orders --yes", "/messages"),
+        json!([4])
+    );
+    assert_eq!(each(&cluster, "topic list", ""), json!([[]]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settings_outlive_the_leader_and_the_lag_is_told_without_a_majority() {
+    let mut cluster = Cluster::start().await;
+    for words in ["topic create t", "send t a b c", "read t -g g -n 1"] {
+        run(&cluster, words).unwrap();
+    }
+    let (leader, followers) = (cluster.leader().await, cluster.followers().await);
+    let node = cluster.connect(followers[0]).await;
+    let key = |code| Frame::request(code).with("namespace", "n").with("key", "k");
+    node.call(Frame::request(25).with_body("autoCreateTopicEnable=false"))
+        .await
+        .unwrap();
+    node.call(key(100).with("value", "v")).await.unwrap();
+    node.call(Frame::request(205).with("brokerName", BROKER))
+        .await
+        .unwrap();
+    for at in &followers {
+        cluster
+            .wait_route_where(*at, "t", |route| {
+                route.queue_datas.iter().all(|data| data.perm & 2 == 0)
+            })
+            .await;
+    }
+    cluster.kill(&[leader]);
+    cluster.wait_serving().await;
+    assert_eq!(node.call(key(101)).await.unwrap().ext["value"], "v");
+    let sent = node
+        .send_reply(&Message::new("new", 0, "k", "b"), &SendOptions::default())
+        .await;
+    assert_eq!(sent.unwrap().code, 17);
+    cluster.kill(&[followers[1]]);
+    let unconfirmed = async {
+        loop {
+            let reply = node
+                .call(Frame::request(208).with("consumerGroup", "g"))
+                .await;
+            if reply.is_ok_and(|reply| reply.remark_text().contains("may be old")) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(WITHIN, unconfirmed).await.unwrap();
+    assert_eq!(each(&cluster, "group lag g", "/lag"), json!([2]));
+    assert_eq!(each(&cluster, "topic list", "/0/messages"), json!([3]));
+}
+
+/// `mqadmin statsAll` and `consumerProgress` begin with this list, and print 0 for each lag that is refused after it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_cannot_tell_lags_gives_no_list_of_topics() {
+    let mut cluster = Cluster::start().await;
+    let (leader, followers) = (cluster.leader().await, cluster.followers().await);
+    cluster.create_topic("t", 1).await;
+    let lists = async |cluster: &Cluster, wanted: bool| {
+        let asked = retry(WITHIN, Duration::from_millis(100), async || {
+            let server = cluster.connect_name_server(leader).await;
+            let reply = server.call(Frame::request(206)).await;
+            (reply.is_ok() == wanted).then_some(()).ok_or(reply)
+        });
+        asked.await.unwrap();
+    };
+    followers.iter().for_each(|at| cluster.pause(*at));
+    lists(&cluster, false).await;
+    cluster.kill(&followers);
+    lists(&cluster, true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_is_reached_by_its_name_on_the_vip_channel_and_over_ipv6() {
+    let setup = Setup {
+        nodes: 1,
+        overrides: Vec::new(),
+        ..Setup::default()
+    };
+    let cluster = Cluster::start_with(
+        setup
+            .with("brokerIP1", "localhost")
+            .with("autoCreateTopicEnable", "false"),
+    )
+    .await;
+    let (route, own) = (
+        cluster.wait_route(0, "BenchmarkTest").await,
+        cluster.address(0),
+    );
+    assert_eq!(route.queues(BROKER).unwrap().write_queue_nums, 1024);
+    assert_eq!(
+        route.broker(BROKER).unwrap().broker_addrs[&0],
+        format!("localhost:{}", own.port())
+    );
+    let mut ips = vec![own.ip()];
+    if TcpListener::bind("[::1]:0").is_ok() {
+        ips.push(Ipv6Addr::LOCALHOST.into());
+    }
+    for ip in ips {
+        TcpStream::connect((ip, cluster.name_server(0).port())).unwrap();
+        for port in own.port() - 2..=own.port() + 1 {
+            let node = Connection::open(SocketAddr::new(ip, port), WITHIN)
+                .await
+                .unwrap();
+            let message =
+                Message::new("BenchmarkTest", 0, "", "body").with_property("a", "b\u{1}c");
+            let sent = node.send(&message, &SendOptions::default()).await;
+            let stored = sent.stored().unwrap();
+            let pulled = node
+                .pull(&Pull::new(
+                    "g",
+                    "BenchmarkTest",
+                    stored.queue,
+                    stored.offset,
+                ))
+                .await
+                .unwrap();
+            assert_eq!(pulled.records[0].property("a"), Some("b\u{1}c"));
+            assert_eq!(pulled.records[0].store_host, own);
+            assert!(
+                run(&cluster, &format!("query {}", stored.id))
+                    .unwrap()
+                    .starts_with("stored")
+            );
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! The Java client reuses `Message` objects, sends them side by side and tries again, by itself and by its program, while
+//! leaders are killed and cut off. Property: every OK is a message of its own, where the OK said; no refused request is
+//! stored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorumlog_chaos::cluster::switch::isolated;
+use quorumlog_chaos::cluster::{Cluster, ClusterError, Placement, Setup, Site};
+use quorumlog_chaos::wire::{Frame, Pull, SendOutcome, classify};
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::history::{Place, Request, Told, faults};
+use super::script::{Script, java_libraries};
+
+const TOPIC: &str = "java_history";
+const QUEUES: i32 = 4;
+/// Five kills of the leader and one isolation each. `JAVA_ROUNDS` replaces it.
+const ROUNDS: usize = 1;
+/// Longer than an election.
+const CUT_FOR: Duration = Duration::from_secs(3);
+/// Longer than the group tries to find out what became of a send.
+const NO_MAJORITY_FOR: Duration = Duration::from_secs(4);
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Acknowledged requests between two faults.
+const SOME: usize = 500;
+
+type Result<T> = std::result::Result<T, ClusterError>;
+
+#[test]
+#[ignore = "needs Java, Python and root; run by .ci/run"]
+fn what_the_java_client_is_told_is_true() {
+    // The namespaces do not reach Maven's repository.
+    java_libraries();
+    let site = Site::create(Placement::Namespaces, 3).expect("network namespaces (needs root)");
+    let site = Arc::new(site);
+    let done = site.block_on(async || run(&site).await);
+    done.and_then(|done| done)
+        .expect("the run comes to its end");
+}
+
+async fn run(site: &Arc<Site>) -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let server = Path::new(env!("CARGO_BIN_EXE_quorumlog"));
+    // As it is by default: with it a `Message` object that is sent again is taken for a retry.
+    let setup = Setup::new(server, dir.path()).with("brokerDeduplication", "false");
+    let mut cluster = Cluster::start(site, &setup).await?;
+    cluster.create_topic(TOPIC, QUEUES).await?;
+    let name_servers: Vec<String> = cluster
+        .iter()
+        .map(|node| node.name_server.to_string())
+        .collect();
+    let mut client = Script::java(
+        "JavaSends.java",
+        &[&name_servers.join(";"), TOPIC],
+        dir.path(),
+    );
+    let rounds =
+        std::env::var("JAVA_ROUNDS").map_or(ROUNDS, |text| text.parse().expect("a number"));
+    for round in 1..=rounds {
+        for _ in 0..4 {
+            kill_leader(&mut cluster, 0, Duration::ZERO).await?;
+            wait_acknowledged(&mut client);
+        }
+        kill_leader(&mut cluster, 1, NO_MAJORITY_FOR).await?;
+        wait_acknowledged(&mut client);
+        isolate_leader(&mut cluster).await?;
+        wait_acknowledged(&mut client);
+        println!("round {round} of {rounds}: {} requests", client.rows.len());
+    }
+    let rows = client.finish();
+    let requests: Vec<Request> = rows.iter().map(request).collect();
+    // Whatever is still on its way has been stored by then, or never will be.
+    sleep(NO_MAJORITY_FOR).await;
+    let queues = read_all(&cluster).await?;
+    println!(
+        "Java client: {} leader kills, {rounds} isolations, {}, {} messages stored",
+        5 * rounds,
+        counts(&rows, &requests),
+        queues.len()
+    );
+    let faults = faults(&requests, &queues);
+    assert!(faults.is_empty(), "{} faults: {faults:#?}", faults.len());
+    let unknown = |request: &Request| request.told == Told::Unknown;
+    assert!(requests.iter().any(unknown), "no outcome was unknown");
+    Ok(())
+}
+
+/// SIGKILL to the leader and `others` more; they start again after `down`.
+async fn kill_leader(cluster: &mut Cluster, others: usize, down: Duration) -> Result<()> {
+    let leader = cluster.leader().await?;
+    let dead: Vec<usize> = (leader..=leader + others).map(|at| at % 3).collect();
+    cluster.kill(&dead)?;
+    sleep(down).await;
+    cluster.restart_dead().await
+}
+
+/// Clients still reach the leader, the other nodes do not.
+async fn isolate_leader(cluster: &mut Cluster) -> Result<()> {
+    let leader = cluster.leader().await?;
+    let site = cluster.site().clone();
+    let network = site.network().expect("the nodes are in namespaces");
+    network.cut(&isolated(leader, 3))?;
+    sleep(CUT_FOR).await;
+    assert!(network.dropped()? > 0, "the cut has cut nothing");
+    network.mend()?;
+    cluster.wait_serving().await
+}
+
+fn wait_acknowledged(client: &mut Script) {
+    let before = client.catch_up();
+    client.wait(PATIENCE, |rows| {
+        let new = rows[before..].iter();
+        new.filter(|row| row["reply"]["code"] == 0).count() >= SOME
+    });
+}
+
+fn request(row: &Value) -> Request {
+    let outcome = match row.get("reply") {
+        None => None,
+        Some(reply) => {
+            let reply: Frame = serde_json::from_value(reply.clone()).expect("a reply");
+            Some(classify(Ok(reply)))
+        }
+    };
+    let told = match outcome {
+        Some(SendOutcome::Ok(stored)) => Told::Ok(Place {
+            queue: stored.queue,
+            offset: stored.offset,
+            position: stored.position.expect("an offset message id"),
+        }),
+        Some(SendOutcome::Fail { .. }) => Told::Refused,
+        Some(SendOutcome::Info { .. }) | None => Told::Unknown,
+    };
+    let body = row["body"].as_str().expect("a body").to_owned();
+    Request { body, told }
+}
+
+/// Everything that a consumer gets.
+async fn read_all(cluster: &Cluster) -> Result<BTreeMap<Place, String>> {
+    let leader = cluster.leader().await?;
+    let connection = cluster.connect(leader).await?;
+    let wire = |source| ClusterError::Wire {
+        what: "reading the queues".to_owned(),
+        source,
+    };
+    let mut queues = BTreeMap::new();
+    for queue in 0..QUEUES {
+        let end = connection.max_offset(TOPIC, queue).await.map_err(wire)?;
+        let pull = Pull::new("java_history", TOPIC, queue, 0);
+        for record in connection.pull_up_to(pull, end).await.map_err(wire)? {
+            let place = Place {
+                queue,
+                offset: record.offset,
+                position: record.position,
+            };
+            queues.insert(place, String::from_utf8_lossy(&record.body).into_owned());
+        }
+    }
+    Ok(queues)
+}
+
+/// How many requests ended in which way.
+fn counts(rows: &[Value], requests: &[Request]) -> String {
+    let sends: BTreeSet<_> = rows.iter().map(|row| row["send"].as_i64()).collect();
+    let count = |wanted: fn(&Told) -> bool| requests.iter().filter(|it| wanted(&it.told)).count();
+    let mut replies: BTreeMap<String, usize> = BTreeMap::new();
+    for row in rows {
+        let remark = row["reply"]["remark"].as_str().unwrap_or_default();
+        let word = remark.split(' ').next().unwrap_or_default();
+        *replies
+            .entry(format!("{} {word}", row["reply"]["code"]))
+            .or_default() += 1;
+    }
+    format!(
+        "{} requests of {} sends: {} OK, {} refused, {} unknown (replies: {replies:?})",
+        requests.len(),
+        sends.len(),
+        count(|told| matches!(told, Told::Ok(_))),
+        count(|told| *told == Told::Refused),
+        count(|told| *told == Told::Unknown)
+    )
+}

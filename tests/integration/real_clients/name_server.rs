@@ -1,0 +1,182 @@
+//! A group that registers with RocketMQ's own name server: an unmodified client that knows no other one finds the leader, and
+//! its successor.
+
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use quorumlog_chaos::retry::retry;
+use quorumlog_chaos::wire::{Connection, Frame, Route, Topic};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::script::{Script, java_libraries};
+use crate::common::{BROKER, Cluster, Setup, free_port};
+
+const TOPIC: &str = "registered";
+const PATIENCE: Duration = Duration::from_secs(60);
+
+struct RocketMq(Child);
+
+impl Drop for RocketMq {
+    fn drop(&mut self) {
+        // It may have ended by itself; both calls fail then.
+        let _ended = self.0.kill();
+        let _ended = self.0.wait();
+    }
+}
+
+/// RocketMQ's name server or broker, by its main class.
+fn start(class: &str, keys: &str, dir: &std::path::Path) -> RocketMq {
+    let conf = dir.join(format!("{class}.conf"));
+    std::fs::write(&conf, keys).expect("a file");
+    let opened = ["java.nio", "sun.nio.ch", "jdk.internal.ref"];
+    let process = Command::new("java")
+        .args(opened.map(|package| format!("--add-opens=java.base/{package}=ALL-UNNAMED")))
+        .arg(format!("-Duser.home={}", dir.display()))
+        .args(["-XX:TieredStopAtLevel=1", "-Xmx512m", "-cp"])
+        .arg(java_libraries())
+        .arg(format!("org.apache.rocketmq.{class}"))
+        .arg("-c")
+        .arg(conf)
+        .env("ROCKETMQ_HOME", dir)
+        .env("HOME", dir)
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn();
+    RocketMq(process.expect("java"))
+}
+
+/// The topic's route, once it names this address as the leader's.
+async fn route_to(name_server: &Connection, leader: &str) -> Route {
+    let begun = Instant::now();
+    loop {
+        let route = name_server.route(TOPIC).await;
+        if let Ok(route) = &route
+            && let Some(broker) = route.broker(BROKER)
+            && broker.broker_addrs.get(&0).map(String::as_str) == Some(leader)
+        {
+            return route.clone();
+        }
+        assert!(begun.elapsed() < PATIENCE, "{leader}: {route:?}");
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Java, Python and root; run by .ci/run"]
+async fn a_real_name_server_knows_the_leader_and_its_successor() {
+    let port = free_port();
+    let dir = tempfile::tempdir().expect("a directory");
+    let _name_server = start(
+        "namesrv.NamesrvStartup",
+        &format!("listenPort={port}\n"),
+        dir.path(),
+    );
+    let address = format!("127.0.0.1:{port}");
+    let setup = Setup::default().with("namesrvAddr", &address);
+    let mut cluster = Cluster::start_with(setup).await;
+    cluster.create_topic(TOPIC, 4).await;
+    let leader = cluster.leader().await;
+    let begun = Instant::now();
+    let name_server = loop {
+        let to = address.parse().expect("an address");
+        match Connection::open(to, Duration::from_secs(3)).await {
+            Ok(connection) => break connection,
+            Err(error) => assert!(begun.elapsed() < PATIENCE, "{error}"),
+        }
+        sleep(Duration::from_millis(100)).await;
+    };
+    let mut route = route_to(&name_server, &cluster.address(leader).to_string()).await;
+    // Each name is registered by itself.
+    while route.broker_datas.len() < 4 {
+        assert!(begun.elapsed() < PATIENCE, "{route:?}");
+        sleep(Duration::from_millis(20)).await;
+        route = name_server.route(TOPIC).await.expect("a route");
+    }
+    assert_eq!(
+        route.queues(BROKER).map(|queues| queues.write_queue_nums),
+        Some(4)
+    );
+
+    let mut client = Script::java("JavaSends.java", &[&address, TOPIC], dir.path());
+    client.wait(PATIENCE, |rows| {
+        rows.iter().any(|row| row["reply"]["code"] == 0)
+    });
+    cluster.kill(&[leader]);
+    let killed = Instant::now();
+    let next = cluster.leader().await;
+    route_to(&name_server, &cluster.address(next).to_string()).await;
+    println!(
+        "the name server knows the next leader {:?} after the kill",
+        killed.elapsed()
+    );
+    // The dead node's front goes, too.
+    while name_server
+        .route(TOPIC)
+        .await
+        .expect("a route")
+        .broker_datas
+        .len()
+        > 3
+    {
+        assert!(killed.elapsed() < PATIENCE);
+        sleep(Duration::from_millis(20)).await;
+    }
+    let before = client.catch_up();
+    client.wait(PATIENCE, |rows| {
+        let new = rows[before..].iter();
+        new.filter(|row| row["reply"]["code"] == 0).count() > 100
+    });
+    client.finish();
+    shares_a_topic_with_a_real_broker(&cluster, &name_server, dir.path()).await;
+}
+
+async fn shares_a_topic_with_a_real_broker(
+    cluster: &Cluster,
+    name_server: &Connection,
+    dir: &std::path::Path,
+) {
+    // It listens two ports below, too.
+    let port = free_port() + 2;
+    let keys = format!(
+        "brokerName=real\nbrokerIP1=127.0.0.1\nlistenPort={port}\nhaListenPort=0\nnamesrvAddr={}\ntimerWheelEnable=false\n",
+        name_server.peer()
+    );
+    let _broker = start("broker.BrokerStartup", &keys, dir);
+    let in_route = retry(2 * PATIENCE, Duration::from_millis(500), async || {
+        let real = Connection::open(([127, 0, 0, 1], port).into(), PATIENCE)
+            .await
+            .map_err(drop)?;
+        real.create_topic(&Topic::new(TOPIC, 2))
+            .await
+            .map_err(drop)?;
+        name_server
+            .route(TOPIC)
+            .await
+            .ok()
+            .filter(|route| route.broker("real").is_some())
+            .ok_or(())
+    });
+    assert!(
+        in_route
+            .await
+            .expect("the real broker in the route")
+            .broker(BROKER)
+            .is_some()
+    );
+    // A client asks any one broker for its queues.
+    let query = json!({"topic": TOPIC, "consumerGroup": "g", "clientId": "c", "messageModel": "BROADCASTING"});
+    let assigned = retry(PATIENCE, Duration::from_millis(100), async || {
+        let reply = cluster
+            .connect_leader()
+            .await
+            .call(Frame::request(400).with_body(query.to_string()))
+            .await;
+        let body: Value = serde_json::from_slice(&reply.map_err(drop)?.body).expect("JSON");
+        body["messageQueueAssignments"]
+            .as_array()
+            .map(Vec::len)
+            .ok_or(())
+    });
+    assert_eq!(assigned.await, Ok(4 + 2));
+}

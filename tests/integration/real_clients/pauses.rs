@@ -1,0 +1,143 @@
+//! Nodes die at random under a Java push consumer with default settings: how long it stands still, all in all, with and without
+//! reads from followers. Nothing is missed, and nothing comes out of order.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use quorumlog_chaos::wire::{Message, SendOptions, SendOutcome};
+use tokio::sync::Mutex;
+use tokio::time::sleep;
+
+use super::script::Script;
+use crate::common::{Cluster, Setup};
+
+const TOPIC: &str = "pauses";
+const QUEUES: i32 = 4;
+/// `KILLS` replaces it.
+const KILLS: usize = 1;
+/// The client asks for routes every 30 s.
+const BETWEEN_KILLS: Duration = Duration::from_secs(40);
+/// Longer than any message needs while nothing is wrong.
+const PAUSE: Duration = Duration::from_millis(500);
+const PATIENCE: Duration = Duration::from_secs(90);
+/// The nodes that die, drawn once.
+const VICTIMS: [usize; 10] = [1, 0, 2, 2, 0, 1, 0, 2, 1, 0];
+
+/// Sends a message to each queue in turn until it is told to stop; how many were stored.
+async fn produce(cluster: &Mutex<Cluster>, stopped: &AtomicBool) -> Vec<String> {
+    let mut stored = Vec::new();
+    let mut number = 0;
+    while !stopped.load(Ordering::Relaxed) {
+        let leader = cluster.lock().await.connect_leader().await;
+        loop {
+            number += 1;
+            let body = format!("m{number}");
+            let message = Message::new(TOPIC, number % QUEUES, &body, body.clone());
+            match leader.send(&message, &SendOptions::default()).await {
+                SendOutcome::Ok(_) => stored.push(body),
+                _ => break,
+            }
+            if stopped.load(Ordering::Relaxed) {
+                break;
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+    stored
+}
+
+/// Kills a node, watches the consumer, and starts the node again; the sum of the pauses of all queues.
+async fn kill_and_watch(cluster: &Mutex<Cluster>, consumer: &mut Script, kills: usize) -> Duration {
+    // The consumer balances its queues every 20 s at first.
+    sleep(Duration::from_secs(25)).await;
+    let mut pauses = Duration::ZERO;
+    let mut seen = consumer.catch_up();
+    // Of each queue: one may stand still while the others go on.
+    let mut last = [Instant::now(); QUEUES as usize];
+    for round in 0..kills {
+        cluster.lock().await.kill(&[VICTIMS[round % VICTIMS.len()]]);
+        let killed = Instant::now();
+        while killed.elapsed() < BETWEEN_KILLS {
+            sleep(Duration::from_millis(50)).await;
+            let now = consumer.catch_up();
+            for row in &consumer.rows[seen..now] {
+                let queue = row["queue"].as_u64().expect("a queue") as usize;
+                let pause = last[queue].elapsed();
+                if pause > PAUSE {
+                    pauses += pause;
+                }
+                last[queue] = Instant::now();
+            }
+            seen = now;
+        }
+        cluster.lock().await.restart_dead().await;
+    }
+    pauses
+}
+
+async fn wait_for_all(consumer: &mut Script, stored: &[String]) {
+    let begun = Instant::now();
+    loop {
+        consumer.catch_up();
+        let rows = consumer.rows.iter();
+        let there: BTreeSet<&str> = rows.filter_map(|row| row["body"].as_str()).collect();
+        let missing = stored.iter().filter(|body| !there.contains(body.as_str()));
+        let missing: Vec<_> = missing.collect();
+        if missing.is_empty() {
+            return;
+        }
+        assert!(begun.elapsed() < PATIENCE, "never consumed: {missing:?}");
+        sleep(Duration::from_millis(200)).await;
+    }
+}
+
+/// The first delivery of each message comes in the order of its queue.
+fn assert_in_order(rows: &[serde_json::Value]) {
+    let mut reached: BTreeMap<u64, i64> = BTreeMap::new();
+    let mut delivered = BTreeSet::new();
+    for row in rows {
+        let queue = row["queue"].as_u64().expect("a queue");
+        let offset = row["offset"].as_i64().expect("an offset");
+        if delivered.insert((queue, offset)) {
+            let before = reached.insert(queue, offset);
+            assert!(
+                before < Some(offset),
+                "queue {queue}: {offset} after {before:?}"
+            );
+        }
+    }
+}
+
+async fn sum_of_pauses(slave_read: bool, kills: usize) -> Duration {
+    let setup = Setup::default().with("slaveReadEnable", &slave_read.to_string());
+    let cluster = Cluster::start_with(setup).await;
+    cluster.create_topic(TOPIC, QUEUES).await;
+    let name_servers = (0..3).map(|at| cluster.name_server(at).to_string());
+    let name_servers = name_servers.collect::<Vec<_>>().join(";");
+    let home = tempfile::tempdir().expect("a directory");
+    let arguments = [name_servers.as_str(), TOPIC];
+    let mut consumer = Script::java("JavaConsumes.java", &arguments, home.path());
+    let cluster = Mutex::new(cluster);
+    let stopped = AtomicBool::new(false);
+    let watch = async {
+        let pauses = kill_and_watch(&cluster, &mut consumer, kills).await;
+        stopped.store(true, Ordering::Relaxed);
+        pauses
+    };
+    let (stored, pauses) = tokio::join!(produce(&cluster, &stopped), watch);
+    wait_for_all(&mut consumer, &stored).await;
+    assert_in_order(&consumer.finish());
+    pauses / QUEUES as u32
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Java, Python and root; run by .ci/run"]
+async fn consumers_miss_nothing_when_nodes_die() {
+    let kills = std::env::var("KILLS").ok();
+    let kills = kills.map_or(KILLS, |kills| kills.parse().expect("a number"));
+    let (with, without) = tokio::join!(sum_of_pauses(true, kills), sum_of_pauses(false, kills));
+    println!(
+        "{kills} deaths: a queue stood still for {with:?} with reads from followers, for {without:?} without"
+    );
+}

@@ -1,0 +1,183 @@
+//! Client programs as child processes that report by JSON lines and stop when their input ends.
+
+use std::ffi::OsString;
+use std::io::{BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::{Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+/// The Python of a virtual environment that has the client installed. Made once a build directory.
+pub fn python() -> PathBuf {
+    static MADE: OnceLock<PathBuf> = OnceLock::new();
+    static MAKING: Mutex<()> = Mutex::new(());
+    let _making = MAKING.lock().expect("nobody panics while installing");
+    MADE.get_or_init(|| {
+        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("cpp-client");
+        let python = dir.join("bin/python");
+        if !python.exists() {
+            run(Command::new("python3").args(["-m", "venv"]).arg(&dir));
+        }
+        let requirements = scripts().join("requirements.txt");
+        run(Command::new(&python)
+            .args([
+                "-m",
+                "pip",
+                "install",
+                "--quiet",
+                "--disable-pip-version-check",
+                "-r",
+            ])
+            .arg(requirements));
+        python
+    })
+    .clone()
+}
+
+/// The jars of the Java client, of RocketMQ's name server and of `mqadmin`, for a class path. Fetched once a build directory.
+pub fn java_libraries() -> PathBuf {
+    static FETCHING: Mutex<()> = Mutex::new(());
+    let _fetching = FETCHING.lock().expect("nobody panics while fetching");
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("java");
+    let (asked_for, fetched) = (scripts().join("pom.xml"), dir.join("pom.xml"));
+    let asked_for_text = std::fs::read(&asked_for).expect("the list of libraries");
+    if std::fs::read(&fetched).ok().as_ref() != Some(&asked_for_text) {
+        let mut to = OsString::from("-DoutputDirectory=");
+        to.push(&dir);
+        run(Command::new("mvn")
+            .args(["--quiet", "--batch-mode", "--file"])
+            .arg(asked_for)
+            .arg("dependency:copy-dependencies")
+            .arg(to));
+        std::fs::write(fetched, asked_for_text).expect("a note of what was fetched");
+    }
+    dir.join("*")
+}
+
+fn scripts() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/integration/real_clients/programs")
+}
+
+fn run(command: &mut Command) {
+    let output = command
+        .output()
+        .unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.success(),
+        "{command:?}: {}\n{errors}",
+        output.status
+    );
+}
+
+/// A running script and what it has reported so far.
+pub struct Script {
+    process: Child,
+    input: Option<ChildStdin>,
+    lines: Receiver<Value>,
+    pub rows: Vec<Value>,
+}
+
+impl Script {
+    /// Starts a Python script. Logs of the client itself go to `home`.
+    pub fn python(name: &str, arguments: &[&str], home: &Path) -> Script {
+        let mut command = Command::new(python());
+        command.arg(scripts().join(name)).env("HOME", home);
+        Script::start(command.args(arguments))
+    }
+
+    /// The same for a Java program of one file.
+    pub fn java(name: &str, arguments: &[&str], home: &Path) -> Script {
+        let mut user_home = OsString::from("-Duser.home=");
+        user_home.push(home);
+        let mut command = Command::new("java");
+        command.arg("-Xmx256m").arg(user_home).arg("-cp");
+        command.arg(java_libraries()).arg(scripts().join(name));
+        Script::start(command.args(arguments))
+    }
+
+    /// Starts a program and waits until it says that its client has started.
+    fn start(command: &mut Command) -> Script {
+        let mut process = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("the script starts");
+        let input = process.stdin.take();
+        let output = BufReader::new(process.stdout.take().expect("piped"));
+        let (sender, lines) = channel();
+        std::thread::spawn(move || {
+            for line in output.lines().map_while(Result::ok) {
+                // The client's library prints lines of its own.
+                if let Ok(row) = serde_json::from_str(&line)
+                    && sender.send(row).is_err()
+                {
+                    return;
+                }
+            }
+        });
+        let mut script = Script {
+            process,
+            input,
+            lines,
+            rows: Vec::new(),
+        };
+        script.wait(Duration::from_secs(60), |rows| {
+            rows.iter().any(|row| row["started"] == true)
+        });
+        script.rows.clear();
+        script
+    }
+
+    /// Takes in what was reported so far. Returns how much that is.
+    pub fn catch_up(&mut self) -> usize {
+        self.rows.extend(self.lines.try_iter());
+        self.rows.len()
+    }
+
+    /// Waits until what was reported satisfies `enough`.
+    pub fn wait(&mut self, within: Duration, enough: impl Fn(&[Value]) -> bool) {
+        let begun = Instant::now();
+        while !enough(&self.rows) {
+            let left = within.saturating_sub(begun.elapsed());
+            match self.lines.recv_timeout(left) {
+                Ok(row) => self.rows.push(row),
+                Err(RecvTimeoutError::Timeout) => {
+                    panic!(
+                        "after {within:?} only {} reports, the last: {:?}",
+                        self.rows.len(),
+                        self.rows.last()
+                    )
+                }
+                Err(RecvTimeoutError::Disconnected) => {
+                    panic!(
+                        "the script ended after {} reports: {:?}",
+                        self.rows.len(),
+                        self.process.wait()
+                    )
+                }
+            }
+        }
+    }
+
+    /// Ends the script's input, waits for its end, and returns everything it reported.
+    pub fn finish(mut self) -> Vec<Value> {
+        drop(self.input.take());
+        self.wait(Duration::from_secs(60), |rows| {
+            rows.last().is_some_and(|row| row["done"] == true)
+        });
+        self.rows.retain(|row| row["done"] != true);
+        std::mem::take(&mut self.rows)
+    }
+}
+
+impl Drop for Script {
+    fn drop(&mut self) {
+        // It has usually ended by itself; both calls fail then.
+        let _ended = self.process.kill();
+        let _ended = self.process.wait();
+    }
+}

@@ -1,0 +1,267 @@
+//! What any node does for any client: passing sends on, serving reads, routing, and recognising a retry.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use quorumlog_chaos::wire::{
+    Connection, Frame, HeaderKind, Message, Pull, SendOptions, Topic, code, split,
+};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+
+use crate::common::{BROKER, Cluster, Setup, read_at_least};
+use crate::messaging::semantics::send;
+
+const PATIENCE: Duration = Duration::from_secs(20);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_node_takes_a_send_and_serves_the_same_records() {
+    let cluster = Cluster::start().await;
+    cluster.create_topic("anywhere", 1).await;
+    for at in 0..cluster.len() {
+        let node = cluster.connect(at).await;
+        let key = format!("via-{at}");
+        let stored = send(&node, &Message::new("anywhere", 0, &key, key.clone())).await;
+        assert_eq!(stored.offset, at as i64);
+    }
+    let mut all = Vec::new();
+    for at in 0..cluster.len() {
+        let node = cluster.connect(at).await;
+        let pull = Pull::new("readers", "anywhere", 0, 0);
+        let mut records = read_at_least(&node, pull, cluster.len(), PATIENCE).await;
+        for record in &mut records {
+            // The one field that is the serving node's own: where it can be asked for the message.
+            assert_eq!(record.store_host.ip(), node.peer().ip());
+            record.store_host = node.peer();
+            record.store_host.set_port(0);
+        }
+        all.push(records);
+    }
+    assert_eq!(all[0], all[1]);
+    assert_eq!(all[0], all[2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_with_the_same_key_finds_the_first_message_even_at_the_next_leader() {
+    let mut cluster = Cluster::start().await;
+    cluster.create_topic("again", 1).await;
+    let leader = cluster.connect_leader().await;
+    let message = Message::new("again", 0, "once", &b"only once"[..]);
+    let first = send(&leader, &message).await;
+    assert_eq!(send(&leader, &message).await, first);
+    for at in cluster.followers().await {
+        let follower = cluster.connect(at).await;
+        let again = send(&follower, &message).await;
+        assert_eq!((again.queue, again.offset), (first.queue, first.offset));
+        assert_eq!(again.position, first.position);
+    }
+    // The same key on other bytes is another message.
+    let other = Message::new("again", 0, "once", &b"other bytes"[..]);
+    assert_eq!(send(&leader, &other).await.offset, 1);
+    // And so is what a consumer sends to its topic again, to have it later. Clients mark what they have pulled.
+    let pulled = message.clone().with_property("MAX_OFFSET", "2");
+    assert_eq!(send(&leader, &pulled).await.offset, 2);
+
+    let dead = cluster.leader().await;
+    cluster.kill(&[dead]);
+    let at = cluster.leader().await;
+    let again = send_until_stored(&cluster.connect(at).await, &message).await;
+    assert_eq!(again, (first.offset, first.position));
+    cluster.restart_dead().await;
+    let leader = cluster.connect_leader().await;
+    assert_eq!(leader.max_offset("again", 0).await, Ok(3));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_lags_leaves_it_to_the_leader_to_say_that_something_is_missing() {
+    let cluster = Cluster::start().await;
+    let leader = cluster.connect_leader().await;
+    let follower = cluster.connect(cluster.followers().await[0]).await;
+    for round in 0..20 {
+        // At once after the leader's answer: the follower has not applied it yet.
+        let name = format!("new-{round}");
+        for queues in 1..=2 {
+            let created = leader.create_topic(&Topic::new(&name, queues)).await;
+            created.expect("a topic");
+            let pull = Pull::new("readers", &name, queues - 1, 0);
+            let pulled = follower.pull(&pull).await;
+            assert!(pulled.is_ok(), "{name}, queue {}: {pulled:?}", queues - 1);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pulls_that_wait_at_the_leader_leave_room_for_sends() {
+    /// More than a link between two nodes carries at a time.
+    const PULLS: usize = 1_100;
+    let setup = Setup::default().with("slaveReadEnable", "false");
+    let cluster = Cluster::start_with(setup).await;
+    cluster.create_topic("quiet", 2).await;
+    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let follower = Arc::new(follower);
+    let mut pull = Pull::new("readers", "quiet", 0, 0);
+    follower.pull(&pull).await.expect("an answer");
+    pull.suspend = Some(Duration::from_secs(15));
+    let mut pulls = JoinSet::new();
+    for _ in 0..PULLS {
+        let (follower, pull) = (follower.clone(), pull.clone());
+        pulls.spawn(async move {
+            let begun = Instant::now();
+            (follower.pull(&pull).await, begun.elapsed())
+        });
+    }
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    for at in 0..10 {
+        let key = format!("quiet-{at}");
+        send(&follower, &Message::new("quiet", 1, &key, key.clone())).await;
+    }
+    // Those for which there was no place are told that there is nothing, but not at once: they ask again.
+    let (told, after) = pulls.join_next().await.expect("a pull").expect("its end");
+    assert_eq!(told.expect("an answer").code, code::PULL_NOT_FOUND);
+    assert!(after >= Duration::from_secs(1), "{after:?}");
+    pulls.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_comes_in_one_write_through_a_follower_takes_effect_in_that_order() {
+    const BURST: i64 = 200;
+    let cluster = Cluster::start().await;
+    cluster.create_topic("in-turn", 1).await;
+    let leader = cluster.connect_leader().await;
+    // Makes the group.
+    let pull = Pull::new("readers", "in-turn", 0, 0);
+    leader.pull(&pull).await.expect("an answer");
+    let follower = cluster.address(cluster.followers().await[0]);
+    for round in 0..5 {
+        let numbers = round * BURST..(round + 1) * BURST;
+        let commit = |offset| {
+            Frame::request(code::UPDATE_OFFSET)
+                .with("consumerGroup", "readers")
+                .with("topic", "in-turn")
+                .with("queueId", 0)
+                .with("commitOffset", offset)
+        };
+        for reply in in_one_write(follower, numbers.clone().map(commit)).await {
+            assert_eq!(reply.code, code::SUCCESS, "{reply:?}");
+        }
+        let offset = leader.consumer_offset("readers", "in-turn", 0).await;
+        assert_eq!(offset, Ok(Some(numbers.end - 1)));
+
+        let send = |at| {
+            let key = format!("in-turn-{at}");
+            SendOptions::default().request(&Message::new("in-turn", 0, &key, key.clone()))
+        };
+        let replies = in_one_write(follower, numbers.clone().map(send)).await;
+        let offsets = replies.iter().map(|reply| reply.number("queueOffset"));
+        assert_eq!(
+            offsets.collect::<Vec<_>>(),
+            numbers.map(Some).collect::<Vec<_>>()
+        );
+    }
+}
+
+/// The replies, in the order of their requests.
+async fn in_one_write(to: SocketAddr, requests: impl Iterator<Item = Frame>) -> Vec<Frame> {
+    let mut bytes = BytesMut::new();
+    let mut waiting = 0;
+    for mut request in requests {
+        request.opaque = waiting;
+        bytes.extend_from_slice(&request.encode(HeaderKind::Json));
+        waiting += 1;
+    }
+    let exchange = async {
+        let mut stream = TcpStream::connect(to).await.expect("a connection");
+        stream.write_all(&bytes).await.expect("a write");
+        let (mut input, mut replies) = (BytesMut::new(), BTreeMap::new());
+        while replies.len() < waiting as usize {
+            let read = stream.read_buf(&mut input).await.expect("a reply");
+            assert!(read > 0, "closed after {} replies", replies.len());
+            while let Some(reply) = split(&mut input).expect("a frame") {
+                replies.insert(reply.opaque, reply);
+            }
+        }
+        replies.into_values().collect()
+    };
+    let replies = tokio::time::timeout(PATIENCE, exchange).await;
+    replies.expect("all replies in time")
+}
+
+async fn send_until_stored(connection: &Connection, message: &Message) -> (i64, Option<i64>) {
+    let sending = async {
+        loop {
+            let outcome = connection.send(message, &SendOptions::default()).await;
+            if let Some(stored) = outcome.stored() {
+                return (stored.offset, stored.position);
+            }
+        }
+    };
+    tokio::time::timeout(PATIENCE, sending)
+        .await
+        .expect("stored in the end")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_send_creates_its_topic_and_every_name_server_routes_it() {
+    let cluster = Cluster::start().await;
+    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let message = Message::new("made_by_a_send", 3, "k", &b"x"[..]);
+    let stored = send(&follower, &message).await;
+    assert_eq!((stored.queue, stored.offset), (3, 0));
+    let leader = cluster.address(cluster.leader().await).to_string();
+    for at in 0..cluster.len() {
+        let route = cluster
+            .wait_route_where(at, "made_by_a_send", |route| {
+                route.broker(BROKER).is_some_and(|broker| {
+                    broker.broker_addrs.get(&0) == Some(&leader)
+                        && broker.broker_addrs.len() == cluster.len()
+                })
+            })
+            .await;
+        let queues = route.queues(BROKER).expect("the group's queues");
+        assert_eq!((queues.read_queue_nums, queues.write_queue_nums), (4, 4));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_write_front_of_the_route_takes_messages_of_the_topic() {
+    let cluster = Cluster::start().await;
+    cluster.create_topic("fronts", 4).await;
+    let route = cluster
+        .wait_route_where(0, "fronts", |route| {
+            route.broker_datas.len() == 1 + cluster.len()
+        })
+        .await;
+    let mut addresses = BTreeSet::new();
+    let mut sent = 0;
+    for front in &route.broker_datas {
+        if front.broker_name == BROKER {
+            continue;
+        }
+        let queues = route.queues(&front.broker_name).expect("its queues");
+        assert_eq!((queues.write_queue_nums, queues.perm), (1, 2));
+        let address = front.broker_addrs.get(&0).expect("its address");
+        addresses.insert(address.clone());
+        let address = address.parse().expect("an address");
+        let node = Connection::open(address, PATIENCE).await.expect("a front");
+        let key = format!("front-{sent}");
+        let options = SendOptions {
+            broker_name: Some(front.broker_name.clone()),
+            ..SendOptions::default()
+        };
+        let message = Message::new("fronts", 0, &key, key.clone());
+        let outcome = node.send(&message, &options).await;
+        assert!(outcome.stored().is_some(), "{outcome:?}");
+        sent += 1;
+    }
+    assert_eq!(addresses.len(), cluster.len(), "one front a node");
+    let leader = cluster.connect_leader().await;
+    let mut stored = 0;
+    for queue in 0..4 {
+        stored += leader.max_offset("fronts", queue).await.expect("an offset");
+    }
+    assert_eq!(stored, sent);
+}

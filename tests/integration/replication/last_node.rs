@@ -1,0 +1,179 @@
+//! One of three nodes is left, or cannot reach the others: what is committed can be read there, sends are refused in words, and
+//! nobody is told that something does not exist.
+
+use std::time::{Duration, Instant};
+
+use quorumlog_chaos::wire::{
+    Connection, Consumer, Message, Pull, SendOptions, SendOutcome, WireError,
+};
+
+use crate::common::{BROKER, Cluster, Setup, read_at_least};
+use crate::messaging::semantics::send;
+
+const TOPIC: &str = "one_left";
+const GROUP: &str = "readers";
+const MESSAGES: usize = 3;
+const PATIENCE: Duration = Duration::from_secs(20);
+/// What a consumer that starts can wait for each of its queues.
+const SOON: Duration = Duration::from_secs(1);
+
+/// A topic, and nodes that know where clients find each of them.
+async fn start(setup: Setup) -> Cluster {
+    let cluster = Cluster::start_with(setup).await;
+    cluster.create_topic(TOPIC, 2).await;
+    for at in 0..3 {
+        // The group's own name and three write fronts.
+        cluster
+            .wait_route_where(at, TOPIC, |route| route.broker_datas.len() == 4)
+            .await;
+    }
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_committed_can_be_read_from_a_leader_that_is_left() {
+    one_left(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_committed_can_be_read_from_a_follower_that_is_left() {
+    one_left(false).await;
+}
+
+async fn one_left(leader_survives: bool) {
+    let mut cluster = start(Setup::default()).await;
+    let leader = cluster.leader().await;
+    let connection = cluster.connect(leader).await;
+    let consumer = Consumer::new(GROUP, TOPIC, "*", 1);
+    let joined = connection.heartbeat("c", &[], &[consumer]).await;
+    joined.expect("a heartbeat");
+    for number in 0..MESSAGES {
+        send(
+            &connection,
+            &Message::new(TOPIC, 0, &format!("{number}"), "text"),
+        )
+        .await;
+    }
+    let committed = connection.commit_offset(GROUP, TOPIC, 0, 2).await;
+    committed.expect("a commit");
+    let left = if leader_survives {
+        leader
+    } else {
+        (leader + 1) % 3
+    };
+    let node = cluster.connect(left).await;
+    read_at_least(&node, Pull::new(GROUP, TOPIC, 0, 0), MESSAGES, PATIENCE).await;
+    // Some heartbeats, which tell the followers that the commit is in the log of a majority.
+    tokio::time::sleep(SOON / 4).await;
+    let others: Vec<usize> = (0..3).filter(|at| *at != left).collect();
+    cluster.kill(&others);
+    tokio::time::sleep(SOON).await;
+
+    let pulled = node.pull(&Pull::new(GROUP, TOPIC, 0, 0)).await;
+    let pulled = pulled.map(|pulled| pulled.records.len());
+    let begun = Instant::now();
+    let known = node.consumer_offset(GROUP, TOPIC, 0).await;
+    let took = begun.elapsed();
+    let none = node.consumer_offset(GROUP, TOPIC, 1).await;
+    // Clients that ask for routes find the node that is left, whichever name they use.
+    let own = cluster.address(left).to_string();
+    let begun = Instant::now();
+    let name_server = cluster.connect_name_server(left).await;
+    let route = loop {
+        let route = name_server.route(TOPIC).await.expect("a route");
+        let first = |name: &str| {
+            route
+                .broker(name)
+                .and_then(|b| b.broker_addrs.get(&0).cloned())
+        };
+        let mut fronts = (0..3).map(|at| first(&format!("{BROKER}-front-n{at}")));
+        let front = first(&format!("{BROKER}-front-n{left}"));
+        let at = (first(BROKER), fronts.all(|at| at == front));
+        if at == (Some(own.clone()), true) || begun.elapsed() > PATIENCE / 2 {
+            break at;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    };
+    let got = (pulled, known, took < SOON, none.is_err(), route);
+    assert_eq!(
+        got,
+        (Ok(MESSAGES), Ok(Some(2)), true, true, (Some(own), true))
+    );
+    let refused = node
+        .send(
+            &Message::new(TOPIC, 0, "late", "text"),
+            &SendOptions::default(),
+        )
+        .await;
+    assert!(
+        matches!(refused, SendOutcome::Fail { code: 1, .. }),
+        "{refused:?}"
+    );
+}
+
+/// Others may have elected another one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_reaches_nobody_does_not_name_itself() {
+    for slave_read in ["true", "false"] {
+        let setup = Setup::default().with("slaveReadEnable", slave_read);
+        let mut cluster = start(setup).await;
+        let leader = cluster.leader().await;
+        let own = cluster.address(leader).to_string();
+        let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
+        others.iter().for_each(|at| cluster.pause(*at));
+        let route = cluster.wait_route_where(leader, TOPIC, |route| {
+            let group = route.broker(BROKER).expect("the group's own name");
+            group.broker_addrs.get(&0) != Some(&own)
+        });
+        route.await;
+        others.iter().for_each(|at| cluster.resume(*at));
+    }
+}
+
+/// A client that is told 17 gives up, or makes the topic anew; one whose connection ends asks the next name server.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_emptied_name_server_denies_no_topic() {
+    let mut cluster = start(Setup::default()).await;
+    let (emptied, off, left) = (0, 1, 2);
+    cluster.kill(&[emptied, off]);
+    let dir = cluster.dir().join(format!("n{emptied}"));
+    std::fs::remove_dir_all(&dir).expect("the node's directory");
+    cluster.spawn(emptied);
+    let name_server = loop {
+        match Connection::open(cluster.name_server(emptied), PATIENCE).await {
+            Ok(connection) => break connection,
+            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+        }
+    };
+    // Once the two nodes have met.
+    tokio::time::sleep(SOON).await;
+    let route = name_server.route(TOPIC).await;
+    let topics = route.map(|route| route.broker_datas.len());
+    assert!(matches!(topics, Ok(1..)), "passed on: {topics:?}");
+    cluster.kill(&[left]);
+    let name_server = cluster.connect_name_server(emptied).await;
+    let route = name_server.route(TOPIC).await;
+    assert!(
+        matches!(route, Err(WireError::Closed(_))),
+        "nobody to ask: {route:?}"
+    );
+}
+
+/// What an operator reads, and pastes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_waits_for_the_others_says_what_can_be_typed_and_no_more_than_it_knows() {
+    let mut cluster = Cluster::prepare(Setup::default()).await;
+    cluster.spawn(0);
+    let log = cluster[0].log.clone();
+    let lines = || std::fs::read_to_string(&log).expect("the log");
+    let begun = Instant::now();
+    while !lines().contains("--accept-empty") {
+        assert!(begun.elapsed() < PATIENCE, "{}", lines());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let status = cluster.terminate(0).await;
+    assert!(status.success());
+    let lines = lines();
+    assert!(!lines.contains("--accept-empty node="), "{lines}");
+    assert!(!lines.contains("filled by the leader"), "{lines}");
+}

@@ -1,0 +1,16 @@
+//! Replication, failover and membership changes, in Raft groups and in master/slave mode.
+
+mod acks;
+mod config_mismatch;
+mod configurations;
+mod empty_directory;
+mod failover;
+mod followers;
+mod growing;
+mod kill_all;
+mod last_node;
+mod majority_loss;
+mod pairs;
+mod promotion;
+mod shutdown;
+mod truth_table;
