@@ -1,6 +1,6 @@
 // What metrics cost at 64 connections x 16, with one topic and with the load spread over 10,048. Needs perf and a release build:
 //
-//   QUORUMLOG=target/release/quorumlog node tests/ops/cost.js [ROUNDS]
+//   QUORUMLOG=target/dist/quorumlog node tests/ops/cost.js [ROUNDS]
 //
 // Each round runs a fresh group with metricsExporterType=DISABLE and one with PROM, each node of which is scraped once in the
 // 15 s. CPU time a message moves by far more than 1 % between equal runs, so the verdict is by the profile: the share of samples
