@@ -3,7 +3,7 @@
 //! A handler decides and answers. Which node it runs on, and how a write gets its outcome, is `cluster`'s; sockets are the
 //! server's.
 
-pub mod admin;
+mod admin;
 mod consume;
 pub mod context;
 pub mod naming;
@@ -53,10 +53,8 @@ pub fn endpoints() -> Endpoints<Node> {
         admin::controller::ENDPOINTS,
         status::runtime_info::ENDPOINTS,
     ];
-    Endpoints::new(
-        &broker,
-        &[naming::ENDPOINTS, admin::settings::NAME_SERVER_ENDPOINTS],
-    )
+    let name_server = [naming::common_endpoints(), naming::LOCAL_GROUP_ENDPOINTS];
+    Endpoints::new(&broker, &name_server)
 }
 
 /// Makes the broker over a running group and starts its background tasks, on the current runtime. Set it in the group's

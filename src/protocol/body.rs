@@ -99,8 +99,15 @@ pub struct CheckClientConfig {
     pub subscription: Option<Subscription>,
 }
 
+/// The brokers that serve a topic: the result of `GET_ROUTEINFO_BY_TOPIC`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicRoute {
+    /// One entry per broker name.
+    pub brokers: Vec<RouteBroker>,
+}
+
 /// One broker name of a route.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteBroker {
     pub name: String,
     pub cluster: String,

@@ -1,74 +1,82 @@
-//! A name server by itself: brokers register with it, clients ask it for routes.
+//! The listener of `quorumlog namesrv`, a name server that runs without a broker.
+//!
+//! The request table and the handlers are in `broker::naming`. There is no log and no leader here,
+//! so every request is answered immediately instead of going through the router.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use futures_util::FutureExt;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
 use super::listener::{LIMITS, serve_with, stored_address};
-use super::remoting::read::Handler;
-use crate::broker::admin::settings::{name_server_config, topics_changed};
-use crate::broker::naming::{ALL_TOPICS, Registrant, Registry, with_ids_for};
+use super::remoting::read;
+use crate::broker::naming::{NameServer, Standalone, common_endpoints, registration_endpoints};
 use crate::cluster::client::Client;
+use crate::cluster::endpoint::{Endpoints, Handler, Prepared};
+use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{Listener, ReplyTo, Request};
 use crate::config::Access;
-use crate::protocol::body::{
-    RegisteredTopics, cluster_info, topic_list, topic_route, with_bare_ids,
-};
-use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::{Frame, Reply};
-use crate::protocol::header::{Ext, FieldError};
-use crate::protocol::unsupported;
 
-const EXPIRE_EVERY: Duration = Duration::from_millis(500);
-/// A field of our own in the reply to a registration.
-pub(super) const WANTS_HEARTBEATS: &str = "wantsHeartbeats";
-const OF_ADMINS: [i32; 3] = [
-    code::DELETE_TOPIC_IN_NAMESRV,
-    code::WIPE_WRITE_PERM_OF_BROKER,
-    code::ADD_WRITE_PERM_OF_BROKER,
-];
+/// Interval between checks for brokers that have stopped registering or sending heartbeats.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The port's handler.
-struct NameServer {
-    registry: Mutex<Registry>,
-    port: u16,
+struct Service {
+    server: Standalone,
+    endpoints: Endpoints<Standalone>,
     access: Access,
 }
 
-/// Serves until the process ends.
+/// Serves name-server requests on `socket`. Returns only if the socket fails permanently.
 pub async fn serve(socket: TcpListener, port: u16, access: Access) {
-    let server = Arc::new(NameServer {
-        registry: Mutex::default(),
-        port,
+    let registry = Default::default();
+    let service = Arc::new(Service {
+        server: Standalone { port, registry },
+        endpoints: Endpoints::new(&[], &[common_endpoints(), registration_endpoints()]),
         access,
     });
-    let expiring = server.clone();
-    let expire = async move {
+    let expire = async {
         loop {
-            sleep(EXPIRE_EVERY).await;
-            expiring.registry().expire(Instant::now());
+            sleep(EXPIRY_INTERVAL).await;
+            let server = &service.server;
+            server.with_registry(|registry| registry.expire(Instant::now()));
         }
     };
     tokio::select! {
-        () = serve_with(socket, server, LIMITS) => {}
+        () = serve_with(socket, service.clone(), LIMITS) => {}
         () = expire => {}
     }
 }
 
-impl Handler for NameServer {
+impl Service {
+    fn answer(&self, request: &Request) -> Reply {
+        let endpoint = match self.endpoints.admit(request, &self.access) {
+            Ok(endpoint) => endpoint,
+            Err(reply) => return reply,
+        };
+        let reply = match endpoint.handler {
+            Handler::Read(read) => read(&self.server, request).now_or_never(),
+            Handler::Write(prepare, _) => match prepare(&self.server, request) {
+                Ok(Prepared::Reply(reply)) => Some(Ok(*reply)),
+                Ok(Prepared::Write(_)) => None,
+                Err(refusal) => Some(Err(refusal)),
+            },
+            Handler::ReadThenWrite(..) => None,
+        };
+        reply
+            .expect("without a local group, no handler waits or writes to a log")
+            .unwrap_or_else(Refusal::of_read)
+    }
+}
+
+impl read::Handler for Service {
     fn request(&self, client: &Arc<Client>, frame: Frame, arrived: Instant, reply: ReplyTo) {
         let address = stored_address(client.peer);
-        let request = Request::new(frame, Listener::NameServer, address, arrived);
-        let opaque = request.frame.header.opaque;
-        if OF_ADMINS.contains(&request.code())
-            && let Some(refusal) = client.refusal_as_admin(&self.access)
-        {
-            return reply.send(refusal.answering(opaque));
-        }
-        reply.send(self.answer(client.id, &request).answering(opaque));
+        let mut request = Request::new(frame, Listener::NameServer, address, arrived);
+        request.client = Some(client.clone());
+        reply.send(self.answer(&request).answering(request.frame.header.opaque));
     }
 
     fn access(&self) -> &Access {
@@ -76,115 +84,7 @@ impl Handler for NameServer {
     }
 
     fn closed(&self, client: &Arc<Client>) {
-        self.registry().closed(client.id);
+        let server = &self.server;
+        server.with_registry(|registry| registry.connection_closed(client.id));
     }
-}
-
-impl NameServer {
-    fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.registry.lock()
-    }
-
-    fn answer(&self, connection: u64, request: &Request) -> Reply {
-        let ext = &request.frame.header.ext;
-        let text = |name| ext.text(name).unwrap_or_default();
-        match request.code() {
-            code::REGISTER_BROKER => self.register(connection, request),
-            code::UNREGISTER_BROKER => {
-                self.registry()
-                    .unregister(text("brokerName"), text("brokerAddr"));
-                Reply::new(response::SUCCESS)
-            }
-            code::BROKER_HEARTBEAT => {
-                self.registry().heard(connection, Instant::now());
-                Reply::new(response::SUCCESS)
-            }
-            // It will register.
-            code::QUERY_DATA_VERSION => Reply::new(response::SUCCESS).with("changed", "true"),
-            code::GET_ROUTEINFO_BY_TOPIC => {
-                let topic = text("topic");
-                let brokers = self.registry().route(topic);
-                if brokers.is_empty() {
-                    let remark =
-                        format!("No topic route info in name server for the topic: {topic}");
-                    Reply::new(response::TOPIC_NOT_EXIST).with_remark(remark)
-                } else {
-                    Reply::new(response::SUCCESS).with_body(with_ids_for(
-                        request,
-                        topic_route(&brokers),
-                        &brokers,
-                    ))
-                }
-            }
-            code::GET_BROKER_CLUSTER_INFO => {
-                let brokers = self.registry().brokers();
-                let body = with_bare_ids(cluster_info(&brokers), &brokers);
-                Reply::new(response::SUCCESS).with_body(body)
-            }
-            code::GET_ALL_TOPIC_LIST_FROM_NAMESERVER => {
-                let topics = self.registry().topics();
-                Reply::new(response::SUCCESS).with_body(topic_list(&topics))
-            }
-            code::DELETE_TOPIC_IN_NAMESRV => {
-                self.registry().delete_topic(text("topic"));
-                Reply::new(response::SUCCESS)
-            }
-            code::WIPE_WRITE_PERM_OF_BROKER | code::ADD_WRITE_PERM_OF_BROKER => {
-                let wipes = request.code() == code::WIPE_WRITE_PERM_OF_BROKER;
-                topics_changed(
-                    request,
-                    self.registry().set_read_only(text("brokerName"), wipes),
-                )
-            }
-            code::GET_NAMESRV_CONFIG => name_server_config(self.port),
-            other => unsupported::reply(other),
-        }
-    }
-
-    fn register(&self, connection: u64, request: &Request) -> Reply {
-        let refuse = |why: String| Reply::new(response::SYSTEM_ERROR).with_remark(why);
-        let ext = &request.frame.header.ext;
-        let who = match registrant(ext) {
-            Ok(who) => who,
-            Err(error) => return refuse(error.to_string()),
-        };
-        if let Ok(Some(true)) = ext.bool("compressed") {
-            let why = "compressed registrations are not read: set compressedRegister=false";
-            return refuse(why.to_string());
-        }
-        // A broker of RocketMQ's DLedger mode says so before its first election: it registers again after that.
-        if matches!(ext.i64("brokerId"), Ok(Some(..0))) {
-            return Reply::new(response::SUCCESS);
-        }
-        let topics = match RegisteredTopics::parse(&request.frame.body) {
-            Ok(topics) => topics,
-            Err(error) => return refuse(error.to_string()),
-        };
-        let name = format!("{} {} at {}", who.name, who.id, who.address);
-        let registered = self
-            .registry()
-            .register(who, topics, connection, Instant::now());
-        match registered {
-            Err(why) => {
-                tracing::warn!("registration of {name} refused: {why}");
-                refuse(why)
-            }
-            Ok(None) => Reply::new(response::SUCCESS).with(WANTS_HEARTBEATS, true),
-            Ok(Some((address, ha_address))) => Reply::new(response::SUCCESS)
-                .with("masterAddr", address)
-                .with("haServerAddr", ha_address),
-        }
-    }
-}
-
-fn registrant(ext: &Ext) -> Result<Registrant, FieldError> {
-    let text = |name| Ok(ext.required(name)?.to_string());
-    Ok(Registrant {
-        cluster: text("clusterName")?,
-        name: text("brokerName")?,
-        id: ext.required_i64("brokerId")?.unsigned_abs(),
-        address: text("brokerAddr")?,
-        ha_address: ext.text("haServerAddr").unwrap_or_default().to_string(),
-        names_all_topics: ext.bool(ALL_TOPICS)?.unwrap_or(false),
-    })
 }

@@ -10,9 +10,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::name_server::WANTS_HEARTBEATS;
 use crate::broker::context::node::Node;
-use crate::broker::naming::{ALL_TOPICS, BrokerName, Registration, registration};
+use crate::broker::naming::{ALL_TOPICS, BrokerName, Registration, WANTS_HEARTBEATS, registration};
 use crate::cluster::wait_for_change;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::{Frame, encode_request};

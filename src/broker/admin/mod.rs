@@ -9,5 +9,5 @@ pub(super) mod ha;
 pub(super) mod query_message;
 pub(super) mod rates;
 pub(super) mod reset;
-pub mod settings;
+pub(super) mod settings;
 pub(super) mod topics;

@@ -1,6 +1,8 @@
-//! What a node tells RocketMQ's own name servers of itself: the group's broker name at its address, and its write front.
+//! Computes what a node registers with external name servers (`namesrvAddr`).
+//!
+//! A node registers two broker names: the group's name at its own address, and its write front.
 
-use super::ClusterSnapshot;
+use super::local_group::ClusterSnapshot;
 use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::settings;
 use crate::config::BrokerRole;
@@ -8,11 +10,11 @@ use crate::protocol::body::{self, TopicSettings};
 use crate::protocol::permission::PERM_WRITE;
 use crate::store::TopicConfig;
 
-/// One broker name as a name server is to know it.
+/// The content of one `REGISTER_BROKER` request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Registration {
+pub(crate) struct Registration {
     pub broker: String,
-    /// 0: the leader.
+    /// The `brokerId`: 0 for the leader and for a write front.
     pub id: u64,
     pub address: String,
     term: u64,
@@ -20,27 +22,35 @@ pub struct Registration {
 }
 
 impl Registration {
+    /// Encodes the request body. `version` must change whenever a topic changes.
     pub fn body(&self, version: u64, now_ms: i64) -> Vec<u8> {
         body::registration(&self.topics, version, self.term, now_ms)
     }
 }
 
-/// The names that a node registers.
+/// The two broker names that a node registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BrokerName {
-    /// Which all nodes share.
+    /// The configured `brokerName`, which all nodes of the group share.
     Group,
-    /// Of this node's write front.
+    /// The name of this node's write front.
     Front,
 }
 
-/// `None` before this node knows its topics, since a name server would take them from its routes; and for a front that nobody
-/// would use, unless it `is_registered` with topics that it no longer has.
-pub fn registration(node: &Node, name: BrokerName, is_registered: bool) -> Option<Registration> {
+/// Returns the registration to send now, or `None` if none should be sent.
+///
+/// Nothing is sent before this node knows its topics, because a name server would remove the
+/// missing topics from its routes. A write front without topics is sent only if it `is_registered`
+/// already, so that its old topics are removed.
+pub(crate) fn registration(
+    node: &Node,
+    name: BrokerName,
+    is_registered: bool,
+) -> Option<Registration> {
     let snapshot = ClusterSnapshot::of(node);
     let view = &snapshot.view;
     let own = snapshot.nodes.get(&node.id())?;
-    // A slave serves reads without its master, with the topics that it has.
+    // A slave serves reads of the topics that it has, even without its master.
     let is_slave = matches!(node.config.role, Some(BrokerRole::Slave { .. }));
     if !view.replayed && !is_slave {
         return None;
@@ -53,12 +63,12 @@ pub fn registration(node: &Node, name: BrokerName, is_registered: bool) -> Optio
         ..settings(topic)
     };
     if name == BrokerName::Group {
-        // Until there is a successor, the last leader's name stays.
+        // The previous leader's registration stays in place until there is a new leader.
         if !is_slave && (view.leader.is_none() || inputs.may_be_replaced()) {
             return None;
         }
         let leads = view.leader == Some(own.node);
-        // Its topics replace those that the name server has.
+        // The leader's topics replace the name server's list, so they must be up to date.
         if leads && !view.ready {
             return None;
         }
@@ -72,7 +82,8 @@ pub fn registration(node: &Node, name: BrokerName, is_registered: bool) -> Optio
     }
     let written = topics.iter().filter(|topic| inputs.has_fronts(topic));
     let broker = inputs.front_name(own.node);
-    // RocketMQ's proxy finds the front by this topic, and a name server refuses a new broker that has only one.
+    // RocketMQ's proxy finds the front through a topic with the front's name. This topic also
+    // ensures that there are two topics: a name server rejects a new broker that has only one.
     let namesake = TopicConfig::plain(&broker, 1, PERM_WRITE);
     let of_front = |topic: &TopicConfig| {
         settings(&TopicConfig {

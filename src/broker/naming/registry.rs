@@ -1,138 +1,154 @@
-//! What a name server knows by registration: brokers, and the topics that their masters told. Decisions only.
+//! The registry of remote brokers and their topics. Pure state, without I/O.
+//!
+//! It follows RocketMQ's `RouteInfoManager`, and also understands write fronts: while a group has a
+//! live front, all of its fronts stay in the routes, so that queue selectors keep their mapping.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::SILENT_AFTER;
+use super::route::UNREACHABLE_AFTER;
 use crate::protocol::body::{RegisteredTopic, RegisteredTopics, RouteBroker};
 use crate::protocol::names::FRONT;
 use crate::protocol::permission::PERM_WRITE;
 
-/// As RocketMQ's: a broker that has not registered for so long is gone. One whose connection ends is gone at once.
+/// Time without a registration or heartbeat after which a broker is removed, as in RocketMQ.
 const EXPIRES_AFTER: Duration = Duration::from_secs(120);
 const MASTER: u64 = 0;
-/// Of all brokers together.
+/// Maximum number of topics over all brokers.
 const TOPICS_MAX: usize = 200_000;
-/// The field by which a registration says [`Registrant::names_all_topics`].
-pub const ALL_TOPICS: &str = "allTopics";
 
-/// A broker as it registers.
+/// The identity that a broker sends with its registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Registrant {
+pub(crate) struct Registrant {
     pub cluster: String,
     pub name: String,
     pub id: u64,
     pub address: String,
     pub ha_address: String,
-    /// It has no topics but those that it names. RocketMQ's brokers may name a part.
-    pub names_all_topics: bool,
+    /// True if the registration lists every topic of the broker, so that unlisted topics are
+    /// removed. RocketMQ's brokers may list only some of their topics.
+    pub lists_all_topics: bool,
 }
 
+/// One master or slave of a broker name.
 struct Member {
     address: String,
     ha_address: String,
-    /// Of the two that claim one id, the one with the higher term keeps it.
+    /// If two addresses claim the same broker id, the address with the higher term keeps it.
     term: i64,
     connection: u64,
-    seen: Instant,
-    is_silent: bool,
+    last_seen: Instant,
+    is_unreachable: bool,
 }
 
+/// All members that share a broker name.
 #[derive(Default)]
 struct Broker {
     cluster: String,
-    /// By `brokerId`.
+    /// Keyed by `brokerId`.
     members: BTreeMap<u64, Member>,
-    /// By `wipeWritePerm`.
+    /// Set by `mqadmin wipeWritePerm`.
     read_only: bool,
 }
 
-/// Topic, then broker name.
+/// Topic settings, keyed by topic name and then by broker name.
 type Topics = BTreeMap<String, BTreeMap<String, RegisteredTopic>>;
 
+/// The brokers that have registered with this name server.
 #[derive(Default)]
-pub struct Registry {
+pub(crate) struct Registry {
     brokers: BTreeMap<String, Broker>,
     topics: Topics,
 }
 
 impl Registry {
-    /// Takes a registration that came over a connection. The address and the replication address of the master, if it is
-    /// another one; the error says why the registration does not count.
+    /// Records a registration that arrived on `connection`. If a slave registers and its master is
+    /// known, returns the master's client address and replication address.
+    ///
+    /// # Errors
+    ///
+    /// Returns the remark for the broker if the registration is incremental but the broker is
+    /// unknown, exceeds the topic limit, or claims a broker id that is held in a later term.
     pub fn register(
         &mut self,
-        who: Registrant,
+        registrant: Registrant,
         topics: RegisteredTopics,
         connection: u64,
         now: Instant,
     ) -> Result<Option<(String, String)>, String> {
-        let is_known = self.brokers.contains_key(&who.name);
-        // As in RocketMQ: what a broker tells between two registrations would be taken for all that it has.
+        let is_known = self.brokers.contains_key(&registrant.name);
+        // As in RocketMQ, a single topic means an incremental registration, which must not be
+        // mistaken for the broker's full list.
         if !is_known && topics.topics.len() == 1 {
-            return Err("a broker's first registration names all its topics".to_string());
+            return Err("the first registration of a broker must list all its topics".to_string());
         }
         if self.topics.len() + topics.topics.len() > TOPICS_MAX {
-            return Err(format!("more than {TOPICS_MAX} topics"));
+            return Err(format!(
+                "the name server's limit of {TOPICS_MAX} topics would be exceeded"
+            ));
         }
-        let broker = self.brokers.entry(who.name.clone()).or_default();
-        if let Some(other) = broker.members.get(&who.id)
-            && other.address != who.address
+        let broker = self.brokers.entry(registrant.name.clone()).or_default();
+        if let Some(other) = broker.members.get(&registrant.id)
+            && other.address != registrant.address
             && other.term > topics.term
         {
             return Err(format!(
-                "{} is {} of {} in a later term ({})",
-                other.address, who.id, who.name, other.term
+                "{} holds brokerId {} of {} in a later term ({})",
+                other.address, registrant.id, registrant.name, other.term
             ));
         }
-        broker.cluster = who.cluster;
-        // A master that became a slave, or the other way round.
+        broker.cluster = registrant.cluster;
+        // Remove the address's old entry if a master became a slave, or a slave became the master.
         broker
             .members
-            .retain(|id, member| *id == who.id || member.address != who.address);
+            .retain(|id, member| *id == registrant.id || member.address != registrant.address);
         let member = Member {
-            address: who.address,
-            ha_address: who.ha_address,
+            address: registrant.address,
+            ha_address: registrant.ha_address,
             term: topics.term,
             connection,
-            seen: now,
-            is_silent: false,
+            last_seen: now,
+            is_unreachable: false,
         };
-        broker.members.insert(who.id, member);
+        broker.members.insert(registrant.id, member);
         let first = broker.members.keys().next();
-        // A slave may not have heard of a deletion yet.
-        let may_be_behind = who.names_all_topics && who.id != MASTER && is_known;
-        if first == Some(&who.id) && !may_be_behind {
-            if who.names_all_topics {
-                forget_topics_of(&who.name, &mut self.topics);
+        // A slave may not have applied a topic deletion yet.
+        let may_be_behind = registrant.lists_all_topics && registrant.id != MASTER && is_known;
+        if first == Some(&registrant.id) && !may_be_behind {
+            if registrant.lists_all_topics {
+                remove_topics_of(&registrant.name, &mut self.topics);
             }
             for topic in topics.topics {
                 let brokers = self.topics.entry(topic.name.clone()).or_default();
-                brokers.insert(who.name.clone(), topic);
+                brokers.insert(registrant.name.clone(), topic);
             }
         }
-        let master = broker.members.get(&MASTER).filter(|_| who.id != MASTER);
+        let master = broker
+            .members
+            .get(&MASTER)
+            .filter(|_| registrant.id != MASTER);
         Ok(master.map(|master| (master.address.clone(), master.ha_address.clone())))
     }
 
-    /// The broker says that it stops.
+    /// Removes a broker that reports its shutdown.
     pub fn unregister(&mut self, name: &str, address: &str) {
         self.retain(|broker, member| broker != name || member.address != address);
     }
 
-    /// The connection that these brokers registered over has ended.
-    pub fn closed(&mut self, connection: u64) {
+    /// Removes the brokers that registered on a connection that has closed.
+    pub fn connection_closed(&mut self, connection: u64) {
         self.retain(|_, member| member.connection != connection);
     }
 
-    /// A heartbeat has come over a connection.
-    pub fn heard(&mut self, connection: u64, now: Instant) {
+    /// Records a heartbeat for the brokers that registered on `connection`.
+    pub fn heartbeat(&mut self, connection: u64, now: Instant) {
         for member in self
             .members()
             .filter(|member| member.connection == connection)
         {
-            member.seen = now;
+            member.last_seen = now;
         }
     }
 
@@ -142,14 +158,16 @@ impl Registry {
             .flat_map(|broker| broker.members.values_mut())
     }
 
-    /// Notices who is silent, and forgets who has been for too long.
+    /// Marks members as unreachable after [`UNREACHABLE_AFTER`], and removes them after
+    /// [`EXPIRES_AFTER`].
     pub fn expire(&mut self, now: Instant) {
         for member in self.members() {
-            member.is_silent = now.duration_since(member.seen) >= SILENT_AFTER;
+            member.is_unreachable = now.duration_since(member.last_seen) >= UNREACHABLE_AFTER;
         }
-        self.retain(|_, member| now.duration_since(member.seen) < EXPIRES_AFTER);
+        self.retain(|_, member| now.duration_since(member.last_seen) < EXPIRES_AFTER);
     }
 
+    /// Removes the members that `stays` rejects, and then the broker names that no member serves.
     fn retain(&mut self, stays: impl Fn(&str, &Member) -> bool) {
         for (name, broker) in &mut self.brokers {
             broker.members.retain(|_, member| stays(name, member));
@@ -160,7 +178,7 @@ impl Registry {
             .filter(|name| self.serving(name).is_none());
         for name in Vec::from_iter(gone.cloned()) {
             self.brokers.remove(&name);
-            forget_topics_of(&name, &mut self.topics);
+            remove_topics_of(&name, &mut self.topics);
         }
     }
 
@@ -168,7 +186,8 @@ impl Registry {
         self.topics.remove(name);
     }
 
-    /// Holds for its write fronts, too, and until the broker is gone. How many topics it has.
+    /// Removes or restores the write permission of a broker and its write fronts, and returns the
+    /// number of the broker's topics. The setting lasts until the broker is removed.
     pub fn set_read_only(&mut self, name: &str, read_only: bool) -> usize {
         if let Some(broker) = self.brokers.get_mut(name) {
             broker.read_only = read_only;
@@ -179,29 +198,35 @@ impl Registry {
             .count()
     }
 
+    /// Returns the sorted names of all topics that have a route.
     pub fn topics(&self) -> Vec<String> {
-        let offered = |topic: &&String| !self.offers(topic).is_empty();
-        self.topics.keys().filter(offered).cloned().collect()
+        let has_route = |topic: &&String| !self.settings_by_broker(topic).is_empty();
+        self.topics.keys().filter(has_route).cloned().collect()
     }
 
-    /// By broker name. A write front's node may be behind or gone, and a queue selector needs the same queues at all times:
-    /// so all fronts of a group offer what one does, as long as the group takes writes to it.
-    fn offers(&self, topic: &str) -> BTreeMap<&String, &RegisteredTopic> {
-        let mut offers = BTreeMap::new();
+    /// Returns a topic's settings for each broker name in its route.
+    ///
+    /// The node behind a write front may lag or be down, but a queue selector needs a stable set of
+    /// queues. So if one front of a group has registered the topic, all its fronts are included,
+    /// provided that the group accepts writes to the topic.
+    fn settings_by_broker(&self, topic: &str) -> BTreeMap<&String, &RegisteredTopic> {
+        let mut settings_by_broker = BTreeMap::new();
         let Some(brokers) = self.topics.get(topic) else {
-            return offers;
+            return settings_by_broker;
         };
-        let takes_writes =
-            |told: &RegisteredTopic| told.perm & PERM_WRITE as i32 != 0 && told.write_queues > 0;
-        for (name, told) in brokers {
+        let accepts_writes = |settings: &RegisteredTopic| {
+            settings.perm & PERM_WRITE as i32 != 0 && settings.write_queues > 0
+        };
+        for (name, settings) in brokers {
             let group = group_of(name);
             if name == group || name == topic || !self.brokers.contains_key(group) {
-                offers.insert(name, told);
-            } else if brokers.get(group).is_some_and(takes_writes) {
-                offers.extend(self.fronts_of(group).map(|(front, _)| (front, told)));
+                settings_by_broker.insert(name, settings);
+            } else if brokers.get(group).is_some_and(accepts_writes) {
+                settings_by_broker
+                    .extend(self.fronts_of(group).map(|(front, _)| (front, settings)));
             }
         }
-        offers
+        settings_by_broker
     }
 
     fn fronts_of(&self, group: &str) -> impl Iterator<Item = (&String, &Broker)> + use<'_> {
@@ -210,32 +235,37 @@ impl Registry {
         from_there.take_while(move |(name, _)| name.starts_with(&prefix))
     }
 
-    /// The brokers that have a topic; none where nobody does.
+    /// Returns the route of a topic, which is empty if no broker has the topic.
     pub fn route(&self, topic: &str) -> Vec<RouteBroker> {
-        let named = self.offers(topic).into_iter().filter_map(|(name, topic)| {
-            let mut broker = self.broker(name)?;
-            broker.read_queue_nums = topic.read_queues;
-            broker.write_queue_nums = topic.write_queues;
-            broker.perm = topic.perm;
-            if [name, group_of(name)].iter().any(|name| {
-                self.brokers
-                    .get(*name)
-                    .is_some_and(|broker| broker.read_only)
-            }) {
-                broker.perm &= !(PERM_WRITE as i32);
-            }
-            broker.topic_sys_flag = topic.sys_flag;
-            Some(broker)
-        });
+        let named = self
+            .settings_by_broker(topic)
+            .into_iter()
+            .filter_map(|(name, topic)| {
+                let mut broker = self.broker(name)?;
+                broker.read_queue_nums = topic.read_queues;
+                broker.write_queue_nums = topic.write_queues;
+                broker.perm = topic.perm;
+                if [name, group_of(name)].iter().any(|name| {
+                    self.brokers
+                        .get(*name)
+                        .is_some_and(|broker| broker.read_only)
+                }) {
+                    broker.perm &= !(PERM_WRITE as i32);
+                }
+                broker.topic_sys_flag = topic.sys_flag;
+                Some(broker)
+            });
         named.collect()
     }
 
+    /// Returns the entries of the cluster table.
     pub fn brokers(&self) -> Vec<RouteBroker> {
         let names = self.brokers.keys();
         names.filter_map(|name| self.broker(name)).collect()
     }
 
-    /// The broker of that name, or another write front that stands in for one whose node is gone or silent.
+    /// Returns the broker with this name. For a write front whose node is removed or unreachable,
+    /// returns another front of the same group.
     fn serving(&self, name: &str) -> Option<&Broker> {
         let group = group_of(name);
         let fronts = self.fronts_of(group).filter(|_| name != group);
@@ -245,7 +275,7 @@ impl Registry {
             .into_iter()
             .chain(fronts.map(|(_, front)| front));
         all.filter(|broker| !broker.members.is_empty())
-            .min_by_key(|broker| broker.members.values().all(|member| member.is_silent))
+            .min_by_key(|broker| broker.members.values().all(|member| member.is_unreachable))
     }
 
     fn broker(&self, name: &str) -> Option<RouteBroker> {
@@ -265,14 +295,14 @@ impl Registry {
     }
 }
 
-fn forget_topics_of(broker: &str, topics: &mut Topics) {
+fn remove_topics_of(broker: &str, topics: &mut Topics) {
     topics.retain(|_, brokers| {
         brokers.remove(broker);
         !brokers.is_empty()
     });
 }
 
-/// The broker name that a write front stands for; any other name itself.
+/// Returns the group's broker name for the name of a write front, and any other name unchanged.
 fn group_of(name: &str) -> &str {
     name.rsplit_once(FRONT).map_or(name, |(group, _)| group)
 }
@@ -288,7 +318,7 @@ mod tests {
             id,
             address: format!("h:{port}"),
             ha_address: format!("h:{}", port + 1),
-            names_all_topics: false,
+            lists_all_topics: false,
         }
     }
 
@@ -306,7 +336,7 @@ mod tests {
         }
     }
 
-    /// `id=address ...` of the only broker.
+    /// Formats the members of the only broker as `id=address ...`.
     fn members(registry: &Registry) -> String {
         let brokers = registry.brokers();
         let members = brokers.iter().flat_map(|broker| &broker.addresses);
@@ -315,29 +345,34 @@ mod tests {
     }
 
     #[test]
-    fn nobody_who_is_behind_brings_a_deleted_topic_back() {
+    fn a_lagging_broker_does_not_restore_a_deleted_topic() {
         let mut registry = Registry::default();
         let front = format!("b{FRONT}n0");
         let (before, after) = (&["A", "B"][..], &["A"][..]);
-        for (name, id, port, term, told, routed) in [
+        for (name, id, port, term, settings, routed) in [
             ("b", 0, 1, 1, before, before),
             (&front, 0, 2, 1, before, before),
             ("b", 0, 11, 2, after, after),
-            // The old leader wakes up.
+            // The old leader resumes.
             ("b", 0, 1, 1, before, after),
             (&front, 0, 2, 1, before, after),
-            // Nobody leads.
+            // There is no leader.
             ("b", 2, 11, 3, after, after),
             ("b", 1, 1, 3, before, after),
             ("another", 0, 21, 1, before, before),
             ("b", 0, 11, 4, after, before),
         ] {
-            let who = Registrant {
+            let registrant = Registrant {
                 name: name.into(),
-                names_all_topics: true,
+                lists_all_topics: true,
                 ..broker(id, port)
             };
-            let taken = registry.register(who, topics(term, told), port.into(), Instant::now());
+            let taken = registry.register(
+                registrant,
+                topics(term, settings),
+                port.into(),
+                Instant::now(),
+            );
             assert_eq!(
                 registry.topics(),
                 routed,
@@ -351,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_keeps_its_queues_when_a_node_is_gone() {
+    fn a_route_keeps_its_queues_when_a_node_disconnects() {
         let mut registry = Registry::default();
         let names = [
             "b".to_string(),
@@ -359,13 +394,13 @@ mod tests {
             format!("b{FRONT}n1"),
         ];
         let register = |registry: &mut Registry, at: usize, topics| {
-            let who = Registrant {
+            let registrant = Registrant {
                 name: names[at].clone(),
-                names_all_topics: true,
+                lists_all_topics: true,
                 ..broker(0, at as u16)
             };
             registry
-                .register(who, topics, at as u64, Instant::now())
+                .register(registrant, topics, at as u64, Instant::now())
                 .unwrap();
         };
         let addresses = |registry: &Registry, topic| {
@@ -377,29 +412,29 @@ mod tests {
         };
         (0..3).for_each(|at| register(&mut registry, at, topics(1, &["A", "B"])));
         assert_eq!(addresses(&registry, "A"), "h:0 h:1 h:2");
-        registry.closed(2);
+        registry.connection_closed(2);
         let mut later = topics(1, &["A", "B", "new"]);
         later.topics[1].perm = 4;
         register(&mut registry, 0, later);
         register(&mut registry, 1, topics(1, &["A", "new"]));
         let routes = ["A", "B", "new"].map(|topic| addresses(&registry, topic));
         assert_eq!(routes, ["h:0 h:1 h:1", "h:0", "h:0 h:1 h:1"]);
-        registry.closed(1);
+        registry.connection_closed(1);
         assert_eq!(addresses(&registry, "A"), "h:0");
         assert_eq!(registry.brokers.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn masters_and_slaves_come_change_places_and_go() {
+    async fn masters_and_slaves_register_swap_roles_and_expire() {
         let mut registry = Registry::default();
         let now = Instant::now();
         let both = || topics(1, &["A", "B"]);
-        let register = |registry: &mut Registry, who, topics| {
-            let connection = match &who {
+        let register = |registry: &mut Registry, registrant, topics| {
+            let connection = match &registrant {
                 Registrant { address, .. } if address == "h:1" => 1,
                 _ => 2,
             };
-            registry.register(who, topics, connection, now)
+            registry.register(registrant, topics, connection, now)
         };
         let partly = register(&mut registry, broker(0, 1), topics(1, &["A"]));
         assert!(partly.unwrap_err().contains("all its topics"));
@@ -410,7 +445,7 @@ mod tests {
             Ok(master)
         );
         assert_eq!(members(&registry), "0=h:1 1=h:11");
-        // The master's topics count, and one may come alone later.
+        // Only the master's topics are used, and it may later register a single topic.
         assert_eq!(registry.topics(), ["A", "B"]);
         register(&mut registry, broker(0, 1), topics(1, &["D"])).unwrap();
         assert_eq!(registry.topics(), ["A", "B", "D"]);
@@ -423,7 +458,7 @@ mod tests {
             assert_eq!(registry.route("A")[0].perm, perm);
         }
 
-        // The slave leads in a later term; what the old master says then comes too late.
+        // The slave becomes the master in a later term, so the old master's claim is rejected.
         register(&mut registry, broker(0, 11), topics(2, &["A", "B"])).unwrap();
         assert_eq!(members(&registry), "0=h:11");
         let late = register(&mut registry, broker(0, 1), both());
@@ -437,7 +472,7 @@ mod tests {
         assert_eq!(registry.topics(), ["B", "D"]);
         registry.expire(now + EXPIRES_AFTER / 2);
         assert_eq!(members(&registry), "0=h:11");
-        registry.closed(2);
+        registry.connection_closed(2);
         assert_eq!(
             (members(&registry), registry.topics()),
             (String::new(), Vec::new())

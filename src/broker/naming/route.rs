@@ -1,60 +1,67 @@
-//! What a route is: the group's broker name at its leader, and a write front for every voter. Decisions
-//! only.
+//! Computes the local group's topic routes. Pure functions, without I/O.
 //!
-//! The names of a route never change with leadership, so that a producer's queue selector maps a key to the
-//! same queue before, during and after a failover; only addresses move: that behind the group's own name, and that of
-//! a silent node's front.
+//! A route has the group's broker name, which points at the leader, and one write front per voter.
+//! A write front is a write-only broker alias that forwards to the leader, so that a producer's
+//! retry reaches a live node.
+//!
+//! The broker names in a route never change with leadership, so a producer's queue selector maps a
+//! key to the same queue before, during and after a failover. Only addresses change: the address of
+//! the group's name, and the address of an unreachable node's write front.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quorumlog_raft::{NodeId, View};
 
 use crate::config::Config;
-use crate::protocol::body::RouteBroker;
+use crate::protocol::body::{RouteBroker, TopicRoute};
 use crate::protocol::names::{self, FRONT};
 use crate::protocol::permission::{PERM_INHERIT, PERM_READ, PERM_WRITE};
 use crate::store::{NodeInfo, TopicConfig};
 
-/// The address that producers send to, and consumers pull from.
+/// The broker id that producers send to and consumers pull from.
 const LEADER_ID: u64 = 0;
+/// Time without contact after which routes avoid a node. It is longer than a restart takes.
+pub(super) const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 
-/// What a route depends on.
+/// The inputs of a route computation.
 #[derive(Clone, Copy)]
-pub struct RouteInputs<'a> {
+pub(super) struct RouteInputs<'a> {
     pub config: &'a Config,
     pub view: &'a View,
     pub nodes: &'a BTreeMap<NodeId, NodeInfo>,
-    /// Nodes that this one has not reached for a while.
-    pub silent: &'a BTreeSet<NodeId>,
-    /// Those of them that certainly do not run.
+    /// Nodes that this node has not reached for [`UNREACHABLE_AFTER`].
+    pub unreachable: &'a BTreeSet<NodeId>,
+    /// The unreachable nodes that are known not to be running.
     pub stopped: &'a BTreeSet<NodeId>,
 }
 
-/// The broker names of a topic, sorted.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicRoute(pub Vec<RouteBroker>);
-
 impl RouteInputs<'_> {
-    /// The route of a topic; `None` when there is no such topic, or no node's address is known yet.
-    /// `group_known`: for a retry topic, its group exists.
+    /// Returns the route of a topic, sorted by broker name, or `None` if the topic does not exist
+    /// or no node's address is known yet.
+    ///
+    /// `known` is the topic's stored configuration. For a retry topic, `group_known` is true if its
+    /// consumer group exists.
     pub fn topic(
         &self,
         name: &str,
         known: Option<&TopicConfig>,
         group_known: bool,
     ) -> Option<TopicRoute> {
-        // RocketMQ's proxy finds a broker's address in the route of the topic that bears its name.
+        // RocketMQ's proxy finds a broker's address in the route of the topic with the same name.
         if known.is_none() && self.config.write_fronts && front_node(self.config, name).is_some() {
             let front = self.fronts(0).find(|front| front.name == name)?;
-            return Some(TopicRoute(vec![front]));
+            return Some(TopicRoute {
+                brokers: vec![front],
+            });
         }
-        let made_up;
+        let expected;
         let topic = match known {
             Some(_) if name == names::AUTO_CREATE_TOPIC && !self.config.auto_create_topic => None,
             Some(topic) => Some(topic),
             None => {
-                made_up = self.expected(name, group_known);
-                made_up.as_ref()
+                expected = self.expected(name, group_known);
+                expected.as_ref()
             }
         }?;
         let mut group = self.group(|node| node.slave_read)?;
@@ -67,16 +74,19 @@ impl RouteInputs<'_> {
             brokers.extend(self.fronts(topic.sys_flag));
         }
         brokers.sort_by(|a, b| a.name.cmp(&b.name));
-        Some(TopicRoute(brokers))
+        Some(TopicRoute { brokers })
     }
 
-    /// What `brokerPermission` leaves of a topic's permissions.
+    /// Returns a topic's permissions, restricted by `brokerPermission`.
     pub fn permitted(&self, perm: u32) -> u32 {
         perm & (self.config.permission | PERM_INHERIT)
     }
 
-    /// Topics that are about to be: a retry topic is asked for before the heartbeat that makes its group,
-    /// and then only 30 s later; the template of new topics is made by the first leader.
+    /// Returns the configuration of a topic that does not exist yet but will be created soon.
+    ///
+    /// A client asks for its retry topic before the heartbeat that creates the consumer group, and
+    /// then not for another 30 s. The template for automatically created topics is written by the
+    /// first leader.
     fn expected(&self, name: &str, group_known: bool) -> Option<TopicConfig> {
         let topic = |queues, perm| TopicConfig::plain(name, queues, perm);
         if name == names::AUTO_CREATE_TOPIC && self.config.auto_create_topic {
@@ -88,11 +98,11 @@ impl RouteInputs<'_> {
         (expected && names::check_group(group).is_ok()).then(|| topic(1, PERM_READ | PERM_WRITE))
     }
 
-    /// The group's own broker name: the leader as 0, and the followers that are shown under their own ids. `None` before any
-    /// node's address is known.
+    /// Returns the entry for the group's broker name: the leader as broker 0, and the followers
+    /// that `is_shown` selects under their own ids. Returns `None` if no node's address is known.
     ///
-    /// A leader that others may have replaced names nobody as 0 if it serves pulls: producers then take the write fronts, and
-    /// consumers read here what is committed.
+    /// A leader that may have been replaced and has `slaveReadEnable` lists only itself, under its
+    /// own id. Producers then use the write fronts, and consumers read committed messages here.
     pub fn group(&self, is_shown: fn(&NodeInfo) -> bool) -> Option<RouteBroker> {
         let own = self.nodes.get(&self.view.node);
         let replaced = self.may_be_replaced();
@@ -123,7 +133,7 @@ impl RouteInputs<'_> {
         };
         let followers = members
             .into_iter()
-            .filter(|member| *member != leader.node && !self.gone().contains(member));
+            .filter(|member| *member != leader.node && !self.unavailable().contains(member));
         let mut addresses: BTreeMap<u64, String> = followers
             .filter_map(|member| self.nodes.get(&member))
             .filter(|node| is_shown(node))
@@ -133,9 +143,11 @@ impl RouteInputs<'_> {
         Some(addresses)
     }
 
-    /// Who is named as the leader: the one there is, while an election runs the last one, and before any is
-    /// known this node, or any other: it passes on what it gets. Not one that does not run, nor this one when others may
-    /// lead.
+    /// Returns the node to list as broker 0.
+    ///
+    /// The order of preference is the current leader, the previous leader (during an election),
+    /// this node, and any voter. Any of them will do, because followers forward requests. Stopped
+    /// nodes are skipped, and so is this node if it may have been replaced as the leader.
     fn leader(&self) -> Option<&NodeInfo> {
         let view = self.view;
         let replaced = self.may_be_replaced();
@@ -147,15 +159,16 @@ impl RouteInputs<'_> {
         named.or_else(|| self.nodes.get(&view.node))
     }
 
-    /// Whether this node leads and cannot reach so many others that they may have elected another one.
+    /// Returns whether this node is the leader but cannot reach a majority of voters that may still
+    /// be running. Those voters may have elected another leader.
     pub fn may_be_replaced(&self) -> bool {
         let voters = self.voters();
-        let elsewhere = self.silent.difference(self.stopped);
+        let elsewhere = self.unreachable.difference(self.stopped);
         let elsewhere = elsewhere.filter(|node| voters.contains(node)).count();
         self.view.leader == Some(self.view.node) && elsewhere > voters.len() / 2
     }
 
-    /// The voters as Raft knows them, as configured until it does.
+    /// Returns the voters of the Raft membership, or the configured peers until that is known.
     fn voters(&self) -> BTreeSet<NodeId> {
         if self.view.voters.is_empty() {
             self.config.group.peers.keys().copied().collect()
@@ -164,7 +177,8 @@ impl RouteInputs<'_> {
         }
     }
 
-    /// Fronts are for what ordinary producers write to. A single broker needs none.
+    /// Returns whether the topic's route has write fronts. Only topics that ordinary producers
+    /// write to have them, and only in a group with more than one voter.
     pub fn has_fronts(&self, topic: &TopicConfig) -> bool {
         let name = topic.name.as_str();
         let own = [&self.config.cluster, &self.config.broker_name];
@@ -174,17 +188,19 @@ impl RouteInputs<'_> {
             && topic.write_queues > 0
             && !names::is_retry_topic(name)
             && !names::is_dlq_topic(name)
-            // The template counts: from it a producer makes the queues of a topic that is not there yet.
+            // A producer derives the queues of a topic that does not exist yet from the template.
             && (name == names::AUTO_CREATE_TOPIC || !names::is_system_topic(name))
             && !own.iter().any(|own| *own == name)
     }
 
-    /// One write-only broker name for every voter, with a single queue. Without read permission no client
-    /// puts it among the queues to consume; the one read queue is for Java, which takes the smaller number
-    /// of both for topics that do not exist yet.
+    /// Returns one write front per voter, each with a single queue.
     ///
-    /// A client that connects to a machine that is off waits for all the time that a send has, and does so again
-    /// with the next one: the front of a silent node keeps its name, and is found at another node.
+    /// A front has no read permission, so no client consumes from it. It still has one read queue,
+    /// because the Java client uses the smaller of the two counts for a topic that does not exist
+    /// yet.
+    ///
+    /// The front of an unreachable node keeps its name but gets another node's address. Otherwise
+    /// each send to a powered-off machine would use up its whole timeout.
     fn fronts(&self, topic_sys_flag: i32) -> impl Iterator<Item = RouteBroker> {
         let voters = self.voters().into_iter();
         let nodes = voters.filter_map(|voter| self.nodes.get(&voter));
@@ -202,14 +218,21 @@ impl RouteInputs<'_> {
         })
     }
 
-    /// The next voter that is not silent, if this node is silent; another one than the leader, if there is one: a client
-    /// tries three names, and one death must not take them all.
+    /// Returns the node that serves the write front of `node`: the node itself if it is available,
+    /// and otherwise the next reachable voter.
+    ///
+    /// Followers are preferred. A client tries three broker names, and a single failure must not
+    /// affect all three.
     fn substitute_for<'n>(&'n self, node: &'n NodeInfo) -> &'n NodeInfo {
-        if !self.gone().contains(&node.node) {
+        if !self.unavailable().contains(&node.node) {
             return node;
         }
         let voters = self.voters();
-        let reached = || voters.iter().filter(|voter| !self.silent.contains(voter));
+        let reached = || {
+            voters
+                .iter()
+                .filter(|voter| !self.unreachable.contains(voter))
+        };
         let follows = || reached().filter(|voter| Some(**voter) != self.view.leader);
         let next = follows().find(|voter| **voter > node.node);
         let next = next
@@ -218,17 +241,18 @@ impl RouteInputs<'_> {
         next.and_then(|next| self.nodes.get(next)).unwrap_or(node)
     }
 
-    /// The nodes that clients are not sent to. Without a majority this node may be the one that is cut off: then it knows
-    /// only of nodes that certainly do not run.
-    fn gone(&self) -> &BTreeSet<NodeId> {
+    /// Returns the nodes that routes avoid. If this node reaches no majority, it may be the node
+    /// that is partitioned, so only the nodes known to be stopped are avoided.
+    fn unavailable(&self) -> &BTreeSet<NodeId> {
         let voters = self.voters();
-        if voters.difference(self.silent).count() > voters.len() / 2 {
-            self.silent
+        if voters.difference(self.unreachable).count() > voters.len() / 2 {
+            self.unreachable
         } else {
             self.stopped
         }
     }
 
+    /// Returns the broker name of a node's write front.
     pub fn front_name(&self, node: NodeId) -> String {
         let broker = &self.config.broker_name;
         match self.config.group.names.get(&node) {
@@ -238,8 +262,8 @@ impl RouteInputs<'_> {
     }
 }
 
-/// The node whose write front has this broker name.
-pub fn front_node(config: &Config, broker_name: &str) -> Option<NodeId> {
+/// Returns the node whose write front has this broker name.
+pub(crate) fn front_node(config: &Config, broker_name: &str) -> Option<NodeId> {
     let name = broker_name.strip_prefix(config.broker_name.as_str())?;
     let name = name.strip_prefix(FRONT)?;
     let mut names = config.group.names.iter();

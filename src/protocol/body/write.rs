@@ -5,7 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{MessageQueue, RouteBroker};
+use super::{MessageQueue, RouteBroker, TopicRoute};
+use crate::protocol::header::Header;
+
+/// The first client version that accepts quoted broker ids in a route (RocketMQ's `V4_9_4`).
+const VERSION_WITH_QUOTED_IDS: i32 = 401;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -142,6 +146,23 @@ pub fn consumer_ids(ids: &[String]) -> Vec<u8> {
     json(&ConsumerIds {
         consumer_id_list: ids,
     })
+}
+
+impl TopicRoute {
+    /// Encodes the reply body for the client that sent `request`.
+    ///
+    /// As in RocketMQ, broker ids are quoted only for clients that accept standard JSON. Some older
+    /// clients (Go before 2.1.2) cannot parse a quoted id, and then use the last address as the
+    /// master's.
+    pub fn encode_for(&self, request: &Header) -> Vec<u8> {
+        let body = topic_route(&self.brokers);
+        if request.version >= VERSION_WITH_QUOTED_IDS
+            || matches!(request.ext.bool("acceptStandardJsonOnly"), Ok(Some(true)))
+        {
+            return body;
+        }
+        with_bare_ids(body, &self.brokers)
+    }
 }
 
 /// Body of a reply to 105: compact, keys quoted, names sorted.

@@ -1,4 +1,4 @@
-//! Routes in text form: one line for each broker name.
+//! Tests of route computation. Routes are compared as text, with one line per broker name.
 
 use quorumlog_raft::Role;
 
@@ -70,11 +70,11 @@ fn topic(name: &str, perm: u32) -> TopicConfig {
     }
 }
 
-static NOBODY: BTreeSet<NodeId> = BTreeSet::new();
+static NO_NODES: BTreeSet<NodeId> = BTreeSet::new();
 
-/// `name r<queues to read>w<queues to write>p<perm> id=address ...`
+/// Formats a route as `name r<read queues>w<write queues>p<perm> id=address ...`.
 fn text(route: Option<TopicRoute>) -> String {
-    let Some(TopicRoute(brokers)) = route else {
+    let Some(TopicRoute { brokers }) = route else {
         return "no route".into();
     };
     let line = |broker: &RouteBroker| {
@@ -93,21 +93,21 @@ fn text(route: Option<TopicRoute>) -> String {
 }
 
 fn route(config: &Config, view: &View, nodes: &BTreeMap<NodeId, NodeInfo>, name: &str) -> String {
-    let scene = RouteInputs {
+    let routing = RouteInputs {
         config,
         view,
         nodes,
-        silent: &NOBODY,
-        stopped: &NOBODY,
+        unreachable: &NO_NODES,
+        stopped: &NO_NODES,
     };
-    text(scene.topic(name, Some(&topic(name, 6)), false))
+    text(routing.topic(name, Some(&topic(name, 6)), false))
 }
 
 const FRONTS: &str = "b-front-n0 r1w1p2 0=10.0.0.1:30912\n\
                       b-front-n1 r1w1p2 0=10.0.0.2:30912\n\
                       b-front-n2 r1w1p2 0=10.0.0.3:30912";
 
-/// Of a group whose nodes all answer.
+/// Returns the inputs for a group in which all nodes are reachable.
 fn inputs<'a>(
     config: &'a Config,
     view: &'a View,
@@ -117,24 +117,24 @@ fn inputs<'a>(
         config,
         view,
         nodes,
-        silent: &NOBODY,
-        stopped: &NOBODY,
+        unreachable: &NO_NODES,
+        stopped: &NO_NODES,
     }
 }
 
-/// A client waits for a machine that is off as long as a send may take, and forgets it.
+/// Each send to a powered-off machine would use up its whole timeout.
 #[test]
-fn the_front_of_a_silent_node_is_found_at_another_one() {
+fn the_front_of_an_unreachable_node_gets_another_nodes_address() {
     let (config, nodes) = (config(), nodes(false));
-    let fronts = |silent: &[NodeId], stopped: &[NodeId]| {
-        let scene = RouteInputs {
+    let fronts = |unreachable: &[NodeId], stopped: &[NodeId]| {
+        let routing = RouteInputs {
             config: &config,
             view: &view(1, Some(1), Some(1)),
             nodes: &nodes,
-            silent: &silent.iter().copied().collect(),
+            unreachable: &unreachable.iter().copied().collect(),
             stopped: &stopped.iter().copied().collect(),
         };
-        let fronts = scene.fronts(0);
+        let fronts = routing.fronts(0);
         let at = |front: RouteBroker| format!("{} {}", front.name, front.addresses[&LEADER_ID]);
         fronts.map(at).collect::<Vec<_>>()
     };
@@ -146,12 +146,12 @@ fn the_front_of_a_silent_node_is_found_at_another_one() {
     assert_eq!(fronts(&[], &[]), own);
     let second = [own[0], "b-front-n1 10.0.0.3:30912", own[2]];
     assert_eq!(fronts(&[2], &[]), second);
-    // Not at the leader, whose death would take both.
+    // The leader is not the substitute, because its failure would then affect two fronts.
     let third = [own[0], own[1], "b-front-n2 10.0.0.2:30912"];
     assert_eq!(fronts(&[3], &[]), third);
-    // Whoever reaches no majority may be the one that is cut off.
+    // A node that reaches no majority may itself be partitioned.
     assert_eq!(fronts(&[2, 3], &[]), own);
-    // Unless the others do not run: then clients hear the refusal of their sends from it.
+    // If the other nodes are known to be stopped, clients are sent here and get an error reply.
     let first =
         ["b-front-n0", "b-front-n1", "b-front-n2"].map(|name| format!("{name} 10.0.0.1:30912"));
     assert_eq!(fronts(&[2, 3], &[2, 3]), first);
@@ -159,7 +159,7 @@ fn the_front_of_a_silent_node_is_found_at_another_one() {
 }
 
 #[test]
-fn the_name_of_a_front_says_whose_it_is() {
+fn the_name_of_a_front_identifies_its_node() {
     let config = config();
     let names = ["b-front-n0", "b-front-n2", "b-front-n3", "b", "c-front-n0"];
     let nodes = names.map(|name| front_node(&config, name));
@@ -167,7 +167,7 @@ fn the_name_of_a_front_says_whose_it_is() {
 }
 
 #[test]
-fn a_failover_moves_one_address_and_no_name() {
+fn a_failover_changes_one_address_and_no_name() {
     let config = config();
     let nodes = nodes(false);
     let at = |leader: u64| format!("b r4w2p6 0=10.0.0.{leader}:30911\n{FRONTS}");
@@ -187,17 +187,17 @@ fn a_failover_moves_one_address_and_no_name() {
     }
 }
 
-/// Consumers that read from it would wait until it is back.
+/// Consumers that read from that follower would stall until it returns.
 #[test]
-fn a_follower_that_is_gone_is_not_named() {
-    let scene = RouteInputs {
+fn an_unreachable_follower_is_not_listed() {
+    let routing = RouteInputs {
         config: &config(),
         view: &view(1, Some(1), Some(1)),
         nodes: &nodes(true),
-        silent: &BTreeSet::from([3]),
-        stopped: &NOBODY,
+        unreachable: &BTreeSet::from([3]),
+        stopped: &NO_NODES,
     };
-    let named = scene
+    let named = routing
         .group(|node| node.slave_read)
         .unwrap()
         .addresses
@@ -206,10 +206,11 @@ fn a_follower_that_is_gone_is_not_named() {
 }
 
 #[test]
-fn who_is_named_as_the_leader_depends_on_who_may_lead() {
+fn broker_0_depends_on_which_nodes_may_be_the_leader() {
     let config = config();
     let at = |node: u64| format!("0=10.0.0.{node}:30911");
-    // The leader that node 1 knows, who is silent, who of them does not run; what it says with and without slaveReadEnable.
+    // Columns: the leader known to node 1, the unreachable nodes, the stopped nodes, and the first
+    // address in the route with and without slaveReadEnable.
     let own = "1=10.0.0.1:30911".to_string();
     let table = [
         (1, vec![2], vec![], at(1), at(1)),
@@ -219,39 +220,41 @@ fn who_is_named_as_the_leader_depends_on_who_may_lead() {
         (2, vec![2, 3], vec![], at(2), at(2)),
         (2, vec![2, 3], vec![2, 3], at(1), at(1)),
     ];
-    for (leader, silent, stopped, reads, plain) in table {
+    for (leader, unreachable, stopped, reads, plain) in table {
         for (slave_read, wanted) in [(true, reads), (false, plain)] {
-            let scene = RouteInputs {
+            let routing = RouteInputs {
                 config: &config,
                 view: &view(1, Some(leader), Some(leader)),
                 nodes: &nodes(slave_read),
-                silent: &silent.iter().copied().collect(),
+                unreachable: &unreachable.iter().copied().collect(),
                 stopped: &stopped.iter().copied().collect(),
             };
             let named = text(
-                scene
+                routing
                     .group(|node| node.slave_read)
-                    .map(|group| TopicRoute(vec![group])),
+                    .map(|group| TopicRoute {
+                        brokers: vec![group],
+                    }),
             );
             let named = named.split(' ').nth(2);
             assert_eq!(
                 named,
                 Some(&*wanted),
-                "{leader} {silent:?} {stopped:?} {slave_read}"
+                "{leader} {unreachable:?} {stopped:?} {slave_read}"
             );
         }
     }
 }
 
 #[test]
-fn before_any_leader_is_known_a_node_names_itself() {
+fn before_any_leader_is_known_a_node_lists_itself() {
     let config = config();
     let got = route(&config, &view(2, None, None), &nodes(false), "t");
     assert_eq!(got, format!("b r4w2p6 0=10.0.0.2:30911\n{FRONTS}"));
 }
 
 #[test]
-fn before_raft_knows_its_voters_the_configured_ones_count() {
+fn configured_peers_are_used_until_raft_knows_the_voters() {
     let config = config();
     let mut early = view(2, None, None);
     early.voters.clear();
@@ -260,7 +263,7 @@ fn before_raft_knows_its_voters_the_configured_ones_count() {
 }
 
 #[test]
-fn followers_are_named_when_they_serve_pulls() {
+fn followers_are_listed_when_they_serve_pulls() {
     let config = config();
     let got = route(&config, &view(1, Some(2), Some(2)), &nodes(true), "t");
     let group = "b r4w2p6 0=10.0.0.2:30911 1=10.0.0.1:30911 3=10.0.0.3:30911";
@@ -268,32 +271,32 @@ fn followers_are_named_when_they_serve_pulls() {
 }
 
 #[test]
-fn a_leader_without_an_address_is_not_named() {
+fn a_leader_without_an_address_is_not_listed() {
     let config = config();
     let mut known = nodes(false);
     known.remove(&3);
     let got = route(&config, &view(1, Some(3), Some(1)), &known, "t");
     assert!(got.starts_with("b r4w2p6 0=10.0.0.1:30911\n"), "{got}");
-    let nobody = BTreeMap::new();
+    let no_nodes = BTreeMap::new();
     assert_eq!(
-        route(&config, &view(1, Some(1), None), &nobody, "t"),
+        route(&config, &view(1, Some(1), None), &no_nodes, "t"),
         "no route"
     );
 }
 
 #[test]
-fn only_what_ordinary_producers_write_to_has_fronts() {
+fn only_topics_of_ordinary_producers_have_fronts() {
     let config = config();
     let (view, nodes) = (view(1, Some(1), Some(1)), nodes(false));
-    let scene = inputs(&config, &view, &nodes);
+    let routing = inputs(&config, &view, &nodes);
     let lines = |name: &str, perm| {
-        let route = scene.topic(name, Some(&topic(name, perm)), false);
+        let route = routing.topic(name, Some(&topic(name, perm)), false);
         text(route).lines().count()
     };
     assert_eq!(lines("t", 6), 4);
     assert_eq!(lines("t", 2), 4);
     assert_eq!(lines("t", 4), 1, "not writable");
-    assert_eq!(lines("TBW102", 7), 4, "what topics are made from");
+    assert_eq!(lines("TBW102", 7), 4, "the template for new topics");
     for name in [
         "%RETRY%g",
         "%DLQ%g",
@@ -307,7 +310,7 @@ fn only_what_ordinary_producers_write_to_has_fronts() {
 }
 
 #[test]
-fn a_front_is_found_as_a_topic_of_its_name() {
+fn a_topic_named_after_a_front_routes_to_that_front() {
     let config = config();
     let (view, nodes) = (view(1, Some(1), Some(1)), nodes(false));
     let route = |name| text(inputs(&config, &view, &nodes).topic(name, None, false));
@@ -315,17 +318,17 @@ fn a_front_is_found_as_a_topic_of_its_name() {
     assert_eq!(route("b-front-n3"), "no route");
 }
 
-/// Its write queues were taken away to let it run dry.
+/// Operators remove the write queues to drain a topic.
 #[test]
-fn a_topic_without_write_queues_offers_no_place_to_write() {
+fn a_topic_without_write_queues_has_no_fronts() {
     let config = config();
     let (view, nodes) = (view(1, Some(1), Some(1)), nodes(false));
-    let scene = inputs(&config, &view, &nodes);
+    let routing = inputs(&config, &view, &nodes);
     let dry = TopicConfig {
         write_queues: 0,
         ..topic("t", 6)
     };
-    let route = text(scene.topic("t", Some(&dry), false));
+    let route = text(routing.topic("t", Some(&dry), false));
     assert_eq!(route, "b r4w0p6 0=10.0.0.1:30911");
 }
 
@@ -345,17 +348,17 @@ fn fronts_can_be_turned_off_and_a_single_broker_has_none() {
 }
 
 #[test]
-fn what_is_about_to_be_has_a_route() {
+fn topics_that_will_be_created_automatically_have_a_route() {
     let (view, nodes) = (view(1, Some(1), Some(1)), nodes(false));
     let unknown = |config: &Config, name: &str, group_known| {
-        let scene = RouteInputs {
+        let routing = RouteInputs {
             config,
             view: &view,
             nodes: &nodes,
-            silent: &NOBODY,
-            stopped: &NOBODY,
+            unreachable: &NO_NODES,
+            stopped: &NO_NODES,
         };
-        text(scene.topic(name, None, group_known))
+        text(routing.topic(name, None, group_known))
     };
     let on = config();
     let mut off = config();
@@ -385,11 +388,11 @@ fn what_is_about_to_be_has_a_route() {
 }
 
 #[test]
-fn a_route_reads_as_clients_read_it() {
+fn a_route_is_encoded_as_clients_expect() {
     let config = config();
     let (view, nodes) = (view(1, Some(2), Some(2)), nodes(false));
-    let scene = inputs(&config, &view, &nodes);
-    let TopicRoute(brokers) = scene.topic("t", Some(&topic("t", 4)), false).unwrap();
+    let routing = inputs(&config, &view, &nodes);
+    let TopicRoute { brokers } = routing.topic("t", Some(&topic("t", 4)), false).unwrap();
     let body = crate::protocol::body::topic_route(&brokers);
     assert_eq!(
         String::from_utf8(body).unwrap(),
@@ -399,6 +402,6 @@ fn a_route_reads_as_clients_read_it() {
          \"writeQueueNums\":2}]}"
     );
     let cluster =
-        crate::protocol::body::cluster_info(scene.group(|node| node.slave_read).as_slice());
+        crate::protocol::body::cluster_info(routing.group(|node| node.slave_read).as_slice());
     assert!(!String::from_utf8(cluster).unwrap().contains("front"));
 }

@@ -1,0 +1,268 @@
+//! The name server's request table and its handlers.
+//!
+//! Each request code has one row. The rows are grouped by what they require of the host.
+
+use quorumlog_raft::WriteKind;
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::registry::Registrant;
+use super::server::NameServer;
+use super::{key_values, local_group};
+use crate::broker::context::errors::truncate_for_remark;
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared};
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::{Listener, Request};
+use crate::config::live::Values;
+use crate::protocol::body::{RegisteredTopics, cluster_info, topic_list, with_bare_ids};
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::protocol::permission::{PERM_READ, PERM_READ_WRITE};
+use crate::protocol::unsupported;
+use crate::store::Command;
+
+/// Extension field of a registration that sets [`Registrant::lists_all_topics`].
+pub(crate) const ALL_TOPICS: &str = "allTopics";
+/// Extension field of the reply to a registration. It asks a write front to send heartbeats.
+pub(crate) const WANTS_HEARTBEATS: &str = "wantsHeartbeats";
+
+/// Builds the row of a request that does not write to the log.
+macro_rules! read {
+    ($code:ident, $need:ident, $audience:ident, $handler:path) => {
+        Endpoint::read(
+            code::$code,
+            stringify!($code),
+            Placement::$need,
+            Audience::$audience,
+            |server, request| Box::pin(async move { $handler(server, request) }),
+        )
+    };
+}
+
+/// Builds the row of an admin request that may write to the local group's log.
+macro_rules! change {
+    ($code:ident, $prepare:path, $reply:expr) => {
+        Endpoint::write(
+            code::$code,
+            stringify!($code),
+            WriteKind::State,
+            Audience::Admin,
+            $prepare,
+            |server, request, _, _| Ok($reply(server, request)),
+        )
+    };
+}
+
+/// Returns the requests that every name server answers.
+#[rustfmt::skip]
+pub(crate) fn common_endpoints<N: NameServer>() -> &'static [Endpoint<N>] {
+    const { &[
+        read!(GET_ROUTEINFO_BY_TOPIC, ThisNode, Client, topic_route).refusing(fail_over),
+        read!(GET_BROKER_CLUSTER_INFO, ThisNode, Client, cluster_table).refusing(fail_over),
+        read!(GET_ALL_TOPIC_LIST_FROM_NAMESERVER, FreshOrLastKnown, Observer, all_topics)
+            .refusing(fail_over),
+        read!(GET_NAMESRV_CONFIG, ThisNode, Observer, config),
+        read!(DELETE_TOPIC_IN_NAMESRV, ThisNode, Admin, delete_topic),
+        change!(WIPE_WRITE_PERM_OF_BROKER, set_permission, local_permission_set),
+        change!(ADD_WRITE_PERM_OF_BROKER, set_permission, local_permission_set),
+    ] }
+}
+
+/// Returns the requests of remote brokers, for hosts that have a registry.
+#[rustfmt::skip]
+pub(crate) fn registration_endpoints<N: NameServer>() -> &'static [Endpoint<N>] {
+    const { &[
+        read!(REGISTER_BROKER, ThisNode, Client, register),
+        read!(UNREGISTER_BROKER, ThisNode, Client, unregister),
+        read!(BROKER_HEARTBEAT, ThisNode, Client, heartbeat),
+        read!(QUERY_DATA_VERSION, ThisNode, Client, data_version),
+    ] }
+}
+
+/// The requests that only a host with a local group answers.
+#[rustfmt::skip]
+pub(crate) const LOCAL_GROUP_ENDPOINTS: &[Endpoint<Node>] = &[
+    read!(GET_TOPICS_BY_CLUSTER, ThisNode, Observer, topics_of_cluster).refusing(fail_over),
+    read!(GET_SYSTEM_TOPIC_LIST_FROM_NS, ThisNode, Observer, system_topics),
+    read!(GET_KV_CONFIG, FreshRead, Observer, key_values::get),
+    read!(GET_KVLIST_BY_NAMESPACE, FreshRead, Observer, key_values::list),
+    change!(PUT_KV_CONFIG, key_values::set, |_, _| success()),
+    change!(DELETE_KV_CONFIG, key_values::set, |_, _| success()),
+];
+
+fn success() -> Reply {
+    Reply::new(response::SUCCESS)
+}
+
+/// Returns the reply if it is final. Otherwise the router first asks the leader and the other
+/// nodes, and uses this reply only if this node turns out to be the leader.
+fn final_if(is_final: bool, reply: Reply) -> Result<Reply, Refusal> {
+    if is_final {
+        Ok(reply)
+    } else {
+        Err(Refusal::NotHere(Box::new(reply)))
+    }
+}
+
+/// Closes the connection instead of returning a retryable error. Clients move to the next name
+/// server when a connection closes, but ask the same name server again after an error.
+fn fail_over<N>(_: &N, request: &Request, refusal: Refusal) -> Option<Reply> {
+    match &request.client {
+        Some(client) if refusal.is_retryable() && request.listener == Listener::NameServer => {
+            client.close();
+            None
+        }
+        _ => Some(refusal.of_read()),
+    }
+}
+
+/// A missing route is never final, because this node may lag behind the leader. A client that gets
+/// `TOPIC_NOT_EXIST` waits 30 s before it asks again, and its queues are not consumed until then.
+fn topic_route(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+    let header = &request.frame.header;
+    let topic = header.ext.text("topic");
+    if let Some(route) = topic.and_then(|topic| server.find_route(topic)) {
+        return Ok(success().with_body(route.encode_for(header)));
+    }
+    let topic = truncate_for_remark(topic.unwrap_or("null"));
+    let remark = format!("No topic route info in name server for the topic: {topic}");
+    let reply = Reply::new(response::TOPIC_NOT_EXIST).with_remark(remark);
+    final_if(false, reply)
+}
+
+fn cluster_table(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
+    let local = server.local_group();
+    let is_final = local.is_none_or(local_group::knows_addresses);
+    let brokers = server.brokers();
+    // RocketMQ never quotes the broker ids in this reply.
+    let body = with_bare_ids(cluster_info(&brokers), &brokers);
+    final_if(is_final, success().with_body(body))
+}
+
+fn all_topics(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
+    let topics = server.topics();
+    // A group always has its system topics, so an empty list means that this node has no data yet.
+    let is_final = !topics.is_empty() || server.local_group().is_none();
+    final_if(is_final, success().with_body(topic_list(&topics)))
+}
+
+fn topics_of_cluster(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    if request.frame.header.ext.required("cluster")? == node.config.cluster {
+        return all_topics(node, request);
+    }
+    Ok(success().with_body(topic_list(&[])))
+}
+
+/// Lists the cluster name and the broker name. Tools ask `brokerAddr` for the other system topics.
+fn system_topics(node: &Node, _: &Request) -> Result<Reply, Refusal> {
+    let config = &node.config;
+    let topics = [&config.cluster, &config.broker_name];
+    let body = json!({"brokerAddr": config.address(), "topicList": topics});
+    Ok(success().with_body(body.to_string()))
+}
+
+fn config(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
+    let port = server.port();
+    Ok(success().with_body(format!("listenPort={port}\norderMessageEnable=false\n")))
+}
+
+/// Only remote brokers are affected. The local group's route is removed with the topic itself.
+fn delete_topic(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+    let topic = request.frame.header.ext.text("topic").unwrap_or_default();
+    server.with_registry(|registry| registry.delete_topic(topic));
+    Ok(success())
+}
+
+/// Removes or restores a broker's write permission. The local group stores the change in its log
+/// as `brokerPermission`. For a remote broker, only this name server's routes change.
+fn set_permission(server: &impl NameServer, request: &Request) -> Result<Prepared, Refusal> {
+    let name = request.frame.header.ext.required("brokerName")?;
+    let read_only = request.code() == code::WIPE_WRITE_PERM_OF_BROKER;
+    let local = server.local_group();
+    let Some(node) = local.filter(|node| node.config.broker_name == name) else {
+        let topics = server.with_registry(|registry| registry.set_read_only(name, read_only));
+        return Ok(permission_set(request, topics).into());
+    };
+    let value = if read_only {
+        PERM_READ.to_string()
+    } else if node.config.permission & PERM_READ_WRITE == PERM_READ_WRITE {
+        // An empty value restores the configuration file's value.
+        String::new()
+    } else {
+        PERM_READ_WRITE.to_string()
+    };
+    Ok(Command::SetConfig(Values::from([("brokerPermission".into(), value)])).into())
+}
+
+fn local_permission_set(server: &impl NameServer, request: &Request) -> Reply {
+    let local = server.local_group();
+    let topics = local.map_or(0, |node| node.store.topic_names().len());
+    permission_set(request, topics)
+}
+
+fn permission_set(request: &Request, topic_count: usize) -> Reply {
+    let field = match request.code() {
+        code::WIPE_WRITE_PERM_OF_BROKER => "wipeTopicCount",
+        _ => "addTopicCount",
+    };
+    success().with(field, topic_count)
+}
+
+fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+    let reject = |why: String| Refusal::from((response::SYSTEM_ERROR, why));
+    let ext = &request.frame.header.ext;
+    let text = |name| ext.required(name).map(str::to_string);
+    let (cluster, name) = (text("clusterName")?, text("brokerName")?);
+    let id = ext.required_i64("brokerId")?;
+    let broker = Registrant {
+        cluster,
+        name,
+        id: id.unsigned_abs(),
+        address: text("brokerAddr")?,
+        ha_address: text("haServerAddr").unwrap_or_default(),
+        lists_all_topics: ext.bool(ALL_TOPICS)?.unwrap_or(false),
+    };
+    if let Ok(Some(true)) = ext.bool("compressed") {
+        let why = "compressed registrations are not supported: set compressedRegister=false";
+        return Err(reject(why.to_string()));
+    }
+    // A RocketMQ broker in DLedger mode has a negative id until its first election, after which it
+    // registers again.
+    if id < 0 {
+        return Ok(success());
+    }
+    let topics = RegisteredTopics::parse(&request.frame.body)?;
+    let (Some(mut registry), Some(client)) = (server.registry(), &request.client) else {
+        return Ok(unsupported::reply(request.code()));
+    };
+    let label = format!("{} (brokerId {id}) at {}", broker.name, broker.address);
+    match registry.register(broker, topics, client.id, Instant::now()) {
+        Ok(None) => Ok(success().with(WANTS_HEARTBEATS, true)),
+        Ok(Some((address, ha_address))) => Ok(success()
+            .with("masterAddr", address)
+            .with("haServerAddr", ha_address)),
+        Err(why) => {
+            tracing::warn!("rejected the registration of broker {label}: {why}");
+            Err(reject(why))
+        }
+    }
+}
+
+fn unregister(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+    let text = |name| request.frame.header.ext.text(name).unwrap_or_default();
+    server.with_registry(|registry| registry.unregister(text("brokerName"), text("brokerAddr")));
+    Ok(success())
+}
+
+fn heartbeat(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+    if let Some(client) = &request.client {
+        server.with_registry(|registry| registry.heartbeat(client.id, Instant::now()));
+    }
+    Ok(success())
+}
+
+/// Always reports a changed data version, which makes the broker send a full registration.
+fn data_version(_: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
+    Ok(success().with("changed", "true"))
+}

@@ -1,0 +1,87 @@
+//! The name server's key-value configuration (`mqadmin updateKvConfig`).
+//!
+//! The entries are stored in the local group's log, so all nodes return the same values.
+
+use serde_json::json;
+
+use crate::broker::context::errors::truncate_for_remark;
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::Prepared;
+use crate::cluster::refusal::Refusal;
+use crate::cluster::request::Request;
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::store::Command;
+
+/// Maximum size of one entry: namespace, key and value together.
+const KEY_VALUE_BYTES_MAX: usize = 16 * 1024;
+/// Maximum size of all entries together.
+const KEY_VALUES_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// Prepares the write that stores an entry (`PUT_KV_CONFIG`) or deletes it (`DELETE_KV_CONFIG`).
+pub(super) fn set(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    let text = |name| request.frame.header.ext.required(name).map(str::to_string);
+    let (namespace, key) = (text("namespace")?, text("key")?);
+    let value = (request.code() == code::PUT_KV_CONFIG)
+        .then(|| text("value"))
+        .transpose()?;
+    let bytes = namespace.len() + key.len() + value.as_ref().map_or(0, String::len);
+    let stored: usize = node.store.settings(|settings| {
+        let tables = settings.key_values.iter();
+        tables
+            .flat_map(|(name, table)| {
+                table
+                    .iter()
+                    .map(|(key, value)| name.len() + key.len() + value.len())
+            })
+            .sum()
+    });
+    if bytes > KEY_VALUE_BYTES_MAX || (value.is_some() && stored + bytes > KEY_VALUES_BYTES_MAX) {
+        let remark = format!(
+            "the entry has {bytes} bytes (limit {KEY_VALUE_BYTES_MAX}), and the stored entries have {stored} bytes (limit {KEY_VALUES_BYTES_MAX} in total)"
+        );
+        return Err((response::INVALID_PARAMETER, remark).into());
+    }
+    Ok(Command::SetKeyValue {
+        namespace,
+        key,
+        value,
+    }
+    .into())
+}
+
+/// Returns the value of one key.
+pub(super) fn get(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let ext = &request.frame.header.ext;
+    let (namespace, key) = (ext.required("namespace")?, ext.required("key")?);
+    let value = node
+        .store
+        .settings(|settings| settings.key_values.get(namespace)?.get(key).cloned());
+    let remark = || {
+        format!(
+            "No config item, Namespace: {} Key: {}",
+            truncate_for_remark(namespace),
+            truncate_for_remark(key)
+        )
+    };
+    Ok(Reply::new(response::SUCCESS).with(
+        "value",
+        value.ok_or_else(|| (response::QUERY_NOT_FOUND, remark()))?,
+    ))
+}
+
+/// Returns all entries of a namespace.
+pub(super) fn list(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let namespace = request.frame.header.ext.required("namespace")?;
+    let table = node
+        .store
+        .settings(|settings| settings.key_values.get(namespace).cloned());
+    let remark = || {
+        format!(
+            "No config item, Namespace: {}",
+            truncate_for_remark(namespace)
+        )
+    };
+    let table = table.ok_or_else(|| (response::QUERY_NOT_FOUND, remark()))?;
+    Ok(Reply::new(response::SUCCESS).with_body(json!({"table": table}).to_string()))
+}

@@ -1,0 +1,95 @@
+//! The local group as a registrant: its routes, addresses and topics, read from this node's state.
+//!
+//! Until a restarted node has replayed its log, the route cache supplies the topics and addresses
+//! that the node knew before it stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorumlog_raft::{NodeId, View};
+
+use super::route::{RouteInputs, UNREACHABLE_AFTER};
+use super::system_topics::node_info;
+use crate::broker::context::node::Node;
+use crate::config::Config;
+use crate::protocol::body::{RouteBroker, TopicRoute};
+use crate::protocol::names;
+use crate::store::NodeInfo;
+
+/// Returns the group's route for a topic, or `None` if this node does not know the topic.
+pub(super) fn route(node: &Node, name: &str) -> Option<TopicRoute> {
+    let snapshot = ClusterSnapshot::of(node);
+    let cached = || {
+        let mut cached = node.store.cached_topics().iter();
+        let found = cached.find(|topic| topic.name == name);
+        found.filter(|_| !snapshot.view.ready).cloned()
+    };
+    let topic = node.store.topic(name).or_else(cached);
+    let group_exists = names::group_of(name).is_some_and(|group| node.store.group(group).is_some());
+    let inputs = snapshot.route_inputs();
+    inputs.topic(name, topic.as_ref(), group_exists)
+}
+
+/// Returns the group's entry in the cluster table, with all reachable followers.
+pub(super) fn broker(node: &Node) -> Option<RouteBroker> {
+    ClusterSnapshot::of(node).route_inputs().group(|_| true)
+}
+
+/// Returns whether this node has the other nodes' addresses, or knows that the log holds none.
+pub(super) fn knows_addresses(node: &Node) -> bool {
+    let snapshot = ClusterSnapshot::of(node);
+    snapshot.view.replayed || snapshot.nodes.len() > 1
+}
+
+/// Returns the group's topic names, possibly unsorted and with duplicates.
+pub(super) fn topics(node: &Node) -> Vec<String> {
+    let mut names = node.store.topic_names();
+    if !node.cluster.group.view().borrow().ready {
+        let cached = node.store.cached_topics().iter();
+        names.extend(cached.map(|topic| topic.name.clone()));
+    }
+    names
+}
+
+/// This node's view of the group at one instant. Owns the values that [`RouteInputs`] borrows.
+pub(super) struct ClusterSnapshot {
+    config: Arc<Config>,
+    pub view: View,
+    /// The addresses that each node announced last, or cached addresses if the log has none yet.
+    pub nodes: BTreeMap<NodeId, NodeInfo>,
+    unreachable: BTreeSet<NodeId>,
+    stopped: BTreeSet<NodeId>,
+}
+
+impl ClusterSnapshot {
+    pub fn of(node: &Node) -> ClusterSnapshot {
+        let announced = node.store.nodes();
+        let cached = if announced.len() < node.config.group.peers.len() {
+            node.store.cached_nodes()
+        } else {
+            &[]
+        };
+        let group = &node.cluster.group;
+        let view = group.view().borrow().clone();
+        // This node is included even before its own announcement has been applied.
+        let own = std::iter::once(node_info(&node.config));
+        let nodes = own.chain(cached.iter().cloned()).chain(announced);
+        ClusterSnapshot {
+            config: node.live(),
+            view,
+            nodes: nodes.map(|node| (node.node, node)).collect(),
+            unreachable: group.silent(UNREACHABLE_AFTER),
+            stopped: group.stopped(UNREACHABLE_AFTER),
+        }
+    }
+
+    pub fn route_inputs(&self) -> RouteInputs<'_> {
+        RouteInputs {
+            config: &self.config,
+            view: &self.view,
+            nodes: &self.nodes,
+            unreachable: &self.unreachable,
+            stopped: &self.stopped,
+        }
+    }
+}
