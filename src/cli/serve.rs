@@ -120,7 +120,7 @@ async fn serve(config: Config, args: &ServeArgs) -> Result<Ended, CliError> {
         _ = again.recv() => return Ok(Ended::Again),
     };
     if let Some(site) = site {
-        site.show(&router.node);
+        site.attach(&router.node);
     }
     let mut listeners = JoinSet::new();
     for (port, listener) in ports {

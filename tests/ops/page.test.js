@@ -58,11 +58,11 @@ test("the page", async t => {
     const { msgId } = await own.send("odd", MARKUP, { KEYS: MARKUP, TAGS: MARKUP });
     await own.send("odd", "later", { KEYS: "tomorrow", TIMER_DELAY_SEC: 86400 });
     await assert.rejects(own.send(MARKUP, "x"));
-    await says("#refusals", "not valid.*<img");
+    await says("#refusals", "invalid.*<img");
     for (const [key, answer] of [
       ["nowhere", "No message for “nowhere”"],
       [MARKUP, "Topic odd, queue 0, offset 0.*<script>"],
-      ["tomorrow", "Topic odd: waits for its time"],
+      ["tomorrow", "Topic odd: waiting for its delivery time"],
       [msgId, "Topic odd, queue 0, offset 0"],
       ["order-1002", "Topic orders, queue 0.*n0, n1, n2.*skipped by\\s+analytics, shipping.*not yet consumed by\\s+invoicing"],
     ]) {
@@ -88,10 +88,10 @@ test("the page", async t => {
 
   await t.test("the leader is killed", async () => {
     await leader.kill();
-    await says("#health", `${leader.name} does not answer`);
+    await says("#health", `${leader.name} is unreachable`);
     await pictures("election", LOOKS.slice(3));
     await says("#health", `Degraded.*leads, 2 of 3 in sync.*Start ${leader.name}`);
-    await says(`#${leader.name}`, "no answer");
+    await says(`#${leader.name}`, "unreachable");
     await says("#changes", "2 of 3 in sync.*refused.*3 of 3 in sync");
     await pictures("leader-killed");
     assert.match((await own.get("metrics")).text, /^quorumlog_leader_changes_total{.*} [1-9]/m);
@@ -100,7 +100,7 @@ test("the page", async t => {
   await t.test("the majority is lost", async () => {
     await other.kill();
     await says("#health", "Unavailable.*Writes are refused because the majority is lost");
-    await says("#refusals", "^Refused: too few nodes");
+    await says("#refusals", "^Refused: too few replicas");
     await says("#rates", "Failed writes\\s+[1-9]");
     await pictures("majority-lost");
   });
@@ -114,7 +114,7 @@ test("the page", async t => {
 
   await t.test("the page's own node goes, and comes back", async () => {
     await own.kill();
-    await says("#health", `No answer.*${own.name}, which serves this page`);
+    await says("#health", `Unreachable.*${own.name}, which serves this page`);
     await page.screenshot({ path: `${group.dir}/no-answer.png` });
     own.start();
     await says("#health", "Unavailable");

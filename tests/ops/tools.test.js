@@ -42,7 +42,7 @@ test("a node from before its start to the loss of its majority", async t => {
     await gives(quorumlog("serve", "-c", node.file), 1, /Change metricsPromExporterPort/);
     await once(taken.close(), "close");
     node.start();
-    await patiently(() => gives(node.get("readyz"), 503, /n1 and n2 do not answer/));
+    await patiently(() => gives(node.get("readyz"), 503, /n1 and n2 are unreachable/));
   });
 
   others.forEach(other => other.start());
@@ -109,7 +109,7 @@ test("a single broker whose default ports are all taken, or whose disk is full",
   }
   await crowded.call(25, {}, "brokerPermission=4");
   assert.match((await crowded.report()).health.summary, /refused because brokerPermission/);
-  await patiently(() => gives(full.get("readyz"), 503, /n0 has a full disk. Make room on n0/));
+  await patiently(() => gives(full.get("readyz"), 503, /n0 has a full disk. Free disk space on n0/));
   await patiently(() => assert.rejects(full.send("topic", "x"), /code 14/));
   await gives(full.get("metrics"), 200, /reason="disk_full"} 1\n/);
 });

@@ -1,5 +1,7 @@
-//! Requests for a client, passed to it by a node that it is connected to: the reply to a producer's request, and what tools
-//! ask of consumers.
+//! Requests that the broker relays to a connected client.
+//!
+//! These are reply messages for a producer (request-reply messaging) and admin requests for a
+//! consumer. The router runs each request on a node to which the target client is connected.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,8 +26,8 @@ use crate::protocol::message::{Properties, parse_offset_message_id, property, pu
 use crate::protocol::names::REGION;
 use crate::protocol::request::Send;
 
-/// How long a consumer has for its answer to a tool, as in RocketMQ.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// Timeout for a consumer's response to an admin request, as in RocketMQ.
+const CONSUMER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
     to_producer(code::SEND_REPLY_MESSAGE, "SEND_REPLY_MESSAGE"),
@@ -58,12 +60,13 @@ const fn to_producer(code: i32, name: &'static str) -> Endpoint<Node> {
 const fn to_consumer(code: i32, name: &'static str, audience: Audience) -> Endpoint<Node> {
     let ask: Read<Node> = |node, request| Box::pin(ask_consumer(node, request));
     Endpoint {
-        time_limit: ANSWER_WITHIN,
+        time_limit: CONSUMER_TIMEOUT,
         ..Endpoint::read(code, name, Placement::NodeOfClient, audience, ask)
     }
 }
 
-/// The client's answer, if it comes in time. Nothing is added to what a slow client has yet to read.
+/// Sends a request to a client, and returns its response if that arrives before `until`. Waits for
+/// the client's send buffer to drain first, so that a slow client's backlog does not grow.
 async fn call(
     client: &Client,
     code: i32,
@@ -84,7 +87,8 @@ fn not_connected(remark: String) -> Refusal {
     ))
 }
 
-/// Success means that the requester has the reply. It is not stored: nobody else waits for it.
+/// Pushes a reply message to the producer that sent the request message. Success means that the
+/// producer has received the reply. The reply is not stored, because no other client needs it.
 async fn push_reply(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let (send, body) = (Send::read(&request.frame.header)?, &request.frame.body);
     rules::check_topic(send.topic)?;
@@ -113,8 +117,8 @@ async fn push_reply(node: &Node, request: &Request) -> Result<Reply, Refusal> {
                 .with("queueId", send.queue_id.max(0));
             return Ok(with_region(reply.with("queueOffset", 0)));
         }
-        Some(answer) => format!("it answered with code {}", answer.header.code),
-        None => "it did not answer".to_string(),
+        Some(answer) => format!("the client answered with code {}", answer.header.code),
+        None => "the client did not answer".to_string(),
     };
     Err((
         response::SYSTEM_ERROR,
@@ -147,7 +151,7 @@ fn reply_fields(node: &Node, request: &Request, send: &Send<'_>) -> SentExt {
     ext
 }
 
-/// Has a consumer tell how it runs, or consume one message now.
+/// Asks a consumer to report its running info, or to consume one message immediately.
 async fn ask_consumer(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let asked = &request.frame.header.ext;
     let (group, id) = (
@@ -175,7 +179,7 @@ async fn ask_consumer(node: &Node, request: &Request) -> Result<Reply, Refusal> 
     let mut body = bytes::Bytes::new();
     if request.code() == code::CONSUME_MESSAGE_DIRECTLY {
         let Some((_, position)) = parse_offset_message_id(asked.required("msgId")?) else {
-            let remark = "msgId is not an id that a broker gave (offsetMsgId)";
+            let remark = "msgId must be the id that the broker assigned (offsetMsgId)";
             return Err((response::SYSTEM_ERROR, remark.to_string()).into());
         };
         body = message_at(node, request, position as i64).await?;
@@ -187,12 +191,13 @@ async fn ask_consumer(node: &Node, request: &Request) -> Result<Reply, Refusal> 
     }
     let answer = call(&consumer, request.code(), &ext, &body, request.deadline).await;
     answer.map(Reply::from).ok_or_else(|| {
-        let remark = format!("consumer <{group}> <{id}> Timeout: it did not answer");
+        let remark = format!("consumer <{group}> <{id}> Timeout: the client did not answer");
         (response::CONSUME_MSG_TIMEOUT, remark).into()
     })
 }
 
-/// This node's part of 223: by client id, the offsets of each member as the text that it sent.
+/// Asks the group's members on this node for their offsets. The reply maps each client id to the
+/// text that the client returned, and [`merge_status`] combines the replies of all nodes.
 async fn status(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let asked = &request.frame.header.ext;
     let (topic, group) = (

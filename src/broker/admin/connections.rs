@@ -1,4 +1,6 @@
-//! Who is connected, and who consumes a topic, for tools. Each node tells of its own clients, and the lists are united.
+//! Admin requests that list connected clients and the consumer groups of a topic.
+//!
+//! Each node knows only its own clients, so the replies of all nodes are merged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -130,17 +132,18 @@ fn merge(_: &Request, mut replies: Vec<Reply>) -> Reply {
     let Some(mut all) = bodies.next() else {
         return replies.swap_remove(0);
     };
-    bodies.for_each(|more| unite(&mut all, more));
+    bodies.for_each(|more| merge_json(&mut all, more));
     reply(all)
 }
 
-/// Adds what is not there yet. A client that is connected to several nodes is listed once.
-fn unite(all: &mut Value, more: Value) {
+/// Merges the JSON value `more` into `all`. A client that is connected to several nodes is listed
+/// once.
+fn merge_json(all: &mut Value, more: Value) {
     match (all, more) {
         (all @ Value::Null, more) => *all = more,
         (Value::Object(all), Value::Object(more)) => {
             for (name, more) in more {
-                unite(all.entry(name).or_insert(Value::Null), more);
+                merge_json(all.entry(name).or_insert(Value::Null), more);
             }
         }
         (Value::Array(all), Value::Array(more)) => {

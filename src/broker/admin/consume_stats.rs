@@ -1,4 +1,6 @@
-//! Queues as tools are shown them: where they begin and end, what their index says, and how far groups have come.
+//! Admin requests for queue statistics: offset ranges, consumer progress and index entries.
+//!
+//! If no majority is available, the replies contain the last known values and a warning remark.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,13 +23,15 @@ use crate::protocol::frame::Reply;
 use crate::protocol::message::{Record, split_records, tags_code};
 use crate::store::{QueueLag, ReadLimits, ReadOutcome};
 
-/// A message of each queue is read for its time. `mqadmin` waits for 20 s.
+/// The reply deadline. It is long because one message per queue is read for its timestamp.
+/// `mqadmin` times out after 20 s.
 const TIME_LIMIT: Duration = Duration::from_secs(15);
-/// So many queues fit a frame, whatever their names.
+/// Maximum number of queues in a reply. This many fit into one frame even with the longest names.
 const QUEUES_MAX: usize = 25_000;
-/// Topics whose rates are asked for at a time: other requests need the links between the nodes, too.
-const ASKED_TOGETHER: usize = 16;
-/// What is read to show a queue's index.
+/// Number of topics whose rates are requested from the other nodes concurrently. The limit leaves
+/// capacity on the peer connections for other requests.
+const CONCURRENT_RATE_REQUESTS: usize = 16;
+/// Limits on the messages that one `QUERY_CONSUME_QUEUE` request reads.
 const INDEX_LIMITS: ReadLimits = ReadLimits {
     messages_max: 1024,
     bytes_max: 16 * 1024 * 1024,
@@ -77,7 +81,8 @@ fn named(node: &Node, queue: &QueueLag) -> MessageQueue {
     }
 }
 
-/// For each queue, when the last message before the offset was stored; 0 where there is none.
+/// For each queue and offset, returns the store time of the last message before that offset, or 0
+/// if there is no such message.
 async fn times_before(
     node: &Node,
     request: &Request,
@@ -105,7 +110,7 @@ async fn topic_stats(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         )
             .into());
     }
-    // A group without offsets has all before it.
+    // The empty group name has no offsets, so its lag covers every message of each queue.
     let queues = node.store.lag("", topic);
     let ends = queues.iter().map(|queue| (named(node, queue), queue.end));
     let times = times_before(node, request, ends.collect()).await?;
@@ -125,7 +130,10 @@ async fn topic_stats(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     Ok(Reply::new(response::SUCCESS).with_body(stats::of_topic(&Vec::from_iter(rows), rate)))
 }
 
-/// Without times. Tools subtract the offsets, so those that were left out at a change of master do not count here.
+/// Returns a group's progress without timestamps.
+///
+/// Tools compute the lag as broker offset minus consumer offset. The reported broker offset
+/// therefore excludes the offset gaps that a change of master leaves.
 fn consume_stats(node: &Node, group: &str, queues: &[QueueLag]) -> ConsumeStats {
     let progress = |queue: &QueueLag| Progress {
         broker_offset: queue.next
@@ -168,12 +176,14 @@ fn check_count(queues: usize) -> Result<(), Refusal> {
     if queues <= QUEUES_MAX {
         return Ok(());
     }
-    let remark =
-        format!("more than {QUEUES_MAX} queues do not fit one reply: ask for one group and topic");
+    let remark = format!(
+        "the reply would contain more than {QUEUES_MAX} queues: query a single group and topic"
+    );
     Err((response::SYSTEM_ERROR, remark).into())
 }
 
-/// Looks no further than the first queue that is too many.
+/// Collects the queues for one reply. Fails as soon as there are more than [`QUEUES_MAX`], without
+/// consuming the rest of the iterator.
 fn for_one_reply<T>(queues: impl IntoIterator<Item = T>) -> Result<Vec<T>, Refusal> {
     let queues = Vec::from_iter(queues.into_iter().take(QUEUES_MAX + 1));
     check_count(queues.len())?;
@@ -185,15 +195,19 @@ async fn sum_of_rates<'a, F: Future<Output = f64>>(
     rate: impl Fn(&'a str) -> F,
 ) -> f64 {
     let mut sum = 0.0;
-    for some in topics.chunks(ASKED_TOGETHER) {
+    for some in topics.chunks(CONCURRENT_RATE_REQUESTS) {
         let rates = join_all(some.iter().map(|topic| rate(topic)));
         sum += rates.await.iter().sum::<f64>();
     }
     sum
 }
 
-/// The group that a 208 names, in the topics that it names, or else in all of its own.
-fn asked_for<'a>(node: &Node, request: &'a Request) -> Result<(&'a str, ConsumeStats), Refusal> {
+/// Returns the group named in a `GET_CONSUME_STATS` request, and its progress in the requested
+/// topics, or in all its topics if the request names none.
+fn requested_stats<'a>(
+    node: &Node,
+    request: &'a Request,
+) -> Result<(&'a str, ConsumeStats), Refusal> {
     let ext = &request.frame.header.ext;
     let group = truncate_for_remark(ext.required("consumerGroup")?);
     let given = |name| ext.text(name).filter(|text| !text.trim().is_empty());
@@ -208,7 +222,7 @@ fn asked_for<'a>(node: &Node, request: &'a Request) -> Result<(&'a str, ConsumeS
 }
 
 async fn one_group(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let (group, mut stats) = asked_for(node, request)?;
+    let (group, mut stats) = requested_stats(node, request)?;
     add_times(node, request, &mut stats).await?;
     if request.listener == Listener::WriteFront {
         stats.per_second = 0.0;
@@ -291,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_many_queues_are_refused_without_a_look_at_the_rest() {
+    fn too_many_queues_are_rejected_without_iterating_over_the_rest() {
         assert_eq!(for_one_reply(0..QUEUES_MAX).unwrap().len(), QUEUES_MAX);
         let mut queues = 0..2 * QUEUES_MAX;
         assert!(for_one_reply(&mut queues).is_err());
@@ -299,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_nodes_are_asked_for_a_few_rates_at_a_time() {
+    async fn concurrent_rate_requests_to_other_nodes_are_limited() {
         let (open, most) = (Cell::new(0), Cell::new(0));
         let rate = |_| async {
             open.set(open.get() + 1);
@@ -309,6 +323,6 @@ mod tests {
             1.0
         };
         let sum = sum_of_rates(&["t"; 100], rate).await;
-        assert_eq!((sum, most.get()), (100.0, ASKED_TOGETHER));
+        assert_eq!((sum, most.get()), (100.0, CONCURRENT_RATE_REQUESTS));
     }
 }

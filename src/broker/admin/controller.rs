@@ -1,5 +1,7 @@
-//! What a controller of RocketMQ answers: here the group is its own. Who leads (1005) and who is in sync (1006), the terms of the log
-//! (1007); another leader (1002), and a slave forgotten (1011). Beyond RocketMQ: a voter added or removed (30001).
+//! The admin requests of RocketMQ's controller, answered by the Raft group itself.
+//!
+//! They report the leader, the in-sync set and the log's terms (RocketMQ's epochs), transfer
+//! leadership, and remove slaves. `SET_VOTER` is an extension that adds or removes a voter.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,7 +49,7 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
         "CONTROLLER_CLEAN_BROKER_DATA",
         Placement::FreshRead,
         Audience::Admin,
-        |node, request| Box::pin(forget(node, request)),
+        |node, request| Box::pin(remove_slaves(node, request)),
     ),
     Endpoint::read(
         code::CONTROLLER_GET_METADATA_INFO,
@@ -69,27 +71,27 @@ fn refuse(code: i32, why: impl Into<String>) -> Refusal {
     (code, why.into()).into()
 }
 
-/// The node that clients know by this `brokerId`.
+/// Returns the member that has this `brokerId`.
 fn node_of(node: &Node, broker_id: u64) -> Option<NodeId> {
     let nodes = node.store.nodes().into_iter();
     let members = node.cluster.group.view().borrow().members.clone();
     let found = nodes.filter(|known| known.broker_id == broker_id && members.contains(&known.node));
-    // A master has told of its node id, which may be the `brokerId` of a slave.
+    // Prefer another node: a master announces its node id, which may equal a slave's `brokerId`.
     found
         .map(|known| known.node)
         .min_by_key(|id| *id == node.id())
 }
 
-/// Hands leadership to the broker that is named.
+/// Transfers leadership to the broker that the request names (`mqadmin electMaster`).
 async fn elect(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let asked = request.frame.header.ext.required_i64("brokerId");
     let asked = asked.map_err(|error| refuse(response::SYSTEM_ERROR, error.to_string()))?;
     let to = u64::try_from(asked).ok().and_then(|id| node_of(node, id));
     let failed = |why: String| {
-        let text = format!("broker {asked} cannot lead now: {why}");
+        let text = format!("cannot transfer leadership to broker {asked}: {why}");
         refuse(response::CONTROLLER_ELECT_MASTER_FAILED, text)
     };
-    let to = to.ok_or_else(|| failed("no broker has told of this id".to_string()))?;
+    let to = to.ok_or_else(|| failed("no member of the group has this brokerId".to_string()))?;
     if to != node.id() {
         let group = &node.cluster.group;
         group.transfer_to(to).await.map_err(failed)?;
@@ -110,19 +112,20 @@ async fn elect(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         .with_body(json(&body)))
 }
 
-/// One step towards a voter more or less. SYSTEM_BUSY: to be asked again.
+/// Performs the next step of adding or removing a voter. `SYSTEM_BUSY` means that the change is
+/// still in progress and that the caller should repeat the request.
 async fn set_voter(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let ext = &request.frame.header.ext;
     let invalid = |why: &str| refuse(response::INVALID_PARAMETER, why);
     let (Some(id), Ok(Some(votes))) = (ext.text("node").and_then(node_id), ext.bool("votes"))
     else {
         return Err(invalid(
-            "node must be a dLegerSelfId, as n3, and votes true or false",
+            "node must be a dLegerSelfId such as n3, and votes must be true or false",
         ));
     };
     if node.config.controllers.is_some() || node.config.role.is_some() {
         return Err(invalid(
-            "voters can be changed only with the DLedger keys (docs/modes.md, Growing)",
+            "voters can be changed only in a group that is configured with the DLedger keys (see docs/runbooks.md#grow-a-pair-into-a-group)",
         ));
     }
     match node.cluster.group.set_voter(id, votes).await {
@@ -135,7 +138,7 @@ async fn set_voter(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     }
 }
 
-/// The terms of this broker's log.
+/// Lists the terms in this node's log with their position ranges (`mqadmin getBrokerEpoch`).
 async fn epochs(node: &Node) -> Result<Reply, Refusal> {
     let group = &node.cluster.group;
     let terms = group.terms().await;
@@ -161,31 +164,32 @@ async fn epochs(node: &Node) -> Result<Reply, Refusal> {
     Ok(Reply::new(response::SUCCESS).with_body(json(&body)))
 }
 
-/// Forgets slaves that are gone for good: a master waits for a word of each when it starts.
-async fn forget(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+/// Removes permanently lost slaves from the group (`mqadmin cleanBrokerMetadata`). A starting
+/// master otherwise waits for a response from each of them.
+async fn remove_slaves(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let ext = &request.frame.header.ext;
     let invalid = |why: String| refuse(response::CONTROLLER_INVALID_CLEAN_BROKER_METADATA, why);
     let ids = ext.text("brokerControllerIdsToClean").unwrap_or_default();
     let living = matches!(ext.bool("isCleanLivingBroker"), Ok(Some(true)));
     if ids.is_empty() {
         return Err(invalid(
-            "name the brokers to forget: -b with their ids".to_string(),
+            "no broker to remove is specified: pass the broker ids with -b".to_string(),
         ));
     }
-    let silent = node.cluster.group.silent(Duration::from_nanos(1));
+    let unreachable = node.cluster.group.silent(Duration::from_nanos(1));
     for id in ids.split(';').map(str::trim).filter(|id| !id.is_empty()) {
         let known = id.parse().ok().and_then(|id| node_of(node, id));
         let slave = known.ok_or_else(|| invalid(format!("no broker has the id {id}")))?;
-        if !living && !silent.contains(&slave) {
+        if !living && !unreachable.contains(&slave) {
             return Err(invalid(format!("broker {id} is alive")));
         }
-        let forgotten = node.cluster.group.remove_learner(slave).await;
-        forgotten.map_err(|why| invalid(format!("broker {id}: {why}")))?;
+        let removed = node.cluster.group.remove_learner(slave).await;
+        removed.map_err(|why| invalid(format!("broker {id}: {why}")))?;
     }
     Ok(Reply::new(response::SUCCESS))
 }
 
-/// The group is its own controller.
+/// Describes the group as a controller cluster (`mqadmin getControllerMetaData`).
 fn metadata(node: &Node) -> Reply {
     let leader = node.cluster.group.view().borrow().leader;
     let addresses = addresses(node);
@@ -208,7 +212,7 @@ fn metadata(node: &Node) -> Reply {
 
 fn sync_states(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let asked: Vec<String> = serde_json::from_slice(&request.frame.body).map_err(|error| {
-        let remark = format!("the body is no list of broker names: {error}");
+        let remark = format!("the body is not a list of broker names: {error}");
         (response::SYSTEM_ERROR, remark)
     })?;
     let name = &node.config.broker_name;
@@ -226,11 +230,11 @@ fn sync_states(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 fn sync_state(node: &Node) -> SyncState {
     let group = &node.cluster.group;
     let in_sync = node.cluster.acks.in_sync();
-    let silent = group.silent(Duration::from_nanos(1));
+    let unreachable = group.silent(Duration::from_nanos(1));
     let addresses = addresses(node);
     let replicas = addresses.iter().map(|(id, address)| {
         let replica = Replica {
-            alive: !silent.contains(id),
+            alive: !unreachable.contains(id),
             broker_address: address.clone(),
             broker_id: *id,
             broker_name: node.config.broker_name.clone(),

@@ -1,10 +1,12 @@
-//! The settings of subscription groups, set and read by request. Groups that a consumer makes have the defaults.
+//! Admin requests that create, update, delete and list subscription groups.
+//!
+//! A group that a consumer creates implicitly has the default settings.
 
 use std::collections::BTreeMap;
 
 use quorumlog_raft::WriteKind;
 
-use super::topics::page_asked_for;
+use super::topics::requested_page;
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::QUEUES_MAX;
@@ -18,7 +20,7 @@ use crate::protocol::frame::Reply;
 use crate::protocol::names;
 use crate::store::{Command, SubscriptionGroupConfig};
 
-/// Longest JSON of a group's settings, bytes: every pull copies them.
+/// Maximum size of a group's settings as JSON. Every pull copies them.
 const SETTINGS_BYTES_MAX: usize = 4 * 1024;
 const DEFAULT_RETRY_POLICY: &str = r#"{"type":"CUSTOMIZED"}"#;
 
@@ -67,7 +69,7 @@ fn update(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         .and_then(|name| node.store.group(name));
     let attributes = before.map(|group| group.attributes).unwrap_or_default();
     let group =
-        group_asked_for(asked, attributes).map_err(|why| (response::INVALID_PARAMETER, why))?;
+        requested_group(asked, attributes).map_err(|why| (response::INVALID_PARAMETER, why))?;
     Ok(Command::PutGroup(group).into())
 }
 
@@ -76,7 +78,7 @@ fn delete(_: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let name = ext.required("groupName")?.to_string();
     names::check_group(&name)
         .map_err(|problem| (response::INVALID_PARAMETER, problem.to_string()))?;
-    // RocketMQ 4 has another name for it.
+    // RocketMQ 4 calls this field `removeOffset`.
     let with_offsets = ext
         .bool("cleanOffset")?
         .or(ext.bool("removeOffset")?)
@@ -92,14 +94,15 @@ fn one_group(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 }
 
 fn all_groups(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let (known, most) = page_asked_for(request, "groupSeq", "maxGroupNum")?;
+    let (known, most) = requested_page(request, "groupSeq", "maxGroupNum")?;
     let all: Vec<_> = node.store.groups().into_iter().map(settings).collect();
     let reply = Reply::new(response::SUCCESS).with("totalGroupNum", all.len());
     Ok(reply.with_body(group_table(&all, known, most)))
 }
 
-/// What is left out gets its default; only the `attributes` that the group has are kept.
-fn group_asked_for(
+/// Validates the requested settings, and returns the resulting configuration. An omitted setting is
+/// reset to its default, except that the group's existing `attributes` are kept.
+fn requested_group(
     asked: GroupSettings,
     mut attributes: BTreeMap<String, String>,
 ) -> Result<SubscriptionGroupConfig, String> {
@@ -117,7 +120,7 @@ fn group_asked_for(
             }
         };
     }
-    let usual = SubscriptionGroupConfig::new(&name);
+    let defaults = SubscriptionGroupConfig::new(&name);
     let broker_id = in_range("brokerId", asked.broker_id, u32::MAX)?;
     let when_slow = asked.which_broker_when_consume_slowly;
     let when_slow = in_range("whichBrokerWhenConsumeSlowly", when_slow, u32::MAX)?;
@@ -125,30 +128,30 @@ fn group_asked_for(
     let notify_changes = asked.notify_consumer_ids_changed_enable;
     let group = SubscriptionGroupConfig {
         name,
-        consume_enable: asked.consume_enable.unwrap_or(usual.consume_enable),
+        consume_enable: asked.consume_enable.unwrap_or(defaults.consume_enable),
         broadcast_enable: asked
             .consume_broadcast_enable
-            .unwrap_or(usual.broadcast_enable),
-        retry_queues: retry_queues.unwrap_or(usual.retry_queues),
-        retry_max_times: asked.retry_max_times.unwrap_or(usual.retry_max_times),
-        notify_changes: notify_changes.unwrap_or(usual.notify_changes),
-        broker_id: broker_id.map_or(usual.broker_id, u64::from),
-        broker_id_when_slow: when_slow.map_or(usual.broker_id_when_slow, u64::from),
+            .unwrap_or(defaults.broadcast_enable),
+        retry_queues: retry_queues.unwrap_or(defaults.retry_queues),
+        retry_max_times: asked.retry_max_times.unwrap_or(defaults.retry_max_times),
+        notify_changes: notify_changes.unwrap_or(defaults.notify_changes),
+        broker_id: broker_id.map_or(defaults.broker_id, u64::from),
+        broker_id_when_slow: when_slow.map_or(defaults.broker_id_when_slow, u64::from),
         consume_from_min: asked
             .consume_from_min_enable
-            .unwrap_or(usual.consume_from_min),
-        orderly: asked.consume_message_orderly.unwrap_or(usual.orderly),
+            .unwrap_or(defaults.consume_from_min),
+        orderly: asked.consume_message_orderly.unwrap_or(defaults.orderly),
         timeout_minutes: asked
             .consume_timeout_minute
-            .unwrap_or(usual.timeout_minutes),
-        sys_flag: asked.group_sys_flag.unwrap_or(usual.sys_flag),
+            .unwrap_or(defaults.timeout_minutes),
+        sys_flag: asked.group_sys_flag.unwrap_or(defaults.sys_flag),
         retry_policy: asked.group_retry_policy.map(|policy| policy.to_string()),
         attributes,
     };
     match json(&group).len() {
         ..=SETTINGS_BYTES_MAX => Ok(group),
         bytes => Err(format!(
-            "a group's settings may have {SETTINGS_BYTES_MAX} bytes, but have {bytes}: shorten attributes or groupRetryPolicy"
+            "a group's settings may have at most {SETTINGS_BYTES_MAX} bytes, but have {bytes}: shorten attributes or groupRetryPolicy"
         )),
     }
 }

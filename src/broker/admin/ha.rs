@@ -1,4 +1,7 @@
-//! The replicas: a slave asks its master for the log (906), and the slaves of a leader, for operators (907).
+//! Master/slave replication requests.
+//!
+//! A slave joins its master with `EXCHANGE_BROKER_HA_INFO`. `GET_BROKER_HA_STATUS` reports the
+//! replication state to operators (`mqadmin haStatus`).
 
 use std::collections::BTreeMap;
 
@@ -20,7 +23,7 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
         "EXCHANGE_BROKER_HA_INFO",
         Placement::FreshRead,
         Audience::Admin,
-        |node, request| Box::pin(take_slave(node, request)),
+        |node, request| Box::pin(add_slave(node, request)),
     ),
     Endpoint::read(
         code::GET_BROKER_HA_STATUS,
@@ -31,27 +34,30 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     ),
 ];
 
-/// Most slaves of a master. Each that comes anew, and each stranger, is remembered.
+/// Maximum number of slaves. Every broker that joins with an empty data directory gets a new node
+/// id and stays a member until it is removed.
 const SLAVES_MAX: usize = 32;
 
-/// A master takes slaves, and a leader in controller mode those brokers that name the same `controllers`.
+/// Checks that a broker may join this node. A master accepts slaves. A leader in controller mode
+/// accepts brokers with the same `controllerAddr`, which the caller passes as `controllers`.
 fn check_mode(node: &Node, controllers: Option<&str>) -> Result<(), String> {
     let why = match (node.config.controllers.as_deref(), controllers) {
         (Some(ours), Some(theirs)) if ours == theirs => return Ok(()),
         (None, None) if node.config.role == Some(BrokerRole::Master) => return Ok(()),
-        (Some(ours), _) => {
-            &format!("takes only brokers with enableControllerMode=true and controllerAddr={ours}")
-        }
+        (Some(ours), _) => &format!(
+            "accepts only brokers with enableControllerMode=true and controllerAddr={ours}"
+        ),
         (None, Some(_)) => "is not in controller mode: remove enableControllerMode",
         (None, None) => {
-            "takes no slaves: its configuration names no replicas (brokerRole, haListenPort)"
+            "does not accept slaves: it is not configured as a master (brokerRole, haListenPort)"
         }
     };
     Err(format!("{} {why}", node.address()))
 }
 
-/// Gives a slave an id the first time, and then sends it the log. One that followed another master has another log's name.
-async fn take_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+/// Adds a slave as a Raft learner, and assigns it a node id on its first request. A slave whose log
+/// belongs to another Raft group is rejected.
+async fn add_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let refuse = |remark: String| (response::SYSTEM_ERROR, remark);
     let ext = &request.frame.header.ext;
     let own = &node.config.group;
@@ -71,8 +77,8 @@ async fn take_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let slave = match (ext.text("group"), ext.i64("slaveNode")) {
         (Some(theirs), _) if theirs != own.name => {
             return Err(refuse(format!(
-                "the master at {} has another log ({}) than this slave ({theirs}): one of them was founded anew. To go on with \
-                 this slave's messages, make it the master; to go on with the master's, empty this slave's directory",
+                "the master at {} has a different log ({}) from this slave ({theirs}), because one of them was bootstrapped again. To keep \
+                 this slave's messages, make it the master; to keep the master's messages, empty this slave's data directory",
                 node.address(),
                 own.name
             ))
@@ -82,7 +88,7 @@ async fn take_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
             let slave = NodeId::try_from(slave).unwrap_or_default();
             if own.peers.contains_key(&slave) || !group.view().borrow().members.contains(&slave) {
                 return Err(refuse(format!(
-                    "the master at {} has no slave {}: it was forgotten, or its directory is a copy. Empty it, and it joins anew",
+                    "the master at {} has no slave {}: the slave was removed, or its data directory is a copy. Empty the slave's data directory to join again",
                     node.address(),
                     NodeName(slave)
                 ))
@@ -92,7 +98,7 @@ async fn take_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         }
         _ if group.view().borrow().members.len() > SLAVES_MAX => {
             return Err(refuse(format!(
-                "{SLAVES_MAX} slaves are known: forget those that are gone"
+                "the limit of {SLAVES_MAX} slaves is reached: remove lost slaves with mqadmin cleanBrokerMetadata"
             ))
             .into());
         }
@@ -111,7 +117,7 @@ async fn take_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         .with("slaveNode", slave))
 }
 
-/// Where clients reach each node that has said so.
+/// Returns the client address of each node that has announced one.
 pub(crate) fn addresses(node: &Node) -> BTreeMap<NodeId, String> {
     let nodes = node.store.nodes().into_iter();
     nodes.map(|node| (node.node, node.address)).collect()

@@ -1,7 +1,8 @@
-//! Look-ups of messages: by key, by unique id, by tag, by position.
+//! Message queries by key, unique id, tag or log position.
 //!
-//! That a message is not there is said only when all that was in a log before the request came has its outcome. So it is
-//! final for a send that was answered `[UNKNOWN]` before.
+//! "Not found" is returned only after a read barrier, when every entry that was proposed before the
+//! query has been committed or discarded. It is therefore final for a send that was answered with
+//! `[UNKNOWN]` earlier.
 
 use std::time::Duration;
 
@@ -20,20 +21,22 @@ use crate::protocol::names::is_waiting_topic;
 use crate::protocol::request::QueryMessage;
 use crate::store::{KeyKind, KeyQuery, ReadLimits, Store, StoreError};
 
-/// How long a query waits for a majority: Java takes every error for "no message", and waits for 18 s. It waits for 6 s for a
-/// message by its position.
-const QUERY_WITHIN: Duration = Duration::from_secs(15);
-const VIEW_WITHIN: Duration = Duration::from_secs(5);
-/// How long a node that does not lead waits to see the newest messages, too, when it has found others.
-const NEWEST_WITHIN: Duration = Duration::from_millis(500);
-/// RocketMQ's `maxMsgsNumBatch`, and for unique ids its `defaultQueryMaxNum`.
+/// Time for which a query by key waits for a majority. It is long because the Java client treats
+/// every error as "not found". That client times out after 18 s.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for which a query by position waits for a majority. The Java client times out after 6 s.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for which a follower that has found messages waits to catch up with newer matches.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum number of results of a query by key or tag (RocketMQ's `maxMsgsNumBatch`).
 const MESSAGES_MAX: usize = 64;
+/// Maximum number of results of a query by unique id (RocketMQ's `defaultQueryMaxNum`).
 const SAME_ID_MAX: usize = 32;
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint {
-        time_limit: QUERY_WITHIN,
+        time_limit: QUERY_TIMEOUT,
         ..Endpoint::read(
             code::QUERY_MESSAGE,
             "QUERY_MESSAGE",
@@ -44,7 +47,7 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
         .refusing(|_, _, refusal| Some(undecided(refusal)))
     },
     Endpoint {
-        time_limit: VIEW_WITHIN,
+        time_limit: VIEW_TIMEOUT,
         ..Endpoint::read(
             code::VIEW_MESSAGE_BY_ID,
             "VIEW_MESSAGE_BY_ID",
@@ -56,7 +59,8 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     },
 ];
 
-/// The messages with a key. Java asks every broker name of a route and adds the answers up, so write fronts have none.
+/// Returns the messages with a given key. A write front returns no messages, because the Java
+/// client queries every broker name of a route and concatenates the results.
 async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let asked = QueryMessage::read(&request.frame.header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
@@ -97,19 +101,21 @@ async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     } else {
         Reply::new(response::SUCCESS)
     };
-    let shown: Vec<Bytes> = found.into_iter().map(in_its_topic).collect();
+    let shown: Vec<Bytes> = found.into_iter().map(with_destination_topic).collect();
     Ok(reply
         .with("indexLastUpdateTimestamp", stored_ms)
         .with("indexLastUpdatePhyoffset", position)
         .with_body(shown.concat()))
 }
 
-/// The message at a position of the log.
+/// Replies with the message at a log position.
 async fn view(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let offset = request.frame.header.ext.required_i64("offset")?;
     Ok(Reply::new(response::SUCCESS).with_body(message_at(node, request, offset).await?))
 }
 
+/// Reads the message at log position `offset`. Fails if no message starts there, or if no majority
+/// is available to confirm that.
 pub async fn message_at(node: &Node, request: &Request, offset: i64) -> Result<Bytes, Refusal> {
     let host = node.address();
     let search = move |store: &Store| match u64::try_from(offset) {
@@ -126,8 +132,8 @@ pub async fn message_at(node: &Node, request: &Request, offset: i64) -> Result<B
     }
 }
 
-/// Searches now, and again when all has its outcome that was in a log before: if nothing was found, or if there may be newer
-/// messages than this node knows. `one`: there is one message at most.
+/// Runs `search`, and repeats it after a read barrier if it found nothing or if this node may lack
+/// newer matches. `one` means that at most one message can match.
 async fn look_up(
     node: &Node,
     request: &Request,
@@ -148,7 +154,7 @@ async fn look_up(
         return search().await;
     }
     let is_newest = one || node.cluster.group.lease_read().is_ok();
-    let until = Instant::now() + NEWEST_WITHIN;
+    let until = Instant::now() + CATCH_UP_TIMEOUT;
     if is_newest || node.cluster.read_barrier(until).await.is_err() {
         Ok(found)
     } else {
@@ -156,9 +162,12 @@ async fn look_up(
     }
 }
 
-/// A message that waits, as one of the topic that it is for: Java drops those of other topics. Its
-/// properties say that it waits, and no consumer has come as far as its queue offset.
-fn in_its_topic(message: Bytes) -> Bytes {
+/// Rewrites a pending delayed, timer or half message to carry its destination topic, because the
+/// Java client drops results from other topics.
+///
+/// The properties still mark the message as pending. The queue offset is set to `i64::MAX`, so that
+/// no consumer group appears to have consumed the message.
+fn with_destination_topic(message: Bytes) -> Bytes {
     let record = Record::stored(&message);
     if is_waiting_topic(record.topic()) {
         record.in_real_topic(i64::MAX, record.properties().0)
@@ -167,7 +176,8 @@ fn in_its_topic(message: Bytes) -> Bytes {
     }
 }
 
-/// Nothing can be said now. Only a request that cannot be read is answered as such.
+/// Reports a failed query as `[UNKNOWN]`, so that it is not mistaken for "not found". An invalid
+/// request keeps its own error.
 fn undecided(refusal: Refusal) -> Reply {
     match refusal {
         Refusal::Invalid { .. } => refusal.of_read(),

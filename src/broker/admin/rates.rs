@@ -1,4 +1,5 @@
-//! How much went into a topic and out to a group in the last minute, hour and day, at all nodes together.
+//! `VIEW_BROKER_STATS_DATA`: message rates of topics and consumer groups over the last minute, hour
+//! and day, summed over all nodes.
 
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ fn rates(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         }
     };
     Ok(reply(match request.listener {
-        // Tools ask every broker name of a route, and add the answers up.
+        // Tools query every broker name of a route and sum the results.
         Listener::WriteFront => Rates::default(),
         _ => Rates {
             stats_day: rate(24 * 60 * MINUTE),
@@ -69,17 +70,19 @@ fn rates(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     }))
 }
 
+/// Returns a rate per second. A period shorter than one second counts as one second.
 pub fn per_second(count: u64, time: Duration) -> f64 {
     count as f64 / time.as_secs_f64().max(1.0)
 }
 
-/// Messages a second at this node, over the last minute.
+/// Returns this node's rate in messages per second over the last minute.
 pub fn own_rate(node: &Node, of: RateKey<'_>) -> f64 {
     let (count, time) = node.traffic.during(&node.store, MINUTE, of);
     per_second(count.messages, time)
 }
 
-/// Messages a second that the other nodes have served a group, over the last minute.
+/// Returns the messages per second that the other nodes delivered to a consumer group from a topic
+/// over the last minute.
 pub async fn served_by_others(node: &Node, request: &Request, group: &str, topic: &str) -> f64 {
     let fields = [
         ("statsName", "GROUP_GET_NUMS"),

@@ -1,5 +1,7 @@
-//! Setting a group's offsets while its consumers run. They hear of it in the reply to their next pull, or by a request of
-//! the leader (`useServerSideResetOffset=false`).
+//! Resets a consumer group's offsets while its consumers are running (`mqadmin resetOffsetByTime`).
+//!
+//! By default, a consumer receives the new offset in the reply to its next pull. With
+//! `useServerSideResetOffset=false`, the leader sends the offsets to its connected consumers.
 
 use quorumlog_raft::WriteKind;
 
@@ -27,7 +29,7 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
 
 async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let asked = ResetOffset::read(&request.frame.header.ext)?;
-    // Tools ask every broker name of a route: consumers would be set back once for each.
+    // Tools send the request to every broker name of a route, and the reset must happen only once.
     if request.listener == Listener::WriteFront {
         return Ok(reply(&[]).into());
     }
@@ -64,7 +66,7 @@ async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     .into())
 }
 
-/// The queues that are meant, if topic and group exist.
+/// Returns the ids of the queues to reset. Fails if the topic, group or queue does not exist.
 fn queues(node: &Node, asked: &ResetOffset<'_>) -> Result<Vec<i32>, (i32, String)> {
     let Some(topic) = node.store.topic(asked.topic) else {
         let remark = format!("Topic {} does not exist", truncate_for_remark(asked.topic));
@@ -120,10 +122,10 @@ fn answer(
         ..
     }) = &write.change
     else {
-        unreachable!("a reset is made of its command");
+        unreachable!("a reset writes a ResetOffsets command");
     };
     if !matches!(outcome, WriteOutcome::Command(CommandOutcome::Done)) {
-        let remark = "the topic, one of its queues or the group was deleted meanwhile";
+        let remark = "the topic, one of its queues or the group was deleted during the reset";
         return Err((response::TOPIC_NOT_EXIST, remark.to_string()).into());
     }
     let mut table = Vec::new();

@@ -1,4 +1,6 @@
-//! Topics made, deleted and listed by request. Those made by a first send are `send`'s.
+//! Admin requests that create, update, delete and list topics.
+//!
+//! System topics cannot be changed by request. Automatic creation on the first send is in `send`.
 
 use quorumlog_raft::WriteKind;
 use serde::Deserialize;
@@ -21,7 +23,7 @@ use crate::store::{Command, TopicConfig, WriteOutcome};
 
 /// All permission bits: read 4, write 2, inherit 1.
 const PERM_BITS: u32 = 7;
-/// Longest text of a topic's attributes, bytes: every look at the topic copies it.
+/// Maximum size of a topic's attributes. Every lookup of the topic copies them.
 const ATTRIBUTES_BYTES_MAX: usize = 4 * 1024;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
@@ -49,7 +51,7 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
         create_all,
         done,
     ),
-    // A topic's queues are deleted with it: none is ever left over.
+    // This is a no-op: queues are deleted with their topic, so there are never unused queues.
     Endpoint::read(
         code::CLEAN_UNUSED_TOPIC,
         "CLEAN_UNUSED_TOPIC",
@@ -83,11 +85,11 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
 fn create(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let asked = CreateTopic::read(&request.frame.header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
-    let topic = topic_asked_for(&asked, node.store.topic(asked.topic), &node.config)?;
+    let topic = requested_topic(&asked, node.store.topic(asked.topic), &node.config)?;
     Ok(Command::PutTopic(topic).into())
 }
 
-/// All topics of a list, or none.
+/// Creates or updates all topics of a list atomically.
 fn create_all(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
@@ -113,7 +115,7 @@ fn create_all(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
             multi_tag: false,
             attributes: &Vec::from_iter(attributes).join(","),
         };
-        topic_asked_for(&asked, node.store.topic(asked.topic), &node.config)
+        requested_topic(&asked, node.store.topic(asked.topic), &node.config)
     });
     Ok(Command::PutTopics(topics.collect::<Result<_, _>>()?).into())
 }
@@ -135,7 +137,7 @@ fn done(_: &Node, _: &Request, _: &Write, _: WriteOutcome) -> Result<Reply, Refu
     Ok(Reply::new(response::SUCCESS))
 }
 
-/// RocketMQ's proxy learns from this which type of message a topic is for.
+/// Returns one topic's configuration. RocketMQ's proxy reads the topic's message type from it.
 fn one_topic(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let name = request.frame.header.ext.required("topic");
     let name = name.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
@@ -146,11 +148,11 @@ fn one_topic(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     Ok(Reply::new(response::SUCCESS).with_body(json(&settings(&topic))))
 }
 
-/// The settings of all topics, or of as many as are asked for: `topicSeq` says how many the client has.
+/// Returns a page of topic configurations. `topicSeq` is the number of topics to skip.
 fn all_topics(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let (known, most) = page_asked_for(request, "topicSeq", "maxTopicNum")?;
+    let (known, most) = requested_page(request, "topicSeq", "maxTopicNum")?;
     let topics = node.store.topics();
-    // A client begins again when the version differs between two pages.
+    // A client restarts from the first page if the version changes between two pages.
     let version = crc32c::crc32c(&json(&topics));
     let page: Vec<_> = topics.iter().skip(known).take(most).map(settings).collect();
     let body = topic_table(&page, version.into(), 0);
@@ -158,8 +160,9 @@ fn all_topics(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     Ok(reply.with_body(body))
 }
 
-/// How many rows of a table the client has, and how many more it takes, by the names of the two fields.
-pub(crate) fn page_asked_for(
+/// Reads the paging fields of a request, and returns the number of rows to skip and the page size.
+/// `known` and `most` are the names of the two fields.
+pub(crate) fn requested_page(
     request: &Request,
     known: &'static str,
     most: &'static str,
@@ -175,7 +178,7 @@ pub(crate) fn page_asked_for(
     ))
 }
 
-/// Whether a topic belongs to the system, so that it is neither made nor deleted by request.
+/// Returns whether a topic is a system topic, which requests may not create, update or delete.
 fn is_system_topic(topic: &str, config: &Config) -> bool {
     names::is_system_topic(topic)
         || topic == config.cluster
@@ -183,7 +186,8 @@ fn is_system_topic(topic: &str, config: &Config) -> bool {
         || topic == names::reply_topic(&config.cluster)
 }
 
-fn topic_asked_for(
+/// Validates a request to create or update a topic, and returns the resulting configuration.
+fn requested_topic(
     asked: &CreateTopic<'_>,
     before: Option<TopicConfig>,
     config: &Config,
@@ -222,7 +226,7 @@ fn topic_asked_for(
 fn changed_attributes(before: Option<TopicConfig>, attributes: &str) -> Result<String, Refused> {
     if attributes.len() > ATTRIBUTES_BYTES_MAX {
         let remark = format!(
-            "attributes may have {ATTRIBUTES_BYTES_MAX} bytes at most, but have {}",
+            "attributes may have at most {ATTRIBUTES_BYTES_MAX} bytes, but have {}",
             attributes.len()
         );
         return Err((response::INVALID_PARAMETER, remark));
@@ -232,7 +236,7 @@ fn changed_attributes(before: Option<TopicConfig>, attributes: &str) -> Result<S
 }
 
 fn deletable(topic: &str, config: &Config) -> Result<(), Refused> {
-    // No topic has a name that may not be given, and a long one is not worth a place in the log.
+    // No topic can have an invalid name, and an oversized name should not be written to the log.
     names::check_topic(topic)
         .map_err(|problem| (response::INVALID_PARAMETER, problem.to_string()))?;
     if is_system_topic(topic, config) {

@@ -1,4 +1,4 @@
-//! The attributes of a topic: which there are, and how a request changes them. Decisions only.
+//! Parses, validates and updates topic attributes, following RocketMQ's `AttributeUtil`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,19 +12,24 @@ const MESSAGE_TYPES: &[&str] = &[
     "LITE",
     "MIXED",
 ];
-/// Set when a topic is made, and never again.
+/// Attributes that can be set only when the topic is created.
 const FIXED: [&str; 2] = ["queue.type", "cleanup.policy"];
-/// 30 days.
+/// Maximum of `lite.topic.expiration`, which is 30 days.
 const LITE_MINUTES_MAX: i64 = 43_200;
 
-/// Of the text that a topic keeps: `+key=value`, separated by commas.
+/// Parses a topic's stored attributes, which are comma-separated `+key=value` pairs.
 pub fn read(kept: &str) -> BTreeMap<&str, &str> {
     kept.split(',')
         .filter_map(|part| part.strip_prefix('+')?.split_once('='))
         .collect()
 }
 
-/// What a topic keeps after a request's `+key=value` and `-key`. `before`: of a topic that exists.
+/// Applies the requested `+key=value` and `-key` changes, and returns the attributes to store.
+/// `before` holds the stored attributes if the topic exists.
+///
+/// # Errors
+///
+/// Returns the remark for the client if a change is malformed, repeated or not allowed.
 pub fn changed(before: Option<&str>, asked: &str) -> Result<String, String> {
     let (mut kept, mut named) = (read(before.unwrap_or_default()), BTreeSet::new());
     for part in asked
@@ -46,7 +51,7 @@ pub fn changed(before: Option<&str>, asked: &str) -> Result<String, String> {
             }
         };
         if !named.insert(key) {
-            return Err(format!("attribute {key} is named twice"));
+            return Err(format!("attribute {key} is specified twice"));
         }
         if before.is_some() && FIXED.contains(&key) {
             return Err(format!(
@@ -59,19 +64,16 @@ pub fn changed(before: Option<&str>, asked: &str) -> Result<String, String> {
 
 fn check(key: &str, value: &str) -> Result<(), String> {
     let one_of = |values: &[&str]| {
-        if values.contains(&value) {
-            Ok(())
-        } else {
-            Err(format!("{key}={value} is none of {}", values.join(", ")))
-        }
+        let error = || format!("{key}={value} is not one of {}", values.join(", "));
+        values.contains(&value).then_some(()).ok_or_else(error)
     };
     let up_to = |most: i64| match value.parse::<i64>() {
         Ok(number) if (-1..=most).contains(&number) => Ok(()),
-        _ => Err(format!("{key}={value} is no number from -1 to {most}")),
+        _ => Err(format!("{key}={value} is not a number from -1 to {most}")),
     };
     match key {
         "cleanup.policy" if value == "COMPACTION" => {
-            Err("there is no compaction: old messages are deleted whatever their keys".to_string())
+            Err("compaction is not supported: use cleanup.policy=DELETE".to_string())
         }
         "cleanup.policy" => one_of(&["DELETE"]),
         "queue.type" => one_of(&["SimpleCQ", "BatchCQ"]),
@@ -102,9 +104,13 @@ mod tests {
                 "-message.type,+reserve.time=1",
                 Ok("+reserve.time=1"),
             ),
-            (None, "+message.type=X", Err("is none of")),
-            (None, "+reserve.time=-2", Err("is no number")),
-            (None, "+cleanup.policy=COMPACTION", Err("no compaction")),
+            (None, "+message.type=X", Err("is not one of")),
+            (None, "+reserve.time=-2", Err("is not a number")),
+            (
+                None,
+                "+cleanup.policy=COMPACTION",
+                Err("compaction is not supported"),
+            ),
             (None, "+reserve.time=1,-reserve.time", Err("twice")),
             (Some(""), "-message.type", Err("nonexistent")),
             (Some(""), "+queue.type=SimpleCQ", Err("unchangeable")),

@@ -1,4 +1,6 @@
-//! The queues that consumers read of a topic: this group's, and under shared name servers those of the other brokers, too.
+//! Lists the readable queues of a topic, for server-side queue assignment.
+//!
+//! With external name servers (`namesrvAddr`), the list includes the queues of other brokers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +16,8 @@ use crate::protocol::permission::PERM_READ;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// `None`: the topic is not known, or no name server answers.
+/// Returns the readable queues of a topic on all brokers, or `None` if this node does not know the
+/// topic or no external name server responds in time.
 pub async fn read_queues(node: &Node, topic: &str) -> Option<BTreeSet<MessageQueue>> {
     let own = node.store.topic(topic)?;
     let mut brokers = vec![(

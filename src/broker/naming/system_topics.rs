@@ -1,4 +1,7 @@
-//! What a node does by itself: the system's own topics, and telling the group how clients reach it.
+//! Background task that creates the system topics and announces this node's addresses to the group.
+//!
+//! It also logs a warning for each setting that overrides the configuration file, and for duplicate
+//! broker ids.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,22 +17,23 @@ use crate::protocol::names;
 use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
 use crate::store::{Command, NodeInfo, TopicConfig};
 
-/// How long until the next look while something is to be done, and when all is done.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
-const LOOK_AROUND: Duration = Duration::from_secs(5);
-/// Queues of the topic that is named after the cluster (RocketMQ).
+/// Interval between attempts while the announcement or a system topic is missing.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval between checks once nothing is missing.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Number of queues of the topic that is named after the cluster, as in RocketMQ.
 const CLUSTER_TOPIC_QUEUES: u32 = 16;
 const BENCHMARK_QUEUES: u32 = 1024;
 
-/// Runs until the process ends.
+/// Runs the task. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut view = node.cluster.group.view();
-    let mine = node_info(&node.config);
+    let own_info = node_info(&node.config);
     node.cluster.clock.becomes_known().await;
     let mut warned = Vec::new();
     loop {
         view.borrow_and_update();
-        let announced = node.store.nodes().contains(&mine) || announce(&node, &mine).await;
+        let announced = node.store.nodes().contains(&own_info) || announce(&node, &own_info).await;
         let done =
             announced && (!node.cluster.accepts(WriteKind::State) || ensure_topics(&node).await);
         let warnings = [shared_broker_ids(&node), overridden_keys(&node)].concat();
@@ -37,12 +41,12 @@ pub(crate) async fn run(node: Arc<Node>) {
             tracing::warn!("{warning}");
         }
         warned = warnings;
-        let wait = if done { LOOK_AROUND } else { LOOK_AGAIN };
+        let wait = if done { CHECK_INTERVAL } else { RETRY_INTERVAL };
         wait_for_change(&mut view, wait).await;
     }
 }
 
-/// A sentence for each key whose value is not that of this node's file.
+/// Returns a warning for each key whose run-time value differs from this node's configuration file.
 fn overridden_keys(node: &Node) -> Vec<String> {
     let changes = node.store.settings(|settings| settings.config.clone());
     let differs = changes
@@ -50,23 +54,23 @@ fn overridden_keys(node: &Node) -> Vec<String> {
         .filter(|(key, value)| node.config.values().get(*key) != Some(*value));
     let warning = |(key, value)| {
         format!(
-            "{key}={value} was set by request, and counts in place of the file until `mqadmin updateBrokerConfig -k {key} -v ''`"
+            "{key}={value} was set at run time and overrides the configuration file. To remove the override, run `mqadmin updateBrokerConfig -k {key} -v ''`"
         )
     };
     differs.map(warning).collect()
 }
 
-/// A sentence for each two slaves that clients know by the same id.
+/// Returns a warning for each pair of reachable slaves with the same `brokerId`.
 fn shared_broker_ids(node: &Node) -> Vec<String> {
     let group = &node.cluster.group;
     let view = group.view().borrow().clone();
-    let silent = group.silent(Duration::from_nanos(1));
+    let unreachable = group.silent(Duration::from_nanos(1));
     let mut slaves = node.store.nodes();
     slaves.retain(|NodeInfo { node, .. }| {
         view.ready
             && view.members.contains(node)
             && !view.voters.contains(node)
-            && !silent.contains(node)
+            && !unreachable.contains(node)
     });
     slaves.sort_by_key(|slave| slave.broker_id);
     let same = slaves
@@ -74,16 +78,16 @@ fn shared_broker_ids(node: &Node) -> Vec<String> {
         .filter(|two| two[0].broker_id == two[1].broker_id);
     let warning = |two: &[NodeInfo]| {
         format!(
-            "the slaves at {} and {} both have brokerId={}, so clients find only one of them: give one another brokerId",
+            "the slaves at {} and {} both have brokerId={}, so clients find only one of them: give each slave a unique brokerId",
             two[0].address, two[1].address, two[0].broker_id
         )
     };
     same.map(warning).collect()
 }
 
-/// Tells the group what this node says of itself. `false`: try again later.
-async fn announce(node: &Node, mine: &NodeInfo) -> bool {
-    let command = Command::AnnounceNode(mine.clone());
+/// Writes this node's addresses and settings to the log. Returns `false` if the write failed.
+async fn announce(node: &Node, own_info: &NodeInfo) -> bool {
+    let command = Command::AnnounceNode(own_info.clone());
     write(node, &command).await
 }
 
@@ -92,11 +96,11 @@ async fn write(node: &Node, command: &Command) -> bool {
     node.cluster.write(command, deadline).await.is_ok()
 }
 
-/// Makes what the system's topics lack; `false` if something could not be made now.
+/// Creates missing system topics and adds missing queues. Returns `false` if a write failed.
 async fn ensure_topics(node: &Node) -> bool {
     for topic in system_topics(&node.live()) {
-        let there = node.store.topic(&topic.name);
-        let Some(command) = lacking(topic, there.as_ref()) else {
+        let existing = node.store.topic(&topic.name);
+        let Some(command) = create_or_grow(topic, existing.as_ref()) else {
             continue;
         };
         if !write(node, &command).await {
@@ -106,23 +110,27 @@ async fn ensure_topics(node: &Node) -> bool {
     true
 }
 
-/// What makes a system topic, or gives it the queues that it lacks: the configuration may have more delay levels
-/// than before. None is taken away: it may hold messages, and other nodes may be configured for it still.
-fn lacking(wanted: TopicConfig, there: Option<&TopicConfig>) -> Option<Command> {
-    match there {
+/// Returns the command that creates a system topic or adds queues to it, if one is needed.
+///
+/// Queues are added when the configuration gains delay levels. They are never removed, because they
+/// may hold messages and other nodes may still be configured to use them.
+fn create_or_grow(wanted: TopicConfig, existing: Option<&TopicConfig>) -> Option<Command> {
+    match existing {
         None => Some(Command::EnsureTopic(wanted)),
-        Some(there) if there.write_queues < wanted.write_queues => Some(Command::PutTopic(wanted)),
+        Some(existing) if existing.write_queues < wanted.write_queues => {
+            Some(Command::PutTopic(wanted))
+        }
         Some(_) => None,
     }
 }
 
-/// Where delayed messages wait, a queue for each level.
+/// Returns the configuration of the topic that holds delayed messages, with one queue per level.
 pub(crate) fn delay_topic(config: &Config) -> TopicConfig {
     let levels = config.delay_levels.len() as u32;
     TopicConfig::plain(names::SCHEDULE_TOPIC, levels, PERM_READ_WRITE)
 }
 
-/// The topics that exist without anybody asking for them (remoting-protocol 6.2).
+/// Returns the topics that a broker creates automatically (RocketMQ's `TopicConfigManager`).
 fn system_topics(config: &Config) -> Vec<TopicConfig> {
     let template = PERM_READ_WRITE | PERM_INHERIT;
     let mut topics = vec![
@@ -149,7 +157,7 @@ fn system_topics(config: &Config) -> Vec<TopicConfig> {
     topics
 }
 
-/// How clients reach this node.
+/// Returns the addresses and settings that this node announces to the group.
 pub(crate) fn node_info(config: &Config) -> NodeInfo {
     let at = |port: u16| format!("{}:{port}", config.broker_host);
     NodeInfo {
@@ -168,17 +176,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn system_topics_are_made_and_grow_but_never_shrink() {
+    fn system_topics_are_created_and_grow_but_never_shrink() {
         let levels = |count| TopicConfig::plain(names::SCHEDULE_TOPIC, count, PERM_READ_WRITE);
         let made = Some(Command::EnsureTopic(levels(18)));
         let grown = Some(Command::PutTopic(levels(18)));
-        for (there, command) in [
+        for (existing, command) in [
             (None, made),
             (Some(levels(17)), grown),
             (Some(levels(18)), None),
             (Some(levels(20)), None),
         ] {
-            assert_eq!(lacking(levels(18), there.as_ref()), command, "{there:?}");
+            assert_eq!(
+                create_or_grow(levels(18), existing.as_ref()),
+                command,
+                "{existing:?}"
+            );
         }
     }
 }

@@ -1,4 +1,7 @@
-//! Delivers delayed messages when their time has come: on the leader, level by level.
+//! Background task that delivers delayed messages (delay levels) when they are due.
+//!
+//! Only the leader delivers. Each level is one queue of the schedule topic, and its messages become
+//! due in queue order, so only the first undelivered message of a level needs to be checked.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +10,7 @@ use bytes::Bytes;
 use quorumlog_raft::WriteKind;
 use tokio::time::sleep;
 
-use super::delivery::{self, LOOK_EVERY, PAUSE, PIPELINE};
+use super::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::Node;
 use crate::cluster::refusal::Refusal;
@@ -17,25 +20,25 @@ use crate::protocol::message::{Record, split_records};
 use crate::protocol::names::SCHEDULE_TOPIC;
 use crate::store::{ReadOutcome, Wait};
 
-/// The first undelivered message of a level, so that an idle level costs a look-up and no read.
+/// The first undelivered message of a level. It is cached to avoid disk reads until it is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Next {
     offset: i64,
     due_ms: i64,
 }
 
-/// Whether the message at `progress` has to be read now.
+/// Returns whether the message at offset `progress` exists and may be due.
 fn is_to_be_read(next: Option<Next>, progress: i64, end: i64, now_ms: i64) -> bool {
     let known = next.filter(|next| next.offset == progress);
     progress < end && known.is_none_or(|next| next.due_ms <= now_ms)
 }
 
-/// Runs until the process ends.
+/// Runs the task. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut view = node.cluster.group.view();
     loop {
         if !node.cluster.accepts(WriteKind::Messages) {
-            wait_for_change(&mut view, PAUSE).await;
+            wait_for_change(&mut view, RETRY_DELAY).await;
             continue;
         }
         let mut levels = Vec::new();
@@ -46,30 +49,27 @@ pub(crate) async fn run(node: Arc<Node>) {
                 match deliver_level(&node, index, level).await {
                     Ok(left) => more |= left,
                     Err(why) => {
-                        tracing::warn!(
-                                                    level = index + 1,
-                        %why,
-                                                    "cannot deliver delayed messages, retrying"
-                                                );
+                        let number = index + 1;
+                        tracing::warn!(level = number, %why, "cannot deliver delayed messages, retrying");
                         *level = None;
-                        sleep(PAUSE).await;
+                        sleep(RETRY_DELAY).await;
                     }
                 }
             }
             if !more {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
     }
 }
 
-/// How long messages wait in a level; beyond the configured ones, as long as in the last of them.
+/// Returns the delay of a level. A level beyond the configured levels uses the last delay.
 fn delay_of(levels: &[Duration], index: usize) -> Duration {
     let level = levels.get(index).or(levels.last());
     level.copied().unwrap_or_default()
 }
 
-/// Delivers what is due of one level, up to one pipeline full. `true`: more may be due.
+/// Delivers one batch of a level's due messages. Returns `true` if more messages may be due.
 async fn deliver_level(
     node: &Node,
     index: usize,

@@ -1,8 +1,8 @@
-//! The delivery of a message that has waited: its copy in the topic that it is for. When it is due is decided by `delay`,
-//! `timers` and `transactions`.
+//! Delivers a pending message (delayed, timer or transactional) by copying it from its system topic
+//! to its destination topic. `delay`, `timers` and `transactions` decide when.
 //!
-//! A delivery is applied only if the message still waits: what is proposed twice, by this node or by two leaders one after the
-//! other, is delivered once.
+//! A delivery entry takes effect only if the message is still pending when the entry is applied. A
+//! delivery that is proposed twice, by one node or by successive leaders, therefore happens once.
 
 use std::time::Duration;
 
@@ -21,18 +21,20 @@ use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
 use crate::store::{Command, PendingMessage, ReadLimits, StoreError, TopicConfig};
 
-/// How often the leader looks whether something is due. RocketMQ's own lateness is 50 to 300 ms.
-pub const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// After an error, before the next try.
-pub const PAUSE: Duration = Duration::from_millis(500);
-/// Deliveries proposed before the first one's outcome is known: enough that what is due after an outage is bound by the log
-/// and not by its round trips, few enough that other writes get their turn.
+/// Interval at which the leader checks for due messages. RocketMQ delivers 50 to 300 ms late.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Delay before a retry after an error.
+pub const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Limits of one batch of deliveries, which are proposed without waiting for each other.
+///
+/// A batch is large enough that a backlog drains at the log's throughput rather than at its
+/// latency, and small enough not to starve other writes.
 pub const PIPELINE: ReadLimits = ReadLimits {
     messages_max: 512,
     bytes_max: 1024 * 1024,
 };
 
-/// Where a waiting message goes, and as what.
+/// The destination of a pending message, and the fields that differ in its delivered copy.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Delivery<'a> {
     topic: &'a str,
@@ -43,7 +45,7 @@ pub struct Delivery<'a> {
 }
 
 impl<'a> Delivery<'a> {
-    /// To the queue that it was sent to.
+    /// Creates a delivery to the topic and queue that the producer sent the message to.
     pub fn of(record: &Record<'a>) -> Delivery<'a> {
         let mut delivery = Delivery {
             topic: "",
@@ -63,8 +65,9 @@ impl<'a> Delivery<'a> {
         delivery
     }
 
-    /// To a system topic instead, where an operator finds it under a name that says why.
-    pub fn keep_in(&mut self, topic: &'static str) {
+    /// Redirects the delivery to a system topic for undeliverable messages. The original
+    /// destination is kept in the properties.
+    pub fn redirect_to(&mut self, topic: &'static str) {
         push_property(&mut self.properties, property::REAL_TOPIC, self.topic);
         push_property(
             &mut self.properties,
@@ -74,25 +77,29 @@ impl<'a> Delivery<'a> {
         (self.topic, self.queue) = (topic, 0);
     }
 
-    /// Topics are deleted and made smaller while messages wait; none of them is lost by that. `topic`: the one that it is to go
-    /// to, as it is now.
+    /// Adapts the destination to `topic`, its current configuration, so that no message is lost
+    /// when a topic is deleted or loses queues while the message is pending.
     fn fit(&mut self, topic: Option<&TopicConfig>) {
         let queues = topic.map_or(0, |topic| topic.read_queues.max(topic.write_queues));
-        let is_made =
+        let is_auto_created =
             names::is_retry_topic(self.topic) || self.topic == names::TRANSACTION_GIVEN_UP_TOPIC;
         if queues > 0 {
             self.queue = self.queue.rem_euclid(queues as i32);
-        } else if is_made && topic.is_none() {
+        } else if is_auto_created && topic.is_none() {
             self.queue = 0;
         } else {
-            self.keep_in(names::DELETED_BEFORE_DELIVERY);
+            self.redirect_to(names::DELETED_BEFORE_DELIVERY);
         }
     }
 
-    /// `message`: the one that it is of.
+    /// Builds the log write that delivers `message`, creating the destination topic if necessary.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `message` is not a delayed, timer or half message.
     pub fn write(mut self, node: &Node, message: &Bytes) -> Write {
         let mut first = Vec::new();
-        // I-1: what is due was acknowledged, too.
+        // Fault injection: skipping this step can lose an acknowledged message when it is due.
         if !sabotage::on(Sabotage::DueDropped) {
             self.fit(node.store.topic(self.topic).as_ref());
             if node.store.topic(self.topic).is_none() {
@@ -109,8 +116,8 @@ impl<'a> Delivery<'a> {
         );
         copy.common.sys_flag = self.sys_flag;
         copy.common.prepared_transaction_offset = self.prepared_transaction_offset;
-        let waiting =
-            PendingMessage::of(&Record::stored(message)).expect("only what waits is delivered");
+        let waiting = PendingMessage::of(&Record::stored(message))
+            .expect("only pending messages are delivered");
         Write {
             first,
             ..Change::Delivery(waiting, copy).into()
@@ -118,12 +125,15 @@ impl<'a> Delivery<'a> {
     }
 }
 
-/// The delivery of a delayed message or a timer message.
+/// Builds the log write that delivers a delayed or timer message.
 pub fn when_due(node: &Node, message: &Bytes) -> Write {
     Delivery::of(&Record::stored(message)).write(node, message)
 }
 
-/// The queue offset that the sender of a waiting message knows. One that was moved has it, plus 1, in a field that is else 0.
+/// Returns the queue offset at which a pending message was first stored, which its producer knows.
+///
+/// A moved message stores that offset plus 1 in `prepared_transaction_offset`, which is otherwise
+/// 0.
 pub fn first_offset(record: &Record<'_>) -> i64 {
     match record.prepared_transaction_offset() {
         0 => record.queue_offset(),
@@ -131,7 +141,8 @@ pub fn first_offset(record: &Record<'_>) -> i64 {
     }
 }
 
-/// Lets a message wait on at the end of its queue, as it is.
+/// Builds the log write that moves a pending message to the end of its queue, where it stays
+/// pending.
 pub fn to_end_of_queue(message: &Bytes) -> Write {
     let record = Record::stored(message);
     let properties = record.properties().0.to_vec();
@@ -144,23 +155,24 @@ pub fn to_end_of_queue(message: &Bytes) -> Write {
     );
     copy.common.prepared_transaction_offset = first_offset(&record) + 1;
     Change::Delivery(
-        PendingMessage::of(&record).expect("only what waits is moved"),
+        PendingMessage::of(&record).expect("only pending messages are moved"),
         copy,
     )
     .into()
 }
 
-/// Proposes deliveries in their order, and waits for them. A message whose topic has changed meanwhile goes on waiting.
+/// Proposes the deliveries in order and waits for their outcomes, returning the first error. A
+/// message whose destination topic changed in the meantime stays pending.
 pub async fn deliver(node: &Node, deliveries: Vec<Write>) -> Result<(), Refusal> {
     let deadline = Instant::now() + REPLY_WITHIN;
     let mut outcomes = Vec::new();
     for delivery in deliveries {
-        let (tell, outcome) = oneshot::channel();
+        let (sender, outcome) = oneshot::channel();
         node.cluster
             .proposer
             .submit(delivery, None, deadline, |_, written| {
-                // Nobody waits behind one that has failed.
-                let _ = tell.send(written);
+                // The receiver is gone if an earlier delivery has failed.
+                let _ = sender.send(written);
             });
         outcomes.push(outcome);
     }
@@ -172,7 +184,7 @@ pub async fn deliver(node: &Node, deliveries: Vec<Write>) -> Result<(), Refusal>
     Ok(())
 }
 
-/// The timer messages or half messages at these queue offsets, as many as fill one pipeline.
+/// Reads the timer or half messages at these queue offsets, up to the byte limit of [`PIPELINE`].
 pub async fn read(
     node: &Node,
     topic: &'static str,

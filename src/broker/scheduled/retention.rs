@@ -1,5 +1,8 @@
-//! Retention: the leader decides how much of the log is to go, and says so in an entry, so that every replica forgets the same
-//! messages. What that entry does is the store's; files are removed by each node.
+//! Retention: decides which prefix of the log to delete.
+//!
+//! The leader records its decision as a trim entry, so that every replica drops the same messages.
+//! The store applies the entry, and each node then deletes its own segment files. Pending messages
+//! are never deleted: if their segments must go, they are first copied to the end of the log.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,22 +32,24 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
 )];
 
-/// Segments whose waiting messages one round appends again: their copies need room before it is freed.
+/// Maximum number of segments whose pending messages one round copies to the end of the log. The
+/// copies need disk space before the old segments are freed.
 const MOVED_SEGMENTS_MAX: usize = 4;
-const TOO_MUCH_WAITS: &str = "more than half of the log is messages that wait for their time, and it must shrink: \
-               no delayed ones are taken until they are due, or the disks or fileReservedBytes are larger";
-/// An entry that does nothing but tell the time.
+const TOO_MANY_PENDING: &str = "more than half of the log consists of pending messages, so retention cannot free space: \
+               new delayed messages are rejected until pending messages are delivered, or the disks or fileReservedBytes are enlarged";
+/// A trim that deletes nothing. Its entry only advances the replicated clock.
 const NO_TRIM: Command = Command::Trim {
     position: 0,
     mins: Vec::new(),
 };
 
-/// The position up to which segments must go whatever their age, or 0. `ends`: of the sealed segments; `end`: of the log.
+/// Returns the position up to which segments must be deleted regardless of age, or 0. `ends` holds
+/// the end positions of the sealed segments, and `end` is the end of the log.
 fn forced(keys: &RetentionConfig, disk_percent: u8, ends: &[Position], end: Position) -> Position {
     let by_size = keys
         .bytes
         .map_or(0, |kept| ends.partition_point(|at| end - at >= kept));
-    // A hundredth at a time: then the disks are looked at again.
+    // Delete 1 % of the segments per round, and then measure disk usage again.
     let by_disk = if keys.forces && disk_percent > keys.forced_percent {
         ends.len().div_ceil(100)
     } else {
@@ -53,26 +58,28 @@ fn forced(keys: &RetentionConfig, disk_percent: u8, ends: &[Position], end: Posi
     ends[..by_size.max(by_disk)].last().copied().unwrap_or(0)
 }
 
-/// Whether expired messages are deleted now.
+/// Returns whether expired messages are to be deleted at this hour and disk usage.
 fn deletes_expired(keys: &RetentionConfig, disk_percent: u8, hour: u32) -> bool {
     keys.delete_hours.contains(&hour) || disk_percent > keys.expired_percent
 }
 
-/// Whether one more message may wait for its time. Such messages alone could fill the disks, and so stop all others.
+/// Rejects a new delayed or timer message while pending messages prevent retention from freeing
+/// space. They could otherwise fill the disks and block all other sends.
 pub(crate) fn check_room_to_wait(node: &Node) -> Result<(), Refusal> {
     if node.too_much_waits.load(Ordering::Relaxed) {
-        Err(Refusal::Busy(TOO_MUCH_WAITS.into()))
+        Err(Refusal::Busy(TOO_MANY_PENDING.into()))
     } else {
         Ok(())
     }
 }
 
-/// Runs until the process ends.
+/// Runs a retention round on the leader at the configured interval. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
-    let mut said = None;
+    let mut last_error = None;
     loop {
         sleep(node.config.retention.interval).await;
-        // Until what the last round gave up is purged, the disks would ask for more than is needed.
+        // Ignore disk usage until the last round's segments are deleted, or too much would be
+        // trimmed.
         let reader = node.cluster.group.reader();
         let is_purged = reader
             .segment_at(reader.first_position())
@@ -87,10 +94,10 @@ pub(crate) async fn run(node: Arc<Node>) {
             0
         };
         let why = round(&node, percent).await.err().map(|why| why.to_string());
-        if let Some(why) = why.as_ref().filter(|_| why != said) {
-            tracing::warn!("old messages cannot be deleted now: {why}");
+        if let Some(why) = why.as_ref().filter(|_| why != last_error) {
+            tracing::warn!("retention cannot delete old messages: {why}");
         }
-        said = why;
+        last_error = why;
     }
 }
 
@@ -126,12 +133,12 @@ async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
         }
     };
     node.too_much_waits.store(
-        matches!(&moved, Err(Refusal::Busy(why)) if why == TOO_MUCH_WAITS),
+        matches!(&moved, Err(Refusal::Busy(why)) if why == TOO_MANY_PENDING),
         Ordering::Relaxed,
     );
     let command = match trim(node, forced, expired).await? {
         Some(command) => command,
-        // Messages grow older only by entries.
+        // Messages age by the replicated clock, which advances only with log entries.
         None if node.now_ms() - node.store.now_ms() > RUNNING_STEP_MS / 3 => NO_TRIM,
         None => return moved,
     };
@@ -143,15 +150,16 @@ async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
         tracing::warn!(
             position,
             disk_percent,
-            "the oldest messages are deleted, expired or not (diskSpaceCleanForciblyRatio)"
+            "disk usage exceeds diskSpaceCleanForciblyRatio: deleted the oldest messages even if they had not expired"
         );
     } else if position >= oldest {
-        tracing::info!(position, "old messages are deleted");
+        tracing::info!(position, "retention deleted old messages");
     }
     Ok(())
 }
 
-/// The command that forgets what lies before `forced` and, if asked, what has expired.
+/// Returns the command that trims the log up to `forced` and, if `expired` is set, also trims
+/// expired messages. Returns `None` if there is nothing to trim.
 async fn trim(node: &Node, forced: Position, expired: bool) -> Result<Option<Command>, Refusal> {
     if forced == 0 && !expired {
         return Ok(None);
@@ -174,7 +182,8 @@ async fn delete_expired(node: &Node) -> Result<Prepared, Refusal> {
     Ok(trim(node, 0, true).await?.unwrap_or(NO_TRIM).into())
 }
 
-/// Appends the messages that wait before a position again, at the ends of their queues: they keep its segments from going.
+/// Copies the pending messages located before position `before` to the ends of their queues, so
+/// that their segments can be deleted. Fails if pending messages exceed half of `log_bytes`.
 async fn move_waiting(node: &Node, before: Position, log_bytes: u64) -> Result<(), Refusal> {
     loop {
         let (mut moves, mut waiting_bytes, host) = (Vec::new(), 0, node.address());
@@ -200,9 +209,9 @@ async fn move_waiting(node: &Node, before: Position, log_bytes: u64) -> Result<(
         if moves.is_empty() {
             return Ok(());
         }
-        // Else they would be written again and again, and free nothing.
+        // With so many pending messages, copying would repeat endlessly without freeing space.
         if waiting_bytes > log_bytes / 2 {
-            return Err(Refusal::Busy(TOO_MUCH_WAITS.into()));
+            return Err(Refusal::Busy(TOO_MANY_PENDING.into()));
         }
         delivery::deliver(node, moves).await?;
     }
@@ -218,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_whatever_its_age() {
+    fn size_and_disk_limits_force_deletion_regardless_of_age() {
         let ends: Vec<Position> = (1..=200).map(|number| number << 20).collect();
         for (text, disk_percent, expected) in [
             ("", 85, 0),
@@ -237,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn when_expired_messages_go() {
+    fn expired_messages_are_deleted_at_the_configured_hours_or_disk_usage() {
         for (text, disk_percent, hour, expected) in [
             ("", 75, 3, false),
             ("", 0, 4, true),

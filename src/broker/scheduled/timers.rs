@@ -1,11 +1,14 @@
-//! Timer messages: the leader delivers each when its time has passed, unless its sender has recalled it.
+//! Delivery and recall of timer messages.
+//!
+//! The leader delivers each timer message when it is due, unless its producer has recalled it.
+//! Delivery and recall are both log entries, and only the first of them to be applied takes effect.
 
 use std::sync::Arc;
 
 use quorumlog_raft::WriteKind;
 use tokio::time::sleep;
 
-use super::delivery::{self, LOOK_EVERY, PAUSE, PIPELINE};
+use super::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
@@ -30,29 +33,30 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
 )
 .refusing(|_, _, refusal| Some(refusal.of_write().with(property::MSG_REGION, REGION)))];
 
-/// More than two leaders' estimates of the state's clock differ by.
-const CLOCKS_APART_MS: i64 = 3_000;
+/// Upper bound on the difference between two leaders' estimates of the replicated clock.
+const CLOCK_SKEW_MAX_MS: i64 = 3_000;
 
-/// Runs until the process ends.
+/// Runs the delivery task. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     loop {
         match deliver_due(&node).await {
             Ok(true) => {}
-            Ok(false) => sleep(LOOK_EVERY).await,
+            Ok(false) => sleep(POLL_INTERVAL).await,
             Err(why) => {
                 tracing::warn!(%why, "cannot deliver timer messages, retrying");
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
-/// `true`: more may be due.
+/// Delivers one batch of due timer messages. Returns `true` if more messages may be due.
 async fn deliver_due(node: &Node) -> Result<bool, Refusal> {
     if node.store.waiting_timers() == 0 {
         return Ok(false);
     }
-    // A follower looks, too: when it comes to lead, it need not pass over all that was delivered since its start.
+    // A follower also scans, to advance its cursor. Otherwise, on becoming the leader, it would
+    // first have to skip every timer delivered since it started.
     let leads = node.cluster.accepts(WriteKind::Messages);
     let (now_ms, limit) = (node.now_ms(), if leads { PIPELINE.messages_max } else { 1 });
     let due = node.blocking(move |store| store.due_timers(now_ms, limit));
@@ -76,12 +80,14 @@ fn failed(code: i32, why: &str) -> Refusal {
 fn too_late() -> Refusal {
     failed(
         response::ILLEGAL_OPERATION,
-        "the message was delivered or recalled already",
+        "the message has already been delivered or recalled",
     )
 }
 
-fn overtaken() -> Refusal {
-    Refusal::Busy("the message has just been delivered, recalled or moved: ask again".to_string())
+fn concurrent_change() -> Refusal {
+    Refusal::Busy(
+        "the message was concurrently delivered, recalled or moved: retry the recall".to_string(),
+    )
 }
 
 fn handle_of(request: &Request) -> Result<RecallHandle, Refusal> {
@@ -89,6 +95,7 @@ fn handle_of(request: &Request) -> Result<RecallHandle, Refusal> {
     handle.ok_or_else(|| failed(response::ILLEGAL_OPERATION, "recallHandle is invalid"))
 }
 
+/// Validates a recall, and prepares its log entry if the message is still pending.
 async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     if !node.live().timers.recall {
         let why = "operation is forbidden: set recallMessageEnable=true on all nodes";
@@ -108,9 +115,9 @@ async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     };
     let found = delivery::read(node, TIMER_TOPIC, vec![offset]).await?;
     let was_waiting = waited || offset != handle.offset;
-    // Retention may have moved it since, and forgotten the old place.
+    // Retention may have moved the message and trimmed its old location since the check above.
     if was_waiting && found.is_empty() {
-        return Err(overtaken());
+        return Err(concurrent_change());
     }
     let record = found
         .first()
@@ -121,22 +128,23 @@ async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
                 && record.properties().hot().unique_key == Some(&handle.unique_key)
         });
     let Some(record) = record else {
-        let why = "recallHandle names no timer message of this topic and broker";
+        let why = "recallHandle does not refer to a timer message of this topic and broker";
         return Err(failed(response::ILLEGAL_OPERATION, why));
     };
     if was_waiting {
         return Ok(Command::Recall(offset).into());
     }
-    // What waits no more well before its time was recalled.
+    // A message that is no longer pending well before its due time must have been recalled, so a
+    // repeated recall succeeds.
     let due_ms: Option<i64> = record.properties().number(property::TIMER_OUT_MS);
-    if due_ms > Some(node.now_ms() + CLOCKS_APART_MS) {
+    if due_ms > Some(node.now_ms() + CLOCK_SKEW_MAX_MS) {
         Ok(success(&handle).into())
     } else {
         Err(too_late())
     }
 }
 
-/// The offset at which the message waits now, if retention has moved it.
+/// Returns the current queue offset of a timer message that retention has moved.
 async fn moved_to(node: &Node, handle: &RecallHandle) -> Result<Option<i64>, Refusal> {
     let query = KeyQuery {
         topic: Some(handle.topic.clone()),
@@ -162,7 +170,7 @@ fn recalled(
     outcome: WriteOutcome,
 ) -> Result<Reply, Refusal> {
     if outcome != WriteOutcome::Command(CommandOutcome::Done) {
-        return Err(overtaken());
+        return Err(concurrent_change());
     }
     Ok(success(&handle_of(request)?))
 }

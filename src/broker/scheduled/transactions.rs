@@ -1,7 +1,8 @@
-//! Transactions: their end, and asking producers about those that stay open. Half messages are stored by `send`.
+//! Commit, rollback and status checks of transactional messages. `send` stores the half messages.
 //!
-//! The first outcome that is applied counts. Any node asks the producers that are connected to it; each check goes through the
-//! log first, so that one node makes it and the next leader counts on.
+//! The first outcome that is applied wins. Any node may check an open transaction with a producer
+//! that is connected to it. Each check is first recorded in the log, so that only one node sends it
+//! and the check count survives a leader change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,15 +38,19 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     ended,
 )];
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A follower leaves a check to the leader for so long.
-const FOLLOWER_WAITS_MS: i64 = 1_000;
-/// A transaction is given up when no producer of its group could be asked for so long: RocketMQ's 72 hours of retention.
-const UNASKED_MAX_MS: i64 = 72 * 3_600_000;
-const PRODUCERS_BACK_WITHIN: Duration = Duration::from_secs(600);
-const IMMUNITY_MAX: Duration = Duration::from_millis(UNASKED_MAX_MS as u64);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Extra delay before a follower checks a transaction, which lets the leader check first.
+const FOLLOWER_DELAY_MS: i64 = 1_000;
+/// Time without a reachable producer after which a transaction is discarded. It equals RocketMQ's
+/// default retention of 72 hours.
+const UNCHECKED_MAX_MS: i64 = 72 * 3_600_000;
+/// Time that producers get to reconnect after a change in the group, before transactions without a
+/// reachable producer are discarded.
+const PRODUCER_RECONNECT_GRACE: Duration = Duration::from_secs(600);
+/// Upper limit for a message's `CHECK_IMMUNITY_TIME_IN_SECONDS`.
+const IMMUNITY_MAX: Duration = Duration::from_millis(UNCHECKED_MAX_MS as u64);
 
-/// What is counted when the end of a transaction has been written.
+/// The metric to record once a transaction's outcome has been applied.
 struct Ending {
     event: Event,
     topic: String,
@@ -60,7 +65,7 @@ async fn end(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         SYS_FLAG_ROLLBACK => false,
         other => {
             let remark = format!(
-                "commitOrRollback is 0 (unknown), 8 (commit) or 12 (rollback), not {other}"
+                "commitOrRollback must be 0 (unknown), 8 (commit) or 12 (rollback), but is {other}"
             );
             return Err((response::SYSTEM_ERROR, remark).into());
         }
@@ -95,7 +100,7 @@ async fn end(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     ending(Event::Commit, delivery.write(node, &message))
 }
 
-/// The half message that all fields of the request agree on.
+/// Reads the half message that the request refers to, and verifies its position and producer group.
 async fn half_message(node: &Node, request: &Request) -> Result<Bytes, Refusal> {
     let ext = &request.frame.header.ext;
     let group = ext.required("producerGroup")?;
@@ -135,14 +140,14 @@ fn ended(node: &Node, _: &Request, write: &Write, outcome: WriteOutcome) -> Resu
             Ok(Reply::new(response::SUCCESS))
         }
         WriteOutcome::NoSuchTopic | WriteOutcome::NoSuchQueue => Err(Refusal::Busy(
-            "its topic has just changed: the transaction stays open".to_string(),
+            "the message's topic changed concurrently, so the transaction stays open".to_string(),
         )),
         _ => Err(has_ended()),
     }
 }
 
 fn has_ended() -> Refusal {
-    let remark = "the transaction has ended already: its first outcome counts";
+    let remark = "the transaction has already ended, and its first outcome is final";
     (response::ILLEGAL_OPERATION, remark.to_string()).into()
 }
 
@@ -160,11 +165,12 @@ fn push_checks(properties: &mut Vec<u8>, checks: u32) {
 enum Step {
     Wait,
     Check,
-    CheckOrGiveUp,
-    GiveUp,
+    CheckOrDiscard,
+    Discard,
 }
 
-/// What is to be done about an open transaction. Only checks that a producer was sent count.
+/// Decides the next step for an open transaction. Only checks for which a producer was connected
+/// count towards `transactionCheckMax`.
 fn next_step(half: &Half, keys: &TransactionConfig, now_ms: i64) -> Step {
     let wait = match (half.checks, half.immunity_s) {
         (0, Some(seconds)) => Duration::from_secs(seconds.into()).min(IMMUNITY_MAX),
@@ -173,20 +179,20 @@ fn next_step(half: &Half, keys: &TransactionConfig, now_ms: i64) -> Step {
     };
     match now_ms - half.since_ms - wait.as_millis() as i64 {
         ..=0 => Step::Wait,
-        _ if half.checks >= keys.checks_max => Step::GiveUp,
-        late_ms if late_ms > UNASKED_MAX_MS => Step::CheckOrGiveUp,
+        _ if half.checks >= keys.checks_max => Step::Discard,
+        late_ms if late_ms > UNCHECKED_MAX_MS => Step::CheckOrDiscard,
         _ => Step::Check,
     }
 }
 
-/// Runs until the process ends.
+/// Periodically scans the open transactions for checks that are due. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     node.cluster.clock.becomes_known().await;
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let mut halves = node.store.halves(0, PIPELINE.messages_max);
         while let Some(&(last, _)) = halves.last().filter(|_| !node.cluster.has_lost_majority()) {
-            if let Err(why) = process(&node, &halves).await {
+            if let Err(why) = process_open(&node, &halves).await {
                 tracing::warn!(%why, "cannot check open transactions, retrying");
                 break;
             }
@@ -196,27 +202,28 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-async fn process(node: &Node, halves: &[(i64, Half)]) -> Result<(), Refusal> {
+/// Checks or discards those of the given open transactions that are due.
+async fn process_open(node: &Node, halves: &[(i64, Half)]) -> Result<(), Refusal> {
     let leads = node.cluster.accepts(WriteKind::Messages);
-    let now_ms = node.now_ms() - if leads { 0 } else { FOLLOWER_WAITS_MS };
-    let (mut to_check, mut to_give_up) = (Vec::new(), Vec::new());
+    let now_ms = node.now_ms() - if leads { 0 } else { FOLLOWER_DELAY_MS };
+    let (mut to_check, mut to_discard) = (Vec::new(), Vec::new());
     for (offset, half) in halves {
         match next_step(half, &node.live().transactions, now_ms) {
-            Step::Check | Step::CheckOrGiveUp if producer_for(node, *offset, half).is_some() => {
+            Step::Check | Step::CheckOrDiscard if producer_for(node, *offset, half).is_some() => {
                 to_check.push((*offset, half.checks))
             }
-            // After a long outage producers must have had the time to come back.
-            Step::CheckOrGiveUp
-                if leads && !node.cluster.group.changed_within(PRODUCERS_BACK_WITHIN) =>
+            // After a long outage, producers first need time to reconnect.
+            Step::CheckOrDiscard
+                if leads && !node.cluster.group.changed_within(PRODUCER_RECONNECT_GRACE) =>
             {
-                to_give_up.push(*offset)
+                to_discard.push(*offset)
             }
-            Step::GiveUp if leads => to_give_up.push(*offset),
+            Step::Discard if leads => to_discard.push(*offset),
             _ => {}
         }
     }
-    if !to_give_up.is_empty() {
-        give_up(node, to_give_up).await?;
+    if !to_discard.is_empty() {
+        discard(node, to_discard).await?;
     }
     if !to_check.is_empty() {
         check(node, to_check).await?;
@@ -224,7 +231,8 @@ async fn process(node: &Node, halves: &[(i64, Half)]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Each check goes to another member of the group.
+/// Selects a connected producer of the transaction's group. Successive checks rotate through the
+/// producers, skipping any with a send backlog.
 fn producer_for(node: &Node, offset: i64, half: &Half) -> Option<Arc<Client>> {
     let mut producers = node.clients.producers(&half.group);
     producers.retain(|producer| !producer.is_backlogged());
@@ -232,7 +240,8 @@ fn producer_for(node: &Node, offset: i64, half: &Half) -> Option<Arc<Client>> {
     Some(producers.swap_remove(turn))
 }
 
-async fn give_up(node: &Node, offsets: Vec<i64>) -> Result<(), Refusal> {
+/// Discards transactions by moving their half messages to a system topic.
+async fn discard(node: &Node, offsets: Vec<i64>) -> Result<(), Refusal> {
     let messages = delivery::read(node, TRANSACTION_HALF_TOPIC, offsets).await?;
     let deliveries = messages.iter().filter_map(|message| {
         let record = Record::stored(message);
@@ -242,17 +251,18 @@ async fn give_up(node: &Node, offsets: Vec<i64>) -> Result<(), Refusal> {
             group,
             id,
             checks,
-            "a transaction without an outcome is moved to {TRANSACTION_GIVEN_UP_TOPIC}"
+            "moving a transaction that was neither committed nor rolled back to {TRANSACTION_GIVEN_UP_TOPIC}"
         );
         let mut delivery = Delivery::of(&record);
         push_checks(&mut delivery.properties, checks);
-        delivery.keep_in(TRANSACTION_GIVEN_UP_TOPIC);
+        delivery.redirect_to(TRANSACTION_GIVEN_UP_TOPIC);
         Some(delivery.write(node, message))
     });
     delivery::deliver(node, deliveries.collect()).await
 }
 
-/// `halves`: queue offsets, and the checks that each has had.
+/// Records a check of each transaction in the log, and then sends the checks that this node won.
+/// `halves` holds each half message's queue offset and its number of earlier checks.
 async fn check(node: &Node, mut halves: Vec<(i64, u32)>) -> Result<(), Refusal> {
     let offsets = halves.iter().map(|(offset, _)| *offset).collect();
     let messages = delivery::read(node, TRANSACTION_HALF_TOPIC, offsets).await?;
@@ -266,7 +276,7 @@ async fn check(node: &Node, mut halves: Vec<(i64, u32)>) -> Result<(), Refusal> 
         .write(&command, Instant::now() + REPLY_WITHIN)
         .await?;
     node.cluster.group.wait_applied(applied, REPLY_WITHIN).await;
-    // All at once: the first checks make their producer look as if it did not read.
+    // Select all producers before sending: the first checks would make a producer look backlogged.
     let mut asking = Vec::new();
     for (message, (offset, checks)) in messages.iter().zip(halves) {
         if let Some(half) = node.store.half(offset)
@@ -277,13 +287,13 @@ async fn check(node: &Node, mut halves: Vec<(i64, u32)>) -> Result<(), Refusal> 
         }
     }
     for (producer, message, checks) in asking {
-        ask(node, &producer, &Record::stored(message), checks);
+        send_check(node, &producer, &Record::stored(message), checks);
     }
     Ok(())
 }
 
-/// The producer answers with an END_TRANSACTION of its own.
-fn ask(node: &Node, producer: &Client, record: &Record<'_>, checks: u32) {
+/// Sends a one-way status check. The producer responds with a separate `END_TRANSACTION` request.
+fn send_check(node: &Node, producer: &Client, record: &Record<'_>, checks: u32) {
     let (offset, position) = (record.queue_offset(), record.physical_offset());
     let id = record.properties().hot().unique_key.unwrap_or_default();
     let mut ext = SentExt::new();
@@ -311,24 +321,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_is_checked_and_given_up_as_the_table_says() {
+    fn checks_and_discards_follow_the_configured_timeouts() {
         let keys = crate::config::Config::parse("", "test")
             .unwrap()
             .transactions;
         let table = [
-            // checks so far, its own immunity, ms since it was stored or checked
+            // Columns: earlier checks, the message's immunity time, ms since it was stored or
+            // checked.
             (0, None, 6_000, Step::Wait),
             (0, None, 6_001, Step::Check),
             (0, Some(60), 60_000, Step::Wait),
             (0, Some(1), 1_001, Step::Check),
             (1, Some(1), 30_000, Step::Wait),
             (14, None, 30_001, Step::Check),
-            // The last check has its time for an answer, too.
+            // The producer also gets a full interval to answer the last check.
             (15, None, 30_000, Step::Wait),
-            (15, None, 30_001, Step::GiveUp),
-            (0, None, UNASKED_MAX_MS, Step::Check),
-            (0, None, UNASKED_MAX_MS + 6_001, Step::CheckOrGiveUp),
-            (0, Some(u32::MAX), UNASKED_MAX_MS + 1, Step::Check),
+            (15, None, 30_001, Step::Discard),
+            (0, None, UNCHECKED_MAX_MS, Step::Check),
+            (0, None, UNCHECKED_MAX_MS + 6_001, Step::CheckOrDiscard),
+            (0, Some(u32::MAX), UNCHECKED_MAX_MS + 1, Step::Check),
         ];
         for (checks, immunity_s, now_ms, step) in table {
             let half = Half {

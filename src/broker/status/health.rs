@@ -1,4 +1,6 @@
-//! What each node reports of itself, and the one sentence that follows from the reports. Decisions only.
+//! Status reports of nodes and of the group, and the health verdict derived from them.
+//!
+//! The functions are pure. The field names are part of `/status.json`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,41 +9,59 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::stats::Refused;
 
-/// Nodes are named as their operator knows them (`n0`). `None`: not known.
+/// The status that one node reports about itself. Positions are byte offsets in the log.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeReport {
+    /// The node's name, such as `n0`.
     pub name: String,
+    /// The quorumlog version.
     pub version: String,
+    /// The process id.
     pub process: u32,
-    /// Where its HTTP port listens.
+    /// The address of the HTTP port, if it is open.
     pub web: Option<String>,
-    /// By its machine's clock.
+    /// The start time in ms since the Unix epoch, by the node's wall clock.
     pub started_ms: i64,
+    /// The time of this report in ms since the Unix epoch, by the node's wall clock.
     pub now_ms: i64,
+    /// The Raft role: `leader`, `follower`, `candidate`, `learner` or `stopped`.
     pub role: String,
+    /// The current Raft term.
     pub term: u64,
+    /// The name of the leader, if the node knows a leader.
     pub leader: Option<String>,
-    /// It answers reads from its own state.
+    /// Whether the node answers reads from its own state.
     pub serves_reads: bool,
+    /// The position of the oldest retained log entry.
     pub first_position: u64,
+    /// The position up to which the log is applied to the state machine.
     pub applied_position: u64,
+    /// The position up to which the log is fsynced.
     pub durable_position: u64,
+    /// The position after the last log entry.
     pub end_position: u64,
+    /// Free bytes on the file system of the data directory.
     pub disk_free: u64,
+    /// The size of the data directory's file system in bytes, if known.
     pub disk_bytes: Option<u64>,
+    /// Whether the disk is too full to store messages.
     pub disk_full: bool,
-    /// Segments of the log that wait for their repair.
+    /// The number of damaged log segments awaiting repair.
     pub damaged_segments: u64,
-    /// On a leader: why it takes no messages now.
+    /// On a leader that currently rejects sends, the reason.
     pub refuses: Option<String>,
+    /// On a leader, the time until its lease expires, in ms.
     pub lease_left_ms: Option<u64>,
-    /// On a leader: the other members.
+    /// On a leader, the replication state of the other members.
     pub replicas: Vec<Replica>,
-    /// These four count since it started.
+    /// The number of messages stored while this node was the leader, since it started.
     pub messages_in: u64,
+    /// The number of messages that the node has delivered to consumers since it started.
     pub messages_out: u64,
+    /// The failed sends since the node started, by reason.
     pub refused: Vec<Refused>,
+    /// The time since the node started during which the group accepted no messages.
     pub seconds_without_writes: f64,
     /// The name of the Raft group.
     pub group: String,
@@ -71,53 +91,73 @@ pub struct NodeReport {
     pub addresses: Vec<String>,
 }
 
+/// The replication state of one member, as the leader sees it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Replica {
+    /// The member's node name.
     pub name: String,
+    /// Whether the member is in the in-sync set.
     pub in_sync: bool,
+    /// Bytes of the log that the member has not stored yet, if known.
     pub lag_bytes: Option<u64>,
+    /// A lower bound on the age of the oldest entry that the member has not stored yet, if known.
     pub lag_seconds: Option<f64>,
+    /// The time since the member last responded to the leader, in ms, if it has responded.
     pub last_answer_ms: Option<u64>,
     /// The index of the last entry that the replica has confirmed as durable.
     pub matched: Option<u64>,
 }
 
+/// One member of the group in a [`GroupReport`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Member {
+    /// The member's node name.
     pub name: String,
-    /// For clients.
+    /// The address that clients connect to, if the member has announced it.
     pub address: Option<String>,
+    /// Whether the member is a Raft voter.
     pub votes: bool,
-    /// `None`: it did not answer.
+    /// The member's own report, or `None` if the member did not respond.
     pub report: Option<NodeReport>,
 }
 
-/// The group as one node sees it.
+/// The status of the whole group, as collected by one node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GroupReport {
+    /// The verdict derived from the members' reports.
     pub health: Health,
+    /// The `brokerClusterName`.
     pub cluster: String,
+    /// The `brokerName`.
     pub group: String,
+    /// The name of the node that collected the reports.
     pub seen_from: String,
+    /// The name of the leader with the highest term among the members that responded.
     pub leader: Option<String>,
+    /// All members, ordered by node id.
     pub members: Vec<Member>,
 }
 
+/// The overall health of the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
+    /// The group accepts writes, and all members are reachable and in sync.
     Healthy,
-    /// Writes are taken, and somebody should look.
+    /// The group accepts writes, but at least one member needs an operator's attention.
     Degraded,
-    /// Writes are refused.
+    /// The group rejects writes.
     Unavailable,
 }
 
+/// The health verdict for a group, with an explanation for operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
+    /// The overall health.
     pub state: State,
+    /// One sentence that names the leader or the reason for rejecting writes, and any problems.
     pub summary: String,
-    /// What to do; empty when nothing.
+    /// The recommended actions, or an empty string if no action is needed.
     pub advice: String,
 }
 
@@ -130,10 +170,12 @@ impl fmt::Display for Health {
 }
 
 impl GroupReport {
+    /// Returns the reports of the members that responded.
     pub fn reports(&self) -> impl Iterator<Item = &NodeReport> {
         reports(&self.members)
     }
 
+    /// Returns the report of the node that collected this group report.
     pub fn own(&self) -> Option<&NodeReport> {
         self.reports().find(|report| report.name == self.seen_from)
     }
@@ -143,52 +185,58 @@ fn reports(members: &[Member]) -> impl Iterator<Item = &NodeReport> {
     members.iter().filter_map(|member| member.report.as_ref())
 }
 
-/// The leader of the highest term; an isolated old one may still believe in itself.
-pub fn leader(members: &[Member]) -> Option<&NodeReport> {
+/// Returns the leader with the highest term. A partitioned former leader may still report itself as
+/// the leader.
+pub(crate) fn leader(members: &[Member]) -> Option<&NodeReport> {
     reports(members)
         .filter(|report| report.role == "leader")
         .max_by_key(|report| report.term)
 }
 
-/// What may be wrong with a member: said of one, said of several, and what to do.
-type Trouble = (&'static str, &'static str, &'static str);
+/// The texts for one kind of problem: singular, plural, and advice with `{}` for the node names.
+type Problem = (&'static str, &'static str, &'static str);
 
-const SILENT: Trouble = (
-    "does not answer",
-    "do not answer",
-    "Start {}, or mend the network.",
+const UNREACHABLE: Problem = (
+    "is unreachable",
+    "are unreachable",
+    "Start {}, or check the network.",
 );
-const FULL: Trouble = ("has a full disk", "have full disks", "Make room on {}.");
-const DAMAGED: Trouble = (
+const FULL: Problem = (
+    "has a full disk",
+    "have full disks",
+    "Free disk space on {}.",
+);
+const DAMAGED: Problem = (
     "has a damaged log",
     "have damaged logs",
-    "The log of {} is repaired from any node that has the bytes; check the disk.",
+    "The log of {} is repaired automatically from an intact replica; check the disk.",
 );
-const BEHIND: Trouble = (
+const BEHIND: Problem = (
     "is behind",
     "are behind",
     "If the lag does not shrink, run `quorumlog doctor` on {}.",
 );
 
-fn trouble(member: &Member, leader: Option<&NodeReport>) -> Option<Trouble> {
+fn problem(member: &Member, leader: Option<&NodeReport>) -> Option<Problem> {
     let mut replicas = leader.into_iter().flat_map(|leader| &leader.replicas);
     let is_behind = replicas.any(|replica| replica.name == member.name && !replica.in_sync);
     match &member.report {
-        None => Some(SILENT),
+        None => Some(UNREACHABLE),
         Some(report) if report.disk_full => Some(FULL),
         Some(report) if report.damaged_segments > 0 => Some(DAMAGED),
         Some(_) => is_behind.then_some(BEHIND),
     }
 }
 
-pub fn judge(members: &[Member]) -> Health {
+/// Derives the group's health from the members' reports.
+pub(crate) fn assess(members: &[Member]) -> Health {
     let leader = leader(members);
     let (state, first, otherwise) = writes(members, leader);
     let (mut summary, mut advice) = (vec![first], Vec::new());
-    for kind @ (of_one, of_several, to_do) in [SILENT, FULL, DAMAGED, BEHIND] {
+    for kind @ (of_one, of_several, to_do) in [UNREACHABLE, FULL, DAMAGED, BEHIND] {
         let hit = members
             .iter()
-            .filter(|member| trouble(member, leader) == Some(kind));
+            .filter(|member| problem(member, leader) == Some(kind));
         let hit: Vec<&str> = hit.map(|member| member.name.as_str()).collect();
         let (names, what) = match &hit[..] {
             [] => continue,
@@ -210,13 +258,13 @@ pub fn judge(members: &[Member]) -> Health {
     }
 }
 
-/// Whether writes are taken, that in words, and advice beyond that for single members.
+/// Returns whether the group accepts writes, the start of the summary, and group-wide advice.
 fn writes(
     members: &[Member],
     leader: Option<&NodeReport>,
 ) -> (State, String, Option<&'static str>) {
     let voters = members.iter().filter(|member| member.votes);
-    let there = voters
+    let reachable = voters
         .clone()
         .filter(|voter| voter.report.is_some())
         .count();
@@ -236,19 +284,19 @@ fn writes(
             );
             return (State::Healthy, text, None);
         }
-        _ if there == 0 && voters <= 1 => (
+        _ if reachable == 0 && voters <= 1 => (
             "there is no master".to_string(),
-            Some("If the master is lost for good, run `quorumlog promote` on a slave."),
+            Some("If the master is permanently lost, run `quorumlog promote` on a slave."),
         ),
-        _ if there < needed => (
-            format!("the majority is lost ({there} of {voters} nodes, {needed} are needed)"),
-            Some("Writes go on by themselves as soon as a majority is back."),
+        _ if reachable < needed => (
+            format!("the majority is lost ({reachable} of {voters} nodes, {needed} are needed)"),
+            Some("Writes resume automatically when a majority is reachable again."),
         ),
         (_, Some(why)) => (why.clone(), None),
         (None, None) => (
-            "no leader answers".to_string(),
+            "no leader is reachable".to_string(),
             Some(
-                "An election takes about a second; if this stays, the nodes' logs say why one may not vote.",
+                "An election takes about a second. If this persists, check the nodes' logs for a node that may not vote.",
             ),
         ),
     };
@@ -263,7 +311,8 @@ fn writes(
 mod tests {
     use super::*;
 
-    /// A letter a node: Leads, leads and Refuses, Old leader, follows, is behind, has a full disk, is a slave; `x` is damaged, `-` is silent.
+    /// Builds a group with one letter per node: `L` leader, `R` leader that rejects sends, `O` old
+    /// leader, `f` follower, `b` behind, `d` full disk, `s` slave, `x` damaged, `-` unreachable.
     fn group(letters: &str) -> Vec<Member> {
         let replica = |(at, letter)| Replica {
             name: format!("n{at}"),
@@ -285,7 +334,7 @@ mod tests {
                 term: u64::from(letter != 'O'),
                 disk_full: letter == 'd',
                 damaged_segments: u64::from(letter == 'x'),
-                refuses: (letter == 'R').then(|| "it says so".to_string()),
+                refuses: (letter == 'R').then(|| "of a test".to_string()),
                 replicas: letters
                     .char_indices()
                     .filter(|(other, _)| *other != at)
@@ -298,9 +347,9 @@ mod tests {
     }
 
     #[test]
-    fn the_sentence_says_what_is_wrong_and_what_to_do() {
+    fn the_summary_states_the_problem_and_the_action() {
         assert_eq!(
-            judge(&group("fLf")).to_string(),
+            assess(&group("fLf")).to_string(),
             "healthy: n1 leads, 3 of 3 in sync"
         );
         for (letters, begins) in [
@@ -311,7 +360,7 @@ mod tests {
             ),
             (
                 "Lf-",
-                "degraded: n0 leads, 2 of 3 in sync; n2 does not answer. Start n2, or",
+                "degraded: n0 leads, 2 of 3 in sync; n2 is unreachable. Start n2, or",
             ),
             (
                 "LfO",
@@ -319,15 +368,15 @@ mod tests {
             ),
             (
                 "Lbdf-",
-                "degraded: n0 leads, 3 of 5 in sync; n4 does not answer; n2 has a full disk; n1 is behind. Start n4",
+                "degraded: n0 leads, 3 of 5 in sync; n4 is unreachable; n2 has a full disk; n1 is behind. Start n4",
             ),
             (
                 "Rdd",
-                "unavailable: writes are refused because it says so; n1 and n2 have full disks. Make room on n1 and n2.",
+                "unavailable: writes are refused because of a test; n1 and n2 have full disks. Free disk space on n1 and n2.",
             ),
             (
                 "R--",
-                "unavailable: writes are refused because the majority is lost (1 of 3 nodes, 2 are needed); n1 and n2 do not",
+                "unavailable: writes are refused because the majority is lost (1 of 3 nodes, 2 are needed); n1 and n2 are unreachable",
             ),
             (
                 "-f-s",
@@ -335,14 +384,14 @@ mod tests {
             ),
             (
                 "-ff",
-                "unavailable: writes are refused because no leader answers; n0 does not answer.",
+                "unavailable: writes are refused because no leader is reachable; n0 is unreachable.",
             ),
             (
                 "-s",
-                "unavailable: writes are refused because there is no master; n0 does not answer.",
+                "unavailable: writes are refused because there is no master; n0 is unreachable.",
             ),
         ] {
-            let sentence = judge(&group(letters)).to_string();
+            let sentence = assess(&group(letters)).to_string();
             assert!(sentence.starts_with(begins), "{letters}: {sentence}");
         }
     }

@@ -1,4 +1,6 @@
-//! Makes this node's report, and gathers those of the others. They travel as runtime info (28) with the field `report`.
+//! Builds this node's status report, and collects the reports of the whole group.
+//!
+//! A report is requested with `GET_BROKER_RUNTIME_INFO` and the extension field `report`.
 
 use std::collections::BTreeSet;
 
@@ -17,36 +19,38 @@ use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::SentExt;
 use crate::protocol::permission::PERM_READ_WRITE;
 
+/// The extension field that requests a report. Its value is `node` or `group`.
 pub const FIELD: &str = "report";
 
-/// Clients for which the other nodes are asked at a time.
-static GATHERING: Semaphore = Semaphore::const_new(8);
+/// Limits the number of client requests for which the other nodes are queried concurrently.
+static GROUP_REPORTS: Semaphore = Semaphore::const_new(8);
 
-/// `of`: `node` or `group`.
+/// Replies with the JSON report that `of` selects: `node` or `group`.
 pub(crate) async fn answer(node: &Node, of: &str) -> Result<Reply, Refusal> {
     let body = match of {
         "node" => serde_json::to_vec(&of_node(node).await),
         "group" => {
-            let _place = GATHERING
-                .try_acquire()
-                .map_err(|_| Refusal::Busy("too many ask for the group's report".into()))?;
+            let _permit = GROUP_REPORTS.try_acquire().map_err(|_| {
+                Refusal::Busy("too many concurrent requests for the group report".into())
+            })?;
             serde_json::to_vec(&of_group(node).await)
         }
         _ => {
             return Err((
                 response::INVALID_PARAMETER,
-                format!("{FIELD} is node or group"),
+                format!("the field {FIELD} must be node or group"),
             )
                 .into());
         }
     };
-    Ok(Reply::new(response::SUCCESS).with_body(body.expect("texts and numbers are JSON")))
+    Ok(Reply::new(response::SUCCESS).with_body(body.expect("a report is valid JSON")))
 }
 
 fn name(node: NodeId) -> String {
     NodeName(node).to_string()
 }
 
+/// Builds this node's report.
 pub async fn of_node(node: &Node) -> NodeReport {
     let cluster = &node.cluster;
     let status = cluster.group.status().await;
@@ -117,21 +121,21 @@ pub async fn of_node(node: &Node) -> NodeReport {
     }
 }
 
-/// Why producers cannot send to this node as their leader.
+/// Returns the reason why this node, as the leader, currently rejects sends.
 fn refusal(node: &Node) -> Option<String> {
     match node.cluster.takes_sends() {
         Err(Refusal::NotLeader { .. }) => Some("the leader is changing".into()),
         Err(refusal) => Some(refusal.to_string()),
-        Ok(()) if node.live().permission & PERM_READ_WRITE != PERM_READ_WRITE => {
-            Some("brokerPermission lets no route offer a queue to write to (mqadmin addWritePerm ends that)".into())
-        }
+        Ok(()) if node.live().permission & PERM_READ_WRITE != PERM_READ_WRITE => Some(
+            "brokerPermission does not allow writes (restore it with mqadmin addWritePerm)".into(),
+        ),
         Ok(()) => None,
     }
 }
 
-/// Waits for the others for half a second at most.
+/// Collects the reports of all members. Waits at most 500 ms for the other nodes.
 pub async fn of_group(node: &Node) -> GroupReport {
-    let replies = node.cluster.ask_others(&question()).await;
+    let replies = node.cluster.ask_others(&node_report_request()).await;
     let others = replies
         .iter()
         .filter_map(|reply| serde_json::from_slice(&reply.body).ok());
@@ -139,7 +143,7 @@ pub async fn of_group(node: &Node) -> GroupReport {
     reports.push(of_node(node).await);
     let group = &node.cluster.group;
     let mut view = group.view().borrow().clone();
-    // A group that has not formed yet is as it was configured.
+    // Before the group is bootstrapped, the configured peers stand in for the voters.
     if view.voters.is_empty() && !group.is_learner() {
         view.voters.extend(node.config.group.peers.keys());
     }
@@ -168,7 +172,7 @@ pub async fn of_group(node: &Node) -> GroupReport {
     };
     let members: Vec<Member> = ids.into_iter().map(member).collect();
     GroupReport {
-        health: health::judge(&members),
+        health: health::assess(&members),
         cluster: node.config.cluster.clone(),
         group: node.config.broker_name.clone(),
         seen_from: name(node.id()),
@@ -177,10 +181,10 @@ pub async fn of_group(node: &Node) -> GroupReport {
     }
 }
 
-fn question() -> Request {
+fn node_report_request() -> Request {
     let (mut ext, mut frame) = (SentExt::new(), BytesMut::new());
     ext.push(FIELD, "node");
     encode_request(code::GET_BROKER_RUNTIME_INFO, 0, 0, &ext, &[], &mut frame);
-    let frame = Frame::decode_whole(frame.freeze()).expect("what was just written can be read");
+    let frame = Frame::decode_whole(frame.freeze()).expect("the frame was just encoded");
     Request::new(frame, Listener::Broker, NO_CLIENT, Instant::now())
 }

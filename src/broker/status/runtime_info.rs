@@ -1,4 +1,6 @@
-//! What this node tells of itself: runtime info (28).
+//! `GET_BROKER_RUNTIME_INFO`: this node's status as a table of strings (`mqadmin brokerStatus`).
+//!
+//! The table has Raft's state, quorumlog's own keys, and RocketMQ's keys from `runtime_keys`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -31,24 +33,24 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
 async fn runtime_info_of(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let status = node.cluster.group.status().await;
     let mut table = raft_table(&status);
-    add_own(node, &mut table);
-    // Drills ask twenty times a second, and record each answer.
+    add_node_keys(node, &mut table);
+    // Drills poll twenty times per second and record every reply, so they request a brief table.
     if request.frame.header.ext.bool("brief")? != Some(true) {
         table.extend(runtime_keys::of(node, &status).await);
     }
     Ok(Reply::new(response::SUCCESS).with_body(runtime_info(&table)))
 }
 
-fn add_own(node: &Node, table: &mut BTreeMap<String, String>) {
+fn add_node_keys(node: &Node, table: &mut BTreeMap<String, String>) {
     let mut put = |name: &str, value: String| table.insert(name.to_string(), value);
     put("brokerVersionDesc", "V5_3_3".to_string());
     put("bootTimestamp", node.boot_ms.to_string());
-    put("runtime", since(node.wall_ms() - node.boot_ms));
+    put("runtime", format_uptime(node.wall_ms() - node.boot_ms));
     let active = node.cluster.accepts(WriteKind::Messages);
     put("brokerActive", active.to_string());
     put("processId", std::process::id().to_string());
     put("quorumlogVersion", env!("CARGO_PKG_VERSION").to_string());
-    // What a client can hold this node to depends on these.
+    // These settings determine which guarantees a drill may check on this node.
     put("slaveReadEnable", node.config.slave_read.to_string());
     put("brokerDeduplication", node.config.deduplicate.to_string());
     let stats = &node.cluster.stats;
@@ -93,8 +95,8 @@ fn add_own(node: &Node, table: &mut BTreeMap<String, String>) {
     }
 }
 
-/// RocketMQ's way to write how long it runs.
-fn since(ms: i64) -> String {
+/// Formats an uptime as RocketMQ does.
+fn format_uptime(ms: i64) -> String {
     let seconds = ms.max(0) / 1000;
     format!(
         "[ {} days, {} hours, {} minutes, {} seconds ]",
@@ -105,7 +107,7 @@ fn since(ms: i64) -> String {
     )
 }
 
-/// The figures of the log. What is not known is left empty, never made up.
+/// Returns the keys that describe Raft's state. An unknown value is an empty string.
 fn raft_table(status: &Status) -> BTreeMap<String, String> {
     let known = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
     let name = |node: Option<u64>| {
@@ -151,13 +153,13 @@ fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// `name:matched:lastAnswerMs;...`, with nothing in the place of what is not known.
+/// Formats the replicas as `name:matched:lastAnswerMs;...`. An unknown value is left empty.
 fn replicas(replicas: &[ReplicaStatus]) -> String {
     let mut text = String::new();
     for replica in replicas {
         let matched = replica.matched.map(|index| index.to_string());
         let answer = replica.last_answer.map(|span| span.as_millis().to_string());
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(
             text,
             "{}:{}:{};",
@@ -174,21 +176,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replicas_are_told_with_what_is_known_of_them() {
+    fn unknown_values_of_a_replica_are_left_empty() {
         let replica = |node, matched, answer: Option<u64>| ReplicaStatus {
             node,
             address: "ignored".to_string(),
             matched,
             last_answer: answer.map(Duration::from_millis),
         };
-        let told = replicas(&[replica(2, Some(17), Some(9)), replica(3, None, None)]);
-        assert_eq!(told, "n1:17:9;n2::;");
+        let text = replicas(&[replica(2, Some(17), Some(9)), replica(3, None, None)]);
+        assert_eq!(text, "n1:17:9;n2::;");
     }
 
     #[test]
-    fn running_time_is_written_as_rocketmq_does() {
+    fn uptime_is_formatted_as_in_rocketmq() {
         let ms = ((2 * 24 + 3) * 60 + 4) * 60_000 + 5_999;
-        assert_eq!(since(ms), "[ 2 days, 3 hours, 4 minutes, 5 seconds ]");
-        assert_eq!(since(-1), "[ 0 days, 0 hours, 0 minutes, 0 seconds ]");
+        assert_eq!(
+            format_uptime(ms),
+            "[ 2 days, 3 hours, 4 minutes, 5 seconds ]"
+        );
+        assert_eq!(
+            format_uptime(-1),
+            "[ 0 days, 0 hours, 0 minutes, 0 seconds ]"
+        );
     }
 }

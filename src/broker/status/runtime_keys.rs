@@ -1,4 +1,7 @@
-//! The keys of RocketMQ's runtime info that `mqadmin`, its exporter and its dashboard read without asking whether they are there.
+//! RocketMQ's keys of the runtime info.
+//!
+//! `mqadmin`, the RocketMQ exporter and the dashboard read these keys without checking that they
+//! exist, so keys without an equivalent here are reported as 0.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +18,10 @@ use crate::protocol::frame::VERSION;
 use crate::protocol::names::TIMER_TOPIC;
 use crate::store::state::counts::Count;
 
-/// A slow disk must not keep a node from telling how it is.
-const DISK_WITHIN: Duration = Duration::from_millis(100);
-/// Sizes and waiting times of what does not exist here.
-const NOT_HERE: [&str; 6] = [
+/// Timeout for disk reads, so that a slow disk does not block the status reply.
+const DISK_TIMEOUT: Duration = Duration::from_millis(100);
+/// Keys for RocketMQ's internal queues and locks, which have no equivalent here.
+const ZERO_KEYS: [&str; 6] = [
     "dispatchMaxBuffer",
     "pageCacheLockTimeMills",
     "remainTransientStoreBufferNumbs",
@@ -26,8 +29,8 @@ const NOT_HERE: [&str; 6] = [
     "EndTransactionQueueSize",
     "EndTransactionThreadPoolQueueCapacity",
 ];
-/// The classes of `putMessageDistributeTime`, with the milliseconds that each begins at.
-const TIMES: [(&str, u64); 13] = [
+/// The buckets of `putMessageDistributeTime`, each with its lower bound in ms.
+const LATENCY_BUCKETS: [(&str, u64); 13] = [
     ("<=0ms", 0),
     ("0~10ms", 1),
     ("10~50ms", 10),
@@ -43,7 +46,7 @@ const TIMES: [(&str, u64); 13] = [
     ("10s~", 10_000),
 ];
 
-/// Takes the samples for rates. Runs until the process ends.
+/// Samples the traffic counters periodically, for computing rates. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     for number in 1.. {
         sleep(SAMPLE_EVERY).await;
@@ -59,6 +62,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
+/// Returns RocketMQ's keys with this node's values.
 pub(crate) async fn of(node: &Node, status: &Status) -> Values {
     let mut all = values(&[
         ("brokerVersion", &VERSION),
@@ -78,7 +82,7 @@ pub(crate) async fn of(node: &Node, status: &Status) -> Values {
     });
     all.extend(
         pools
-            .chain(NOT_HERE.map(String::from))
+            .chain(ZERO_KEYS.map(String::from))
             .map(|key| (key, "0".to_string())),
     );
     all.extend(
@@ -139,7 +143,7 @@ fn rates(node: &Node) -> Values {
     values(&[
         ("putTps", &rates(&[RateKey::Stored], |count| count.messages)),
         ("getTransferredTps", &served),
-        // As RocketMQ 4 spells it.
+        // RocketMQ 4 uses this spelling.
         ("getTransferedTps", &served),
         (
             "getFoundTps",
@@ -177,11 +181,11 @@ fn times(node: &Node) -> Values {
 }
 
 fn distribution(counted: &[(u64, u32)]) -> String {
-    let mut classes = [0; TIMES.len()];
+    let mut classes = [0; LATENCY_BUCKETS.len()];
     for (ms, count) in counted {
-        classes[TIMES.partition_point(|(_, from)| from <= ms) - 1] += count;
+        classes[LATENCY_BUCKETS.partition_point(|(_, from)| from <= ms) - 1] += count;
     }
-    TIMES
+    LATENCY_BUCKETS
         .iter()
         .zip(classes)
         .map(|((name, _), count)| format!("[{name}]:{count} "))
@@ -233,7 +237,8 @@ fn size(bytes: u64) -> String {
     }
 }
 
-/// What messages must be read for; -1 where that cannot be done now.
+/// Returns the keys that require reading messages from disk. A value is -1 if the read fails or
+/// takes longer than [`DISK_TIMEOUT`].
 async fn ages(node: &Node) -> Values {
     let now_ms = node.now_ms();
     let read = async {
@@ -247,7 +252,7 @@ async fn ages(node: &Node) -> Values {
         });
         read.await.ok()
     };
-    let (earliest, overdue) = timeout(DISK_WITHIN, read)
+    let (earliest, overdue) = timeout(DISK_TIMEOUT, read)
         .await
         .ok()
         .flatten()
@@ -265,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_and_sizes_are_written_as_rocketmq_does() {
+    fn latencies_and_sizes_are_formatted_as_in_rocketmq() {
         let counted = [(0, 900), (9, 95), (10, 4), (10_000, 1)];
         let text = distribution(&counted);
         assert!(

@@ -1,24 +1,28 @@
-//! Which counters get a series of their own when there are too many. What the others count goes into one sum that never falls.
+//! Limits the number of Prometheus series of a counter that is labelled by topic or group.
+//!
+//! The busiest keys get their own series. The increments of all other keys are added to one
+//! overflow series, which never decreases.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// A series that has not moved for so long makes room for one that moves.
+/// Time without an increment after which a key can lose its own series to a more active key.
 const IDLE_AFTER: Duration = Duration::from_secs(600);
 
-/// Each key has `N` counters; the first one says how busy it is.
+/// Selects the keys that get their own series. Each key has `N` counters, and is ranked by the
+/// first.
 pub(super) struct Bounded<K, const N: usize> {
     named_max: usize,
     known: BTreeMap<K, Known<N>>,
-    rest: [u64; N],
+    overflow: [u64; N],
 }
 
 struct Known<const N: usize> {
     counts: [u64; N],
-    /// Since the scrape before.
+    /// The increments since the previous scrape.
     added: [u64; N],
-    moved: Instant,
+    last_increment: Instant,
     is_named: bool,
 }
 
@@ -27,11 +31,12 @@ impl<K: Ord, const N: usize> Bounded<K, N> {
         Bounded {
             named_max,
             known: BTreeMap::new(),
-            rest: [0; N],
+            overflow: [0; N],
         }
     }
 
-    /// Takes all counters as they are now; gives those to show, and with `None` the rest.
+    /// Takes the current value of every counter, and returns the series to export. The key `None`
+    /// marks the overflow series.
     pub fn update(
         &mut self,
         all: impl Iterator<Item = (K, [u64; N])>,
@@ -42,17 +47,17 @@ impl<K: Ord, const N: usize> Bounded<K, N> {
             let mut known = Known {
                 counts,
                 added: counts,
-                moved: now,
+                last_increment: now,
                 is_named: false,
             };
             if let Some(before) = before.remove(&key) {
                 known.is_named = before.is_named;
-                // A topic that was made again counts from 0.
+                // The counters of a recreated topic restart at 0.
                 if (0..N).all(|at| counts[at] >= before.counts[at]) {
                     known.added = std::array::from_fn(|at| counts[at] - before.counts[at]);
                 }
                 if known.added[0] == 0 {
-                    known.moved = before.moved;
+                    known.last_increment = before.last_increment;
                 }
             }
             (key, known)
@@ -60,20 +65,20 @@ impl<K: Ord, const N: usize> Bounded<K, N> {
         self.known = all.map(follow).collect();
         let mut ranked: Vec<_> = self.known.values_mut().collect();
         ranked.sort_by_key(|known| {
-            let stays = known.is_named && now - known.moved < IDLE_AFTER;
+            let stays = known.is_named && now - known.last_increment < IDLE_AFTER;
             Reverse((stays, known.added[0], known.is_named))
         });
         for (rank, known) in ranked.into_iter().enumerate() {
             known.is_named = rank < self.named_max;
             if !known.is_named {
-                self.rest = std::array::from_fn(|at| self.rest[at] + known.added[at]);
+                self.overflow = std::array::from_fn(|at| self.overflow[at] + known.added[at]);
             }
         }
         let named = self.known.iter().filter(|(_, known)| known.is_named);
-        let rest = (self.rest[0] > 0).then_some((None, self.rest));
+        let overflow = (self.overflow[0] > 0).then_some((None, self.overflow));
         named
             .map(|(key, known)| (Some(key), known.counts))
-            .chain(rest)
+            .chain(overflow)
             .collect()
     }
 }
@@ -83,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_busiest_are_named_until_they_are_idle_and_the_rest_never_falls() {
+    fn busy_keys_keep_their_series_until_idle_and_the_overflow_never_decreases() {
         let (mut bounded, start) = (Bounded::new(1), Instant::now());
         for (minute, all, shown) in [
             (0, &[('a', 1), ('b', 5), ('c', 2)][..], [('b', 5), ('*', 3)]),

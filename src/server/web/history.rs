@@ -1,5 +1,6 @@
-//! The group's last minutes as this node saw them: rates, and changes of health. Each node keeps them for all, so that they
-//! outlive a leader.
+//! Recent message rates and health changes of the group, for the web page.
+//!
+//! Every node samples the whole group, so the history survives the loss of the leader.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,24 +16,25 @@ use crate::broker::status::health::{GroupReport, Health, NodeReport, State};
 use crate::broker::status::report;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(2);
-/// Five minutes.
+/// Number of rate samples to keep, which covers five minutes.
 const SAMPLES_MAX: usize = 150;
 const CHANGES_MAX: usize = 12;
-/// However many ask this node, it asks the others no more often.
-const FRESH_FOR: Duration = Duration::from_millis(200);
+/// Time for which a group report is reused. This limits how often HTTP clients can make this node
+/// query its peers.
+const REPORT_MAX_AGE: Duration = Duration::from_millis(200);
 
-/// Messages in, messages out, and sends that failed.
+/// A node's counters: messages stored, messages delivered, and failed sends.
 type Counts = [u64; 3];
 
 #[derive(Default)]
-pub(super) struct History(Mutex<Seen>);
+pub(super) struct History(Mutex<Samples>);
 
 #[derive(Default)]
-struct Seen {
+struct Samples {
     last: Option<(Instant, Arc<GroupReport>)>,
-    /// By node: when it was last sampled, and what it had counted.
+    /// The time and the counters of the previous sample, keyed by node name.
     counted: BTreeMap<String, (Instant, Counts)>,
-    /// Time, and each of [`Counts`] a second.
+    /// Samples of wall-clock time (ms since the Unix epoch) and the per-second rates of [`Counts`].
     rates: VecDeque<(i64, [f64; 3])>,
     changes: VecDeque<Change>,
 }
@@ -44,43 +46,46 @@ struct Change {
 }
 
 impl History {
-    /// Runs until the process ends.
+    /// Samples the group periodically. Never returns.
     pub async fn run(self: Arc<Self>, node: Arc<Node>) {
         loop {
             sleep(SAMPLE_EVERY).await;
-            let mut seen = self.0.lock().await;
-            let (at, group) = seen.look(&node).await;
-            seen.sample(group.reports(), at, node.wall_ms());
+            let mut samples = self.0.lock().await;
+            let (at, group) = samples.refresh(&node).await;
+            samples.sample(group.reports(), at, node.wall_ms());
         }
     }
 
+    /// Returns a recent group report.
     pub async fn group(&self, node: &Node) -> Arc<GroupReport> {
-        self.0.lock().await.look(node).await.1
+        self.0.lock().await.refresh(node).await.1
     }
 
+    /// Returns a recent group report together with the rates and health changes, as JSON.
     pub async fn with_group(&self, node: &Node) -> Value {
-        let mut seen = self.0.lock().await;
-        let (_, group) = seen.look(node).await;
-        json!({"now_ms": node.wall_ms(), "group": *group, "rates": seen.rates, "changes": seen.changes})
+        let mut samples = self.0.lock().await;
+        let (_, group) = samples.refresh(node).await;
+        json!({"now_ms": node.wall_ms(), "group": *group, "rates": samples.rates, "changes": samples.changes})
     }
 }
 
-impl Seen {
-    async fn look(&mut self, node: &Node) -> (Instant, Arc<GroupReport>) {
+impl Samples {
+    /// Returns the cached group report or collects a new report, recording any change of health.
+    async fn refresh(&mut self, node: &Node) -> (Instant, Arc<GroupReport>) {
         if let Some(last) = self
             .last
             .as_ref()
-            .filter(|(at, _)| at.elapsed() < FRESH_FOR)
+            .filter(|(at, _)| at.elapsed() < REPORT_MAX_AGE)
         {
             return last.clone();
         }
         let group = report::of_group(node).await;
-        // A summary may hold a figure that moves all the time.
+        // The summary is not compared, because it may contain a number that changes constantly.
         let is_same = self.last.as_ref().is_some_and(|(_, last)| {
             (&last.leader, last.health.state, &last.health.advice)
                 == (&group.leader, group.health.state, &group.health.advice)
         });
-        // Every start begins without a leader.
+        // A node has no leader right after startup, which is not worth recording.
         let starts = self.changes.is_empty() && group.health.state == State::Unavailable;
         if !is_same && !starts {
             self.changes.truncate(CHANGES_MAX - 1);
@@ -107,7 +112,7 @@ impl Seen {
                 continue;
             };
             for (rate, (now, before)) in rates.iter_mut().zip(now.into_iter().zip(before)) {
-                // A node that has started again counts from 0.
+                // The counters of a restarted node begin at 0.
                 *rate += now.checked_sub(before).unwrap_or(now) as f64 / (at - then).as_secs_f64();
             }
         }
@@ -125,8 +130,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_add_up_over_nodes_that_come_go_and_start_again() {
-        let (mut seen, mut at) = (Seen::default(), Instant::now());
+    fn rates_are_summed_over_nodes_that_join_leave_and_restart() {
+        let (mut samples, mut at) = (Samples::default(), Instant::now());
         for counts in [&[1000][..], &[1020, 500], &[1040, 540], &[1040], &[1040, 8]] {
             let report = |(node, count): (usize, &u64)| NodeReport {
                 name: node.to_string(),
@@ -135,9 +140,9 @@ mod tests {
             };
             let reports: Vec<_> = counts.iter().enumerate().map(report).collect();
             at += SAMPLE_EVERY;
-            seen.sample(reports.iter(), at, 0);
+            samples.sample(reports.iter(), at, 0);
         }
-        let rates: Vec<f64> = seen.rates.iter().map(|(_, rates)| rates[0]).collect();
+        let rates: Vec<f64> = samples.rates.iter().map(|(_, rates)| rates[0]).collect();
         assert_eq!(rates, [10.0, 30.0, 0.0, 2.0]);
     }
 }

@@ -1,4 +1,7 @@
-//! The page's look-up of messages, in what this node has applied. It writes nothing, so its "not found" is not final.
+//! Message search for the web page.
+//!
+//! The search reads this node's applied state without a read barrier, so it may miss a message that
+//! was committed recently.
 
 use std::net::ToSocketAddrs;
 
@@ -18,10 +21,10 @@ const LIMITS: ReadLimits = ReadLimits {
 const BODY_BYTES_SHOWN: usize = 1024;
 const GROUPS_SHOWN: usize = 20;
 
-/// By key, unique id or message id; the newest first. May block.
+/// Finds messages by key, unique id or offset message id, newest first. Blocks on disk reads.
 pub(super) fn messages(node: &Node, asked: &str) -> Result<Value, StoreError> {
     let found = match by_id(node, asked)? {
-        Some(message) => where_now(node, message)?,
+        Some(message) => all_copies(node, message)?,
         None => by_key(node, asked)?,
     };
     let rows = found
@@ -34,7 +37,7 @@ pub(super) fn messages(node: &Node, asked: &str) -> Result<Value, StoreError> {
 fn by_id(node: &Node, id: &str) -> Result<Option<Bytes>, StoreError> {
     let nodes = node.store.nodes();
     match parse_offset_message_id(id) {
-        // Another group has other messages at its positions.
+        // An id from another broker group must not be resolved as a position in this log.
         Some((host, position))
             if host == node.address()
                 || nodes.iter().any(|node| {
@@ -59,8 +62,9 @@ fn by_key(node: &Node, key: &str) -> Result<Vec<Bytes>, StoreError> {
     node.store.messages_by_key(&query, node.address())
 }
 
-/// The id of a message that had to wait stays that of its place in a system topic.
-fn where_now(node: &Node, message: Bytes) -> Result<Vec<Bytes>, StoreError> {
+/// Returns all copies of a delayed, timer or transactional message. Its offset message id refers
+/// only to the copy in the system topic, also after delivery.
+fn all_copies(node: &Node, message: Bytes) -> Result<Vec<Bytes>, StoreError> {
     let record = Record::stored(&message);
     let now = match (
         PendingMessage::of(&record),
@@ -74,9 +78,9 @@ fn where_now(node: &Node, message: Bytes) -> Result<Vec<Bytes>, StoreError> {
 
 fn describe(node: &Node, record: &Record<'_>) -> Value {
     let held = PendingMessage::of(record).map(|waiting| match waiting {
-        _ if !node.store.is_waiting(waiting) => "recalled, rolled back or given up",
-        PendingMessage::Half(_) => "waits for the outcome of its transaction",
-        _ => "waits for its time",
+        _ if !node.store.is_waiting(waiting) => "recalled, rolled back or discarded",
+        PendingMessage::Half(_) => "waiting for its transaction to commit",
+        _ => "waiting for its delivery time",
     });
     let groups = node.store.groups().into_iter().filter_map(|group| {
         let offset = node

@@ -1,4 +1,6 @@
-//! The HTTP port: metrics, health and the web page. It only shows. Here are its socket and its limits.
+//! The HTTP port: Prometheus metrics, health checks and the web page.
+//!
+//! Every path is read-only. This file holds the listener and its limits.
 
 mod bounded;
 mod history;
@@ -27,20 +29,30 @@ pub use self::paths::Site;
 use super::listener::{ACCEPT_PAUSE, leaves_descriptors};
 use crate::config::WebConfig;
 
-/// One more closes the oldest: clients that say nothing keep nobody out.
+/// Maximum number of open connections. A further connection closes the oldest, so that idle clients
+/// cannot lock others out.
 const CONNECTIONS_MAX: usize = 64;
-const REQUEST_WITHIN: Duration = Duration::from_secs(5);
-/// A connection carries one request, and ends after this long at the latest.
-const DONE_WITHIN: Duration = Duration::from_secs(20);
+/// Time within which a client must send its request headers.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum lifetime of a connection. Each connection serves one request.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(20);
 const REQUEST_BYTES_MAX: usize = 32 * 1024;
 
-/// Opens the port, which says "starting" until it is given the node. Only a port that the operator has named must be free.
+/// Opens the HTTP port. Until [`Site::attach`] is called, the port reports that the node is
+/// starting.
+///
+/// Returns `None`, after a warning, if no port is configured and none of the default ports can be
+/// bound.
+///
+/// # Errors
+///
+/// Returns a message for the operator if the configured port cannot be bound.
 pub async fn open(keys: &WebConfig) -> Result<Option<Arc<Site>>, String> {
     match bind(keys).await {
         Ok((socket, address)) => {
             let site = Arc::new(Site::new(keys.clone(), address));
             tokio::spawn(accept(socket, site.clone()));
-            tracing::info!("web page and /metrics at http://{address}/");
+            tracing::info!("serving the web page and /metrics at http://{address}/");
             Ok(Some(site))
         }
         Err(error) => {
@@ -51,7 +63,7 @@ pub async fn open(keys: &WebConfig) -> Result<Option<Arc<Site>>, String> {
             if keys.port.is_some() {
                 return Err(why);
             }
-            tracing::warn!("{why}; this node goes on without them");
+            tracing::warn!("{why}. The node continues without the web page and /metrics");
             Ok(None)
         }
     }
@@ -98,10 +110,10 @@ async fn serve(stream: TcpStream, site: Arc<Site>) {
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(REQUEST_WITHIN)
+        .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(REQUEST_BYTES_MAX)
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), answer);
-    // A client that is gone, slow or speaks no HTTP is nothing to tell of.
-    let _ = timeout(DONE_WITHIN, connection).await;
+    // Disconnects, timeouts and malformed requests are not worth logging.
+    let _ = timeout(CONNECTION_TIMEOUT, connection).await;
 }

@@ -1,4 +1,6 @@
-//! What each path of the HTTP port answers, and to whom.
+//! Request routing and access control for the HTTP port.
+//!
+//! There is no authentication. The `Host` header is checked to prevent DNS rebinding.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -35,22 +37,24 @@ const FILES: [(&str, &str, &str); 6] = [
     ("/pictures.js", SCRIPT, include_str!("page/pictures.js")),
     ("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
 ];
-/// Nothing from elsewhere, and no text ever becomes markup.
+/// Content security policy: no resources from other origins, and no strings inserted as HTML.
 const POLICY: &str = "default-src 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
-/// What monitoring asks for, under whatever name it has found the machine.
-const FOR_MONITORS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
+/// Paths that accept any `Host` header unless the port is bound to loopback, because monitoring
+/// systems use arbitrary names for a machine.
+const MONITORING_PATHS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
 const DRILL_BYTES_MAX: u64 = 8 << 20;
 
-/// Content type and body, or why not.
+/// A content type and a body, or an error status and its message.
 type Answer = Result<(&'static str, String), (StatusCode, String)>;
 
+/// The state behind the HTTP port.
 pub struct Site {
     keys: WebConfig,
     address: SocketAddr,
     node: OnceLock<Arc<Node>>,
     history: Arc<History>,
     scraper: Arc<Mutex<Scraper>>,
-    /// The page's tables and look-ups take turns.
+    /// Lets only one table query or message search run at a time.
     reader: Arc<Mutex<()>>,
 }
 
@@ -66,8 +70,8 @@ impl Site {
         }
     }
 
-    /// The node has started: it counts from now on, and is shown.
-    pub fn show(&self, node: &Arc<Node>) {
+    /// Attaches the started node, and begins to collect its metrics and history.
+    pub fn attach(&self, node: &Arc<Node>) {
         let metrics = || Metrics::new(self.address, self.keys.topics_max);
         let metrics = node.cluster.stats.metrics.get_or_init(metrics);
         node.cluster.proposer.time_commits(&metrics.commits);
@@ -98,15 +102,15 @@ impl Site {
         if ![Method::GET, Method::HEAD].contains(request.method()) {
             return Err((
                 StatusCode::METHOD_NOT_ALLOWED,
-                "this port only shows: use GET".into(),
+                "this port is read-only: use GET or HEAD".into(),
             ));
         }
         let is_open =
-            !self.address.ip().is_loopback() && FOR_MONITORS.contains(&request.uri().path());
-        // Browsers always name the host.
+            !self.address.ip().is_loopback() && MONITORING_PATHS.contains(&request.uri().path());
+        // A request without a `Host` header does not come from a browser.
         let host = request.headers().get(header::HOST);
         if !is_open && host.is_some_and(|host| !is_own_name(host.as_bytes(), &self.keys)) {
-            let why = "this node is not known by that name: use its IP address, or add the name to webHostNames";
+            let why = "this host name is not allowed: use the node's IP address, or add the name to webHostNames";
             return Err((StatusCode::FORBIDDEN, why.into()));
         }
         Ok(())
@@ -123,7 +127,7 @@ impl Site {
         }
         let node = self.node.get().cloned();
         let node = node.ok_or_else(|| {
-            unavailable("starting: this node reads its log, or waits for the others")
+            unavailable("starting: this node is reading its log or waiting for its peers")
         })?;
         let query = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
         let field = |name: &str| {
@@ -140,7 +144,7 @@ impl Site {
                         scraper.text(&node, &report),
                     ))
                 };
-                in_turn(&self.scraper, scrape).await
+                run_exclusive(&self.scraper, scrape).await
             }
             "/readyz" => ready(&*self.history.group(&node).await, &field("for")),
             "/status.json" => as_json(&*self.history.group(&node).await),
@@ -160,23 +164,24 @@ impl Site {
             "/page/drill" => self.read(move || as_json(&drill(&dir, &asked))).await,
             _ => Err((
                 StatusCode::NOT_FOUND,
-                "there are /, /metrics, /livez, /readyz?for=write|read and /status.json".into(),
+                "not found: the paths are /, /metrics, /livez, /readyz?for=write|read and /status.json".into(),
             )),
         }
     }
 
     async fn read(&self, work: impl FnOnce() -> Answer + Send + 'static) -> Answer {
-        in_turn(&self.reader, |()| work()).await
+        run_exclusive(&self.reader, |()| work()).await
     }
 }
 
-/// Runs what takes long beside the clients' requests. It keeps its turn when its own client is gone.
-async fn in_turn<T: Send + 'static>(
-    turn: &Arc<Mutex<T>>,
+/// Runs `work` on a blocking thread while holding `lock`. The lock is held until the work ends,
+/// even if the HTTP client disconnects.
+async fn run_exclusive<T: Send + 'static>(
+    lock: &Arc<Mutex<T>>,
     work: impl FnOnce(&mut T) -> Answer + Send + 'static,
 ) -> Answer {
-    let mut turn = turn.clone().lock_owned().await;
-    tokio::task::spawn_blocking(move || work(&mut turn))
+    let mut guard = lock.clone().lock_owned().await;
+    tokio::task::spawn_blocking(move || work(&mut guard))
         .await
         .map_err(unavailable)?
 }
@@ -192,7 +197,8 @@ fn as_json(value: &impl Serialize) -> Answer {
     ))
 }
 
-/// A stranger's page can point a name of its own at this port and then read it (DNS rebinding), but no address.
+/// Returns whether a `Host` header is an IP address or a configured name. A malicious page could
+/// point its own host name at this port and read the responses (DNS rebinding).
 fn is_own_name(host: &[u8], keys: &WebConfig) -> bool {
     Authority::try_from(host).is_ok_and(|authority| {
         let name = authority.host().to_ascii_lowercase();
@@ -203,7 +209,8 @@ fn is_own_name(host: &[u8], keys: &WebConfig) -> bool {
     })
 }
 
-/// Would a request that comes to this node be served, here or by the leader?
+/// Answers `/readyz`: succeeds if this node or the leader would serve a request of the `wanted`
+/// kind (`write` or `read`).
 fn ready(group: &GroupReport, wanted: &str) -> Answer {
     let reader = |name: &String| {
         group
@@ -222,7 +229,7 @@ fn ready(group: &GroupReport, wanted: &str) -> Answer {
         _ => {
             return Err((
                 StatusCode::BAD_REQUEST,
-                "ask with for=write or for=read".into(),
+                "invalid query: use for=write or for=read".into(),
             ));
         }
     };
@@ -236,7 +243,8 @@ fn ready(group: &GroupReport, wanted: &str) -> Answer {
     }
 }
 
-/// The last drill's report, unless the page has the one with this stamp.
+/// Returns the report of the last drill. The report is omitted if the page already has it, that is,
+/// if `known` equals the file's modification stamp.
 fn drill(dir: &Path, known: &str) -> Value {
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.into());
     let path = dir.join("report.json");
@@ -267,7 +275,7 @@ mod tests {
     use crate::config::Config;
 
     #[test]
-    fn a_strangers_name_gets_no_more_than_what_monitors_need_of_an_open_port() {
+    fn an_unknown_host_name_gets_only_the_monitoring_paths_of_a_public_port() {
         let keys = Config::parse("webHostNames=MQ.example", "f")
             .unwrap()
             .web

@@ -1,4 +1,7 @@
-//! What `/metrics` shows: RocketMQ 5's names for what exists here, and ours for what RocketMQ cannot tell.
+//! Produces the `/metrics` response.
+//!
+//! A metric that RocketMQ 5 also has uses RocketMQ's name and labels. The other metrics are named
+//! `quorumlog_*`. Every metric must be defined in `metrics.txt`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +20,11 @@ use crate::protocol::names;
 use crate::store::state::counts::{Kind, SIZE_BOUNDS, Stored};
 
 const STORAGE: Labels<'_> = &[("storage_medium", "disk"), ("storage_type", "local")];
-/// Messages, bytes, those that were timer messages, and messages by size.
+/// Number of counters per topic and message type: messages, bytes, timer messages, and one counter
+/// per size bucket.
 const STORED_COUNTS: usize = 3 + SIZE_BOUNDS.len();
 
-/// Remembers between scrapes which topics have series of their own.
+/// The state kept between scrapes: which topics and groups have their own series.
 pub(super) struct Scraper {
     keys: WebConfig,
     requests: BTreeMap<i32, String>,
@@ -66,14 +70,14 @@ impl Scraper {
         }
     }
 
-    /// May block.
+    /// Returns all metrics in the Prometheus text format. May block on disk reads.
     pub fn text(&mut self, node: &Node, report: &NodeReport) -> String {
         let mut out = Series::default();
         raft(&mut out, node, report);
         storage(&mut out, node, report);
         self.messages_in(&mut out, node);
         self.messages_out(&mut out, node);
-        // All nodes know these; one tells them, so that a sum over the nodes is right.
+        // Only the leader exports group-wide values, so that a sum over all nodes is correct.
         if report.role == "leader" {
             replicas(&mut out, report);
             lags(&mut out, node, self.keys.topics_max);
@@ -313,7 +317,7 @@ fn storage(out: &mut Series, node: &Node, report: &NodeReport) {
     }
 }
 
-/// The largest lags by name, the others as one sum.
+/// Exports the `named_max` largest consumer lags as separate series, and the rest as one sum.
 fn lags(out: &mut Series, node: &Node, named_max: usize) {
     for (rank, lag) in tables::lags(node).iter().enumerate() {
         let Lag {
@@ -355,7 +359,8 @@ fn lags(out: &mut Series, node: &Node, named_max: usize) {
     }
 }
 
-/// The state does not know for which topics these messages wait.
+/// Exports the counts of open transactions and pending timer messages. They are not labelled by
+/// topic, because the state does not record their destination topics.
 fn waiting(out: &mut Series, node: &Node) {
     let (store, now_ms) = (&node.store, node.now_ms());
     out.put(

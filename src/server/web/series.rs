@@ -1,4 +1,4 @@
-//! Gathers the series of one scrape, and has them written in Prometheus' text format. Types and help are in `metrics.txt`.
+//! Collects the series of one scrape and encodes them in the Prometheus text format.
 
 use std::collections::BTreeMap;
 
@@ -8,23 +8,24 @@ use prometheus::proto::{
     Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType,
 };
 
-/// A line for each name: name, type, help.
+/// The metric definitions, one per line: name, type and help text.
 const NAMES: &str = include_str!("metrics.txt");
 
 pub(super) type Labels<'a> = &'a [(&'static str, &'a str)];
 
-/// The series of one name, by their labels.
+/// The series of one metric, keyed by their labels.
 type Family = BTreeMap<Vec<(&'static str, String)>, Value>;
 
-/// What is put twice under the same name and labels is added up.
+/// The series of one scrape. Values that are added with the same name and labels are summed.
 #[derive(Default)]
 pub(super) struct Series(BTreeMap<&'static str, Family>);
 
 #[derive(Default)]
 struct Value {
     sum: f64,
-    /// Of a histogram: all values, and how many of them are within each bound.
+    /// For a histogram, the number of observations.
     count: u64,
+    /// For a histogram, each bucket's upper bound and cumulative count.
     buckets: Vec<(f64, u64)>,
 }
 
@@ -85,7 +86,8 @@ impl Series {
         );
     }
 
-    /// `common` goes on every series; `node` on ours only, since RocketMQ's have no such label.
+    /// Encodes all series. Every series gets the `common` labels. Only `quorumlog_*` metrics get
+    /// the `node` label, because RocketMQ's metrics do not have it.
     pub fn text(mut self, common: &BTreeMap<&str, &str>, node: &str) -> String {
         let mut families = Vec::new();
         for line in NAMES.lines() {
@@ -116,7 +118,8 @@ impl Series {
     }
 }
 
-/// The encoder takes the part that its family's type names.
+/// Builds a metric with gauge, counter and histogram values. The encoder reads only the value that
+/// matches the family's type.
 fn metric(labels: BTreeMap<&str, &str>, value: &Value) -> Metric {
     let label = |(name, value): (&str, &str)| {
         let mut label = LabelPair::default();
@@ -143,7 +146,8 @@ fn metric(labels: BTreeMap<&str, &str>, value: &Value) -> Metric {
     metric
 }
 
-/// RocketMQ writes `le="10.0"`, and for Prometheus 2 `le="10"` is another label.
+/// Appends `.0` to whole-number bucket bounds. RocketMQ writes `le="10.0"`, which Prometheus 2
+/// treats as a different label value from `le="10"`.
 fn with_java_bounds(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + text.len() / 32);
     for part in text.split_inclusive(",le=\"") {

@@ -1,4 +1,6 @@
-//! Topics and consumer groups as rows, the largest first, from what this node has applied. All of it may block.
+//! The topic and consumer group tables of the web page, and consumer lag for the metrics.
+//!
+//! All values come from this node's applied state. The functions may block on disk reads.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -9,23 +11,24 @@ use crate::broker::context::node::Node;
 use crate::protocol::names;
 use crate::store::QueueLag;
 
-/// Rows that the page gets; its filter finds the others.
+/// Maximum number of rows in a table. The page's filter finds the remaining rows.
 const ROWS_MAX: usize = 50;
-/// Queues of a topic in which the oldest message is looked for: those whose messages lie furthest back.
+/// Maximum number of queues per topic that are read to find the oldest or newest message.
 const QUEUES_READ_MAX: usize = 16;
 
-/// Of one group in one topic.
+/// The lag of one consumer group on one topic.
 pub(super) struct Lag {
     pub group: String,
     pub topic: Arc<str>,
     pub messages: i64,
     pub in_flight: i64,
-    /// Those with a lag.
+    /// The queues that have unconsumed messages.
     queues: Vec<QueueLag>,
 }
 
 impl Lag {
-    /// Of the oldest message at `offset` of its queue; 0 without one, `None` if none can be read.
+    /// Returns the age of the oldest message among those at `offset` in each queue. Returns 0 if
+    /// there is no such message, and `None` if the messages cannot be read.
     pub fn age_ms(&self, node: &Node, offset: fn(&QueueLag) -> i64) -> Option<i64> {
         let (store, topic) = (&node.store, &*self.topic);
         let mut queues: Vec<_> = self
@@ -70,6 +73,7 @@ fn lags_of(node: &Node, group: &str) -> Vec<Lag> {
     lags
 }
 
+/// Returns the lag of every consumer group on each of its topics, largest first.
 pub(super) fn lags(node: &Node) -> Vec<Lag> {
     let groups = node.store.groups();
     let mut lags: Vec<Lag> = groups
@@ -85,6 +89,7 @@ fn matches(name: &str, filter: &str) -> bool {
         .contains(&filter.to_ascii_lowercase())
 }
 
+/// Returns the consumer groups whose name contains `filter`, largest lag first.
 pub(super) fn groups(node: &Node, filter: &str) -> Value {
     let total = |lags: &[Lag]| lags.iter().map(|lag| lag.messages).sum::<i64>();
     let groups = node
@@ -114,6 +119,7 @@ pub(super) fn groups(node: &Node, filter: &str) -> Value {
     json!({"count": groups.len(), "rows": Value::from_iter(groups.iter().take(ROWS_MAX).map(row))})
 }
 
+/// Returns the topics whose name contains `filter`, largest first.
 pub(super) fn topics(node: &Node, filter: &str) -> Value {
     let is_own = |name: &str| {
         names::is_system_topic(name)
@@ -123,7 +129,7 @@ pub(super) fn topics(node: &Node, filter: &str) -> Value {
             || name == node.config.broker_name
     };
     let mut topics = node.store.topic_sizes();
-    // The broker's own topics are of interest once they hold something.
+    // Empty system topics are hidden unless there is a filter.
     topics.retain(|(name, messages)| {
         matches(name, filter) && (*messages > 0 || !filter.is_empty() || !is_own(name))
     });

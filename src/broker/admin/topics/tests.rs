@@ -22,12 +22,12 @@ fn code<T>(result: Result<T, Refused>) -> i32 {
 }
 
 #[test]
-fn a_topic_is_made_as_asked() {
+fn a_topic_is_created_as_requested() {
     let mut ask = asked("t");
     ask.read_queue_nums = 0;
     ask.order = true;
     ask.attributes = "+message.type=FIFO";
-    let topic = topic_asked_for(&ask, None, &config()).unwrap();
+    let topic = requested_topic(&ask, None, &config()).unwrap();
     assert_eq!((topic.read_queues, topic.write_queues), (0, 2));
     assert!(topic.order);
     assert_eq!(topic.attributes, "+message.type=FIFO");
@@ -48,7 +48,7 @@ fn names_counts_permissions_and_attributes_are_checked() {
         ("%RETRY%g", 0),
     ] {
         assert_eq!(
-            code(topic_asked_for(&asked(topic), None, &config)),
+            code(requested_topic(&asked(topic), None, &config)),
             wanted,
             "{topic}"
         );
@@ -57,7 +57,7 @@ fn names_counts_permissions_and_attributes_are_checked() {
         let mut ask = asked("t");
         ask.write_queue_nums = queues;
         assert_eq!(
-            code(topic_asked_for(&ask, None, &config)),
+            code(requested_topic(&ask, None, &config)),
             wanted,
             "{queues}"
         );
@@ -65,7 +65,7 @@ fn names_counts_permissions_and_attributes_are_checked() {
     for (perm, wanted) in [(0, 0), (2, 0), (7, 0), (8, 29), (99, 29), (-1, 29)] {
         let mut ask = asked("t");
         ask.perm = perm;
-        assert_eq!(code(topic_asked_for(&ask, None, &config)), wanted, "{perm}");
+        assert_eq!(code(requested_topic(&ask, None, &config)), wanted, "{perm}");
     }
     for (attributes, wanted) in [
         ("", 0),
@@ -79,7 +79,7 @@ fn names_counts_permissions_and_attributes_are_checked() {
         let mut ask = asked("t");
         ask.attributes = attributes;
         assert_eq!(
-            code(topic_asked_for(&ask, None, &config)),
+            code(requested_topic(&ask, None, &config)),
             wanted,
             "{attributes}"
         );
@@ -87,14 +87,14 @@ fn names_counts_permissions_and_attributes_are_checked() {
 }
 
 #[test]
-fn attributes_are_bounded_together() {
+fn the_total_size_of_attributes_is_limited() {
     const KEY: &str = "+reserve.time=";
     for (bytes, wanted) in [(ATTRIBUTES_BYTES_MAX, 0), (ATTRIBUTES_BYTES_MAX + 1, 29)] {
         let attributes = format!("{KEY}{}", "0".repeat(bytes - KEY.len()));
         let mut ask = asked("t");
         ask.attributes = &attributes;
         assert_eq!(
-            code(topic_asked_for(&ask, None, &config())),
+            code(requested_topic(&ask, None, &config())),
             wanted,
             "{bytes}"
         );

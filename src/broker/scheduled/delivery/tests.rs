@@ -48,7 +48,7 @@ fn a_message_whose_topic_has_changed_is_not_lost() {
     let sized = |queues| TopicConfig::plain("t", queues, PERM_READ_WRITE);
     let kept = "rmq_sys_TOPIC_DELETED_BEFORE_DELIVERY";
     let table = [
-        // meant for, the topic now, goes to, queue
+        // Columns: destination topic, its current configuration, resulting topic and queue.
         ("t", Some(sized(8)), "t", 7),
         ("t", Some(sized(4)), "t", 3),
         ("%RETRY%g", None, "%RETRY%g", 0),

@@ -1,29 +1,29 @@
-// Asks the node again and again, and fills the page.
+// Polls the node and renders the page.
 
 import { byId, bytes, count, date, facts, h, meter, note, number, prose, show, span, table, time } from "./parts.js";
 import * as pictures from "./pictures.js";
 
 const STATES = { healthy: "✓ Healthy", degraded: "▲ Degraded", unavailable: "✕ Unavailable" };
 const REASONS = {
-  in_sync_replicas_not_enough: "Refused: too few nodes in sync",
+  in_sync_replicas_not_enough: "Refused: too few replicas in sync",
   disk_full: "Refused: disk full",
   busy: "Refused: overloaded",
-  invalid: "Refused: not valid or not allowed",
+  invalid: "Refused: invalid or not permitted",
   unknown: "Outcome unknown",
 };
 const RECENT_MS = 60e3;
 
-// The last answer about the group, and about the drill.
+// The latest responses about the group and about the drill.
 let last, lastDrill;
 
-// Makes a function that asks and draws. Of answers that overtake each other, that to the last question counts.
-function asker(path, question, draw, failed) {
+// Returns a function that fetches and renders. Only the latest request's response is used.
+function fetcher(path, question, draw, failed) {
   let turns = 0;
   return async () => {
     const [turn, asked] = [++turns, question()];
     try {
       const reply = await fetch(`page/${path}?${new URLSearchParams({ q: asked })}`, { signal: AbortSignal.timeout(path === "now" ? 4000 : 20000) });
-      if (!reply.ok) throw new Error((await reply.text()).trim(), { cause: "told" });
+      if (!reply.ok) throw new Error((await reply.text()).trim(), { cause: "response" });
       const answer = await reply.json();
       if (turn === turns) draw(answer, asked);
     } catch (error) {
@@ -46,7 +46,7 @@ function drawNow(now) {
   const { group, health, cluster, seen_from, members } = now.group;
   document.body.classList.remove("stale");
   document.title = `${STATES[health.state]} · ${group}`;
-  show("title", h("h1", `Broker ${group}`), note(`cluster ${cluster} · as node ${seen_from} sees it at ${time(now.now_ms)}`));
+  show("title", h("h1", `Broker ${group}`), note(`cluster ${cluster} · reported by node ${seen_from} at ${time(now.now_ms)}`));
   show("health", banner(health.state, STATES[health.state], health.summary.replace(/^w/, "W"), prose(health.advice)));
   show("nodes", pictures.nodes(now.group));
   show("refusals", refusals(members, health));
@@ -61,7 +61,7 @@ function changes({ now_ms, changes, group }) {
   return h("ol", all.map(([ms, tone, text]) => h("li", h("small", when(ms)), h(`i.dot.${tone}`), text)));
 }
 
-// Where another node's page is, if this browser may reach it.
+// Returns a link to another node's page, or null if this browser cannot reach that page.
 function pageOf({ name, address, report }) {
   if (!report?.web || !address || name === last.group.seen_from) return null;
   const [page, { hostname }] = [new URL(`http://${report.web}/`), new URL(`http://${address}/`)];
@@ -69,29 +69,29 @@ function pageOf({ name, address, report }) {
   return page.hostname.startsWith("127.") && !hostname.startsWith("127.") ? null : h("a", { href: page }, name);
 }
 
-function drawSilence(error) {
+function drawUnreachable(error) {
   document.body.classList.add("stale");
-  document.title = `No answer · ${last?.group.group ?? "quorumlog"}`;
-  const what = error.cause ? error.message : `${last?.group.seen_from ?? "The node"}, which serves this page, does not answer`;
-  const more = last && [`What you see is from ${time(last.now_ms)}. The other nodes may be well: open the page of one of them.`, last.group.members.map(pageOf)];
-  show("health", banner("warn", "? No answer", what, more));
+  document.title = `Unreachable · ${last?.group.group ?? "quorumlog"}`;
+  const what = error.cause ? error.message : `${last?.group.seen_from ?? "The node"}, which serves this page, is unreachable`;
+  const more = last && [`The data shown is from ${time(last.now_ms)}. The other nodes may be healthy: open the page of another node.`, last.group.members.map(pageOf)];
+  show("health", banner("warn", "? Unreachable", what, more));
 }
 
 function refusals(members, health) {
   const all = members.flatMap(member => member.report?.refused ?? []).filter(refused => refused.count > 0).sort((a, b) => a.age_ms - b.age_ms);
-  if (!all.length) return note(health.state === "unavailable" ? "None yet at the nodes that answer." : "None since the nodes started.");
+  if (!all.length) return note(health.state === "unavailable" ? "None so far on the reachable nodes." : "None since the nodes started.");
   return [...new Set(all.map(refused => refused.reason))].map(reason => {
     const same = all.filter(refused => refused.reason === reason);
     const { age_ms, why } = same[0];
     return h(`div.refusal.${age_ms < RECENT_MS ? "bad" : "plain"}`,
       h("div.head", h("b.toned", REASONS[reason] ?? reason), h("b", number(same.reduce((sum, refused) => sum + refused.count, 0)))),
-      h("p.note", `${age_ms < 2000 ? "Just now" : `The latest, ${span(age_ms)} ago`}: ${why}`),
-      reason === "unknown" && note("These messages may yet be stored. Ask `quorumlog query` before sending one again."));
+      h("p.note", `${age_ms < 2000 ? "Just now" : `Last seen ${span(age_ms)} ago`}: ${why}`),
+      reason === "unknown" && note("These messages may have been stored. Check with `quorumlog query` before resending."));
   });
 }
 
 function groupRow({ name, lag, topic, topics, age_ms, consumers, dead_letters }, _, [first]) {
-  const reads = topic ? `reads ${topic}${topics > 1 ? ` and ${number(topics - 1)} more` : ""}` : "has read nothing yet";
+  const reads = topic ? `consumes ${topic}${topics > 1 ? ` and ${number(topics - 1)} more` : ""}` : "has not consumed yet";
   return [
     [name, h("small", `${reads} · ${consumers ? count(consumers, "consumer") : "no consumer"} at ${last?.group.seen_from ?? "this node"}`,
       dead_letters > 0 && [" · ", h("span.bad.toned", count(dead_letters, "dead letter"))])],
@@ -101,7 +101,7 @@ function groupRow({ name, lag, topic, topics, age_ms, consumers, dead_letters },
 }
 
 function drawWorst([first], asked) {
-  const among = asked && ` (of those with “${asked}”)`;
+  const among = asked && ` (matching “${asked}”)`;
   show("worst", first?.lag > 0 ? h("p", h("b", first.name), `${among} is ${count(first.lag, "message")} behind`) : h("p.note", `No group${among} is behind.`));
 }
 
@@ -112,10 +112,10 @@ function list(id, thing, heads, row, empty, drawMore) {
   const draw = (answer, asked) => {
     drawMore?.(answer.rows, asked);
     const shown = answer.rows.length;
-    show(id, shown ? table(heads, answer.rows.map(row)) : note(asked ? `No ${thing} has that in its name.` : empty));
-    show(`${id}-count`, shown > 0 && count(answer.count, thing), answer.count > shown && `; the first ${shown} are shown, the filter finds the others`);
+    show(id, shown ? table(heads, answer.rows.map(row)) : note(asked ? `No ${thing} matches the filter.` : empty));
+    show(`${id}-count`, shown > 0 && count(answer.count, thing), answer.count > shown && `; the first ${shown} are shown. Use the filter to find others.`);
   };
-  const ask = asker(id, () => filter.value.trim(), draw, error => show(`${id}-count`, `Not up to date: ${error.message}`));
+  const ask = fetcher(id, () => filter.value.trim(), draw, error => show(`${id}-count`, `Not up to date: ${error.message}`));
   filter.addEventListener("input", ask);
   every(3000, ask);
 }
@@ -131,27 +131,27 @@ function message(found) {
       "not yet consumed by": groups(false),
       keys: found.keys,
       tag: found.tag,
-      "id from its sender": found.unique_id,
-      "id from the broker": found.id,
-      [`body, ${bytes(found.body_bytes)}`]: found.body == null ? "compressed by its sender" : h("pre", found.body, found.is_cut && " …"),
+      "unique id (msgId)": found.unique_id,
+      "offset id (offsetMsgId)": found.id,
+      [`body, ${bytes(found.body_bytes)}`]: found.body == null ? "compressed by the producer" : h("pre", found.body, found.is_cut && " …"),
     }));
 }
 
 const showFound = (title, ...content) => show("found", byId("key").value.trim() !== "" && h("section", h("h2", title), content));
 
 function drawFound({ rows, rows_max }, asked) {
-  const none = `It must be a whole key, or the id from its sender or from the broker. This is what ${last?.group.seen_from ?? "this node"} has now; \`quorumlog query\` gives the final answer.`;
+  const none = `Enter a complete key, msgId or offsetMsgId. This search covers only the messages that ${last?.group.seen_from ?? "this node"} has applied; \`quorumlog query\` gives a definitive answer.`;
   if (!rows.length) return showFound(`No message for “${asked}”`, note(none));
   showFound(`${rows.length === rows_max ? "The newest " : ""}${count(rows.length, "message")} for “${asked}”`, rows.map(message));
 }
 
 function search() {
   const key = byId("key");
-  const ask = asker("messages", () => key.value.trim(), drawFound, error => showFound("The look-up failed", note(error.message)));
+  const ask = fetcher("messages", () => key.value.trim(), drawFound, error => showFound("The search failed", note(error.message)));
   const find = () => {
     const asked = key.value.trim();
     history.replaceState(null, "", asked ? `?${new URLSearchParams({ key: asked })}` : location.pathname);
-    showFound("Looking …");
+    showFound("Searching …");
     if (asked) askNow().then(ask);
   };
   byId("find").addEventListener("submit", event => {
@@ -176,14 +176,14 @@ function drawDrill(answer) {
   show("drills", drills.map(drill => h("option", `${drill.name}: ${drill.verdict}`)));
   byId("drills").hidden = drills.length < 2;
   const none = problem ? `The report in ${dir} cannot be read: ${problem}`
-    : `None yet. \`quorumlog drill leader-kill --out ${dir}\` kills the leader of a throw-away group; its timeline appears here.`;
+    : `None yet. \`quorumlog drill leader-kill --out ${dir}\` kills the leader of a temporary group; its timeline appears here.`;
   show("drill", drills.length ? pictures.drill(report, drills[byId("drills").selectedIndex]) : note(none));
 }
 
-const askNow = asker("now", () => "", drawNow, drawSilence);
+const askNow = fetcher("now", () => "", drawNow, drawUnreachable);
 every(1000, askNow);
-every(5000, asker("drill", () => lastDrill?.stamp ?? "", drawDrill, error => show("drill", note(`It cannot be shown: ${error.message}`))));
+every(5000, fetcher("drill", () => lastDrill?.stamp ?? "", drawDrill, error => show("drill", note(`The report cannot be shown: ${error.message}`))));
 byId("drills").addEventListener("change", () => drawDrill(lastDrill));
-list("groups", "group", ["Group", "Lag, messages", "Lag, time"], groupRow, "No consumer group yet. One appears when its first consumer connects.", drawWorst);
-list("topics", "topic", ["Topic", "Queues", "Messages", "Newest"], topicRow, "No topic yet. `quorumlog topic create NAME` makes one.");
+list("groups", "group", ["Group", "Lag, messages", "Lag, time"], groupRow, "No consumer group yet. A group appears when its first consumer connects.", drawWorst);
+list("topics", "topic", ["Topic", "Queues", "Messages", "Newest"], topicRow, "No topic yet. `quorumlog topic create NAME` creates one.");
 search();

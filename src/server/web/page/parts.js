@@ -1,8 +1,9 @@
-// Elements and figures in words. Texts become text nodes only, so nothing that a client has sent can be markup.
+// DOM helpers and number formatting. Strings only become text nodes, so client data cannot inject
+// markup.
 
 const SVG = new Set(["svg", "path", "rect", "title"]);
 
-// h("p.note", {attribute: value}, children...); the attributes may be left out.
+// Creates an element: h("p.note", {attribute: value}, children...). The attributes are optional.
 export function h(name, ...children) {
   const [tag, ...classes] = name.split(".");
   const element = SVG.has(tag) ? document.createElementNS("http://www.w3.org/2000/svg", tag) : document.createElement(tag);
@@ -16,7 +17,7 @@ export function h(name, ...children) {
 
 export const byId = id => document.getElementById(id);
 
-// Changes only what differs: selection, focus and scrolling outlive an update.
+// Updates only the nodes that differ, which preserves selection, focus and scroll position.
 export function show(id, ...children) {
   patch(byId(id), h("div", children));
 }
@@ -47,12 +48,12 @@ export function span(ms) {
   return ms < 1000 ? "< 1 s" : `${Math.floor(ms / size)} ${unit}`;
 }
 
-// What stands between backticks is a command.
+// Renders text between backticks as code.
 export const prose = text => text.split("`").map((part, at) => (at % 2 ? h("code", part) : part));
 export const note = text => h("p.note", prose(text));
 export const meter = (share, tone) => h(`svg.meter.${tone}`, { "aria-hidden": true }, h("rect", { width: `${100 * Math.max(0, share)}%`, height: "100%" }));
 
-// Rows without a value are left out.
+// Renders a definition list, omitting rows without a value.
 export const facts = rows => h("dl", Object.entries(rows).map(([name, value]) => (value ? [h("dt", name), h("dd", value)] : null)));
 
 export function table(heads, rows) {

@@ -1,4 +1,4 @@
-// The three pictures: the nodes, the rates, a drill's timeline.
+// Renders the node diagram, the rate charts and a drill's timeline.
 
 import { bytes, date, facts, h, meter, note, number, span, time } from "./parts.js";
 
@@ -12,8 +12,8 @@ export function nodes(group) {
 
 function node({ name, address, report }, group) {
   const card = (tone, role, ...more) =>
-    h(`div.node.${tone}`, { id: name }, h("div.head", h("h3", name), h("span.chip", role)), note(address ?? "address not known yet"), more);
-  if (!report) return card("bad", "no answer", note(`It is down, or ${group.seen_from} cannot reach it.`));
+    h(`div.node.${tone}`, { id: name }, h("div.head", h("h3", name), h("span.chip", role)), note(address ?? "address unknown yet"), more);
+  if (!report) return card("bad", "unreachable", note(`The node is down, or ${group.seen_from} cannot reach it.`));
   const leads = name === group.leader;
   const used = 1 - report.disk_free / report.disk_bytes;
   const [tone, role] =
@@ -23,8 +23,8 @@ function node({ name, address, report }, group) {
   return card(tone, role, facts({
     term: `${report.term}${group.leader ? "" : ", without a leader"}`,
     log: [report.damaged_segments > 0 && h("b.bad.toned", "damaged: "), bytes(report.end_position - report.first_position)],
-    "up for": span(report.now_ms - report.started_ms),
-    disk: [report.disk_full && h("b.bad.toned", "full: "), report.disk_bytes > 0 ? `${Math.ceil(100 * used)} % used, ${bytes(report.disk_free)} free` : "not known"],
+    uptime: span(report.now_ms - report.started_ms),
+    disk: [report.disk_full && h("b.bad.toned", "full: "), report.disk_bytes > 0 ? `${Math.ceil(100 * used)} % used, ${bytes(report.disk_free)} free` : "unknown"],
   }), report.disk_bytes > 0 && meter(used, report.disk_full ? "bad" : "plain"));
 }
 
@@ -32,9 +32,9 @@ function edge(member, leader) {
   const replica = leader.replicas.find(replica => replica.name === member.name) ?? {};
   const tone = replica.in_sync ? "ok" : member.report ? "warn" : "bad";
   const seconds = replica.lag_seconds >= 1 ? `, ${span(1000 * replica.lag_seconds)}` : "";
-  const lag = replica.lag_bytes == null ? "lag not known"
+  const lag = replica.lag_bytes == null ? "lag unknown"
     : replica.lag_bytes === 0 ? "no lag"
-    : `${bytes(replica.lag_bytes)}${seconds} ${replica.in_sync ? "on the way" : "behind"}`;
+    : `${bytes(replica.lag_bytes)}${seconds} ${replica.in_sync ? "in flight" : "behind"}`;
   return h(`div.edge.${tone}`, h("b", replica.in_sync ? "in sync" : "not in sync"), h("i"), h("small", lag));
 }
 
@@ -61,14 +61,14 @@ export function rates(all) {
     const tone = peak ? colour : "plain";
     return h(`section.${tone}`,
       h("div.head", h("h2", name), h("span", h("b", values.length ? number(values.at(-1)) : "–"), h("small", " /s"))),
-      canvas("chart", `${name}: at most ${number(peak)} a second`,
+      canvas("chart", `${name}: at most ${number(peak)} per second`,
         curve(samples.map(([ms], n) => [x(ms), values[n] / (peak || 1)]), tone),
-        samples.map(([ms], n) => block("spot", x(ms - 1000), x(ms + 1000), `${time(ms)}: ${number(values[n])} a second`))),
+        samples.map(([ms], n) => block("spot", x(ms - 1000), x(ms + 1000), `${time(ms)}: ${number(values[n])} per second`))),
       axis(`${minutes} min ago`, `peak ${number(peak)} /s`, "now"));
   });
 }
 
-const VERDICTS = { held: "promises held", broken: "a promise was broken", unjudged: "not judged", skipped: "skipped" };
+const VERDICTS = { held: "guarantees held", broken: "a guarantee was violated", unjudged: "inconclusive", skipped: "skipped" };
 
 export function drill(report, { name, what, verdict, reason, figures, timeline }) {
   return [
@@ -80,7 +80,7 @@ export function drill(report, { name, what, verdict, reason, figures, timeline }
   ];
 }
 
-// Means of neighbours, so that some 200 values are left.
+// Downsamples to at most 200 values by averaging adjacent values.
 function coarse(values) {
   const step = Math.ceil(values.length / 200);
   const parts = Array.from({ length: Math.ceil(values.length / step) }, (_, at) => values.slice(at * step, (at + 1) * step));
@@ -95,7 +95,7 @@ function lanes({ length_ms, acks, refusals, unknowns, faults, nodes }) {
     h("small", name),
     canvas("lane", `${name}: ${spans.map(label).join("; ")}`, spans.map(one => block(kind(one), one.from_ms / length_ms, one.to_ms / length_ms, label(one)))),
   ];
-  const legend = { ok: "acknowledged", warn: "failed or timed out", bad: "fault", leader: "leader", candidate: "candidate", follower: "follower", silent: "no answer" };
+  const legend = { ok: "acknowledged", warn: "failed or timed out", bad: "fault", leader: "leader", candidate: "candidate", follower: "follower", silent: "unreachable" };
   return [
     h("div.lanes",
       h("small", "writes"),
