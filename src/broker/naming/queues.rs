@@ -18,7 +18,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// Returns the readable queues of a topic on all brokers, or `None` if this node does not know the
 /// topic or no external name server responds in time.
-pub async fn read_queues(node: &Node, topic: &str) -> Option<BTreeSet<MessageQueue>> {
+pub(crate) async fn read_queues(node: &Node, topic: &str) -> Option<BTreeSet<MessageQueue>> {
     let own = node.store.topic(topic)?;
     let mut brokers = vec![(
         node.config.broker_name.clone(),

@@ -51,7 +51,7 @@ fn name(node: NodeId) -> String {
 }
 
 /// Builds this node's report.
-pub async fn of_node(node: &Node) -> NodeReport {
+pub(crate) async fn of_node(node: &Node) -> NodeReport {
     let cluster = &node.cluster;
     let status = cluster.group.status().await;
     let metrics = cluster.stats.metrics.get();
@@ -134,7 +134,7 @@ fn refusal(node: &Node) -> Option<String> {
 }
 
 /// Collects the reports of all members. Waits at most 500 ms for the other nodes.
-pub async fn of_group(node: &Node) -> GroupReport {
+pub(crate) async fn of_group(node: &Node) -> GroupReport {
     let replies = node.cluster.ask_others(&node_report_request()).await;
     let others = replies
         .iter()
