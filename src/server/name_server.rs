@@ -31,12 +31,7 @@ struct Service {
 
 /// Serves name-server requests on `socket`. Returns only if the socket fails permanently.
 pub async fn serve(socket: TcpListener, port: u16, access: Access) {
-    let registry = Default::default();
-    let service = Arc::new(Service {
-        server: Standalone { port, registry },
-        endpoints: Endpoints::new(&[], &[common_endpoints(), registration_endpoints()]),
-        access,
-    });
+    let service = Arc::new(Service::new(port, access));
     let expire = async {
         loop {
             sleep(EXPIRY_INTERVAL).await;
@@ -51,6 +46,15 @@ pub async fn serve(socket: TcpListener, port: u16, access: Access) {
 }
 
 impl Service {
+    fn new(port: u16, access: Access) -> Service {
+        let registry = Default::default();
+        Service {
+            server: Standalone { port, registry },
+            endpoints: Endpoints::new(&[], &[common_endpoints(), registration_endpoints()]),
+            access,
+        }
+    }
+
     fn answer(&self, request: &Request) -> Reply {
         let endpoint = match self.endpoints.admit(request, &self.access) {
             Ok(endpoint) => endpoint,
@@ -86,5 +90,80 @@ impl read::Handler for Service {
     fn closed(&self, client: &Arc<Client>) {
         let server = &self.server;
         server.with_registry(|registry| registry.connection_closed(client.id));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+
+    use super::*;
+    use crate::cluster::endpoint::Audience;
+    use crate::config::Config;
+    use crate::protocol::codes::{request as code, response};
+    use crate::protocol::frame::encode_request;
+    use crate::protocol::header::SentExt;
+
+    const REGISTRATION: &str = r#"{"topicConfigSerializeWrapper":{"topicConfigTable":{
+        "t":{"topicName":"t","readQueueNums":4,"writeQueueNums":4,"perm":6},
+        "u":{"topicName":"u","readQueueNums":4,"writeQueueNums":4,"perm":6}}}}"#;
+
+    fn service() -> Service {
+        Service::new(9876, Config::parse("", "test").unwrap().access)
+    }
+
+    /// Sends a request that has the fields and the body for any code.
+    fn call(service: &Service, peer: &str, code: i32) -> Reply {
+        let (mut ext, mut bytes) = (SentExt::new(), BytesMut::new());
+        ext.push("clusterName", "c");
+        ext.push("brokerName", "b");
+        ext.push("brokerId", 0);
+        ext.push("brokerAddr", "h:1");
+        ext.push("topic", "t");
+        encode_request(code, 0, 0, &ext, REGISTRATION.as_bytes(), &mut bytes);
+        let frame = Frame::decode_whole(bytes.freeze()).unwrap();
+        let client = Client::new(1, peer.parse().unwrap());
+        let address = stored_address(client.peer);
+        let mut request = Request::new(frame, Listener::NameServer, address, Instant::now());
+        request.client = Some(Arc::new(client));
+        service.answer(&request)
+    }
+
+    #[test]
+    fn every_endpoint_is_answered_and_only_admin_requests_need_the_whitelist() {
+        let mut admin_codes = Vec::new();
+        for endpoint in service().endpoints.all() {
+            let service = service();
+            let remote = |code| call(&service, "203.0.113.9:1", code).code;
+            assert_eq!(remote(code::REGISTER_BROKER), response::SUCCESS);
+            if endpoint.audience == Audience::Admin {
+                assert_eq!(remote(endpoint.code), response::NO_PERMISSION);
+                admin_codes.push(endpoint.code);
+            }
+            let reply = call(&service, "127.0.0.1:1", endpoint.code);
+            assert_eq!(reply.code, response::SUCCESS, "{}", endpoint.name);
+        }
+        assert_eq!(admin_codes, [205, 216, 327]);
+    }
+
+    #[test]
+    fn routes_follow_registrations_and_admin_requests() {
+        let service = service();
+        for (request, perm) in [
+            (code::REGISTER_BROKER, Some(6)),
+            (code::WIPE_WRITE_PERM_OF_BROKER, Some(4)),
+            (code::ADD_WRITE_PERM_OF_BROKER, Some(6)),
+            (code::DELETE_TOPIC_IN_NAMESRV, None),
+            (code::REGISTER_BROKER, Some(6)),
+            (code::UNREGISTER_BROKER, None),
+        ] {
+            call(&service, "127.0.0.1:1", request);
+            let route = service.server.find_route("t");
+            assert_eq!(route.map(|route| route.brokers[0].perm), perm, "{request}");
+        }
+        let code_of = |code| call(&service, "127.0.0.1:1", code).code;
+        assert_eq!(code_of(code::GET_ROUTEINFO_BY_TOPIC), 17);
+        assert_eq!(code_of(code::GET_ALL_TOPIC_LIST_FROM_NAMESERVER), 0);
+        assert_eq!(code_of(code::GET_KV_CONFIG), 3);
     }
 }
