@@ -203,7 +203,7 @@ pub struct InSync {
     /// It lacks fewer bytes of the log than this,
     pub behind_max: u64,
     /// and has answered within this time, at most 2.5 s.
-    pub silent_max: Duration,
+    pub unreachable_after: Duration,
 }
 
 /// One replica as the leader sees it.

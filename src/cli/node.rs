@@ -134,7 +134,7 @@ fn group_config(config: &Config) -> RaftConfig {
         disk_reserve: config.disk_reserve,
         disk_percent_max: config.retention.refused_percent,
         catch_up_rate: config.retention.catch_up_rate,
-        alike: vec![
+        must_match: vec![
             ("brokerName", config.broker_name.clone()),
             ("brokerClusterName", config.cluster.clone()),
             ("writeFronts", config.write_fronts.to_string()),

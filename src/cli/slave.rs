@@ -171,7 +171,7 @@ pub(super) async fn watch_lost_slaves(config: Config, group: Group, mut lost: BT
         let before = lost.len();
         while lost.len() == before {
             sleep(TRY_AGAIN).await;
-            let silent = group.silent(Duration::from_nanos(1));
+            let silent = group.unreachable_peers(Duration::from_nanos(1));
             lost.retain(|slave| silent.contains(slave));
         }
     }
@@ -198,9 +198,9 @@ pub(super) async fn follow(config: Config, group: Group) {
         let Ok(master) = find_master(&config, Some(&own)).await else {
             return;
         };
-        group.meet(master.node, &master.ha_address);
+        group.set_peer_address(master.node, &master.ha_address);
         sleep(TRY_AGAIN).await;
-        while !group.silent(TRY_AGAIN).contains(&master.node) {
+        while !group.unreachable_peers(TRY_AGAIN).contains(&master.node) {
             sleep(TRY_AGAIN).await;
         }
     }

@@ -136,7 +136,7 @@ impl Acks {
             seen.at = now;
             seen.in_sync = self.group.in_sync(&InSync {
                 behind_max: self.policy.behind_max,
-                silent_max: self.policy.silent_max,
+                unreachable_after: self.policy.silent_max,
             });
             // A leader is in sync with itself; on other nodes there is nothing to look at.
             let leads = !seen.in_sync.is_empty();
@@ -272,7 +272,11 @@ impl Acks {
 
     fn why_gone(&self, node: NodeId) -> String {
         match self.group.lag(node) {
-            _ if self.group.silent(Duration::from_nanos(1)).contains(&node) => {
+            _ if self
+                .group
+                .unreachable_peers(Duration::from_nanos(1))
+                .contains(&node) =>
+            {
                 "not connected".to_string()
             }
             lag if lag >= self.policy.behind_max => format!("{lag} bytes behind"),

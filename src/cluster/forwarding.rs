@@ -167,7 +167,7 @@ impl Forwarding {
             return Vec::new();
         };
         // Whoever is waited for in vain would hold up every list.
-        let silent = self.group.silent(SILENT_AFTER);
+        let silent = self.group.unreachable_peers(SILENT_AFTER);
         let asked = self.group.others().into_iter();
         let asked = asked.filter(|node| !silent.contains(node));
         let asked = asked.map(|node| self.ask(node, request, give_up));
@@ -183,7 +183,7 @@ impl Forwarding {
         request: &Request,
     ) -> Result<Option<Bytes>, Refusal> {
         let _ticket = self.admit(request)?;
-        let silent = self.group.silent(SILENT_AFTER);
+        let silent = self.group.unreachable_peers(SILENT_AFTER);
         for node in self
             .group
             .others()

@@ -143,7 +143,10 @@ impl Cluster {
         let leader = self.group.view().borrow().leader;
         match leader {
             Some(leader) if leader == self.node() => self.takes_sends().is_ok(),
-            Some(leader) => !self.group.silent(Duration::from_nanos(1)).contains(&leader),
+            Some(leader) => !self
+                .group
+                .unreachable_peers(Duration::from_nanos(1))
+                .contains(&leader),
             None => false,
         }
     }
@@ -240,7 +243,7 @@ impl Cluster {
 
     /// Whether so many nodes have been out of reach for a while that nobody can lead whom this node could ask.
     pub fn has_lost_majority(&self) -> bool {
-        let silent = self.group.silent(LOST_AFTER);
+        let silent = self.group.unreachable_peers(LOST_AFTER);
         leave_no_majority(&silent, &self.group.view().borrow().voters)
     }
 

@@ -29,19 +29,19 @@ pub(super) const ANSWER_BOUND: Duration = Duration::from_secs(1);
 const FETCHED_BYTES: u64 = 1 << 20;
 
 /// Its links to other nodes, and its listener.
-pub(super) struct Contacts {
+pub(super) struct StartupPeers {
     pub links: Links,
     serving: JoinSet<()>,
 }
 
-impl Contacts {
+impl StartupPeers {
     pub async fn open(
         config: &RaftConfig,
         log: &Log,
         us: &Identity,
         env: &Env,
         others: &BTreeMap<NodeId, String>,
-    ) -> Result<Contacts, StartError> {
+    ) -> Result<StartupPeers, StartError> {
         let listener = env.net.listen(&config.listen).await;
         let listener = listener.map_err(|source| StartError::Listen {
             address: config.listen.clone(),
@@ -54,7 +54,7 @@ impl Contacts {
         });
         let mut serving = JoinSet::new();
         serving.spawn(peer::serve(listener, us.clone(), links.clone(), inbound));
-        Ok(Contacts { links, serving })
+        Ok(StartupPeers { links, serving })
     }
 
     /// What each says now.
@@ -94,7 +94,7 @@ impl BeforeStart {
             log: None,
             directory: Directory::new(env.files.clone(), &config.dir, &config.group),
             mode: env.writer,
-            config: ConfigChecksum::of(&config.peers, &config.alike),
+            config: ConfigChecksum::of(&config.peers, &config.must_match),
         }
     }
 }

@@ -73,7 +73,7 @@ pub struct RaftConfig {
     /// Damaged files are looked for and repaired. Off only where damage would be a fault of this program: in the simulation.
     pub repairs: bool,
     /// What else must be the same on all nodes: key and value. A difference between two nodes is only told.
-    pub alike: Vec<(&'static str, String)>,
+    pub must_match: Vec<(&'static str, String)>,
 }
 
 impl RaftConfig {
@@ -107,7 +107,7 @@ impl RaftConfig {
             cache_bytes: 8 << 20,
             accept_empty: false,
             repairs: true,
-            alike: Vec::new(),
+            must_match: Vec::new(),
         }
     }
 

@@ -21,8 +21,8 @@ impl Group {
     }
 
     /// Another node is at this address.
-    pub fn meet(&self, node: NodeId, address: &str) {
-        self.inner.links.meet(node, address);
+    pub fn set_peer_address(&self, node: NodeId, address: &str) {
+        self.inner.links.set_peer_address(node, address);
     }
 
     /// Has this node, the leader, send its log to another one, which listens for peers at `address`. For one that is a member
@@ -49,7 +49,7 @@ impl Group {
             let replaced: BTreeSet<NodeId> = replaced.map(|(id, _)| *id).collect();
             (wanted.iter().all(is_known), replaced)
         };
-        self.meet(node, address);
+        self.set_peer_address(node, address);
         if !replaced.is_empty() {
             self.change(ChangeMembers::RemoveNodes(replaced)).await?;
         }

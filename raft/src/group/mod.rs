@@ -268,19 +268,18 @@ impl Group {
     }
 
     /// The other nodes that this one has had no connection to for `at_least` that long. Cheap.
-    pub fn silent(&self, at_least: Duration) -> BTreeSet<NodeId> {
+    pub fn unreachable_peers(&self, at_least: Duration) -> BTreeSet<NodeId> {
         let links = self.inner.links.all();
-        let silent = links.iter();
-        let silent = silent.filter(|(_, link)| link.down_for() >= at_least);
-        silent.map(|(node, _)| *node).collect()
+        let down = links.iter().filter(|(_, link)| link.down_for() >= at_least);
+        down.map(|(node, _)| *node).collect()
     }
 
     /// Those of the silent nodes whose machines say that no node runs there: they lead nobody. Cheap.
     pub fn stopped(&self, at_least: Duration) -> BTreeSet<NodeId> {
-        let mut silent = self.silent(at_least);
+        let mut stopped = self.unreachable_peers(at_least);
         let links = self.inner.links.all();
-        silent.retain(|node| links.get(node).is_some_and(|link| link.is_refused()));
-        silent
+        stopped.retain(|node| links.get(node).is_some_and(|link| link.is_refused()));
+        stopped
     }
 
     /// Has this node lost or found another one, or got another leader, or started, within `span`? Cheap.
@@ -298,7 +297,7 @@ impl Group {
         let (role, term) = (view.role, view.term);
         // An idle follower has nothing but heartbeats to answer.
         let heartbeats = 3 * inner.config.timers.heartbeat;
-        let silent_max = rule.silent_max.min(DEAD_AFTER).max(heartbeats);
+        let unreachable_after = rule.unreachable_after.min(DEAD_AFTER).max(heartbeats);
         let links = inner.links.all();
         let keeps_up = |node: &NodeId| {
             let Some(link) = links.get(node) else {
@@ -306,7 +305,7 @@ impl Group {
             };
             let heard = link.lease_grant(term).map(|grant| grant.sent.elapsed());
             link.down_for().is_zero()
-                && heard.is_some_and(|age| age < silent_max)
+                && heard.is_some_and(|age| age < unreachable_after)
                 && self.behind(link, term) < rule.behind_max
         };
         let members = view.members.iter().copied();
@@ -430,7 +429,10 @@ impl Group {
         if !inner.view.borrow().voters.contains(&node) {
             return Err(format!("{name} has no vote"));
         }
-        if self.silent(Duration::from_nanos(1)).contains(&node) {
+        if self
+            .unreachable_peers(Duration::from_nanos(1))
+            .contains(&node)
+        {
             return Err(format!("{name} is not connected"));
         }
         let lag = self.lag(node);

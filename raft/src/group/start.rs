@@ -61,11 +61,11 @@ pub(super) async fn start(
         .map_err(|source| OpenError::io(&config.dir, source))?;
     check_vote(&config, &log).await?;
     accept_empty_directory(&config, &log).await?;
-    let tag = ConfigChecksum::of(&config.peers, &config.alike);
+    let tag = ConfigChecksum::of(&config.peers, &config.must_match);
     if config.grows {
-        sole_voter::share(&config, &log, &us, &env).await?;
+        sole_voter::expand_to_voters(&config, &log, &us, &env).await?;
     }
-    let compared = sole_voter::settle(&mut config, &log, &us, &env).await?;
+    let compared = sole_voter::resolve_role(&mut config, &log, &us, &env).await?;
     // It may have come out as a learner.
     let raft_config = raft_config(&config)?;
     let machine = make_machine(make, log.reader(), &env).await?;
@@ -74,7 +74,7 @@ pub(super) async fn start(
     let applied = machine.applied();
     let links = Links::start(&us, &config.peers, env.net.clone());
     for (node, address) in &config.leaders {
-        links.meet(*node, address);
+        links.set_peer_address(*node, address);
     }
     let founds = (!config.is_learner).then_some(tag);
     let lost_data = LostDataGuard::new(config.node, log.clone(), links.clone(), founds);

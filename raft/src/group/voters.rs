@@ -116,7 +116,7 @@ impl Group {
 
     async fn situation(&self) -> Result<Situation, VoterError> {
         let inner = &self.inner;
-        let ours = ConfigChecksum::of(&inner.config.peers, &inner.config.alike);
+        let ours = ConfigChecksum::of(&inner.config.peers, &inner.config.must_match);
         let links = inner.links.all();
         let fit = join_all(links.iter().map(|(node, link)| async move {
             let said = link.peer_status(ANSWER_BOUND).await?;

@@ -13,10 +13,10 @@ use super::format::segment::Segment;
 use super::format::slots;
 use super::format::table::Table;
 use super::read::entries;
-use super::repair::damaged_segments::{Damage, Suspects};
+use super::repair::damaged_segments::{Damage, DamagedSegments};
 use super::repair::patch::{Extent, Proven};
 use super::repair::raw_directory::Directory;
-use super::shared::queue::{Job, Mend};
+use super::shared::queue::{Job, Repair};
 use crate::types::Position;
 
 /// A segment of an open log, as it was at some moment.
@@ -30,8 +30,8 @@ pub(crate) struct Held {
 }
 
 impl Log {
-    pub fn suspects(&self) -> &Suspects {
-        &self.shared.suspects
+    pub fn damaged_segments(&self) -> &DamagedSegments {
+        &self.shared.damaged_segments
     }
 
     pub fn directory(&self) -> Directory {
@@ -106,20 +106,22 @@ impl Log {
 
     /// Writes entries over damaged ones; durable when this returns.
     pub async fn patch(&self, held: &Held, entries: Proven) -> io::Result<()> {
-        self.mend(held, Mend::Entries(held.extent.clone(), entries))
+        self.submit_repair(held, Repair::Entries(held.extent.clone(), entries))
             .await?;
-        self.suspects().repairs.fetch_add(1, Ordering::Relaxed);
+        self.damaged_segments()
+            .repairs
+            .fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
-    async fn mend(&self, held: &Held, what: Mend) -> io::Result<()> {
+    async fn submit_repair(&self, held: &Held, what: Repair) -> io::Result<()> {
         self.wait(|done| {
             // Under the lock: a truncation is either seen here, or carried out after the job.
             let state = self.shared.state.lock();
             if state.generation != held.generation || !state.holds(&held.segment) {
                 return Err(io::Error::other("the log has changed meanwhile"));
             }
-            self.push(Job::Mend {
+            self.push(Job::Repair {
                 what: what.into(),
                 done,
             })
@@ -129,15 +131,18 @@ impl Log {
 
     fn note_repair(&self, path: &Path, what: &str) {
         tracing::warn!("{}: {what} was damaged: repaired", path.display());
-        self.suspects().repairs.fetch_add(1, Ordering::Relaxed);
+        self.damaged_segments()
+            .repairs
+            .fetch_add(1, Ordering::Relaxed);
     }
 
     /// Checks both headers and both durable marks of a segment.
     pub async fn check_header(&self, held: &Held) -> io::Result<()> {
         let Extent { file, header, .. } = held.extent.clone();
-        let is_whole = move || Ok(header::mended(&*file, &header, None)?.is_empty());
+        let is_whole = move || Ok(header::repair_writes(&*file, &header, None)?.is_empty());
         if self.fails_twice(is_whole).await? {
-            self.mend(held, Mend::Header(held.extent.clone())).await?;
+            self.submit_repair(held, Repair::Header(held.extent.clone()))
+                .await?;
             self.note_repair(&held.extent.path, "a header or a durable mark");
         }
         Ok(())
@@ -187,8 +192,8 @@ impl Log {
             if self.fails_twice(is_whole).await? {
                 self.wait(|done| {
                     let state = self.shared.state.lock();
-                    let what = Mend::Slots(state.purged);
-                    self.push(Job::Mend {
+                    let what = Repair::Slots(state.purged);
+                    self.push(Job::Repair {
                         what: what.into(),
                         done,
                     })
@@ -203,7 +208,7 @@ impl Log {
         };
         let (files, path) = (self.shared.files.clone(), options.dir.join(NODE_ID));
         if self
-            .blocking(move || identity::mend(&*files, &path, &own))
+            .blocking(move || identity::repair(&*files, &path, &own))
             .await?
         {
             self.note_repair(&options.dir.join(NODE_ID), "a copy");

@@ -330,7 +330,7 @@ fn judge(
             format!("{error}, before the position that was durable ({durable})"),
             true,
         ),
-        Decision::Cut => (format!("torn tail, cut at the next start: {error}"), false),
+        Decision::Truncate => (format!("torn tail, cut at the next start: {error}"), false),
         Decision::Keep => return,
     };
     report.findings.push(Finding {

@@ -43,7 +43,7 @@ pub(crate) use self::repair::raw_directory::{Directory, Locked};
 pub(crate) use self::shared::state::NewEntry;
 
 use self::format::codec::{self, Record};
-use self::format::names::UNFILLED;
+use self::format::names::RESYNC_MARKER;
 use self::format::resync_marker;
 use self::read::entries;
 use self::shared::Shared;
@@ -118,7 +118,7 @@ impl Log {
         }
         let shared = self.shared.clone();
         self.blocking(move || {
-            let path = shared.options.dir.join(UNFILLED);
+            let path = shared.options.dir.join(RESYNC_MARKER);
             resync_marker::remove(shared.files.as_ref(), &path)?;
             shared.needs_resync.store(false, Ordering::Release);
             Ok(())
@@ -171,7 +171,7 @@ impl Log {
     pub async fn mark_lost(&self) -> io::Result<()> {
         let shared = self.shared.clone();
         self.blocking(move || {
-            let path = shared.options.dir.join(UNFILLED);
+            let path = shared.options.dir.join(RESYNC_MARKER);
             resync_marker::create(shared.files.as_ref(), &path).map_err(io::Error::other)?;
             shared.needs_resync.store(true, Ordering::Release);
             Ok(())

@@ -13,7 +13,7 @@ use super::Log;
 use super::error::OpenError;
 use super::format::codec::group_tag;
 use super::format::identity::{self, Identity};
-use super::format::names::{LOCK, LOG, NODE_ID, PURGED, UNFILLED, VOTE};
+use super::format::names::{LOCK, LOG, NODE_ID, PURGED, RESYNC_MARKER, VOTE};
 use super::format::purged::{Purged, PurgedFile};
 use super::format::resync_marker;
 use super::format::segment;
@@ -49,7 +49,7 @@ fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
     let lock = take_lock(files, &options.dir)?;
     sync_names(files, &options.dir, &log_dir)?;
     let (mut vote_file, vote) = claim(files, &options)?;
-    let unfilled = resync_marker::exists(files, &options.dir.join(UNFILLED))?;
+    let unfilled = resync_marker::exists(files, &options.dir.join(RESYNC_MARKER))?;
     let purged_path = options.dir.join(PURGED);
     let (mut purged_file, purged) = PurgedFile::open(files, &purged_path)?;
     let group = group_tag(&options.group);
@@ -91,7 +91,7 @@ fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
         snapshots: Default::default(),
         needs_resync: AtomicBool::new(unfilled),
         next_segment_missing: AtomicBool::new(false),
-        suspects: Default::default(),
+        damaged_segments: Default::default(),
         fatal,
     });
     let io = |source| OpenError::io(&log_dir, source);
@@ -169,7 +169,7 @@ fn claim(files: &dyn Files, options: &Options) -> Result<(VoteFile, Option<Vote>
             "an unknown node (there is a vote, but no {NODE_ID})"
         )));
     }
-    resync_marker::create(files, &options.dir.join(UNFILLED))?;
+    resync_marker::create(files, &options.dir.join(RESYNC_MARKER))?;
     let file = VoteFile::create(files, &vote_path)?;
     files
         .sync_dir(&options.dir)

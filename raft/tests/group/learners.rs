@@ -8,7 +8,7 @@ use quorumlog_raft::{InSync, Role};
 
 const ALL: InSync = InSync {
     behind_max: 8 << 20,
-    silent_max: Duration::from_secs(2),
+    unreachable_after: Duration::from_secs(2),
 };
 
 /// Node 1, alone.
@@ -24,7 +24,7 @@ async fn start_learner(cluster: &mut Cluster, node: u64) {
     config.peers.retain(|peer, _| *peer == node);
     config.is_learner = true;
     cluster.start_node_with(node, config).await;
-    cluster.group(node).meet(1, &cluster.peers[&1]);
+    cluster.group(node).set_peer_address(1, &cluster.peers[&1]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

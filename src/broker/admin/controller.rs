@@ -176,7 +176,10 @@ async fn remove_slaves(node: &Node, request: &Request) -> Result<Reply, Refusal>
             "no broker to remove is specified: pass the broker ids with -b".to_string(),
         ));
     }
-    let unreachable = node.cluster.group.silent(Duration::from_nanos(1));
+    let unreachable = node
+        .cluster
+        .group
+        .unreachable_peers(Duration::from_nanos(1));
     for id in ids.split(';').map(str::trim).filter(|id| !id.is_empty()) {
         let known = id.parse().ok().and_then(|id| node_of(node, id));
         let slave = known.ok_or_else(|| invalid(format!("no broker has the id {id}")))?;
@@ -230,7 +233,7 @@ fn sync_states(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 fn sync_state(node: &Node) -> SyncState {
     let group = &node.cluster.group;
     let in_sync = node.cluster.acks.in_sync();
-    let unreachable = group.silent(Duration::from_nanos(1));
+    let unreachable = group.unreachable_peers(Duration::from_nanos(1));
     let addresses = addresses(node);
     let replicas = addresses.iter().map(|(id, address)| {
         let replica = Replica {

@@ -78,7 +78,7 @@ impl ClusterSnapshot {
             config: node.live(),
             view,
             nodes: nodes.map(|node| (node.node, node)).collect(),
-            unreachable: group.silent(UNREACHABLE_AFTER),
+            unreachable: group.unreachable_peers(UNREACHABLE_AFTER),
             stopped: group.stopped(UNREACHABLE_AFTER),
         }
     }

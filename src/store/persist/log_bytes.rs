@@ -69,6 +69,6 @@ impl LogBytes for LogReader {
     }
 
     fn suspect(&self, position: Position) {
-        LogReader::suspect(self, position);
+        LogReader::report_damage(self, position);
     }
 }

@@ -135,11 +135,11 @@ impl Fetcher {
     }
 
     /// Goes on until no segment of an open log is suspect. One that is purged meanwhile needs no repair.
-    async fn repair_suspects(&mut self, log: &Log) {
-        let mut suspects = log.suspects().watch();
-        while !suspects.borrow().is_empty() {
+    async fn repair_damaged_segments(&mut self, log: &Log) {
+        let mut damaged_segments = log.damaged_segments().watch();
+        while !damaged_segments.borrow().is_empty() {
             let begun = Instant::now();
-            let segments = suspects.borrow_and_update().clone();
+            let segments = damaged_segments.borrow_and_update().clone();
             for first in segments {
                 let repaired = async {
                     let Some(held) = log.hold(first).await? else {
@@ -157,10 +157,10 @@ impl Fetcher {
                     true
                 });
                 if is_done {
-                    log.suspects().remove(first);
+                    log.damaged_segments().remove(first);
                 }
             }
-            let _ = timeout(pause_after(begun), suspects.changed()).await;
+            let _ = timeout(pause_after(begun), damaged_segments.changed()).await;
         }
         self.said.clear();
     }
@@ -187,9 +187,13 @@ async fn next_damage(
 /// Repairs what readers and the background check of a running node report.
 pub(crate) async fn while_running(log: Log, links: Links, mode: WriterMode) {
     let mut fetcher = Fetcher::new(links, mode);
-    let mut suspects = log.suspects().watch();
-    while suspects.wait_for(|all| !all.is_empty()).await.is_ok() {
-        fetcher.repair_suspects(&log).await;
+    let mut damaged_segments = log.damaged_segments().watch();
+    while damaged_segments
+        .wait_for(|all| !all.is_empty())
+        .await
+        .is_ok()
+    {
+        fetcher.repair_damaged_segments(&log).await;
     }
 }
 
@@ -206,7 +210,7 @@ struct Waiting(Log);
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        self.0.suspects().set_patience(PATIENCE);
+        self.0.damaged_segments().set_patience(PATIENCE);
     }
 }
 
@@ -252,18 +256,22 @@ impl Starting {
 
     /// Repairs what the start reads, until it is dropped.
     pub fn repair_open(self, log: Log) -> impl Future<Output = ()> {
-        log.suspects().set_patience(Duration::MAX);
+        log.damaged_segments().set_patience(Duration::MAX);
         let waiting = Waiting(log);
         async move {
             let Waiting(log) = &waiting;
-            let mut suspects = log.suspects().watch();
-            while suspects.wait_for(|all| !all.is_empty()).await.is_ok() {
+            let mut damaged_segments = log.damaged_segments().watch();
+            while damaged_segments
+                .wait_for(|all| !all.is_empty())
+                .await
+                .is_ok()
+            {
                 let Some(links) = self.links().await else {
-                    log.suspects().set_patience(Duration::ZERO);
+                    log.damaged_segments().set_patience(Duration::ZERO);
                     return std::future::pending().await;
                 };
                 let mut fetcher = Fetcher::new(links.clone(), self.env.writer);
-                self.giving_copies(&links, fetcher.repair_suspects(log))
+                self.giving_copies(&links, fetcher.repair_damaged_segments(log))
                     .await;
             }
         }
@@ -278,12 +286,12 @@ impl Starting {
             let members = self.env.writer.spawn_blocking(move || directory.members());
             if let Ok(Ok(Some(members))) = members.await {
                 for (node, peer) in members.nodes {
-                    links.meet(node, &peer.address);
+                    links.set_peer_address(node, &peer.address);
                 }
             }
         }
         for (node, address) in &self.config.leaders {
-            links.meet(*node, address);
+            links.set_peer_address(*node, address);
         }
         (!links.all().is_empty()).then_some(links)
     }

@@ -64,7 +64,7 @@ async fn segment(log: &Log, first: Position) -> io::Result<()> {
             Checked::UpTo(next) => from = next,
             Checked::Whole => return log.check_table(&held).await,
             Checked::Damaged(..) => {
-                log.suspects().add(first);
+                log.damaged_segments().add(first);
                 break;
             }
         }

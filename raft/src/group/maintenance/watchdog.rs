@@ -39,7 +39,7 @@ pub(crate) async fn wait(raft: RaftNode, log: watch::Receiver<Option<String>>) -
     tokio::select! {
         reason = log_failed(log) => reason,
         reason = core_ended(&raft) => reason,
-        reason = core_silent(&raft) => reason,
+        reason = core_unresponsive(&raft) => reason,
         reason = machine_dead(&raft) => reason,
     }
 }
@@ -64,7 +64,7 @@ async fn core_ended(raft: &RaftNode) -> String {
     }
 }
 
-async fn core_silent(raft: &RaftNode) -> String {
+async fn core_unresponsive(raft: &RaftNode) -> String {
     loop {
         sleep(PROBE_EVERY).await;
         match timeout(HANGS_AFTER, raft.with_raft_state(|_| ())).await {

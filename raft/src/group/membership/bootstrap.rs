@@ -86,8 +86,8 @@ async fn wait_for_leader(mut heard: watch::Receiver<Option<LeaderCommitIndex>>) 
 
 /// Asks each other node once how it is configured, as soon as it answers, and warns of what must not differ.
 pub(crate) async fn compare_config(links: Links, config: RaftConfig) {
-    let ours = ConfigChecksum::of(&config.peers, &config.alike);
-    let others: Vec<&str> = config.alike.iter().map(|(key, _)| *key).collect();
+    let ours = ConfigChecksum::of(&config.peers, &config.must_match);
+    let others: Vec<&str> = config.must_match.iter().map(|(key, _)| *key).collect();
     let others = others.join(", ");
     let links = links.all();
     let voters = links
@@ -152,7 +152,7 @@ pub(crate) async fn meet_members(raft: &RaftNode, links: &Links) {
     // An error means that the core is gone, which is noticed elsewhere.
     for (node, address) in members.await.unwrap_or_default() {
         if links.get(node).is_none() {
-            links.meet(node, &address);
+            links.set_peer_address(node, &address);
         }
     }
 }
@@ -166,7 +166,7 @@ pub(crate) async fn meet_learners(raft: RaftNode, links: Links) {
         for (node, peer) in stored.membership().nodes() {
             // The slaves of the time before the group are elsewhere now.
             if voters.len() > 1 && !voters.contains(node) {
-                links.meet(*node, &peer.address);
+                links.set_peer_address(*node, &peer.address);
             }
         }
         if metrics.changed().await.is_err() {

@@ -196,8 +196,8 @@ impl LostDataGuard {
         }
     }
 
-    fn log_resynced(&self, founding: bool) {
-        if founding {
+    fn log_resynced(&self, bootstrapping: bool) {
+        if bootstrapping {
             tracing::info!(
                 node = %NodeName(self.node),
                 "no node has data: the group can be bootstrapped"

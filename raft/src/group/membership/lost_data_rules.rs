@@ -17,13 +17,13 @@ pub(crate) type Others = BTreeMap<NodeId, Option<PeerStatus>>;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Blocked {
     #[error("node {name} has not answered", name = NodeName(*.0))]
-    Silent(NodeId),
+    Unreachable(NodeId),
     #[error("node {name} has entries up to {last}, the candidate has not", name = NodeName(*.node))]
     Ahead { node: NodeId, last: EntryId },
     #[error("node {name} has voted in term {term}", name = NodeName(*.node))]
     Voted { node: NodeId, term: u64 },
     #[error("{full} of the other nodes have not been emptied, {needed} are needed")]
-    TooManyEmptied { full: usize, needed: usize },
+    TooManyNeedResync { full: usize, needed: usize },
 }
 
 /// How many nodes that have forgotten nothing meet one of each majority, though all others be emptied: what
@@ -43,8 +43,8 @@ pub(crate) fn also_without_data(others: &Others) -> Vec<NodeId> {
         .collect();
     let full = others.len() - emptied.len();
     let has_data = |said: &PeerStatus| !without_data(said.last);
-    let founded = others.values().flatten().any(has_data);
-    if founded && full < needed(others.len() + 1) {
+    let bootstrapped = others.values().flatten().any(has_data);
+    if bootstrapped && full < needed(others.len() + 1) {
         emptied
     } else {
         Vec::new()
@@ -56,7 +56,7 @@ pub(crate) fn also_without_data(others: &Others) -> Vec<NodeId> {
 fn heard(others: &Others, speaker: NodeId) -> Result<Vec<(NodeId, PeerStatus)>, Blocked> {
     let mut answers = Vec::new();
     for (node, status) in others.iter().filter(|(node, _)| **node != speaker) {
-        answers.push((*node, status.ok_or(Blocked::Silent(*node))?));
+        answers.push((*node, status.ok_or(Blocked::Unreachable(*node))?));
     }
     let full = 1 + answers
         .iter()
@@ -64,7 +64,7 @@ fn heard(others: &Others, speaker: NodeId) -> Result<Vec<(NodeId, PeerStatus)>, 
         .count();
     let needed = needed(others.len() + 1);
     if full < needed {
-        return Err(Blocked::TooManyEmptied { full, needed });
+        return Err(Blocked::TooManyNeedResync { full, needed });
     }
     Ok(answers)
 }

@@ -63,7 +63,7 @@ pub(crate) fn next_epoch(epoch: u64, node: NodeId) -> u64 {
 }
 
 /// Whether the log names this node as the only voter, and it has given its vote to no successor since.
-pub(crate) fn has_only_vote(
+pub(crate) fn is_sole_voter(
     node: NodeId,
     members: &Members,
     vote: Option<Vote>,
@@ -79,7 +79,7 @@ fn epoch_at(last: Option<EntryId>) -> u64 {
 
 /// Why a master does not share its vote with the nodes of `dLegerPeers`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum CannotGrow {
+pub(crate) enum CannotExpand {
     #[error("{} does not run with the same dLegerGroup and dLegerPeers", NodeName(*.0))]
     Absent(NodeId),
     #[error("its slave {} is not in dLegerPeers: name it there, or have the master forget it (mqadmin cleanBrokerMetadata)", NodeName(*.0))]
@@ -96,35 +96,35 @@ pub(crate) enum CannotGrow {
 
 /// May a master whose log ends with `last` make all `others` voters? Groups of several voters compare no logs across epochs, and an
 /// empty node follows only where enough others have everything.
-pub(crate) fn may_grow(
+pub(crate) fn may_expand(
     last: Option<EntryId>,
     slaves: &BTreeSet<NodeId>,
     others: &Others,
     config: ConfigChecksum,
-) -> Result<(), CannotGrow> {
+) -> Result<(), CannotExpand> {
     if let Some(slave) = slaves.iter().find(|slave| !others.contains_key(slave)) {
-        return Err(CannotGrow::LeftOut(*slave));
+        return Err(CannotExpand::LeftOut(*slave));
     }
     let mut copies = 1;
     for (node, said) in others {
         let said = said.filter(|said| said.config.same_nodes(config));
-        let said = said.ok_or(CannotGrow::Absent(*node))?;
+        let said = said.ok_or(CannotExpand::Absent(*node))?;
         if said.last.is_none() {
             continue;
         }
         if !slaves.contains(node) {
-            return Err(CannotGrow::Stranger(*node));
+            return Err(CannotExpand::Stranger(*node));
         }
         let voted = said.voted.map_or(0, |(term, _)| epoch_of(term));
         if said.last > last || epoch_at(said.last) != epoch_at(last) || voted > epoch_at(last) {
-            return Err(CannotGrow::Differs(*node));
+            return Err(CannotExpand::Differs(*node));
         }
         copies += usize::from(!said.needs_resync);
     }
     if 2 * copies > others.len() + 1 {
         Ok(())
     } else {
-        Err(CannotGrow::TooFewCopies)
+        Err(CannotExpand::TooFewCopies)
     }
 }
 

@@ -11,9 +11,9 @@ use openraft::raft::VoteRequest;
 use openraft::vote::{RaftLeaderId, RaftVote as _};
 use tokio::time::{Instant, sleep};
 
-use super::rules::{CannotGrow, Step, has_only_vote, may_grow, next_epoch, next_step};
+use super::rules::{CannotExpand, Step, is_sole_voter, may_expand, next_epoch, next_step};
 use crate::env::Env;
-use crate::group::before_start::{ANSWER_BOUND, Contacts};
+use crate::group::before_start::{ANSWER_BOUND, StartupPeers};
 use crate::group::config::{RaftConfig, StartError};
 use crate::group::membership::lost_data_rules::Others;
 use crate::log::format::codec::{Kind, encode_members};
@@ -33,7 +33,7 @@ fn core(error: std::io::Error) -> StartError {
 
 /// Settles who has the vote before the node starts; it may come out as a learner. Groups of several voters elect. The epoch up to
 /// which this log is known to be the beginning of its leader's.
-pub(crate) async fn settle(
+pub(crate) async fn resolve_role(
     config: &mut RaftConfig,
     log: &Log,
     us: &Identity,
@@ -43,7 +43,7 @@ pub(crate) async fn settle(
         return Ok(0);
     }
     let members = log.last_members().await.map_err(core)?.unwrap_or_default();
-    let is_voter = has_only_vote(config.node, &members, log.vote(), log.appended());
+    let is_voter = is_sole_voter(config.node, &members, log.vote(), log.appended());
     let promoted = config.promote && !is_voter;
     // It was the master once, and its configuration still says so.
     config.is_learner |= !members.voters.is_empty() && !is_voter && !promoted;
@@ -63,15 +63,15 @@ pub(crate) async fn settle(
     } else if others.is_empty() {
         return Ok(0);
     }
-    let contacts = Contacts::open(config, log, us, env, &others).await?;
+    let startup_peers = StartupPeers::open(config, log, us, env, &others).await?;
     let settling = Settling {
         config,
         log,
-        contacts: &contacts,
+        startup_peers: &startup_peers,
         old_voters,
     };
     let outcome = settling.run().await;
-    contacts.close().await;
+    startup_peers.close().await;
     match outcome.map_err(core)? {
         Outcome::Follows { epoch } => {
             config.is_learner = true;
@@ -102,24 +102,24 @@ fn check_promotion(config: &RaftConfig, log: &Log, voters: &[NodeId]) -> Result<
 
 /// Makes all peers voters, if this node has the only vote. One entry is enough: nobody else could lead before it, and nobody
 /// campaigns without it.
-pub(crate) async fn share(
+pub(crate) async fn expand_to_voters(
     config: &RaftConfig,
     log: &Log,
     us: &Identity,
     env: &Env,
 ) -> Result<(), StartError> {
     let members = log.last_members().await.map_err(core)?.unwrap_or_default();
-    if log.needs_resync() || !has_only_vote(config.node, &members, log.vote(), log.appended()) {
+    if log.needs_resync() || !is_sole_voter(config.node, &members, log.vote(), log.appended()) {
         return Ok(());
     }
     let slaves = members.nodes.into_keys();
     let slaves = slaves.filter(|node| *node != config.node).collect();
-    let tag = ConfigChecksum::of(&config.peers, &config.alike);
-    let contacts = Contacts::open(config, log, us, env, &config.peers).await?;
+    let tag = ConfigChecksum::of(&config.peers, &config.must_match);
+    let startup_peers = StartupPeers::open(config, log, us, env, &config.peers).await?;
     let mut named = None;
     let allowed = loop {
-        match may_grow(log.appended(), &slaves, &contacts.ask().await, tag) {
-            Err(why @ CannotGrow::Absent(node)) => {
+        match may_expand(log.appended(), &slaves, &startup_peers.ask().await, tag) {
+            Err(why @ CannotExpand::Absent(node)) => {
                 if named.replace(node) != Some(node) {
                     tracing::warn!("this master waits to make a group: {why}");
                 }
@@ -128,7 +128,7 @@ pub(crate) async fn share(
             allowed => break allowed,
         }
     };
-    contacts.close().await;
+    startup_peers.close().await;
     allowed.map_err(|why| {
         StartError::State(format!(
             "this master makes no group: {why} (docs/modes.md, Growing)"
@@ -160,7 +160,7 @@ enum Outcome {
 struct Settling<'a> {
     config: &'a RaftConfig,
     log: &'a Log,
-    contacts: &'a Contacts,
+    startup_peers: &'a StartupPeers,
     /// Those whose place this node takes: one that answers hands over, and none is waited for.
     old_voters: Vec<NodeId>,
 }
@@ -169,7 +169,7 @@ impl Settling<'_> {
     async fn run(&self) -> std::io::Result<Outcome> {
         let mut begun = Instant::now();
         let mut said = String::new();
-        let links = self.contacts.links.all();
+        let links = self.startup_peers.links.all();
         let mut others: Others = links.keys().map(|node| (*node, None)).collect();
         self.ask(&mut others).await;
         loop {
@@ -203,7 +203,7 @@ impl Settling<'_> {
                 }
                 Step::Wait(silent) if !goes_alone => self.why_it_waits(&silent),
                 step @ (Step::Lead | Step::Wait(_)) => {
-                    if self.old_voters.is_empty() || self.win(&others).await? {
+                    if self.old_voters.is_empty() || self.request_promotion_votes(&others).await? {
                         if let Step::Wait(silent) = step {
                             let names = self.places(&silent);
                             tracing::warn!(
@@ -251,7 +251,7 @@ impl Settling<'_> {
 
     /// Takes the vote, and has the others that answer confirm nothing to the old master from here on. False: one of them has more
     /// of the log than this node, which is to be fetched first, or the old master has not handed over yet.
-    async fn win(&self, others: &Others) -> std::io::Result<bool> {
+    async fn request_promotion_votes(&self, others: &Others) -> std::io::Result<bool> {
         let own = self.log.vote().map_or(0, |vote| vote.term);
         let known = others.values().flatten().filter_map(|said| said.voted);
         let newest = known.map(|(term, _)| term).chain([own]).max();
@@ -271,7 +271,7 @@ impl Settling<'_> {
         // The master first: one that hears of the new epoch from a slave stops with what only it has.
         let (masters, slaves): (Vec<_>, Vec<_>) = there.partition(|(_, leads)| *leads);
         for (node, leads) in masters.into_iter().chain(slaves) {
-            let Some(link) = self.contacts.links.get(node) else {
+            let Some(link) = self.startup_peers.links.get(node) else {
                 continue;
             };
             let agrees = match tokio::time::timeout(ANSWER_BOUND, link.vote(&request)).await {
@@ -288,7 +288,11 @@ impl Settling<'_> {
     }
 
     fn place(&self, node: NodeId) -> String {
-        let address = self.contacts.links.get(node).map(|link| link.address());
+        let address = self
+            .startup_peers
+            .links
+            .get(node)
+            .map(|link| link.address());
         format!("{} at {}", NodeName(node), address.unwrap_or_default())
     }
 
@@ -299,7 +303,7 @@ impl Settling<'_> {
 
     /// Asks all once more. What somebody said before counts until it says something else.
     async fn ask(&self, others: &mut Others) {
-        for (node, said) in self.contacts.ask().await {
+        for (node, said) in self.startup_peers.ask().await {
             if said.is_some() {
                 others.insert(node, said);
             } else if self.old_voters.contains(&node) || self.config.lost.contains(&node) {
@@ -404,7 +408,7 @@ impl Settling<'_> {
         wanted: bool,
     ) -> std::io::Result<(Option<EntryId>, Vec<NewEntry>)> {
         let link = self
-            .contacts
+            .startup_peers
             .links
             .get(node)
             .ok_or_else(|| std::io::Error::other("no link"))?;

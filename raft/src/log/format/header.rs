@@ -165,7 +165,7 @@ pub(crate) fn read_block(file: &dyn LogFile) -> io::Result<BytesMut> {
 }
 
 /// What to write at which offset, so that both headers and both marks are whole. `mark`: the newest, where memory has it.
-pub(crate) fn mended(
+pub(crate) fn repair_writes(
     file: &dyn LogFile,
     header: &Header,
     mark: Option<(u64, Mark)>,

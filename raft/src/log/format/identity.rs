@@ -76,7 +76,7 @@ fn decode(bytes: &[u8]) -> Option<(u32, Identity)> {
 }
 
 /// Writes the file again if it is damaged, and says whether it was. That of another node is left as it is.
-pub(crate) fn mend(files: &dyn Files, path: &Path, own: &Identity) -> std::io::Result<bool> {
+pub(crate) fn repair(files: &dyn Files, path: &Path, own: &Identity) -> std::io::Result<bool> {
     let found = read_bytes(files, path)?;
     if found == encode(own) || decode(&found).is_some_and(|(_, found)| found != *own) {
         return Ok(false);

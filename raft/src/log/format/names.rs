@@ -4,5 +4,5 @@ pub(crate) const LOCK: &str = "LOCK";
 pub(crate) const LOG: &str = "log";
 pub(crate) const NODE_ID: &str = "node.id";
 pub(crate) const PURGED: &str = "purged";
-pub(crate) const UNFILLED: &str = "unfilled";
+pub(crate) const RESYNC_MARKER: &str = "unfilled";
 pub(crate) const VOTE: &str = "vote";

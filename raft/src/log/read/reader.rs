@@ -83,7 +83,7 @@ impl LogReader {
             .read_at(&mut bytes, in_file, segment.offset(position))
             .map_err(|source| io_error(&segment, source))?;
         if read < in_file {
-            self.suspect(position);
+            self.report_damage(position);
             return Err(ReadError::Damaged {
                 path: segment.path.clone(),
                 offset: segment.offset(position) + read as u64,
@@ -256,29 +256,29 @@ impl LogReader {
     }
 
     /// Reports that bytes at a position failed a check: their segment is checked, and repaired from other nodes. Cheap.
-    pub fn suspect(&self, position: Position) {
+    pub fn report_damage(&self, position: Position) {
         if let Some((segment, _)) = self.segment_at(position) {
-            self.shared.suspects.add(segment);
+            self.shared.damaged_segments.add(segment);
         }
     }
 
-    /// As [`LogReader::suspect`]; the pauses to make before reading there again.
+    /// As [`LogReader::report_damage`]; the pauses to make before reading there again.
     pub(crate) fn pauses_for_repair(&self, position: Position) -> impl Iterator<Item = Duration> {
-        self.suspect(position);
+        self.report_damage(position);
         let segment = self
             .segment_at(position)
             .map_or(position, |(first, _)| first);
-        self.shared.suspects.pauses(segment)
+        self.shared.damaged_segments.pauses(segment)
     }
 
     /// Segments that wait for their repair.
     pub fn damaged_segments(&self) -> usize {
-        self.shared.suspects.watch().borrow().len()
+        self.shared.damaged_segments.watch().borrow().len()
     }
 
     /// Places in the log's files that were repaired since it was opened.
     pub fn repairs(&self) -> u64 {
-        self.shared.suspects.repairs.load(Ordering::Relaxed)
+        self.shared.damaged_segments.repairs.load(Ordering::Relaxed)
     }
 
     /// Whether a segment certainly begins with no membership. Reads a few KiB.

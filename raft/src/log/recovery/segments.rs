@@ -170,7 +170,7 @@ fn recover_last(files: &dyn Files, found: &mut Segments) -> Result<(), OpenError
     let file = files.open(&last.path, false).map_err(io)?;
     let recovered = recover(&last.path, &file, &last.header, &found.mark.1)?;
     let table = recovered.table;
-    if recovered.decision == Decision::Cut {
+    if recovered.decision == Decision::Truncate {
         tracing::warn!(
             path = %last.path.display(),
             end = table.end,

@@ -42,7 +42,7 @@ pub(crate) enum Decision {
     /// Nothing that matters follows the last entry.
     Keep,
     /// What follows the last entry was never known to be durable: cut it off.
-    Cut,
+    Truncate,
     /// Something that was durable is missing or damaged, or somebody else may count on what is there: touch nothing.
     Refuse,
 }
@@ -53,7 +53,7 @@ pub(crate) fn decide(end: Position, stop: &Stop, mark: Position) -> Decision {
         // I-19: what was durable is never cut.
         _ if end < mark && !sabotage::on(Sabotage::DamageCut) => Decision::Refuse,
         Stop::Empty => Decision::Keep,
-        Stop::Bad => Decision::Cut,
+        Stop::Bad => Decision::Truncate,
         Stop::Unknown => Decision::Refuse,
     }
 }

@@ -26,7 +26,7 @@ impl Damage {
 }
 
 #[derive(Default)]
-pub(crate) struct Suspects {
+pub(crate) struct DamagedSegments {
     /// By first position.
     segments: watch::Sender<BTreeSet<Position>>,
     /// 0 while nobody repairs.
@@ -35,7 +35,7 @@ pub(crate) struct Suspects {
     pub repairs: AtomicU64,
 }
 
-impl Suspects {
+impl DamagedSegments {
     pub fn add(&self, segment: Position) {
         self.segments.send_if_modified(|all| all.insert(segment));
     }

@@ -9,7 +9,7 @@ use crate::env::{DirLock, Files, LogFile};
 use crate::log::error::OpenError;
 use crate::log::format::codec::{self, Kind, Record, group_tag};
 use crate::log::format::header::{self, HEADER_BYTES, Header};
-use crate::log::format::names::{LOCK, LOG, UNFILLED, VOTE};
+use crate::log::format::names::{LOCK, LOG, RESYNC_MARKER, VOTE};
 use crate::log::format::vote::VoteFile;
 use crate::log::format::{resync_marker, segment};
 use crate::types::{Members, Position};
@@ -140,7 +140,7 @@ impl Directory {
     pub fn replace_vote(&self) -> Result<(), OpenError> {
         let locked = self.files.lock(&self.dir.join(LOCK));
         let _lock = locked.map_err(|source| OpenError::io(&self.dir, source))?;
-        resync_marker::create(&*self.files, &self.dir.join(UNFILLED))?;
+        resync_marker::create(&*self.files, &self.dir.join(RESYNC_MARKER))?;
         VoteFile::create(&*self.files, &self.dir.join(VOTE)).map(drop)
     }
 }

@@ -17,7 +17,7 @@ use self::queue::Queue;
 use self::state::State;
 use super::format::segment::Segment;
 use super::options::Options;
-use super::repair::damaged_segments::Suspects;
+use super::repair::damaged_segments::DamagedSegments;
 use crate::env::{Files, LogFile, WriterMode};
 use crate::types::{AppliedMark, Checkpoint};
 
@@ -35,7 +35,7 @@ pub(crate) struct Shared {
     pub needs_resync: AtomicBool,
     /// There was no space to make the next segment in advance.
     pub next_segment_missing: AtomicBool,
-    pub suspects: Suspects,
+    pub damaged_segments: DamagedSegments,
     pub fatal: watch::Sender<Option<String>>,
 }
 

@@ -23,7 +23,7 @@ pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 pub(crate) type Sealed = (Arc<Segment>, Arc<Table>);
 
 /// What is damaged, and to be written again.
-pub(crate) enum Mend {
+pub(crate) enum Repair {
     Entries(Extent, Proven),
     /// Headers and durable marks.
     Header(Extent),
@@ -66,8 +66,8 @@ pub(crate) enum Job {
         generation: u64,
         done: Done,
     },
-    Mend {
-        what: Box<Mend>,
+    Repair {
+        what: Box<Repair>,
         done: Done,
     },
     /// Tries again to make the next segment's file, if there was no space for it.
@@ -102,7 +102,7 @@ impl Job {
             Job::Vote { done, .. }
             | Job::Truncate { done, .. }
             | Job::Purge { done, .. }
-            | Job::Mend { done, .. }
+            | Job::Repair { done, .. }
             | Job::Barrier { done } => done(Err(error())),
             Job::Close { done } => done(Ok(())),
         }

@@ -21,7 +21,7 @@ impl Writer {
 
     /// Begins to sync what is written, unless a sync runs already.
     pub(super) fn sync_beside_writing(&mut self) -> io::Result<()> {
-        self.hear_ended()?;
+        self.collect_finished_sync()?;
         let Some(active) = self.active.as_ref().filter(|_| self.dirty) else {
             return Ok(());
         };
@@ -42,7 +42,7 @@ impl Writer {
     }
 
     /// Takes note of a sync that has ended.
-    pub(super) fn hear_ended(&mut self) -> io::Result<()> {
+    pub(super) fn collect_finished_sync(&mut self) -> io::Result<()> {
         match &self.syncing {
             Some(syncing) if syncing.thread.is_finished() => self.finish_sync(),
             _ => Ok(()),

@@ -180,7 +180,7 @@ impl Writer {
                 let result = self.purge(purged, dropped, all.then_some(generation));
                 answer(done, result)
             }
-            Job::Mend { what, done } => answer(done, self.mend(*what)),
+            Job::Repair { what, done } => answer(done, self.repair(*what)),
             Job::Prepare => {
                 let under_way = self
                     .prepared
@@ -358,8 +358,8 @@ impl Writer {
     }
 
     /// Takes note of a sync beside the writing that has ended.
-    pub fn hear_sync(&mut self) -> io::Result<()> {
-        self.guarded(Writer::hear_ended)
+    pub fn poll_background_sync(&mut self) -> io::Result<()> {
+        self.guarded(Writer::collect_finished_sync)
     }
 
     /// The timer of asynchronous flushing.

@@ -4,22 +4,22 @@ use std::io;
 
 use super::Writer;
 use crate::log::format::header;
-use crate::log::shared::queue::Mend;
+use crate::log::shared::queue::Repair;
 
 impl Writer {
-    pub(super) fn mend(&mut self, what: Mend) -> io::Result<()> {
+    pub(super) fn repair(&mut self, what: Repair) -> io::Result<()> {
         match what {
-            Mend::Entries(extent, entries) => extent.write(&entries),
-            Mend::Header(extent) => {
+            Repair::Entries(extent, entries) => extent.write(&entries),
+            Repair::Header(extent) => {
                 let active = self.active.as_ref();
                 let active = active.filter(|active| active.segment.header == extent.header);
                 let mark = active.map(|active| (active.mark_sequence, active.mark));
-                for (offset, bytes) in header::mended(&*extent.file, &extent.header, mark)? {
+                for (offset, bytes) in header::repair_writes(&*extent.file, &extent.header, mark)? {
                     extent.file.write_all_at(&[&bytes], offset)?;
                 }
                 extent.file.sync_data()
             }
-            Mend::Slots(purged) => {
+            Repair::Slots(purged) => {
                 self.vote.renew()?;
                 self.purged.renew(purged)
             }

@@ -71,7 +71,7 @@ impl FlushTimer {
     fn tick(&mut self, writer: &mut Writer, idle: bool) -> io::Result<()> {
         match self.interval {
             Some(interval) if writer.dirty() => {
-                writer.hear_sync()?;
+                writer.poll_background_sync()?;
                 let now = self.clock.now();
                 if now - self.synced >= interval {
                     writer.timer()?;

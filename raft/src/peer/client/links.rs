@@ -35,7 +35,7 @@ impl Links {
             by_node: RwLock::default(),
         }));
         let peers = peers.iter();
-        peers.for_each(|(node, address)| links.meet(*node, address));
+        peers.for_each(|(node, address)| links.set_peer_address(*node, address));
         links
     }
 
@@ -49,7 +49,7 @@ impl Links {
     }
 
     /// A node is at this address from now on. Nothing to do where it is this one, or the address is not known.
-    pub(crate) fn meet(&self, node: NodeId, address: &str) {
+    pub(crate) fn set_peer_address(&self, node: NodeId, address: &str) {
         if node == self.0.us.node || address.is_empty() {
             return;
         }

@@ -65,7 +65,7 @@ impl Network {
     /// The address that this node knows counts, not the one in the stored membership: a node may move.
     fn client(&self, target: NodeId, node: &Peer, purpose: Purpose) -> Client {
         if self.links.get(target).is_none() {
-            self.links.meet(target, &node.address);
+            self.links.set_peer_address(target, &node.address);
         }
         Client {
             target,

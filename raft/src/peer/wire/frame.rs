@@ -184,7 +184,7 @@ pub(crate) enum FrameError {
     #[error("nothing arrived for {0:?}")]
     Silent(Duration),
     #[error("the other side closed the connection inside a frame")]
-    Cut,
+    Truncated,
     #[error("frame of {length} bytes announced, at most {limit} are allowed (first bytes {first})")]
     Length {
         length: u64,
@@ -332,7 +332,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 return if between {
                     Ok(None)
                 } else {
-                    Err(FrameError::Cut)
+                    Err(FrameError::Truncated)
                 };
             }
         }

@@ -48,9 +48,9 @@ fn an_unfilled_node_votes_only_for_a_candidate_that_has_what_all_others_have() {
         Err(Blocked::Ahead { node: 1, last })
     };
     let voted = |term| Err(Blocked::Voted { node: 1, term });
-    let emptied = Err(Blocked::TooManyEmptied { full: 1, needed: 2 });
+    let emptied = Err(Blocked::TooManyNeedResync { full: 1, needed: 2 });
     let table = [
-        (None, Err(Blocked::Silent(1))),
+        (None, Err(Blocked::Unreachable(1))),
         (full(None, None), Ok(())),
         (full(Some((4, 1)), id(4, 20)), Ok(())),
         (full(Some((4, 1)), id(3, 900)), Ok(())),
@@ -94,7 +94,7 @@ fn in_larger_groups_a_minority_may_be_emptied_but_all_must_answer() {
 #[test]
 fn an_unfilled_node_follows_no_leader_whose_successor_it_may_have_elected() {
     let table = [
-        (None, Err(Blocked::Silent(1))),
+        (None, Err(Blocked::Unreachable(1))),
         (full(None, None), Ok(())),
         (full(Some((5, 1)), id(5, 90)), Ok(())),
         (
@@ -103,7 +103,7 @@ fn an_unfilled_node_follows_no_leader_whose_successor_it_may_have_elected() {
         ),
         (
             unfilled(None),
-            Err(Blocked::TooManyEmptied { full: 1, needed: 2 }),
+            Err(Blocked::TooManyNeedResync { full: 1, needed: 2 }),
         ),
     ];
     for (first, expected) in table {

@@ -87,7 +87,7 @@ fn a_vote_that_was_given_to_a_successor_is_gone() {
             committed: false,
         });
         assert_eq!(
-            has_only_vote(1, &members, vote, id(5, 90)),
+            is_sole_voter(1, &members, vote, id(5, 90)),
             expected,
             "{members:?} {vote:?}"
         );
@@ -96,7 +96,7 @@ fn a_vote_that_was_given_to_a_successor_is_gone() {
 
 #[test]
 fn the_vote_is_shared_only_with_nodes_that_have_the_beginning_of_this_log() {
-    use CannotGrow::*;
+    use CannotExpand::*;
     let (term, later) = (first_term_of(1), first_term_of(2));
     let (slave, empty) = (said((term, 1), id(term, 80)), said((0, 0), None));
     let unfilled = slave.map(|said| PeerStatus {
@@ -121,7 +121,7 @@ fn the_vote_is_shared_only_with_nodes_that_have_the_beginning_of_this_log() {
         let others = Others::from([(2, second), (3, third)]);
         let config = ConfigChecksum::of(&BTreeMap::new(), &[]);
         assert_eq!(
-            may_grow(id(term, 90), &[known].into(), &others, config),
+            may_expand(id(term, 90), &[known].into(), &others, config),
             expected,
             "{others:?}"
         );

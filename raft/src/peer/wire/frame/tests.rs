@@ -99,7 +99,7 @@ fn every_truncation_is_detected() {
         for cut in (1..whole.len()).step_by(1 + whole.len() / 500) {
             let read = read_all(&whole[..cut]);
             assert!(
-                matches!(read, Err(FrameError::Cut)),
+                matches!(read, Err(FrameError::Truncated)),
                 "cut at {cut}: {read:?}"
             );
         }
