@@ -106,6 +106,18 @@ impl Machine {
         self.applied.send_replace(at);
     }
 
+    /// Fault injection: reports the committed entry after `id` as applied, so that it is skipped.
+    fn skip_next_committed(&self, mut id: EntryId) -> EntryId {
+        if self
+            .log
+            .committed()
+            .is_some_and(|last| last.index > id.index)
+        {
+            id.index += 1;
+        }
+        id
+    }
+
     fn inner(&mut self) -> &mut dyn StateMachine {
         self.inner.get_mut().as_mut()
     }
@@ -209,15 +221,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
         &mut self,
     ) -> Result<(Option<RaftLogId>, StoredMembership<TermId, NodeId, Peer>), io::Error> {
         let mut id = self.mark.as_ref().map(|mark| mark.id);
-        // I-18: the state is the log, entry by entry.
-        if sabotage::on(Sabotage::EntrySkipped)
-            && let Some(id) = &mut id
-            && self
-                .log
-                .committed()
-                .is_some_and(|committed| committed.index > id.index)
-        {
-            id.index += 1;
+        if sabotage::on(Sabotage::EntrySkipped) {
+            id = id.map(|id| self.skip_next_committed(id));
         }
         Ok((id.map(raft_log_id), self.stored.clone()))
     }

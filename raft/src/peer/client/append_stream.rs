@@ -192,11 +192,19 @@ where
         }
         // I-17: only what a node says that it has counts as being there.
         if sabotage::on(Sabotage::AckOnSend) {
-            self.window.clear();
-            let last = request.entries.last().map(|entry| entry.id);
-            return Some(Ok(Ok(last.or(request.prev_log_id))));
+            return Some(self.acknowledge_unanswered(&request));
         }
         None
+    }
+
+    /// Fault injection: reports `request` as stored by the replica without waiting for its answer.
+    fn acknowledge_unanswered(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> AnswerResult {
+        self.window.clear();
+        let last = request.entries.last().map(|entry| entry.id);
+        Ok(Ok(last.or(request.prev_log_id)))
     }
 
     fn send(
