@@ -11,6 +11,7 @@ mod external_cluster;
 mod group;
 mod judge;
 mod kind;
+pub mod modes;
 mod phase;
 pub mod report;
 mod run;

@@ -8,8 +8,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::ClusterError;
 use super::host::cgroup;
 use super::host::owner::is_of_a_dead_run;
+use super::host::process::OWNER;
 use super::network::netns;
-use super::node_process::OWNER;
 
 /// Returns the names of what there was.
 pub fn remove_leftovers() -> Result<Vec<String>, ClusterError> {

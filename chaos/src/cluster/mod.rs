@@ -26,6 +26,7 @@ pub use error::ClusterError;
 pub use faults::disk;
 pub(crate) use faults::{clock, damage, fsync_fail_disk, inject};
 pub(crate) use host::cgroup;
+pub use host::process::ServerProcess;
 pub(crate) use host::timer_lag::TimerLag;
 pub use host::tool::{Command, tool};
 pub use host::usage;

@@ -3,22 +3,17 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
-use fs_err::OpenOptions;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use super::host::owner;
+use super::host::process::ServerProcess;
 use super::host::usage::Usage;
 use super::network::site::Site;
 use super::{BROKER, ClusterError, Launch, Setup};
 use crate::workload::Node;
-
-/// Environment variable of every node: the process that started it. A node ends with that process by itself,
-/// unless it stands still.
-pub(super) const OWNER: &str = "QUORUMLOG_CHAOS_OWNER";
 
 /// A node.
 pub struct NodeProcess {
@@ -35,7 +30,7 @@ pub struct NodeProcess {
     /// Length of the log when the last process was started.
     pub(super) log_start: usize,
     pub launch: Launch,
-    pub(super) process: Option<Child>,
+    pub(super) process: Option<ServerProcess>,
     /// Of the process, for the observer; 0 while there is none.
     pub(super) pid: Arc<AtomicU32>,
     pub is_paused: bool,
@@ -74,18 +69,13 @@ impl NodeProcess {
 
     /// Starts the process. It ends when this program ends, however that comes about: its standard input is
     /// a pipe from here.
-    pub(super) fn start(&self, server: &Path) -> Result<Child, ClusterError> {
+    pub(super) fn start(&self, server: &Path) -> Result<ServerProcess, ClusterError> {
         let lines = self
             .lines
             .iter()
             .map(|(key, value)| format!("{key}={value}\n"));
         let text: String = lines.collect();
         fs_err::write(&self.conf, text)?;
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&self.log)?;
-        let errors = log.try_clone()?;
         let mut words = self.launch.wrapper.iter().map(PathBuf::from);
         let mut command = match words.next() {
             None => Command::new(server),
@@ -99,12 +89,8 @@ impl NodeProcess {
         command
             .args(["serve", "--with-parent", "-c"])
             .arg(&self.conf)
-            .env(OWNER, owner::name("node"))
-            .envs(environment.map(|(name, value)| (name, value)))
-            .stdin(Stdio::piped())
-            .stdout(log.into_file())
-            .stderr(errors.into_file())
-            .spawn()
+            .envs(environment.map(|(name, value)| (name, value)));
+        ServerProcess::spawn(&mut command, &self.log)
             .map_err(ClusterError::io(format!("starting {}", self.name)))
     }
 
@@ -130,7 +116,7 @@ impl NodeProcess {
         Usage::of(self.pid()?)
     }
 
-    fn running(&self) -> Result<&Child, ClusterError> {
+    pub(super) fn running(&self) -> Result<&ServerProcess, ClusterError> {
         self.process
             .as_ref()
             .ok_or_else(|| ClusterError::NotRunning {
@@ -139,8 +125,9 @@ impl NodeProcess {
     }
 
     pub(super) fn signal(&self, signal: Signal) -> Result<(), ClusterError> {
-        kill_process(Pid::from_child(self.running()?), signal)
-            .map_err(|error| ClusterError::io(format!("signal to {}", self.name))(error.into()))
+        self.running()?
+            .signal(signal)
+            .map_err(ClusterError::io(format!("signal to {}", self.name)))
     }
 
     /// How the process ended, if it has.
@@ -168,16 +155,6 @@ impl NodeProcess {
         let text = self.log_text().unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(40)..].join("\n")
-    }
-}
-
-impl Drop for NodeProcess {
-    fn drop(&mut self) {
-        if let Some(process) = &mut self.process {
-            // Both fail only for a process that has ended already.
-            let _ended = process.kill();
-            let _ended = process.wait();
-        }
     }
 }
 

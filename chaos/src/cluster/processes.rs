@@ -12,7 +12,6 @@ use rustix::process::Signal;
 use tokio::time::sleep;
 
 use super::ClusterError;
-use super::host::usage;
 use super::network::site::Site;
 use super::node_process::NodeProcess;
 use super::observe::Observed;
@@ -21,7 +20,6 @@ use crate::history::Recorder;
 use crate::workload::Node;
 
 const ENDING_WITHIN: Duration = Duration::from_secs(15);
-const STANDS_WITHIN: Duration = Duration::from_secs(2);
 
 /// An end of a process that nobody asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,18 +162,9 @@ impl Cluster {
     /// SIGSTOP: the node stands still when this returns, its connections stay.
     pub fn pause(&mut self, at: usize) -> Result<(), ClusterError> {
         let node_process = &mut self.nodes[at];
-        node_process.signal(Signal::STOP)?;
+        let paused = node_process.running()?.pause();
         node_process.is_paused = true;
-        // The threads go on until one of them, which may wait for a processor, has taken the signal.
-        let (pid, begun) = (node_process.pid()?, Instant::now());
-        while !usage::stands_still(pid)? {
-            if begun.elapsed() > STANDS_WITHIN {
-                let what = format!("stopping {}", node_process.name);
-                return Err(ClusterError::wrong(what, "takes too long"));
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        Ok(())
+        paused.map_err(ClusterError::io(format!("pausing {}", node_process.name)))
     }
 
     /// SIGCONT.

@@ -1,9 +1,11 @@
 //! The node processes of a cluster: started, watched, and always stopped.
 
-use std::fs::File;
 use std::net::{Ipv4Addr, TcpListener};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
+
+use quorumlog_chaos::cluster::ServerProcess;
+use rustix::process::Signal;
 
 use super::plan::{Node, config_text};
 use crate::cli::CliError;
@@ -16,7 +18,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(6);
 pub(super) struct Nodes {
     pub nodes: Vec<Node>,
     /// By node; `None` once it has ended.
-    children: Vec<Option<Child>>,
+    children: Vec<Option<ServerProcess>>,
 }
 
 /// Fails with a sentence when one of the ports is taken.
@@ -49,7 +51,11 @@ impl Nodes {
     }
 
     pub fn pids(&self) -> Vec<u32> {
-        self.children.iter().flatten().map(Child::id).collect()
+        self.children
+            .iter()
+            .flatten()
+            .map(ServerProcess::id)
+            .collect()
     }
 
     /// The nodes that ended since the last call, each with the last line of its log.
@@ -73,22 +79,14 @@ impl Nodes {
 
     /// Asks all nodes to stop, and ends those that do not in time.
     pub fn stop(&mut self) {
-        for child in self.children.iter_mut().flatten() {
-            if let Some(pid) = rustix::process::Pid::from_raw(child.id() as i32)
-                && matches!(child.try_wait(), Ok(None))
-            {
-                // It may have ended since; then there is nothing to stop.
-                let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-            }
+        for child in self.children.iter().flatten() {
+            // The signal is ignored if the node has already exited.
+            let _ = child.signal(Signal::TERM);
         }
         let deadline = Instant::now() + STOP_WITHIN;
         for child in self.children.iter_mut().flatten() {
             while matches!(child.try_wait(), Ok(None)) && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(20));
-            }
-            if matches!(child.try_wait(), Ok(None)) {
-                let _ = child.kill();
-                let _ = child.wait();
             }
         }
         self.children.clear();
@@ -101,7 +99,7 @@ impl Drop for Nodes {
     }
 }
 
-fn start_node(node: &Node, nodes: &[Node]) -> Result<Child, CliError> {
+fn start_node(node: &Node, nodes: &[Node]) -> Result<ServerProcess, CliError> {
     let fail = |what: &str, error: std::io::Error| {
         CliError::new(format!(
             "{} {what}: {error}. Choose another directory with --dir",
@@ -111,23 +109,13 @@ fn start_node(node: &Node, nodes: &[Node]) -> Result<Child, CliError> {
     std::fs::create_dir_all(&node.dir).map_err(|e| fail("cannot be made", e))?;
     std::fs::write(node.config_file(), config_text(node, nodes))
         .map_err(|e| fail("cannot be written", e))?;
-    let log = File::options()
-        .create(true)
-        .append(true)
-        .open(node.log_file())
-        .map_err(|e| fail("cannot be written", e))?;
-    let also = log.try_clone().map_err(|e| fail("cannot be written", e))?;
     let program = std::env::current_exe()
         .map_err(|e| CliError::new(format!("this program cannot find itself: {e}")))?;
-    Command::new(program)
-        .arg("serve")
-        .arg("--with-parent")
-        .arg("-c")
-        .arg(node.config_file())
-        .stdin(Stdio::piped())
-        .stdout(log)
-        .stderr(also)
-        .spawn()
+    let mut command = Command::new(program);
+    command
+        .args(["serve", "--with-parent", "-c"])
+        .arg(node.config_file());
+    ServerProcess::spawn(&mut command, &node.log_file())
         .map_err(|e| CliError::new(format!("node {} cannot be started: {e}", node.name)))
 }
 

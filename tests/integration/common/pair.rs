@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use quorumlog_chaos::cluster::usage::stands_still;
+use quorumlog_chaos::cluster::ServerProcess;
 use quorumlog_chaos::wire::{Connection, Message, SendOptions, SendOutcome};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
@@ -19,22 +19,11 @@ pub const BROKER: &str = "broker-a";
 const PATIENCE: Duration = Duration::from_secs(60);
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
 
-/// A process with its own log file. Dropping it kills it.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // It may have ended by itself; both calls fail then.
-        let _ended = self.0.kill();
-        let _ended = self.0.wait();
-    }
-}
-
 /// One broker: its file, and its process while it runs.
 struct Broker {
     file: PathBuf,
     port: u16,
-    process: Option<Process>,
+    process: Option<ServerProcess>,
 }
 
 /// Node 0 is the master at first.
@@ -42,7 +31,7 @@ pub struct Pair {
     pub name_server: SocketAddr,
     brokers: Vec<Broker>,
     dir: TempDir,
-    _naming: Process,
+    _naming: ServerProcess,
 }
 
 /// A file of `tests/conf`.
@@ -53,19 +42,9 @@ pub fn conf(name: &str) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-fn spawn(dir: &Path, log: &str, args: &[&str]) -> Process {
-    let file = std::fs::File::options()
-        .create(true)
-        .append(true)
-        .open(dir.join(log));
-    let file = file.expect("a log file");
-    let process = Command::new(env!("CARGO_BIN_EXE_quorumlog"))
-        .args(args)
-        .stdin(Stdio::null())
-        .stdout(file.try_clone().expect("a log file"))
-        .stderr(file)
-        .spawn();
-    Process(process.expect("the program starts"))
+fn spawn(dir: &Path, log: &str, args: &[&str]) -> ServerProcess {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
+    ServerProcess::spawn(command.args(args), &dir.join(log)).expect("the program starts")
 }
 
 impl Pair {
@@ -277,23 +256,21 @@ impl Pair {
         self.brokers[at].process = None;
     }
 
-    fn signal(&self, at: usize, signal: Signal) {
-        let process = self.brokers[at].process.as_ref().expect("it runs");
-        let pid = Pid::from_child(&process.0);
-        kill_process(pid, signal).expect("it runs");
+    fn process(&self, at: usize) -> &ServerProcess {
+        self.brokers[at]
+            .process
+            .as_ref()
+            .expect("the broker is running")
     }
 
     pub fn pause(&self, at: usize) {
-        self.signal(at, Signal::STOP);
-        // Its threads go on until one of them has taken the signal.
-        let process = self.brokers[at].process.as_ref().expect("it runs");
-        while !stands_still(process.0.id()).expect("it runs") {
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        self.process(at).pause().expect("the broker pauses");
     }
 
     pub fn resume(&self, at: usize) {
-        self.signal(at, Signal::CONT);
+        self.process(at)
+            .signal(Signal::CONT)
+            .expect("the broker resumes");
     }
 
     pub fn address(&self, at: usize) -> SocketAddr {

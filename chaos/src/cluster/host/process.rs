@@ -1,0 +1,95 @@
+//! Launcher for server processes, shared by scenarios, drills, tests and `quorumlog cluster`.
+
+use std::io;
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{owner, usage};
+
+/// The environment variable that names the process that started a server. Leftover cleanup uses it
+/// to find paused servers, which cannot notice that their parent has exited.
+pub(in crate::cluster) const OWNER: &str = "QUORUMLOG_CHAOS_OWNER";
+
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A running broker or name server. Dropping it kills the process and waits for the exit.
+pub struct ServerProcess(Child);
+
+impl ServerProcess {
+    /// Starts `command` and appends its output to the file `log`.
+    ///
+    /// Standard input is a pipe from this process, so a broker that runs with `--with-parent` stops
+    /// when this process exits for any reason.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log cannot be opened or the program cannot be started.
+    pub fn spawn(command: &mut Command, log: &Path) -> io::Result<ServerProcess> {
+        let mut options = fs_err::OpenOptions::new();
+        let log = options.create(true).append(true).open(log)?.into_file();
+        command
+            .env(OWNER, owner::name("node"))
+            .stdin(Stdio::piped())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()
+            .map(ServerProcess)
+    }
+
+    /// Returns the process id.
+    pub fn id(&self) -> u32 {
+        self.0.id()
+    }
+
+    /// Sends a signal. Do not call this after the exit status was returned: the id may be reused.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `kill(2)`.
+    pub fn signal(&self, signal: Signal) -> io::Result<()> {
+        Ok(kill_process(Pid::from_child(&self.0), signal)?)
+    }
+
+    /// Sends SIGSTOP and blocks until no thread of the process is running.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process is gone or is still running after two seconds.
+    pub fn pause(&self) -> io::Result<()> {
+        self.signal(Signal::STOP)?;
+        // All threads keep running until one thread is scheduled and handles the signal.
+        let started = Instant::now();
+        while !usage::stands_still(self.id()).map_err(io::Error::other)? {
+            if started.elapsed() > PAUSE_TIMEOUT {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(())
+    }
+
+    /// Returns the exit status if the process has exited. Does not block.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `waitpid(2)`.
+    pub fn try_wait(&mut self) -> io::Result<Option<ExitStatus>> {
+        self.0.try_wait()
+    }
+
+    /// Blocks until the process exits, and returns its exit status.
+    pub(crate) fn wait(&mut self) -> io::Result<ExitStatus> {
+        self.0.wait()
+    }
+}
+
+impl Drop for ServerProcess {
+    fn drop(&mut self) {
+        // Both calls fail only if the process has already exited.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}

@@ -1,0 +1,115 @@
+//! The replication modes that the drill compares, and the faults that it injects into each.
+
+/// The way a mode replaces a failed leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Failover {
+    /// The remaining nodes elect a leader.
+    Automatic,
+    /// An operator promotes a slave.
+    Manual,
+}
+
+/// A replication mode: a number of brokers and their configuration.
+pub struct Mode {
+    /// The mode's name in the report.
+    pub name: &'static str,
+    pub(super) failover: Failover,
+    pub(super) brokers: usize,
+    /// Configuration lines that select the mode.
+    pub(super) config: &'static str,
+    /// Whether the mode is allowed to lose acknowledged messages together with the leader.
+    pub(super) may_lose: bool,
+}
+
+const fn mode(
+    name: &'static str,
+    failover: Failover,
+    brokers: usize,
+    config: &'static str,
+) -> Mode {
+    Mode {
+        name,
+        failover,
+        brokers,
+        config,
+        may_lose: false,
+    }
+}
+
+/// All modes, in the order of the report.
+pub const MODES: [Mode; 8] = [
+    mode("DLedger group", Failover::Automatic, 3, ""),
+    mode(
+        "group, all confirm",
+        Failover::Automatic,
+        3,
+        "inSyncReplicas=3\n",
+    ),
+    mode(
+        "group, adaptive",
+        Failover::Automatic,
+        3,
+        "inSyncReplicas=3\nenableAutoInSyncReplicas=true\n",
+    ),
+    mode(
+        "SYNC_MASTER",
+        Failover::Manual,
+        2,
+        "brokerRole=SYNC_MASTER\n",
+    ),
+    mode(
+        "quorum write",
+        Failover::Manual,
+        3,
+        "totalReplicas=3\ninSyncReplicas=2\n",
+    ),
+    Mode {
+        may_lose: true,
+        ..mode(
+            "quorum write, adaptive",
+            Failover::Manual,
+            3,
+            "totalReplicas=3\ninSyncReplicas=2\nminInSyncReplicas=1\nenableAutoInSyncReplicas=true\n",
+        )
+    },
+    mode(
+        "all slaves confirm",
+        Failover::Manual,
+        3,
+        "totalReplicas=3\ninSyncReplicas=3\n",
+    ),
+    Mode {
+        may_lose: true,
+        ..mode(
+            "ASYNC_MASTER",
+            Failover::Manual,
+            2,
+            "brokerRole=ASYNC_MASTER\n",
+        )
+    },
+];
+
+/// A fault. All brokers are in sync again before the next fault is injected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    KillOne,
+    KillTwo,
+    PauseOne,
+    FallBehind,
+    KillLeader,
+}
+
+impl Mode {
+    /// Returns the faults to inject, in order, each with its name in the report.
+    pub(super) fn faults(&self) -> impl Iterator<Item = (Fault, &'static str)> {
+        let all = [
+            (Fault::KillOne, "one replica killed"),
+            (Fault::KillTwo, "two replicas killed"),
+            (Fault::PauseOne, "one replica paused"),
+            (Fault::FallBehind, "one replica lagging"),
+            (Fault::KillLeader, "leader killed"),
+        ];
+        all.into_iter()
+            .filter(|(fault, _)| self.brokers > 2 || *fault != Fault::KillTwo)
+    }
+}
