@@ -1,4 +1,4 @@
-//! The program: reads the command line, runs the command, says in one sentence why it failed.
+//! Entry point of the `quorumlog` executable: runs the command and prints its error, if any.
 
 mod cli;
 

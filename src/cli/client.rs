@@ -1,4 +1,4 @@
-//! Questions of the commands to brokers and name servers, one at a time.
+//! Server selection (`--namesrv`, `--broker`) and blocking requests for the commands.
 
 use std::time::Duration;
 
@@ -9,36 +9,37 @@ use quorumlog::client::{ClientError, Connection, Connector, Request, split_addre
 use quorumlog::protocol::codes::request as code;
 use quorumlog::protocol::names::FRONT;
 
-/// Where `quorumlog cluster` has its name servers.
+/// The name server addresses of `quorumlog cluster` with its default ports.
 const NAMESRV: &str = "127.0.0.1:9876;127.0.0.1:9877;127.0.0.1:9878";
 
-/// As RocketMQ's tools find them, else those of the quick start.
-pub(super) fn known_name_servers() -> String {
+/// Returns `NAMESRV_ADDR`, as RocketMQ's tools do, or [`NAMESRV`] if that is unset or empty.
+pub(super) fn default_name_servers() -> String {
     let set = std::env::var("NAMESRV_ADDR")
         .ok()
         .filter(|list| !list.is_empty());
     set.unwrap_or_else(|| NAMESRV.to_string())
 }
 
-/// Which group is asked.
+/// The options that select the brokers to which a command connects.
 #[derive(clap::Args, Debug)]
 #[group(multiple = false)]
-pub(super) struct Place {
-    /// Name servers of the nodes, tried in turn; NAMESRV_ADDR sets the default
-    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value_t = known_name_servers())]
+pub(super) struct ServerArgs {
+    /// Name server addresses, tried in order; NAMESRV_ADDR sets the default
+    #[arg(long, value_name = "HOST:PORT[;HOST:PORT]", default_value_t = default_name_servers())]
     pub namesrv: String,
-    /// Client ports of the nodes, in place of name servers
+    /// Broker addresses (listenPort) to use instead of a name server
     #[arg(long, value_name = "HOST:PORT,HOST:PORT", value_delimiter = ',')]
     pub broker: Vec<String>,
 }
 
-impl Place {
-    /// At least one address.
+impl ServerArgs {
+    /// Returns the addresses of all brokers in all groups. The list is never empty.
     pub fn addresses(&self, timeout: Duration) -> Result<Vec<String>, CliError> {
         Ok(self.groups(timeout)?.concat())
     }
 
-    /// The leader first.
+    /// Returns the broker addresses of the only group, and fails if there are several groups.
+    /// Addresses from a name server are ordered by brokerId, so the leader is first.
     pub fn nodes_of_one_group(&self, timeout: Duration) -> Result<Vec<String>, CliError> {
         match &self.groups(timeout)?[..] {
             [nodes] => Ok(nodes.clone()),
@@ -46,20 +47,21 @@ impl Place {
                 let choices =
                     Vec::from_iter(several.iter().map(|nodes| nodes.join(","))).join(" or ");
                 Err(CliError::new(format!(
-                    "the name server knows several groups of brokers: choose with --broker {choices}"
+                    "the name server lists several broker groups. Select one with --broker {choices}"
                 )))
             }
         }
     }
 
-    /// The addresses under each broker name but the write fronts, from the first name server that knows any.
+    /// Returns the broker addresses of each group, from `--broker` or from the first name server
+    /// that has any. Write fronts are skipped.
     fn groups(&self, timeout: Duration) -> Result<Vec<Vec<String>>, CliError> {
         if !self.broker.is_empty() {
             return Ok(vec![self.broker.clone()]);
         }
-        let mut why = "none is named".to_string();
+        let mut why = "the address list is empty".to_string();
         for server in split_addresses(&self.namesrv) {
-            match ask(server, timeout, async |server| server.cluster_info().await) {
+            match call_first(server, timeout, async |server| server.cluster_info().await) {
                 Ok(cluster) => {
                     let brokers = cluster
                         .broker_addr_table
@@ -71,40 +73,42 @@ impl Place {
                     if !groups.is_empty() {
                         return Ok(groups);
                     }
-                    why = format!("{server} knows none yet");
+                    why = format!("no broker is registered with {server}");
                 }
                 Err(error) => why = error.source.to_string(),
             }
         }
         Err(CliError::new(format!(
-            "no name server of {} names a node ({why}). Start `quorumlog cluster`, or name yours with --namesrv or --broker",
+            "cannot find a broker through the name servers {} ({why}). Start `quorumlog cluster`, or select your cluster with --namesrv or --broker",
             self.namesrv
         )))
     }
 }
 
-/// Why a question has no usable answer.
+/// A failed request, with the list of servers that were tried.
 #[derive(Debug, thiserror::Error)]
 #[error("{servers}: {source}")]
-pub(super) struct AskError {
+pub(super) struct RequestError {
     pub servers: String,
     pub source: ClientError,
 }
 
-impl AskError {
-    /// The server's code, if it answered.
+impl RequestError {
+    /// Returns the response code, or `None` if no server responded.
     pub fn code(&self) -> Option<i32> {
         self.source.code()
     }
 }
 
-/// Asks the servers of a list as clients have it (`a:9876;b:9876`) in turn, until one answers.
-pub(super) fn ask<T>(
+/// Runs `call` on each server in a list such as `a:9876;b:9876`, until a server responds.
+///
+/// This function blocks, and must not be called from async code.
+pub(super) fn call_first<T>(
     servers: &str,
     timeout: Duration,
-    question: impl AsyncFn(&Connection) -> Result<T, ClientError>,
-) -> Result<T, AskError> {
-    let failed = |source| AskError {
+    call: impl AsyncFn(&Connection) -> Result<T, ClientError>,
+) -> Result<T, RequestError> {
+    let failed = |source| RequestError {
         servers: servers.to_owned(),
         source,
     };
@@ -113,15 +117,15 @@ pub(super) fn ask<T>(
         .build()
         .map_err(|error| failed(ClientError::Closed(error.to_string())))?;
     let connector = Connector::tcp(timeout);
-    let result = runtime.block_on(connector.first_response(split_addresses(servers), question));
+    let result = runtime.block_on(connector.first_response(split_addresses(servers), call));
     // Do not wait for a DNS lookup that has timed out.
     runtime.shutdown_background();
     result.map_err(failed)
 }
 
-/// The group as a node sees it.
-pub(super) fn group_report(address: &str, timeout: Duration) -> Result<GroupReport, AskError> {
-    ask(address, timeout, async |node| {
+/// Fetches the health report of a whole group from the node at `address`. Blocks.
+pub(super) fn group_report(address: &str, timeout: Duration) -> Result<GroupReport, RequestError> {
+    call_first(address, timeout, async |node| {
         let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "group");
         node.call(&request).await?.json()
     })

@@ -1,5 +1,8 @@
-//! `quorumlog drill`: does a fault to a group under load, and reports how long service was away and whether a promise was
-//! broken. The drills themselves are in the chaos crate; here are options, the place to run them in, and the terminal.
+//! `quorumlog drill`: injects faults into a cluster under load, and reports the downtime and any
+//! violated guarantee.
+//!
+//! The drills are implemented in `quorumlog_chaos`. This module parses the options, sets up the
+//! cluster and prints the results.
 
 mod modes;
 mod plan;
@@ -20,59 +23,59 @@ use super::{CliError, CliResult};
 
 #[derive(Subcommand, Debug)]
 pub(super) enum DrillCommand {
-    /// Kill the leader, count how long writes are away
+    /// Kill the leader (SIGKILL) and measure the write downtime
     LeaderKill(DrillArgs),
-    /// Let the leader stand still (SIGSTOP), and wake up
+    /// Pause the leader (SIGSTOP), then resume it
     LeaderPause(DrillArgs),
-    /// Cut the leader off from the other nodes (needs root)
+    /// Partition the leader from the other nodes (requires root)
     LeaderIsolate(DrillArgs),
-    /// Kill two of three nodes: every write must be refused with IN_SYNC_REPLICAS_NOT_ENOUGH
+    /// Kill two of three nodes; every write must be rejected with IN_SYNC_REPLICAS_NOT_ENOUGH
     MajorityLoss(DrillArgs),
-    /// Cut the power of all nodes at once (needs root)
+    /// Simulate a simultaneous power failure on all nodes (requires root)
     PowerCut(DrillArgs),
-    /// Stop and start every node in turn, as in an upgrade
+    /// Restart the nodes one at a time, as in an upgrade
     RollingRestart(DrillArgs),
-    /// Fill the leader's disk (needs root)
+    /// Fill the leader's disk (requires root)
     DiskFull(DrillArgs),
-    /// Let the leader's disk stand still (needs root)
+    /// Stall the leader's disk (requires root)
     SlowDisk(DrillArgs),
-    /// Keep a follower away, and let it catch up
+    /// Let a follower fall behind, then measure how long it takes to catch up
     FollowerLag(DrillArgs),
-    /// Ask the leader to stop: it must hand leadership over
+    /// Stop the leader gracefully; it must transfer leadership
     Transfer(DrillArgs),
-    /// All of them, one report
+    /// Run all of the drills above and write one report
     All(DrillArgs),
-    /// Each replication mode with replicas dead, standing still and far behind, and with its leader gone; some three minutes
+    /// Compare the replication modes under replica and leader failures (about three minutes)
     Modes,
-    /// Only measure, while you do the damage: any RocketMQ-compatible group
+    /// Measure any RocketMQ-compatible cluster while you inject the faults
     Watch(watching::WatchArgs),
 }
 
 #[derive(Args, Debug, Clone)]
 pub(super) struct DrillArgs {
-    /// Repetitions of each drill
+    /// Number of repetitions of each drill
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     repeat: u32,
-    /// Where report.json, report.html and the histories of what went wrong go
+    /// Output directory for report.json, report.html and the histories of failed drills
     #[arg(long, value_name = "DIR", default_value = "drill-report")]
     out: PathBuf,
-    /// Decides when within a heartbeat each fault comes, and what is sent
+    /// Random seed for the timing of the faults and the message contents
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Sends of the probe in a second, over all nodes
+    /// Probe messages per second, in total across all nodes
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(200..=5000))]
     rate: u32,
-    /// Drill this group instead of a throw-away one; the file names its nodes and the commands that hurt and mend them
-    /// (see conf/drill-group.conf)
+    /// Drill an existing cluster instead of a temporary one. The file lists the nodes and the
+    /// commands that inject and undo faults (see conf/drill-group.conf)
     #[arg(long, value_name = "FILE")]
     on: Option<PathBuf>,
-    /// With --on: yes, do what was printed to that group
+    /// Confirm that the printed commands may be run on the cluster given with --on
     #[arg(long, requires = "on")]
     yes_damage_this_group: bool,
-    /// Use loopback and the usual file system, even as root; drills that need more are skipped
+    /// Use loopback and the regular file system even as root; skips the drills that require root
     #[arg(long, conflicts_with = "on")]
     loopback: bool,
-    /// Keep every history, also those without a finding
+    /// Also keep the operation histories of drills that passed
     #[arg(long)]
     keep_histories: bool,
 }
@@ -90,10 +93,11 @@ impl DrillArgs {
     }
 }
 
-/// Exit code 1 says that a promise was broken: what ends a drill early is no verdict, and gets 2.
+/// Runs a drill command. Exit status 1 is reserved for a violated guarantee, so an error that
+/// aborts the drill exits with status 2.
 pub(super) fn run(command: DrillCommand) -> CliResult {
     perform(command).or_else(|error| {
-        // Not `eprintln!`: who reads the output may have been interrupted, too.
+        // `eprintln!` would panic if the reader of the output was interrupted as well.
         let _ = writeln!(std::io::stderr(), "quorumlog: {error}");
         Ok(ExitCode::from(Verdict::Unjudged.exit_code()))
     })
@@ -115,18 +119,18 @@ fn perform(command: DrillCommand) -> CliResult {
         DrillCommand::Modes => return modes::run(),
         DrillCommand::Watch(args) => return watching::run(&args),
     };
-    make_out(&args.out)?;
+    create_output_dir(&args.out)?;
     let clock = Clock::start();
     let (drills, what, nodes) = match &args.on {
-        Some(file) => match plan::agreed(file, &kinds, args.yes_damage_this_group)? {
+        Some(file) => match plan::confirm(file, &kinds, args.yes_damage_this_group)? {
             Some(given) => {
                 let nodes = places(given.nodes.iter().map(|n| (&n.name, n.address)));
-                let drills = stage::on_given(given, &kinds, &args.settings())?;
-                (drills, format!("the group of {}", file.display()), nodes)
+                let drills = stage::on_external_cluster(given, &kinds, &args.settings())?;
+                (drills, format!("the cluster in {}", file.display()), nodes)
             }
             None => return Ok(ExitCode::from(Verdict::Unjudged.exit_code())),
         },
-        None => stage::on_throw_away(&kinds, &args.settings(), args.loopback)?,
+        None => stage::on_temporary_cluster(&kinds, &args.settings(), args.loopback)?,
     };
     let target = Target {
         what,
@@ -138,14 +142,14 @@ fn perform(command: DrillCommand) -> CliResult {
     finish(&clock, target, drills, &args.out)
 }
 
-/// Writes the report, prints what matters of it.
+/// Writes the report files, prints the summary, and returns the exit code for the verdict.
 fn finish(clock: &Clock, target: Target, drills: Vec<Drill>, out: &Path) -> CliResult {
     let report = Report {
         version: VERSION,
         tool: format!("quorumlog {}", env!("CARGO_PKG_VERSION")),
         command: command_line(),
         begun_ms: clock.wall_ms,
-        took_ms: (clock.begun.elapsed().as_secs_f64() * 1000.0).round(),
+        took_ms: (clock.started.elapsed().as_secs_f64() * 1000.0).round(),
         target,
         verdict: Verdict::of(drills.iter().map(|drill| drill.verdict)),
         drills,
@@ -153,8 +157,8 @@ fn finish(clock: &Clock, target: Target, drills: Vec<Drill>, out: &Path) -> CliR
     report
         .write(out)
         .map_err(|error| CliError::new(error.to_string()))?;
-    say(format_args!("{}", terminal::summary(&report)));
-    say(format_args!(
+    print_line(format_args!("{}", terminal::summary(&report)));
+    print_line(format_args!(
         "report: {}",
         out.join("report.html").display()
     ));
@@ -175,10 +179,10 @@ fn command_line() -> String {
         .join(" ")
 }
 
-fn make_out(out: &Path) -> Result<(), CliError> {
+fn create_output_dir(out: &Path) -> Result<(), CliError> {
     std::fs::create_dir_all(out).map_err(|error| {
         CliError::new(format!(
-            "{} cannot be made: {error}. Choose another place with --out",
+            "cannot create {}: {error}. Choose another directory with --out",
             out.display()
         ))
     })
@@ -197,9 +201,9 @@ fn places_of(group: &Group) -> Vec<Place> {
     places(group.nodes().iter().map(|node| (&node.name, node.address)))
 }
 
-/// When a command began, by both clocks.
+/// The start time of a command on the monotonic clock and on the wall clock.
 struct Clock {
-    begun: Instant,
+    started: Instant,
     wall_ms: u64,
 }
 
@@ -209,13 +213,14 @@ impl Clock {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
         Clock {
-            begun: Instant::now(),
+            started: Instant::now(),
             wall_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX),
         }
     }
 }
 
-/// Prints a line, if anybody still reads them: a drill whose output is gone has a group to mend all the same.
-fn say(line: std::fmt::Arguments<'_>) {
-    let _told = writeln!(std::io::stdout(), "{line}");
+/// Prints a line and ignores write errors: a drill must undo its faults even if its output is
+/// closed.
+fn print_line(line: std::fmt::Arguments<'_>) {
+    let _ = writeln!(std::io::stdout(), "{line}");
 }

@@ -1,10 +1,10 @@
-//! The error type of commands, and the runtime that commands start.
+//! The error type of commands, and the helper that builds a command's async runtime.
 
 use std::process::ExitCode;
 
 use tokio::runtime::{Builder, Runtime};
 
-/// What ends a command early: a sentence for the operator.
+/// A fatal error of a command. The message states the cause, then the action for the operator.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct CliError(pub String);
@@ -17,8 +17,8 @@ impl CliError {
 
 pub(super) type CliResult = Result<ExitCode, CliError>;
 
-/// Starts what a command's asynchronous part runs on.
+/// Builds a Tokio runtime with I/O and timers enabled.
 pub(super) fn runtime(builder: &mut Builder) -> Result<Runtime, CliError> {
     let built = builder.enable_all().build();
-    built.map_err(|error| CliError::new(format!("the runtime cannot be started: {error}")))
+    built.map_err(|error| CliError::new(format!("cannot start the async runtime: {error}")))
 }

@@ -1,4 +1,4 @@
-//! Where a node's lines go: standard error or files that take turns, as text or as JSON.
+//! Log output: standard error or size-rotated files, as text or as JSON.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
@@ -11,19 +11,22 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use super::CliError;
 use quorumlog::config::LoggingConfig;
 
-/// `RUST_LOG` decides how much. openraft is silent unless asked for: what an operator must know of it, a dead core above all,
-/// is said by our own lines.
+/// Installs the global log subscriber. `RUST_LOG` sets the level.
+///
+/// openraft's own log is off by default, because quorumlog logs the Raft events that matter to an
+/// operator, including a failure of the Raft core. Fails if the log file cannot be opened for any
+/// reason other than a full disk.
 pub(super) fn start(keys: &LoggingConfig) -> Result<(), CliError> {
     let writer = match &keys.file {
         None => BoxMakeWriter::new(io::stderr),
         Some(path) => match Rotating::open(path, keys) {
             Ok(file) => BoxMakeWriter::new(Mutex::new(file)),
-            // A node with a full disk serves reads, and votes.
+            // A node with a full disk must still start, because it can serve reads and vote.
             Err(error) if quorumlog_raft::env::is_full(&error) => BoxMakeWriter::new(io::stderr),
             Err(error) => {
                 let path = path.display();
                 return Err(CliError::new(format!(
-                    "{path} cannot be written: {error}. Give this user the right to, or change logFile"
+                    "cannot write {path}: {error}. Grant this user write access, or change logFile"
                 )));
             }
         },
@@ -35,9 +38,9 @@ pub(super) fn start(keys: &LoggingConfig) -> Result<(), CliError> {
         .with_target(false)
         .with_ansi(keys.file.is_none() && io::stderr().is_terminal())
         .with_writer(writer)
-        // Would be told to standard error, with a panic where that fails.
+        // The subscriber would print its own errors to standard error, and panic if that fails.
         .log_internal_errors(false);
-    // Only a second subscriber in one process can fail, and then the first one logs.
+    // This fails only if a subscriber is already installed, and that subscriber keeps logging.
     drop(if keys.json {
         lines.json().flatten_event(true).try_init()
     } else {
@@ -46,7 +49,7 @@ pub(super) fn start(keys: &LoggingConfig) -> Result<(), CliError> {
     Ok(())
 }
 
-/// The file that is being written (0), or an older one: `broker.log.1`, `broker.log.2`.
+/// Returns the path of a log file: `broker.log` for number 0, `broker.log.1` for number 1, etc.
 pub(super) fn numbered(path: &Path, number: u64) -> PathBuf {
     match number {
         0 => path.into(),
@@ -54,6 +57,7 @@ pub(super) fn numbered(path: &Path, number: u64) -> PathBuf {
     }
 }
 
+/// A log file that is rotated before a line would make it exceed the configured size.
 struct Rotating {
     path: PathBuf,
     keys: LoggingConfig,
@@ -73,7 +77,8 @@ impl Rotating {
 
     fn rotate(&mut self) -> io::Result<()> {
         let name = |number| numbered(&self.path, number);
-        // Up to the first gap, so that an attempt that failed halfway costs no further file.
+        // Shift files only up to the first unused number, so that a retry after a partial rotation
+        // does not delete another file.
         let last = self.keys.files - 1;
         let free = (0..last)
             .find(|number| !name(*number).exists())
@@ -87,11 +92,11 @@ impl Rotating {
 }
 
 impl Write for Rotating {
-    /// Gets one whole line.
+    /// Writes one complete log line, so that rotation never splits a line.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let length = self.file.metadata()?.len();
         if length > 0 && length + line.len() as u64 > self.keys.file_bytes_max {
-            // Else the old file grows on.
+            // If rotation fails, the current file keeps growing.
             let _ = self.rotate();
         }
         self.file.write(line)
@@ -107,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_take_turns_by_whole_lines_and_the_oldest_goes() {
+    fn rotation_keeps_lines_whole_and_deletes_the_oldest_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("logs/broker.log");
         let keys = LoggingConfig {

@@ -1,4 +1,4 @@
-//! `quorumlog man` and `quorumlog completions`: both are made from the program's own help.
+//! `quorumlog man` and `quorumlog completions`, both generated from the `--help` definitions.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -9,7 +9,7 @@ use clap_complete::Shell;
 
 use super::{CliError, CliResult};
 
-/// The first page to standard output, or one for each command into `dir`.
+/// Prints the main manual page, or writes one page per command to `dir`.
 pub(super) fn man(command: Command, dir: Option<&Path>) -> CliResult {
     finish(match dir {
         Some(dir) => {
@@ -28,7 +28,7 @@ pub(super) fn completions(mut command: Command, shell: Shell) -> CliResult {
 fn finish(written: io::Result<()>) -> CliResult {
     match written {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(CliError::new(format!(
-            "the output cannot be written: {error}. Choose another place"
+            "cannot write the output: {error}. Choose another destination"
         ))),
         _ => Ok(ExitCode::SUCCESS),
     }

@@ -1,6 +1,7 @@
-//! The program's commands: their options here, one file or folder per command.
+//! The command line: argument parsing, dispatch and output. Each command has its own module.
 //!
-//! A command returns its exit code, or one sentence for the operator that says what is wrong and what helps.
+//! A command returns an exit code or a [`CliError`]. Commands contain no broker logic. Only the
+//! `drill` and `cluster` commands import the test harness (`quorumlog_chaos`).
 
 mod admin;
 mod bench;
@@ -39,14 +40,14 @@ const VERSION: &str = concat!(
 #[command(
     name = "quorumlog",
     version = VERSION,
-    about = "A message broker whose commit log is a Raft log; speaks the RocketMQ protocol",
-    after_help = "Start with `quorumlog cluster`: three nodes on this machine that check themselves. Then, in another terminal:\n  \
+    about = "A RocketMQ-compatible message broker whose commit log is a Raft log",
+    after_help = "To try it, run `quorumlog cluster`, which starts three nodes on this machine. Then, in another terminal:\n  \
                   quorumlog topic create orders\n  \
                   quorumlog send orders one two three\n  \
                   quorumlog read orders --group billing --count 1\n  \
                   quorumlog group lag billing\n  \
                   quorumlog group reset billing --to earliest\n\n\
-                  RUST_LOG=debug,openraft=warn shows more of what a node does."
+                  For detailed logs, set RUST_LOG=debug,openraft=warn."
 )]
 pub struct Cli {
     #[command(subcommand)]
@@ -55,90 +56,94 @@ pub struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Run one node from a RocketMQ configuration file
+    /// Run a broker with a RocketMQ configuration file
     Serve(serve::ServeArgs),
-    /// Run a name server alone, for brokers that register with one (serve -n); each node has its own otherwise
+    /// Run a standalone name server (optional: each broker has a built-in name server)
     Namesrv(namesrv::NamesrvArgs),
-    /// Make a slave the master, after the master is gone
+    /// Promote a slave to master after the master has failed
     Promote(promote::PromoteArgs),
-    /// Add a voter to a running cluster, or remove one
+    /// Add a voter to a running Raft group, or remove a voter
     Voter(admin::voter::VoterArgs),
-    /// Not needed: brokers with enableControllerMode=true elect their leader themselves
+    /// Not required: brokers with enableControllerMode=true elect a leader without a controller
     #[command(hide = true, disable_help_flag = true)]
     Controller {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         _options: Vec<String>,
     },
-    /// Look at a configuration file without starting anything
+    /// Validate and explain a configuration file without starting a broker
     #[command(subcommand)]
     Config(diagnostics::config::ConfigCommand),
-    /// Run a cluster of nodes on this machine, check it with 1,000 messages, and keep it running
+    /// Start a local cluster, test it with 1,000 messages, and keep it running
     Cluster(cluster::ClusterArgs),
-    /// Show who leads a running cluster, and how far each node is
+    /// Show the health of a running cluster, and each node's role and replication progress
     Status(admin::status::StatusArgs),
     /// List, create, show and delete topics
     #[command(subcommand)]
     Topic(admin::topic::TopicCommand),
     /// Send messages to a topic
     Send(admin::send::SendArgs),
-    /// Print the messages of a topic; with --group, as a consumer group
+    /// Print the messages of a topic, or consume them as a consumer group (--group)
     Read(admin::read::ReadArgs),
-    /// List consumer groups, show their lag, reset them
+    /// List consumer groups, show their lag, and reset their offsets
     #[command(subcommand)]
     Group(admin::group::GroupCommand),
-    /// Say whether a message is stored, and where
+    /// Find a message by key or id, and show whether and where it is stored
     Query(admin::query::QueryArgs),
-    /// Measure a broker, or the disk
+    /// Benchmark a broker or a disk
     #[command(subcommand)]
     Bench(bench::BenchCommand),
     /// Inject a fault under load; report downtime and lost messages
     #[command(subcommand)]
     Drill(drill::DrillCommand),
-    /// Look into a node's files; only reads
+    /// Inspect the commit log in a data directory (read-only)
     #[command(subcommand)]
     Log(LogCommand),
-    /// Check a node's configuration, disk, clock, limits, ports and peers, before its start or while it runs
+    /// Check a node's configuration, disk, clock, limits, ports and peers (running or stopped)
     Doctor(diagnostics::doctor::DoctorArgs),
-    /// Put a node's configuration (without secrets), logs, metrics and status into one archive, for whoever helps
+    /// Create a support archive with a node's configuration (no secrets), logs, metrics and status
     Bundle(diagnostics::bundle::BundleArgs),
     /// Print the manual page
     Man {
-        /// Write a page for each command there instead, such as /usr/local/share/man/man1
+        /// Write one page per command to this directory instead, such as /usr/local/share/man/man1
         #[arg(long)]
         dir: Option<PathBuf>,
     },
-    /// Print the script with which a shell completes commands and options
+    /// Print a shell completion script
     Completions { shell: clap_complete::Shell },
 }
 
 #[derive(Subcommand, Debug)]
 enum LogCommand {
-    /// Print one line per entry
+    /// Print one line per log entry
     Dump {
         #[command(flatten)]
-        place: LogPlace,
+        data: DataDirArgs,
         /// Also print one line per message
         #[arg(long)]
         messages: bool,
     },
-    /// Check every entry and record; exit 1 if something is damaged
+    /// Verify every log entry and message; exit with status 1 if any is damaged
     Verify {
         #[command(flatten)]
-        place: LogPlace,
+        data: DataDirArgs,
     },
 }
 
 #[derive(clap::Args, Debug)]
-struct LogPlace {
-    /// The node's directory (storePathRootDir)
+struct DataDirArgs {
+    /// The node's data directory (storePathRootDir)
     dir: PathBuf,
-    /// Read although a node is running there: the last entries may be incomplete
+    /// Read the log even if the node is running; the last entries may appear damaged
     #[arg(long)]
     force: bool,
 }
 
 impl Cli {
-    /// Runs the command.
+    /// Runs the command and returns the exit code of the process.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message for the operator if the command cannot complete.
     pub fn run(self) -> CliResult {
         match self.command {
             Command::Serve(args) => serve::run(&args),
@@ -147,7 +152,7 @@ impl Cli {
             Command::Voter(args) => admin::voter::run(&args),
             Command::Controller { .. } => {
                 println!(
-                    "no controller is needed: brokers with enableControllerMode=true elect their leader themselves (docs/modes.md)"
+                    "no controller is required: brokers with enableControllerMode=true elect a leader without one (docs/modes.md)"
                 );
                 Ok(ExitCode::SUCCESS)
             }
@@ -165,11 +170,11 @@ impl Cli {
             Command::Bundle(args) => diagnostics::bundle::run(&args),
             Command::Man { dir } => manual::man(Cli::command(), dir.as_deref()),
             Command::Completions { shell } => manual::completions(Cli::command(), shell),
-            Command::Log(LogCommand::Dump { place, messages }) => {
-                diagnostics::log::dump(&place.dir, place.force, messages)
+            Command::Log(LogCommand::Dump { data, messages }) => {
+                diagnostics::log::dump(&data.dir, data.force, messages)
             }
-            Command::Log(LogCommand::Verify { place }) => {
-                diagnostics::log::verify(&place.dir, place.force)
+            Command::Log(LogCommand::Verify { data }) => {
+                diagnostics::log::verify(&data.dir, data.force)
             }
         }
     }

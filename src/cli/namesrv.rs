@@ -1,4 +1,4 @@
-//! `quorumlog namesrv`: a name server by itself, for brokers that register with one.
+//! `quorumlog namesrv`: runs a standalone name server, with which brokers register.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -31,9 +31,9 @@ pub(super) fn run(args: &NamesrvArgs) -> CliResult {
         let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
         let bound = listener::bind(address, "listenPort").map_err(CliError::new)?;
         let socket = bound.listen().map_err(CliError::new)?;
-        serve::say(std::io::stdout(), &format!("name server at port {port}"));
+        serve::say(std::io::stdout(), &format!("name server listening on port {port}"));
         tokio::select! {
-            () = name_server::serve(socket, port, access) => Err(CliError::new("the port cannot be used any more")),
+            () = name_server::serve(socket, port, access) => Err(CliError::new("the name server can no longer accept connections. Restart it")),
             reason = stop.asked() => {
                 tracing::info!("stopped: {reason}");
                 Ok(ExitCode::SUCCESS)

@@ -1,6 +1,6 @@
-//! Text tables with columns as wide as they need to be.
+//! Text formatting: aligned tables and numbers with thousands separators.
 
-/// Renders rows below a heading; columns are two blanks apart, no blank at a line's end.
+/// Renders a heading and rows as left-aligned columns, two spaces apart, without trailing spaces.
 pub(super) fn render(heading: &[&str], rows: &[Vec<String>]) -> String {
     let mut widths: Vec<usize> = heading.iter().map(|h| h.chars().count()).collect();
     for row in rows {
@@ -23,7 +23,7 @@ pub(super) fn render(heading: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// A whole number with a comma between thousands.
+/// Formats a number with commas as thousands separators.
 pub(super) fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_line_up_and_lines_end_without_blanks() {
+    fn columns_are_aligned_without_trailing_spaces() {
         let rows = vec![
             vec!["n0".to_string(), "leader".to_string(), "1".to_string()],
             vec!["node-10".to_string(), "x".to_string(), String::new()],
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn thousands_get_a_comma() {
+    fn thousands_are_separated_by_commas() {
         assert_eq!(thousands(0), "0");
         assert_eq!(thousands(999), "999");
         assert_eq!(thousands(1_000), "1,000");

@@ -36,7 +36,7 @@ test("a node from before its start to the loss of its majority", async t => {
   await t.test("before the start", async () => {
     await gives(doctor(), 0, /fsync +p99.*clock.*limits.*ok +ports.*WARN +peer +n1/s);
     await gives(quorumlog("doctor", "-c", "nowhere.conf"), 1, /^FAIL +configuration/);
-    await gives(status(), 1, /^unavailable: no node answers/);
+    await gives(status(), 1, /^unavailable: no node responds/);
     const taken = occupy(node.web);
     await gives(doctor(), 1, /FAIL +ports +\d+ \(metricsPromExporterPort\)/);
     await gives(quorumlog("serve", "-c", node.file), 1, /Change metricsPromExporterPort/);
@@ -69,14 +69,14 @@ test("a node from before its start to the loss of its majority", async t => {
       }
       await gives(node.get("readyz?for=fun"), 400, /for=write or for=read/);
       await gives(status(), 0, /^healthy: n. leads, 3 of 3 in sync\n/);
-      await gives(doctor("--strict"), 1, /it runs.*WARN +configuration.*ok +peer.*ok +group +healthy/s);
+      await gives(doctor("--strict"), 1, /; running.*WARN +configuration.*ok +peer.*ok +group +healthy/s);
     }));
 
     await t.test("and the bundle has all but secrets and messages", async () => {
       await node.send("private", "hunter5");
       const bundle = () => quorumlog("bundle", "-c", node.file, "--out", `${group.dir}/bundle.tar`);
       await gives(bundle(), 0, /files/);
-      await gives(bundle(), 1, /Name a new file/);
+      await gives(bundle(), 1, /Specify a new file/);
       assert.doesNotMatch(read(`${group.dir}/bundle.tar`), /hunter/);
       const parts = { "broker.conf": /dLegerSelfId=n0/, "broker.log": /"level":"INFO"/, "metrics.txt": /^# HELP/, "status.json": /"health"/, "doctor.txt": /fsync/, "disk.txt": /%/ };
       for (const [name, pattern] of Object.entries(parts)) await gives(run("tar", ["xOf", `${group.dir}/bundle.tar`, `quorumlog-bundle/${name}`]), 0, pattern);

@@ -1,4 +1,4 @@
-//! The connection of these commands to one node, and the questions that several of them have.
+//! A blocking broker connection, with the requests that several admin commands share.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 
 use super::output;
-use crate::cli::client::{self, Place};
+use crate::cli::client::{self, ServerArgs};
 use crate::cli::{CliError, runtime};
 use quorumlog::client::{ClientError, Connection, Connector, Request, Response, split_addresses};
 use quorumlog::protocol::body::offsets::read_rows;
@@ -17,17 +17,17 @@ use quorumlog::protocol::body::{MessageQueue, TopicSettings};
 use quorumlog::protocol::codes::{request as code, response};
 use quorumlog::protocol::names;
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// Longer than a node waits for a leader.
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The request timeout. It exceeds the time for which a node waits for a leader.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct Common {
-    /// Print JSON, for scripts
+    /// Print JSON instead of text
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    place: Place,
+    servers: ServerArgs,
 }
 
 pub(super) struct Broker {
@@ -38,18 +38,18 @@ pub(super) struct Broker {
 }
 
 impl Common {
-    /// To the first node that answers.
+    /// Connects to the first node of the selected group that responds.
     pub(super) fn connect(&self) -> Result<Broker, CliError> {
         let runtime = runtime(&mut Builder::new_current_thread())?;
-        let nodes = self.place.nodes_of_one_group(CONNECT_WITHIN)?;
+        let nodes = self.servers.nodes_of_one_group(CONNECT_TIMEOUT)?;
         let mut failures = Vec::new();
         for address in split_addresses(&nodes.join(";")) {
             let opened = runtime.block_on(async {
-                let connection = Connector::tcp(CONNECT_WITHIN).connect(address).await?;
+                let connection = Connector::tcp(CONNECT_TIMEOUT).connect(address).await?;
                 connection
                     .call(&Request::new(code::GET_BROKER_CONFIG))
                     .await?;
-                Ok::<_, ClientError>(connection.with_timeout(ANSWER_WITHIN))
+                Ok::<_, ClientError>(connection.with_timeout(REQUEST_TIMEOUT))
             });
             match opened {
                 Ok(connection) => {
@@ -64,7 +64,7 @@ impl Common {
             }
         }
         Err(CliError::new(format!(
-            "no node answers at its listenPort: {}",
+            "no broker responds: {}. Check that the brokers are running and that the addresses use their listenPort",
             failures.join("; ")
         )))
     }
@@ -75,36 +75,37 @@ impl Broker {
         output::print(self.json, json, text)
     }
 
-    pub fn ask<T>(
+    pub fn execute<T>(
         &self,
-        question: impl AsyncFnOnce(&Connection) -> Result<T, ClientError>,
+        call: impl AsyncFnOnce(&Connection) -> Result<T, ClientError>,
     ) -> Result<T, CliError> {
         self.runtime
-            .block_on(question(&self.connection))
+            .block_on(call(&self.connection))
             .map_err(|error| match error {
                 ClientError::Code { remark, .. } if !remark.starts_with('[') => {
                     CliError::new(remark)
                 }
                 error => CliError::new(format!(
-                    "{}: {error}. `quorumlog status` shows how the nodes are",
+                    "{}: {error}. Check the cluster with `quorumlog status`",
                     self.connection.address()
                 )),
             })
     }
 
     pub fn call(&self, request: Request) -> Result<Response, CliError> {
-        self.ask(async |node| node.call(&request).await)
+        self.execute(async |node| node.call(&request).await)
     }
 
-    /// `None` where the reply has the code `absent`.
+    /// Sends a request, and returns `None` if the response has the code `absent`.
     fn find(&self, request: Request, absent: i32) -> Result<Option<Response>, CliError> {
-        self.ask(async |node| match node.call(&request).await {
+        self.execute(async |node| match node.call(&request).await {
             Err(ClientError::Code { code, .. }) if code == absent => Ok(None),
             reply => reply.map(Some),
         })
     }
 
-    /// A request of an admin. Where the leader does not take it from this machine, the node that runs here does.
+    /// Runs a request that needs admin rights. After `NO_PERMISSION` the request is retried on the
+    /// other nodes, because a node on this machine accepts it without `adminWhitelist`.
     pub fn change(
         &self,
         request: impl AsyncFn(&Connection) -> Result<(), ClientError>,
@@ -116,17 +117,18 @@ impl Broker {
                 ..
             }) = done
             {
-                match client::ask(node, 2 * CONNECT_WITHIN, &request).map_err(|error| error.source)
+                match client::call_first(node, 2 * CONNECT_TIMEOUT, &request)
+                    .map_err(|error| error.source)
                 {
                     Err(ClientError::Connect { .. }) => {}
                     other => done = other,
                 }
             }
         }
-        self.ask(async |_| done)
+        self.execute(async |_| done)
     }
 
-    /// One member of the JSON of a reply.
+    /// Sends a request and decodes the field `name` of the JSON response body.
     pub fn member<T: DeserializeOwned>(&self, request: Request, name: &str) -> Result<T, CliError> {
         let mut body: Value =
             serde_json::from_slice(&self.call(request)?.body).map_err(unreadable)?;
@@ -144,11 +146,11 @@ impl Broker {
 
     pub fn topic(&self, name: &str) -> Result<TopicSettings, CliError> {
         self.find_topic(name)?.ok_or_else(|| {
-            CliError::new(format!("there is no topic {name}: see `quorumlog topic list`, or make it with `quorumlog topic create {name}`"))
+            CliError::new(format!("topic {name} does not exist. See `quorumlog topic list`, or create it with `quorumlog topic create {name}`"))
         })
     }
 
-    /// Sorted, without RocketMQ's own.
+    /// Returns the sorted names of all consumer groups, except RocketMQ's system groups.
     pub fn groups(&self) -> Result<Vec<String>, CliError> {
         let request = Request::new(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG);
         let groups: BTreeMap<String, Value> = self.member(request, "subscriptionGroupTable")?;
@@ -158,7 +160,7 @@ impl Broker {
             .collect())
     }
 
-    /// How many consumers of a group are connected, and whether they broadcast.
+    /// Returns a group's number of connected consumers, and whether they use broadcasting mode.
     pub fn consumers(&self, group: &str) -> Result<(usize, bool), CliError> {
         let request = Request::new(code::GET_CONSUMER_CONNECTION_LIST).with("consumerGroup", group);
         let Some(reply) = self.find(request, response::CONSUMER_NOT_ONLINE)? else {
@@ -175,7 +177,7 @@ impl Broker {
         self.rows(Request::new(code::GET_TOPIC_STATS_INFO).with("topic", topic))
     }
 
-    /// Without a topic in all that the group consumes.
+    /// Returns a group's offsets per queue in `topic`, or in all topics that the group consumes.
     pub fn progress(
         &self,
         group: &str,
@@ -194,7 +196,8 @@ impl Broker {
             static WARNED: std::sync::Once = std::sync::Once::new();
             WARNED.call_once(|| eprintln!("warning: {}", reply.remark));
         }
-        read_rows(&reply.body, "offsetTable").ok_or_else(|| unreadable("no table of offsets"))
+        read_rows(&reply.body, "offsetTable")
+            .ok_or_else(|| unreadable("offsetTable is missing or malformed"))
     }
 }
 
@@ -203,5 +206,5 @@ pub(super) fn lag(queues: &[(MessageQueue, Progress)]) -> i64 {
 }
 
 fn unreadable(why: impl std::fmt::Display) -> CliError {
-    CliError::new(format!("the broker's answer cannot be read: {why}"))
+    CliError::new(format!("cannot decode the broker's response: {why}"))
 }

@@ -14,21 +14,20 @@ use quorumlog::protocol::body::stats::Progress;
 use quorumlog::protocol::codes::request as code;
 use quorumlog::protocol::names::is_retry_topic;
 
-const HOW_MADE: &str =
-    "A group is made by its first consumer, such as `quorumlog read TOPIC --group NAME`";
+const GROUP_CREATION_HINT: &str = "A group is created when its first consumer starts, for example with `quorumlog read TOPIC --group NAME`";
 
 #[derive(clap::Subcommand, Debug)]
-#[command(after_help = HOW_MADE)]
+#[command(after_help = GROUP_CREATION_HINT)]
 pub(in crate::cli) enum GroupCommand {
-    /// List the consumer groups, with their lag
+    /// List the consumer groups and their lag
     List(Common),
-    /// Show how many messages a group has yet to consume, by queue
+    /// Show a group's lag (the number of unconsumed messages) in each queue
     Lag(Which),
-    /// Set a group back to consume messages again, or forward to skip them; its consumers may run
+    /// Reset a group's offsets to replay or skip messages; its consumers can keep running
     Reset {
-        #[arg(long, value_name = "WHEN", required_unless_present = "to_offsets", value_parser = when::parse, help = format!("Where it goes on: {}", when::HELP))]
+        #[arg(long, value_name = "WHEN", required_unless_present = "to_offsets", value_parser = when::parse, help = format!("The position to reset to: {}", when::HELP))]
         to: Option<i64>,
-        /// Or at these offsets, one for each queue
+        /// Reset to these offsets instead, one per queue
         #[arg(long, value_name = "N,N", value_delimiter = ',', requires = "topic", conflicts_with = "to", value_parser = clap::value_parser!(i64).range(0..))]
         to_offsets: Vec<i64>,
         #[command(flatten)]
@@ -40,7 +39,7 @@ pub(in crate::cli) enum GroupCommand {
 pub(in crate::cli) struct Which {
     /// The consumer group
     group: String,
-    /// In this topic only [default: all that it consumes]
+    /// Limit the command to this topic [default: all topics that the group consumes]
     #[arg(short, long)]
     topic: Option<String>,
     #[command(flatten)]
@@ -73,26 +72,27 @@ fn list(broker: &Broker) -> Result<(), CliError> {
             json!({"group": group, "consumers": consumers, "lag": lag, "topics": topics(&queues)}),
         );
     }
-    let empty = format!("no consumer groups yet. {HOW_MADE}");
+    let empty = format!("no consumer groups yet. {GROUP_CREATION_HINT}");
     broker.print(
         &json!(rows),
         &table(&["group", "consumers", "lag", "topics"], &rows, &empty),
     )
 }
 
-/// An error where the lag is not known.
+/// Returns the group's offsets per queue. Fails if the group or topic does not exist, if the group
+/// uses broadcasting mode, or if no topic is given and the group has not consumed any.
 fn progress(
     broker: &Broker,
     Which { group, topic, .. }: &Which,
 ) -> Result<Vec<(MessageQueue, Progress)>, CliError> {
     if !broker.groups()?.contains(group) {
         return Err(CliError::new(format!(
-            "there is no group {group}: see `quorumlog group list`. {HOW_MADE}"
+            "group {group} does not exist. See `quorumlog group list`. {GROUP_CREATION_HINT}"
         )));
     }
     if let (_, true) = broker.consumers(group)? {
         return Err(CliError::new(format!(
-            "the consumers of {group} broadcast: each keeps its offsets to itself"
+            "group {group} uses broadcasting mode: each consumer stores its own offsets, so the broker cannot show or reset them"
         )));
     }
     topic
@@ -102,7 +102,7 @@ fn progress(
     let queues = broker.progress(group, topic.as_deref())?;
     if topic.is_none() && topics(&queues).is_empty() {
         Err(CliError::new(format!(
-            "group {group} has consumed no topic yet: name one with --topic"
+            "group {group} has not consumed any topic yet. Specify a topic with --topic"
         )))
     } else {
         Ok(queues)
@@ -177,7 +177,7 @@ fn reset(
         );
         let list = Vec::from_iter(offsets.iter().map(i64::to_string)).join(",");
         let text = format!(
-            "reset group {group} in {topic}: its lag was {was}, and is {now} now\n\
+            "reset group {group} in {topic}: lag changed from {was} to {now}\n\
              to undo: quorumlog group reset {group} --topic {topic} --to-offsets {list}"
         );
         let json = json!({"group": group, "topic": topic, "lag": now, "lag_before": was, "offsets_before": offsets});
@@ -186,7 +186,7 @@ fn reset(
     Ok(())
 }
 
-/// All are looked at before the first is set.
+/// Checks that there is one offset per queue and that each is in range, before any offset is reset.
 fn check_offsets(
     broker: &Broker,
     topic: &str,
@@ -200,7 +200,7 @@ fn check_offsets(
         Ok(())
     } else {
         Err(CliError::new(format!(
-            "--to-offsets takes {}, each within its queue: see `quorumlog topic show {topic}`",
+            "--to-offsets takes {}, each within the range of its queue. See `quorumlog topic show {topic}`",
             counted(queues as i64, "offset")
         )))
     }

@@ -1,4 +1,4 @@
-//! Small commands for people: topics, consumer groups, and messages sent and read by hand.
+//! Commands that administer a running cluster: topics, consumer groups, messages, status, voters.
 
 mod broker;
 pub(super) mod group;

@@ -1,4 +1,4 @@
-//! What these commands print: text for a terminal, or the same as JSON.
+//! Output of the admin commands, as text for a terminal or as JSON.
 
 use std::io::{ErrorKind, Write};
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::cli::{CliError, table};
 
-/// Prints one of the two as a line. A reader that has had enough ends the program.
+/// Prints `json` or `text` and a newline. Exits with status 141, like SIGPIPE, on a closed pipe.
 pub(super) fn print(as_json: bool, json: &Value, text: &str) -> Result<(), CliError> {
     let written = if as_json {
         writeln!(std::io::stdout(), "{json}")
@@ -16,11 +16,12 @@ pub(super) fn print(as_json: bool, json: &Value, text: &str) -> Result<(), CliEr
     };
     written.map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => std::process::exit(141),
-        _ => CliError::new(format!("the output cannot be written: {error}")),
+        _ => CliError::new(format!("cannot write the output: {error}")),
     })
 }
 
-/// A table of these members of each row, or the sentence `empty`.
+/// Renders the fields `columns` of JSON objects as a table, or returns `empty` if there are no
+/// rows.
 pub(super) fn table(columns: &[&str], rows: &[Value], empty: &str) -> String {
     if rows.is_empty() {
         return format!("{empty}\n");
@@ -39,7 +40,8 @@ pub(super) fn table(columns: &[&str], rows: &[Value], empty: &str) -> String {
     )
 }
 
-/// Nothing that a sender has written may steer the terminal.
+/// Formats a table cell. Control characters are escaped, so that a message cannot inject terminal
+/// escape sequences.
 pub(super) fn cell(value: &Value) -> String {
     let shown = |char: char| {
         if char.is_control() {
@@ -56,13 +58,13 @@ pub(super) fn cell(value: &Value) -> String {
     }
 }
 
-/// `None` for 0.
+/// Formats milliseconds since the Unix epoch as RFC 3339. Returns `None` unless `ms` is positive.
 pub(super) fn time(ms: i64) -> Option<String> {
     let time = DateTime::from_timestamp_millis(ms).filter(|_| ms > 0)?;
     Some(time.to_rfc3339_opts(SecondsFormat::Millis, true))
 }
 
-/// "1 queue", "1,200 messages".
+/// Formats a count with a singular or plural noun: "1 queue", "1,200 messages".
 pub(super) fn counted(count: i64, what: &str) -> String {
     format!(
         "{} {what}{}",

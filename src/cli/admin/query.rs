@@ -1,40 +1,40 @@
-//! `quorumlog query`: says whether a message is stored, and where it is now.
+//! `quorumlog query`: finds a message by key or id, and reports whether and where it is stored.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use chrono::{DateTime, SecondsFormat};
 
-use crate::cli::client::{self, Place};
+use crate::cli::client::{self, ServerArgs};
 use quorumlog::client::{ClientError, Connection, StoredMessage, resolves_to};
 use quorumlog::protocol::message::{Record, parse_offset_message_id, property};
 use quorumlog::protocol::names::is_waiting_topic;
 
 #[derive(clap::Args, Debug)]
 #[command(
-    after_help = "Exit status: 0 stored, 1 not stored, 3 not decidable now.\n\
-    \"Not stored\" is final for a send that was answered with [UNKNOWN] before. A send without any answer may still be under way."
+    after_help = "Exit status: 0 stored, 1 not stored, 3 unknown (retry later).\n\
+    If the producer has already received an [UNKNOWN] response, \"not stored\" is final. If the producer received no response, the send may still be in progress."
 )]
 pub(in crate::cli) struct QueryArgs {
-    /// One of the message's keys, its unique id, or the message id that the broker gave
+    /// A message key, a unique id (UNIQ_KEY), or the offset message id that the broker returned
     key: String,
-    /// Look in this topic only
+    /// Search only this topic
     #[arg(long)]
     topic: Option<String>,
     #[command(flatten)]
-    place: Place,
+    servers: ServerArgs,
 }
 
 const NOT_STORED: u8 = 1;
-/// 2 is a wrong command line.
-const NOT_DECIDABLE: u8 = 3;
+/// The exit status for an unknown result. Status 2 is taken: it indicates a usage error.
+const UNKNOWN: u8 = 3;
 
-/// How long a node may take: it waits for a majority for 15 s by itself.
+/// The request timeout. It exceeds the 15 s for which a node waits for a quorum.
 const TIMEOUT: Duration = Duration::from_secs(17);
 const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a node that answers is looked for: a leader may just have died.
-const FIND_WITHIN: Duration = Duration::from_secs(5);
-const TRY_AGAIN: Duration = Duration::from_millis(200);
+/// The time for which the command retries while no node responds, as during a failover.
+const FIND_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(in crate::cli) fn run(args: &QueryArgs) -> ExitCode {
     match find(args) {
@@ -49,44 +49,47 @@ pub(in crate::cli) fn run(args: &QueryArgs) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(why) => {
-            println!("not decidable now: {why}");
-            ExitCode::from(NOT_DECIDABLE)
+            println!("unknown: {why}");
+            ExitCode::from(UNKNOWN)
         }
     }
 }
 
 fn find(args: &QueryArgs) -> Answer {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
-        let answer = match args.place.addresses(NAME_SERVER_TIMEOUT) {
+        let answer = match args.servers.addresses(NAME_SERVER_TIMEOUT) {
             Err(error) => Err(error.to_string()),
             Ok(addresses) => {
                 let question = async |node: &Connection| look_up(node, args).await;
-                match client::ask(&addresses.join(";"), TIMEOUT, question) {
+                match client::call_first(&addresses.join(";"), TIMEOUT, question) {
                     Ok(answer) => return answer,
-                    // The node has waited itself.
+                    // The node has already waited for a quorum, so a retry would not help.
                     Err(error) if error.code().is_some() => return Err(error.to_string()),
                     Err(error) => Err(error.to_string()),
                 }
             }
         };
-        if begun.elapsed() > FIND_WITHIN {
+        if started.elapsed() > FIND_TIMEOUT {
             return answer;
         }
-        std::thread::sleep(TRY_AGAIN);
+        std::thread::sleep(RETRY_INTERVAL);
     }
 }
 
-/// What a node knows, or why it cannot know it.
+/// The matching messages (none means "not stored"), or the reason why the result is unknown.
 type Answer = Result<Vec<StoredMessage>, String>;
 
 async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, ClientError> {
     let info = node.runtime_info().await?;
     let Some(nodes) = info.get("raftAddresses") else {
-        let why = format!("{} is no quorumlog node: ask mqadmin", node.address());
+        let why = format!(
+            "{} is not a quorumlog node. Use mqadmin to query it",
+            node.address()
+        );
         return Ok(Err(why));
     };
-    // With port 0 it is a unique id of the Go or C++ client.
+    // Unique ids of the Go and C++ clients parse as offset message ids with port 0.
     let id = parse_offset_message_id(&args.key).filter(|(host, _)| host.port() != 0);
     let mut is_ours = false;
     if let Some((host, _)) = id {
@@ -98,20 +101,23 @@ async fn look_up(node: &Connection, args: &QueryArgs) -> Result<Answer, ClientEr
         && is_ours
         && let Some(message) = node.view_message(position).await?
     {
-        return where_now(node, message).await.map(Ok);
+        return current_location(node, message).await.map(Ok);
     }
     let topic = args.topic.as_deref().unwrap_or_default();
     let found = node.query_messages(topic, &args.key).await?;
     Ok(match id {
         Some((host, _)) if found.is_empty() && !is_ours => Err(format!(
-            "the message id is of {host}, which is no node of this group ({nodes})"
+            "the message id was issued by {host}, which is not a node of this group ({nodes})"
         )),
         _ => Ok(found),
     })
 }
 
-/// The id of a message that had to wait stays that of its place in a system topic.
-async fn where_now(
+/// Returns the current location of a message that was found by its offset message id.
+///
+/// The id of a delayed, timer or transactional message keeps pointing into a system topic after
+/// delivery, so such a message is looked up again by its unique id.
+async fn current_location(
     node: &Connection,
     message: StoredMessage,
 ) -> Result<Vec<StoredMessage>, ClientError> {
@@ -136,20 +142,20 @@ fn describe(message: &Record<'_>) -> String {
     let id = properties.value(property::UNIQ_KEY).unwrap_or("none");
     if is_waiting_topic(topic) {
         return format!(
-            "stored at {time}, and then recalled, rolled back or given up: position {position}, unique id {id}"
+            "stored at {time}, then recalled, rolled back or discarded: position {position}, unique id {id}"
         );
     }
     let what = if properties.value(property::TRAN_MSG).is_some()
         && properties.value(property::DELAY).is_none()
     {
-        "the outcome of its transaction"
+        "its transaction to commit"
     } else {
-        "its time"
+        "its delivery time"
     };
-    // The node gives no queue offset to what waits to be delivered.
+    // A message that has not been delivered yet has the queue offset `i64::MAX`.
     if offset == i64::MAX {
         format!(
-            "stored, and waits for {what}: topic {topic}, queue {queue}, position {position}, stored at {time}, unique id {id}"
+            "stored, waiting for {what}: topic {topic}, queue {queue}, position {position}, stored at {time}, unique id {id}"
         )
     } else {
         format!(

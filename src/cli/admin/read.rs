@@ -1,4 +1,4 @@
-//! `quorumlog read`: prints the messages of a topic in the order of the log, by itself or as a consumer group.
+//! `quorumlog read`: prints a topic's messages in commit log order, optionally as a consumer group.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,38 +16,39 @@ use quorumlog::protocol::codes::{request as code, response};
 use quorumlog::protocol::message::{BODY_BYTES_MAX, Record, SYS_FLAG_COMPRESSED};
 use quorumlog::protocol::names;
 
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
-/// RocketMQ's group for tools; nothing is committed for it.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// RocketMQ's consumer group for tools, used without `--group`. No offsets are committed for it.
 const NO_GROUP: &str = "TOOLS_CONSUMER";
 
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct ReadArgs {
     /// The topic to read
     topic: String,
-    /// Consume as this group: go on where it stopped, and move it forward. A new one is made, and begins with the first message
+    /// Consume as this group: start at its offsets and commit new offsets. A group that does not
+    /// exist is created and starts at the first message
     #[arg(short, long, conflicts_with = "from")]
     group: Option<String>,
-    #[arg(long, value_name = "WHEN", value_parser = when::parse, help = format!("Where to begin: {} [default: earliest]", when::HELP))]
+    #[arg(long, value_name = "WHEN", value_parser = when::parse, help = format!("The position to start at: {} [default: earliest]", when::HELP))]
     from: Option<i64>,
-    /// Stop after so many messages
+    /// Stop after this number of messages
     #[arg(short = 'n', long)]
     count: Option<u64>,
-    /// Wait for new messages, until Ctrl-C
+    /// Keep waiting for new messages until Ctrl-C
     #[arg(short, long)]
     follow: bool,
-    /// This queue only
+    /// Read only this queue
     #[arg(short, long)]
     queue: Option<u16>,
     #[command(flatten)]
     common: Common,
 }
 
-/// How far one queue is read.
+/// The read position in one queue.
 struct Cursor {
     pull: Pull,
-    /// Pulled and not yet printed.
+    /// Messages that have been pulled but not printed.
     records: VecDeque<StoredMessage>,
-    /// Of the queue, when it was last looked at.
+    /// The queue's end offset when it was last fetched.
     end: i64,
     committed: Option<i64>,
 }
@@ -78,7 +79,7 @@ pub(in crate::cli) fn run(args: &ReadArgs) -> Result<(), CliError> {
         if !args.follow || Some(printed) == args.count {
             break;
         }
-        std::thread::sleep(LOOK_AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     }
     let read = counted(printed as i64, "message");
     match &args.group {
@@ -102,16 +103,17 @@ fn begin(broker: &Broker, args: &ReadArgs) -> Result<Cursors, CliError> {
         .map_or(0..readable, |queue| queue..queue + 1);
     if wanted.end > readable {
         return Err(CliError::new(format!(
-            "topic {topic} has {}, counted from 0",
+            "topic {topic} has {}. Queue ids start at 0",
             counted(readable.into(), "queue")
         )));
     }
     if args.group.is_some() && broker.consumers(group)?.0 > 0 {
         return Err(CliError::new(format!(
-            "group {group} has running consumers, whose messages this would take: leave --group out"
+            "group {group} has running consumers, which would miss the messages read here. Stop them, or omit --group"
         )));
     }
-    // No group has an empty name, so it stands at the first messages.
+    // The empty group name has no committed offsets, so the broker returns each queue's first
+    // offset.
     let places = broker.progress(args.group.as_deref().unwrap_or_default(), Some(topic))?;
     let mut cursors = Cursors::new();
     for (queue, at) in places
@@ -135,7 +137,8 @@ fn begin(broker: &Broker, args: &ReadArgs) -> Result<Cursors, CliError> {
             end: 0,
             committed: None,
         };
-        // Pulls make the group, and follow a reset: only then do commits count.
+        // The first pull creates the group and picks up a pending offset reset. The broker ignores
+        // commits until then.
         while cursor.pull(broker)? == response::PULL_OFFSET_MOVED {}
         cursors.insert(queue.queue_id, cursor);
     }
@@ -145,9 +148,9 @@ fn begin(broker: &Broker, args: &ReadArgs) -> Result<Cursors, CliError> {
 fn oldest(broker: &Broker, cursors: &mut Cursors) -> Result<Option<StoredMessage>, CliError> {
     for cursor in cursors.values_mut() {
         while cursor.records.is_empty() && cursor.pull.offset < cursor.end {
-            // A follower may not have it yet.
+            // A follower may not have replicated the message yet.
             if cursor.pull(broker)? == response::PULL_NOT_FOUND {
-                std::thread::sleep(LOOK_AGAIN);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
     }
@@ -159,9 +162,9 @@ fn oldest(broker: &Broker, cursors: &mut Cursors) -> Result<Option<StoredMessage
 }
 
 impl Cursor {
-    /// The code of the reply.
+    /// Pulls the next messages into the buffer, and returns the response code.
     fn pull(&mut self, broker: &Broker) -> Result<i32, CliError> {
-        let pulled = broker.ask(async |node| node.pull(&self.pull).await)?;
+        let pulled = broker.execute(async |node| node.pull(&self.pull).await)?;
         self.pull.offset = pulled.next_offset;
         self.records.extend(pulled.messages);
         Ok(pulled.code)
@@ -173,7 +176,7 @@ impl Cursor {
         if self.committed.replace(next) == Some(next) {
             return Ok(());
         }
-        broker.ask(async |node| node.commit_offset(&self.pull, next).await)
+        broker.execute(async |node| node.commit_offset(&self.pull, next).await)
     }
 }
 
@@ -201,7 +204,8 @@ fn print(broker: &Broker, record: &Record<'_>, is_first: bool) -> Result<(), Cli
     )
 }
 
-/// As `body` if it is text, else as `body_base64`. Returns what a terminal is shown.
+/// Adds the message body to `json`: as `body` if it is UTF-8, and as `body_base64` otherwise.
+/// Returns the text to show on a terminal.
 fn add_body(record: &Record<'_>, json: &mut Value) -> String {
     let plain = match record.sys_flag() & SYS_FLAG_COMPRESSED {
         0 => Some(record.body().to_vec()),
@@ -215,9 +219,9 @@ fn add_body(record: &Record<'_>, json: &mut Value) -> String {
     json["body_base64"] = BASE64_STANDARD.encode(bytes).into();
     json["compressed"] = plain.is_none().into();
     let what = if plain.is_some() {
-        "no text"
+        "binary"
     } else {
-        "compressed, not with zlib"
+        "unsupported compression"
     };
-    format!("({} bytes, {what}: --json has them)", bytes.len())
+    format!("({} bytes, {what}; use --json to print them)", bytes.len())
 }

@@ -1,4 +1,4 @@
-//! `quorumlog send`: sends messages from the command line, or the lines of standard input.
+//! `quorumlog send`: sends each argument, or each line of standard input, as a message.
 
 use std::io::{BufRead, IsTerminal, stdin};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -15,16 +15,16 @@ use quorumlog::protocol::message::{new_unique_key, property};
 pub(in crate::cli) struct SendArgs {
     /// The topic to send to
     topic: String,
-    /// Each is one message [default: each line of standard input]
+    /// The message bodies [default: one message per line of standard input]
     #[arg(value_name = "MESSAGE")]
     messages: Vec<String>,
-    /// A key to find them by, with `quorumlog query`
+    /// A message key, which `quorumlog query` can search for
     #[arg(short, long)]
     key: Option<String>,
     /// A tag that consumers can filter by
     #[arg(long)]
     tag: Option<String>,
-    /// To this queue [default: any, and all to the same, so that their order holds]
+    /// Send to this queue [default: one queue chosen by the broker, which preserves the order]
     #[arg(short, long)]
     queue: Option<u16>,
     #[command(flatten)]
@@ -42,15 +42,16 @@ pub(in crate::cli) fn run(args: &SendArgs) -> Result<(), CliError> {
             .try_for_each(|body| send(&broker, args, &mut queue, body.clone().into()));
     }
     if stdin().is_terminal() {
-        eprintln!("each line is one message; end with Ctrl-D");
+        eprintln!("enter one message per line; press Ctrl-D to finish");
     }
     let mut last_used = std::time::Instant::now();
     for line in stdin().lock().split(b'\n') {
-        let line = line.map_err(|error| CliError::new(format!("standard input: {error}")))?;
+        let line =
+            line.map_err(|error| CliError::new(format!("cannot read standard input: {error}")))?;
         if line.is_empty() {
             continue;
         }
-        // A node closes a connection that is idle for two minutes.
+        // A node closes a connection after two idle minutes, so reconnect before that happens.
         if last_used.elapsed().as_secs() > 60 {
             broker = args.common.connect()?;
         }
@@ -60,9 +61,9 @@ pub(in crate::cli) fn run(args: &SendArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// A negative `queue` becomes the one that the broker has chosen.
+/// Sends one message. If `queue` is negative, it is set to the queue that the broker chose.
 fn send(broker: &Broker, args: &SendArgs, queue: &mut i32, body: Vec<u8>) -> Result<(), CliError> {
-    // Port 0 tells `query` that it is no broker's id.
+    // With port 0, `quorumlog query` does not mistake this unique id for an offset message id.
     let born_ms = Env::real().clock.wall_ms();
     let id = new_unique_key(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0), born_ms);
     let mut properties = vec![(property::UNIQ_KEY, id.as_str())];
@@ -76,19 +77,19 @@ fn send(broker: &Broker, args: &SendArgs, queue: &mut i32, body: Vec<u8>) -> Res
         properties,
         body: body.into(),
     };
-    let stored = match broker.ask(async |node| Ok(node.send(&message).await))? {
+    let stored = match broker.execute(async |node| Ok(node.send(&message).await))? {
         Ok(stored) => stored,
         Err(SendError::NotStored(remark)) => {
             return Err(CliError::new(format!("not stored: {remark}")));
         }
         Err(SendError::Unknown(why)) => {
             return Err(CliError::new(format!(
-                "{why}. `quorumlog query {id}` says whether it is stored"
+                "{why}. Run `quorumlog query {id}` to check whether the message was stored"
             )));
         }
     };
     if stored.under_replicated {
-        eprintln!("warning: stored, but on fewer replicas than inSyncReplicas asks for");
+        eprintln!("warning: the message is stored on fewer replicas than inSyncReplicas requires");
     }
     *queue = stored.queue_id;
     let (topic, queue, offset) = (&args.topic, stored.queue_id, stored.queue_offset);

@@ -1,4 +1,6 @@
-//! `quorumlog status`: asks every node what it knows of its group, and shows it as one table.
+//! `quorumlog status`: fetches the report of every node and prints the reports as one table.
+//!
+//! The exit status is 0 only if there is a leader or master with a valid lease.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -6,9 +8,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cli::CliResult;
-use crate::cli::client::{self, AskError, Place};
-use crate::cli::table;
+use crate::cli::client::{self, RequestError, ServerArgs};
+use crate::cli::{CliResult, table};
 use quorumlog::broker::status::health::{NodeReport, Replica};
 use quorumlog::broker::status::report;
 use quorumlog::client::{ClientError, Request};
@@ -17,8 +18,8 @@ use quorumlog::protocol::codes::request as code;
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct StatusArgs {
     #[command(flatten)]
-    place: Place,
-    /// Print one JSON array with an object for each node
+    servers: ServerArgs,
+    /// Print a JSON array with one object per node
     #[arg(long)]
     json: bool,
 }
@@ -64,17 +65,17 @@ fn reports(nodes: &[NodeStatus]) -> impl Iterator<Item = &NodeReport> {
 }
 
 pub(in crate::cli) fn run(args: &StatusArgs) -> CliResult {
-    let addresses = args.place.addresses(TIMEOUT)?;
-    let mut nodes = ask_all(&addresses);
-    if args.place.broker.is_empty() {
-        // A name server names the followers only where they serve reads.
+    let addresses = args.servers.addresses(TIMEOUT)?;
+    let mut nodes = fetch_reports(&addresses);
+    if args.servers.broker.is_empty() {
+        // A name server lists only the followers that serve reads.
         let missing = missing(&nodes);
-        nodes.extend(ask_all(&missing));
+        nodes.extend(fetch_reports(&missing));
     }
     if args.json {
         println!("{}", Value::from_iter(nodes.iter().map(NodeStatus::json)));
     } else {
-        print!("{}\n\n{}", sentence(&nodes), render(&nodes));
+        print!("{}\n\n{}", health_summary(&nodes), render(&nodes));
     }
     Ok(if leader(&nodes).is_some_and(has_majority) {
         ExitCode::SUCCESS
@@ -83,34 +84,35 @@ pub(in crate::cli) fn run(args: &StatusArgs) -> CliResult {
     })
 }
 
-/// The group's health in the words of its leader, or else of any node.
-fn sentence(nodes: &[NodeStatus]) -> String {
+/// Returns the group's health summary from the leader or, without a leader, from another node.
+fn health_summary(nodes: &[NodeStatus]) -> String {
     let answering = nodes
         .iter()
         .filter_map(|node| Some((node, node.report.as_ref().ok()?)));
     let best = answering.max_by_key(|(_, report)| (report.role == "leader", report.term));
     let Some((node, _)) = best else {
-        return "unavailable: no node answers. Start them, or check the addresses.".to_string();
+        return "unavailable: no node responds. Start the nodes, or check the addresses."
+            .to_string();
     };
     match client::group_report(&node.address, TIMEOUT) {
         Ok(group) => group.health.to_string(),
-        Err(error) => format!("unknown: {error}. Ask again."),
+        Err(error) => format!("unknown: {error}. Run the command again."),
     }
 }
 
-/// Nodes that others know of and that were not asked, sorted.
+/// Returns the sorted addresses that appear in the nodes' reports but have not been queried.
 fn missing(nodes: &[NodeStatus]) -> Vec<String> {
     let asked: BTreeSet<&String> = nodes.iter().map(|node| &node.address).collect();
     let known: BTreeSet<&String> = reports(nodes).flat_map(|node| &node.addresses).collect();
     known.difference(&asked).copied().cloned().collect()
 }
 
-/// Asks all nodes at once: one that hangs must not hide the others.
-fn ask_all(addresses: &[String]) -> Vec<NodeStatus> {
+/// Queries all nodes in parallel, so that an unresponsive node does not delay the others.
+fn fetch_reports(addresses: &[String]) -> Vec<NodeStatus> {
     std::thread::scope(|scope| {
         let asked: Vec<_> = addresses
             .iter()
-            .map(|address| (address, scope.spawn(move || ask(address, TIMEOUT))))
+            .map(|address| (address, scope.spawn(move || fetch_report(address, TIMEOUT))))
             .collect();
         asked
             .into_iter()
@@ -126,9 +128,9 @@ fn ask_all(addresses: &[String]) -> Vec<NodeStatus> {
 }
 
 /// Fetches the report of one node.
-fn ask(address: &str, timeout: Duration) -> Result<NodeReport, AskError> {
+fn fetch_report(address: &str, timeout: Duration) -> Result<NodeReport, RequestError> {
     let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "node");
-    client::ask(address, timeout, async |node| {
+    client::call_first(address, timeout, async |node| {
         decode(&node.call(&request).await?.body)
     })
 }
@@ -145,14 +147,14 @@ fn decode(body: &[u8]) -> Result<NodeReport, ClientError> {
         })
 }
 
-/// Does this leader still have its lease? Else writes are refused.
+/// Returns whether the leader's lease is valid. A leader without a lease rejects writes.
 fn has_majority(leader: &NodeReport) -> bool {
     leader
         .since_quorum_ms
         .is_some_and(|since| since <= leader.lease_ms)
 }
 
-/// The leader of the highest term; an isolated old one may still believe in itself.
+/// Returns the leader with the highest term. An isolated former leader may still report that role.
 fn leader(nodes: &[NodeStatus]) -> Option<&NodeReport> {
     reports(nodes)
         .filter(|node| node.role == "leader")
@@ -187,10 +189,10 @@ fn render(nodes: &[NodeStatus]) -> String {
     match leader {
         Some(leader) => text.push_str(&leader_lines(leader)),
         None if follow_a_master(nodes) => {
-            text.push_str("no master: writes fail until it is back, or a slave is made the master (docs/modes.md)\n")
+            text.push_str("no master: writes fail until the master returns or a slave is promoted (docs/runbooks.md#promote-a-slave)\n")
         }
         None => {
-            text.push_str("no leader: writes are refused until a majority of the nodes is up and may vote (their logs say why one may not)\n")
+            text.push_str("no leader: writes are rejected until a majority of the nodes is running and able to vote. Check the logs of the nodes\n")
         }
     }
     for node in &known {
@@ -201,7 +203,7 @@ fn render(nodes: &[NodeStatus]) -> String {
     text
 }
 
-/// Whether all that answer are slaves.
+/// Returns whether at least one node responded and all nodes that responded are slaves.
 fn follow_a_master(nodes: &[NodeStatus]) -> bool {
     let mut roles = reports(nodes);
     let is_slave = |node: &NodeReport| node.role == "learner" && node.term > 0;
@@ -253,44 +255,44 @@ fn row(node: &NodeStatus, leader: Option<&NodeReport>) -> Vec<String> {
     ]
 }
 
-/// What the leader knows that no table shows: its lease, and when each replica last answered.
+/// Formats the leader's lease, and the progress and last response of each replica.
 fn leader_lines(leader: &NodeReport) -> String {
     let lease = match leader.since_quorum_ms {
         Some(since) if has_majority(leader) => {
             format!(
-                "lease fresh (a majority answered {since} ms ago, it lasts {} ms)",
+                "lease valid (last quorum response {since} ms ago, lease duration {} ms)",
                 leader.lease_ms
             )
         }
         Some(since) => format!(
-            "lease EXPIRED (a majority answered {since} ms ago, it lasts {} ms): writes are refused",
+            "lease EXPIRED (last quorum response {since} ms ago, lease duration {} ms): writes are rejected",
             leader.lease_ms
         ),
-        None => format!("lease of {} ms", leader.lease_ms),
+        None => format!("lease duration {} ms", leader.lease_ms),
     };
     let mut text = format!(
-        "group {}: {} leads in term {}, {lease}\n",
+        "group {}: {} is the leader in term {}, {lease}\n",
         leader.group, leader.name, leader.term
     );
     for replica in &leader.replicas {
         let matched = replica
             .matched
-            .map_or("has told nothing yet".to_string(), |index| {
-                format!("has {index} durable")
+            .map_or("progress unknown".to_string(), |index| {
+                format!("durable up to index {index}")
             });
         let answer = replica
             .last_answer_ms
-            .map_or("never answered".to_string(), |ms| {
-                format!("last answered {ms} ms ago")
+            .map_or("no response yet".to_string(), |ms| {
+                format!("last response {ms} ms ago")
             });
-        text.push_str(&format!("  {} {matched}, {answer}\n", replica.name));
+        text.push_str(&format!("  {}: {matched}, {answer}\n", replica.name));
     }
-    text.push_str(&watched_lines(leader));
+    text.push_str(&statistics_lines(leader));
     text
 }
 
-/// What operators watch all the time, of the leader's process.
-fn watched_lines(leader: &NodeReport) -> String {
+/// Formats the leader's in-sync count, write downtime, send results and recent changes.
+fn statistics_lines(leader: &NodeReport) -> String {
     let mut text = String::new();
     if let Some(in_sync) = leader.in_sync {
         let seconds = leader.seconds_without_writes;
@@ -298,12 +300,12 @@ fn watched_lines(leader: &NodeReport) -> String {
         let results = results.map(|(status, count)| format!("{count} {status}"));
         let results = results.collect::<Vec<_>>().join(", ");
         let results = if results.is_empty() {
-            "nothing yet".to_string()
+            "none yet".to_string()
         } else {
             results
         };
         text.push_str(&format!(
-            "  {in_sync} in sync; {seconds:.1} s without writes since it was started; senders were told: {results}\n"
+            "  in-sync replicas: {in_sync}; write downtime since start: {seconds:.1} s; send results: {results}\n"
         ));
     }
     for change in &leader.in_sync_changes {
@@ -338,7 +340,7 @@ mod tests {
         }
     }
 
-    fn gone(address: &str) -> NodeStatus {
+    fn unreachable(address: &str) -> NodeStatus {
         NodeStatus {
             address: address.into(),
             report: Err(format!("{address} cannot be reached: connection refused")),
@@ -346,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_place_the_name_server_of_the_quick_start_is_asked() {
+    fn the_default_name_servers_are_used_without_options() {
         use clap::Parser;
 
         #[derive(Parser)]
@@ -354,22 +356,26 @@ mod tests {
             #[command(flatten)]
             args: StatusArgs,
         }
-        let place = |words: &[&str]| {
+        let servers = |words: &[&str]| {
             let words = ["status"].iter().chain(words);
-            Alone::try_parse_from(words).map(|alone| alone.args.place)
+            Alone::try_parse_from(words).map(|alone| alone.args.servers)
         };
-        let default = place(&[]).unwrap();
+        let default = servers(&[]).unwrap();
         assert_eq!(
             (default.namesrv.as_str(), default.broker.len()),
-            (client::known_name_servers().as_str(), 0)
+            (client::default_name_servers().as_str(), 0)
         );
-        assert_eq!(place(&["--broker", "h:1,h:2"]).unwrap().broker.len(), 2);
-        assert!(place(&["--broker", "h:1", "--namesrv", "h:2"]).is_err());
+        assert_eq!(servers(&["--broker", "h:1,h:2"]).unwrap().broker.len(), 2);
+        assert!(servers(&["--broker", "h:1", "--namesrv", "h:2"]).is_err());
     }
 
     #[test]
     fn a_group_with_a_leader_a_follower_and_a_dead_node_is_shown() {
-        let nodes = [node("h:2", LEADER), node("h:1", FOLLOWER), gone("h:3")];
+        let nodes = [
+            node("h:2", LEADER),
+            node("h:1", FOLLOWER),
+            unreachable("h:3"),
+        ];
         assert_eq!(
             render(&nodes),
             "\
@@ -378,10 +384,10 @@ n0    h:1      follower     catching up  7     n1      118       118      -     
 n1    h:2      leader       serving      7     n1      120       119      118        118      5000  0 B
 ?     h:3      unreachable  -            -     -       -         -        -          -        -     -
 
-group G: n1 leads in term 7, lease fresh (a majority answered 12 ms ago, it lasts 300 ms)
-  n0 has 118 durable, last answered 9 ms ago
-  n2 has told nothing yet, never answered
-  2 in sync; 0.4 s without writes since it was started; senders were told: 1 REFUSED, 7 SEND_OK
+group G: n1 is the leader in term 7, lease valid (last quorum response 12 ms ago, lease duration 300 ms)
+  n0: durable up to index 118, last response 9 ms ago
+  n2: progress unknown, no response yet
+  in-sync replicas: 2; write downtime since start: 0.4 s; send results: 1 REFUSED, 7 SEND_OK
   setting changed: n1: flushDiskType SYNC_FLUSH -> ASYNC_FLUSH
 unreachable: h:3 cannot be reached: connection refused
 "
@@ -389,19 +395,19 @@ unreachable: h:3 cannot be reached: connection refused
     }
 
     #[test]
-    fn without_a_leader_it_says_so() {
+    fn a_missing_leader_is_reported() {
         let follower = FOLLOWER.replace(r#""leader":"n1""#, r#""leader":null"#);
-        let text = render(&[node("h:1", &follower), gone("h:2")]);
-        assert!(text.contains("no leader: writes are refused"), "{text}");
+        let text = render(&[node("h:1", &follower), unreachable("h:2")]);
+        assert!(text.contains("no leader: writes are rejected"), "{text}");
         assert!(text.contains("none"), "{text}");
     }
 
     #[test]
-    fn an_expired_lease_is_shouted() {
+    fn an_expired_lease_is_reported() {
         let old = LEADER.replace(":12,", ":900,");
         let text = render(&[node("h:2", &old)]);
         assert!(
-            text.contains("lease EXPIRED (a majority answered 900 ms ago"),
+            text.contains("lease EXPIRED (last quorum response 900 ms ago"),
             "{text}"
         );
         assert!(!has_majority(&decode(old.as_bytes()).unwrap()));
@@ -409,15 +415,15 @@ unreachable: h:3 cannot be reached: connection refused
     }
 
     #[test]
-    fn nodes_that_no_name_server_names_are_asked_as_well() {
-        let told = r#""addresses":["h:1","h:2","h:3"],"group":"G""#;
-        let leader = LEADER.replace(r#""group":"G""#, told);
+    fn nodes_that_are_missing_from_the_name_server_are_queried_too() {
+        let addresses = r#""addresses":["h:1","h:2","h:3"],"group":"G""#;
+        let leader = LEADER.replace(r#""group":"G""#, addresses);
         assert_eq!(missing(&[node("h:2", &leader)]), ["h:1", "h:3"]);
         assert!(missing(&[node("h:2", LEADER)]).is_empty());
     }
 
     #[test]
-    fn the_leader_of_the_highest_term_counts() {
+    fn the_leader_with_the_highest_term_is_selected() {
         let old = LEADER
             .replace(r#""term":7"#, r#""term":6"#)
             .replace(r#""name":"n1""#, r#""name":"n2""#);
@@ -428,7 +434,7 @@ unreachable: h:3 cannot be reached: connection refused
     }
 
     #[test]
-    fn runtime_info_of_another_broker_is_no_figures() {
+    fn runtime_info_of_a_rocketmq_broker_is_not_a_node_report() {
         assert!(decode(br#"{"table":{"putTps":"0 0 0"}}"#).is_err());
         assert!(decode(b"[]").is_err());
     }

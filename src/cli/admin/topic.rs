@@ -1,4 +1,4 @@
-//! `quorumlog topic`: lists, makes, shows and deletes topics.
+//! `quorumlog topic`: lists, creates, shows and deletes topics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,19 +15,20 @@ use quorumlog::protocol::names;
 
 #[derive(clap::Subcommand, Debug)]
 pub(in crate::cli) enum TopicCommand {
-    /// List the topics, with their numbers of messages
+    /// List the topics and their message counts
     List {
-        /// Also the broker's own topics, and those for retries
+        /// Include system topics and retry topics
         #[arg(long)]
         all: bool,
         #[command(flatten)]
         common: Common,
     },
-    /// Make a topic
+    /// Create a topic
     Create {
-        /// Its name: letters, digits, - and _
+        /// The topic name: letters, digits, - and _
         topic: String,
-        /// So many consumers of a group can share its messages; the order holds within a queue
+        /// The number of queues. It limits the parallel consumers of a group; messages are ordered
+        /// within a queue
         #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(i32).range(1..))]
         queues: i32,
         #[command(flatten)]
@@ -35,16 +36,16 @@ pub(in crate::cli) enum TopicCommand {
     },
     /// Show the queues of a topic, and the groups that consume it
     Show {
-        /// Its name
+        /// The topic name
         topic: String,
         #[command(flatten)]
         common: Common,
     },
-    /// Delete a topic with its messages
+    /// Delete a topic and its messages
     Delete {
-        /// Its name
+        /// The topic name
         topic: String,
-        /// Delete it although it holds messages
+        /// Delete the topic even if it contains messages
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
@@ -89,7 +90,7 @@ fn list(broker: &Broker, all: bool) -> Result<(), CliError> {
         let count: i64 = queues.iter().map(messages).sum();
         rows.push(json!({"topic": name, "queues": queues.len(), "messages": count, "last_message": last.and_then(time)}));
     }
-    let empty = "no topics yet: `quorumlog topic create NAME` makes one";
+    let empty = "no topics yet. Create one with `quorumlog topic create NAME`";
     broker.print(
         &json!(rows),
         &table(
@@ -101,10 +102,10 @@ fn list(broker: &Broker, all: bool) -> Result<(), CliError> {
 }
 
 fn create(broker: &Broker, name: &str, queues: i32) -> Result<(), CliError> {
-    if let Some(there) = broker.find_topic(name)? {
-        let queues = counted(there.write_queue_nums.into(), "queue");
+    if let Some(existing) = broker.find_topic(name)? {
+        let queues = counted(existing.write_queue_nums.into(), "queue");
         return Err(CliError::new(format!(
-            "topic {name} is there already, with {queues}; `mqadmin updateTopic` changes one"
+            "topic {name} already exists with {queues}. Use `mqadmin updateTopic` to change it"
         )));
     }
     broker.change(async |node| node.create_topic(name, queues).await)?;
@@ -159,7 +160,7 @@ fn show(broker: &Broker, name: &str) -> Result<(), CliError> {
         table(
             &["group", "consumers", "lag"],
             &groups,
-            "no group consumes it"
+            "no consumer groups"
         ),
     );
     let json = json!({
@@ -172,14 +173,14 @@ fn show(broker: &Broker, name: &str) -> Result<(), CliError> {
 fn delete(broker: &Broker, name: &str, yes: bool) -> Result<(), CliError> {
     if broker.find_topic(name)?.is_none() {
         return Err(CliError::new(format!(
-            "there is no topic {name}: see `quorumlog topic list`"
+            "topic {name} does not exist. See `quorumlog topic list`"
         )));
     }
     let count = broker.queues(name)?.iter().map(messages).sum();
     let held = counted(count, "message");
     if count > 0 && !yes {
         return Err(CliError::new(format!(
-            "topic {name} holds {held}: add --yes to delete it for good"
+            "topic {name} contains {held}. Add --yes to delete it permanently"
         )));
     }
     let request = Request::new(code::DELETE_TOPIC_IN_BROKER).with("topic", name);

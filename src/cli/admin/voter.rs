@@ -1,44 +1,46 @@
-//! `quorumlog voter`: adds a voter to a running group, or removes one.
+//! `quorumlog voter`: adds a voter to a running Raft group, or removes a voter.
+//!
+//! The request is idempotent. The command repeats it until the membership change is complete.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use crate::cli::client::{Place, ask};
+use crate::cli::client::{ServerArgs, call_first};
 use crate::cli::{CliError, CliResult};
 use quorumlog::client::Request;
 use quorumlog::protocol::codes::{request, response};
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Change {
-    /// Send it the log, then give it a vote. It must be in dLegerPeers of all nodes
+    /// Replicate the log to the node, then make it a voter. It must be in dLegerPeers on all nodes
     Add,
-    /// Take it out of the group; at least three voters stay
+    /// Remove the node from the group. At least three voters must remain
     Remove,
 }
 
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct VoterArgs {
     change: Change,
-    /// Its dLegerSelfId, as n3
+    /// The node's dLegerSelfId, such as n3
     node: String,
-    /// Seconds to wait; the same command goes on with a change that was left unfinished
+    /// Timeout in seconds. Run the same command again to resume an unfinished change
     #[arg(long, default_value_t = 600)]
     wait: u64,
     #[command(flatten)]
-    place: Place,
+    servers: ServerArgs,
 }
 
 pub(in crate::cli) fn run(args: &VoterArgs) -> CliResult {
-    let mut nodes = args.place.nodes_of_one_group(ANSWER_WITHIN)?;
-    let (begun, mut said) = (Instant::now(), Vec::new());
+    let mut nodes = args.servers.nodes_of_one_group(REQUEST_TIMEOUT)?;
+    let (started, mut printed) = (Instant::now(), Vec::new());
     let request = Request::new(request::SET_VOTER)
         .with("node", &args.node)
         .with("votes", args.change == Change::Add);
-    while begun.elapsed().as_secs() <= args.wait {
-        let answer = ask(&nodes[0], ANSWER_WITHIN, async |node| {
+    while started.elapsed().as_secs() <= args.wait {
+        let answer = call_first(&nodes[0], REQUEST_TIMEOUT, async |node| {
             node.call(&request).await
         });
         let error = match answer {
@@ -49,19 +51,19 @@ pub(in crate::cli) fn run(args: &VoterArgs) -> CliResult {
             Err(error) => error,
         };
         match error.code() {
-            // Also after "busy": a node that was removed finds no leader, ever.
+            // Try the next node even after SYSTEM_BUSY: a removed node never finds a leader again.
             Some(..=response::SYSTEM_BUSY) | None => nodes.rotate_left(1),
-            // The node on this machine may be the only one that takes it.
+            // Without `adminWhitelist`, only a node on this machine accepts the request.
             Some(response::NO_PERMISSION) if nodes.len() > 1 => drop(nodes.remove(0)),
             Some(_) => return Err(CliError::new(error.to_string())),
         }
-        if !said.contains(&error.to_string()) {
+        if !printed.contains(&error.to_string()) {
             eprintln!("{error}");
-            said.push(error.to_string());
+            printed.push(error.to_string());
         }
-        std::thread::sleep(ASK_EVERY);
+        std::thread::sleep(RETRY_INTERVAL);
     }
     Err(CliError::new(
-        "the change is not finished: run this command again",
+        "the membership change did not finish in time. Run the same command again to resume it",
     ))
 }

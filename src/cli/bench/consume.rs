@@ -1,4 +1,4 @@
-//! `quorumlog bench consume`: reads a backlog from all queues and checks that offsets are dense.
+//! `quorumlog bench consume`: reads the backlog of all queues and checks that no offset is missing.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,23 +22,23 @@ use quorumlog::protocol::header::SentExt;
 use quorumlog::protocol::message::Record;
 
 const GROUP: &str = "BenchConsumer";
-/// A queue whose pulls fail is tried again after this long.
+/// The delay before a pull that returned no messages is retried.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Longest wait for the reply to a pull.
-const REPLY_WITHIN: Duration = Duration::from_secs(10);
+/// The timeout of a pull.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A queue to be read, and how far it was read.
+/// The read position in one queue, and the time at which the pull in flight was sent.
 struct Queue {
     id: i32,
     next: i64,
-    asked: Instant,
+    sent_at: Instant,
 }
 
-/// What was read so far.
+/// The statistics of a run.
 struct Tally {
     messages: u64,
     body_bytes: u64,
-    /// Offsets that were missing, at most a few of them named.
+    /// Descriptions of the first eight gaps in queue offsets. `gap_count` counts all gaps.
     gaps: Vec<String>,
     gap_count: u64,
     latency_us: Histogram<u64>,
@@ -103,7 +103,7 @@ pub(super) fn run(args: &ConsumeArgs) -> CliResult {
             tally.gap_count
         )));
     }
-    // A connection that ended early leaves queues unread.
+    // A connection error fails the run, because the connection's queues were not fully read.
     Ok(if report.messages > 0 && report.errors.is_empty() {
         ExitCode::SUCCESS
     } else {
@@ -111,7 +111,8 @@ pub(super) fn run(args: &ConsumeArgs) -> CliResult {
     })
 }
 
-/// Deals the queues of all targets to the connections: each connection is to one broker.
+/// Distributes the queues of all brokers over the connections. Returns the broker address and the
+/// queue ids of each connection.
 fn lanes(targets: &[Target], connections: usize) -> Vec<(String, Vec<i32>)> {
     let mut lanes: Vec<(String, Vec<i32>)> = (0..connections)
         .map(|n| (targets[n % targets.len()].address.clone(), Vec::new()))
@@ -121,7 +122,7 @@ fn lanes(targets: &[Target], connections: usize) -> Vec<(String, Vec<i32>)> {
         for queue in 0..target.queues {
             match own.get(queue as usize % own.len().max(1)) {
                 Some(lane) => lanes[*lane].1.push(queue as i32),
-                // Fewer connections than brokers: one more connection for this broker.
+                // There are fewer connections than brokers, so add a connection for this broker.
                 None => {
                     let all = (0..target.queues as i32).collect();
                     lanes.push((target.address.clone(), all));
@@ -142,7 +143,7 @@ fn read_all(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|e| CliError::new(format!("the reader cannot be started: {e}")))?;
+        .map_err(|e| CliError::new(format!("cannot start the consumer: {e}")))?;
     let bar = if args.common.json {
         indicatif::ProgressBar::hidden()
     } else {
@@ -160,14 +161,14 @@ fn read_all(
         });
     }
     runtime.block_on(async {
-        // A run that is cut by its duration reports what it read until then.
+        // A run that reaches its time limit reports the messages that it has read.
         let _ = tokio::time::timeout(Duration::from_secs_f64(args.duration), local).await;
     });
     bar.finish_and_clear();
     Ok(())
 }
 
-/// Reads some queues over one connection, a pull in flight for each, until all are at their end.
+/// Reads `queues` to their ends over one connection, with one pull in flight per queue.
 async fn read_queues(
     address: &str,
     topic: &str,
@@ -186,21 +187,21 @@ async fn read_queues(
         .map(|id| Queue {
             id,
             next: 0,
-            asked: now,
+            sent_at: now,
         })
         .collect();
     let mut open = queues.len();
     let (mut out, mut input) = (BytesMut::new(), BytesMut::with_capacity(512 * 1024));
     for (opaque, queue) in queues.iter_mut().enumerate() {
-        ask(topic, queue, opaque, count, &mut out);
+        encode_pull(topic, queue, opaque, count, &mut out);
     }
     while open > 0 {
         stream.write_all(&out).await.map_err(|e| e.to_string())?;
         out.clear();
         input.reserve(256 * 1024);
-        let read = tokio::time::timeout(REPLY_WITHIN, stream.read_buf(&mut input))
+        let read = tokio::time::timeout(REPLY_TIMEOUT, stream.read_buf(&mut input))
             .await
-            .map_err(|_| format!("no reply within {REPLY_WITHIN:?}"))?
+            .map_err(|_| format!("no response within {REPLY_TIMEOUT:?}"))?
             .map_err(|e| e.to_string())?;
         if read == 0 {
             return Err("the connection was closed".to_string());
@@ -213,32 +214,32 @@ async fn read_queues(
             else {
                 continue;
             };
-            // Not in the match itself: the borrow would last through its waits.
-            let taken = take(queue, &frame, &mut tally.borrow_mut())?;
-            match taken {
-                Taken::Messages(read) => bar.inc(read),
-                Taken::End => {
+            // A separate statement, so that the borrow is not held across the `await` below.
+            let outcome = handle_response(queue, &frame, &mut tally.borrow_mut())?;
+            match outcome {
+                PullOutcome::Messages(read) => bar.inc(read),
+                PullOutcome::End => {
                     open -= 1;
                     continue;
                 }
-                Taken::Again => tokio::time::sleep(PAUSE).await,
+                PullOutcome::Again => tokio::time::sleep(PAUSE).await,
             }
-            ask(topic, queue, opaque, count, &mut out);
+            encode_pull(topic, queue, opaque, count, &mut out);
         }
     }
     Ok(())
 }
 
-fn ask(topic: &str, queue: &mut Queue, opaque: usize, count: usize, out: &mut BytesMut) {
+fn encode_pull(topic: &str, queue: &mut Queue, opaque: usize, count: usize, out: &mut BytesMut) {
     let mut ext = SentExt::new();
     for (name, value) in pull_fields(GROUP, topic, queue.id, queue.next, count) {
         ext.push(name, value);
     }
-    queue.asked = Instant::now();
+    queue.sent_at = Instant::now();
     encode_request(request::PULL_MESSAGE, opaque as i32, 0, &ext, &[], out);
 }
 
-/// The fields of a pull with a subscription to everything that returns at once.
+/// Returns the header fields of a pull that matches all tags and does not use long polling.
 fn pull_fields(
     group: &str,
     topic: &str,
@@ -252,7 +253,7 @@ fn pull_fields(
         ("queueId", queue.to_string()),
         ("queueOffset", offset.to_string()),
         ("maxMsgNums", count.to_string()),
-        // The subscription is in this request; nothing is committed, nothing waits.
+        // The request carries its subscription, commits no offset and is not suspended.
         ("sysFlag", "4".to_string()),
         ("commitOffset", "0".to_string()),
         ("suspendTimeoutMillis", "0".to_string()),
@@ -262,51 +263,55 @@ fn pull_fields(
     ]
 }
 
-enum Taken {
+enum PullOutcome {
     Messages(u64),
-    /// The queue's end.
+    /// The end of the queue was reached.
     End,
-    /// Nothing this time.
+    /// The response had no messages, and the pull must be retried.
     Again,
 }
 
-/// Counts one reply, checks its offsets, and moves the queue on.
-fn take(queue: &mut Queue, frame: &Frame, tally: &mut Tally) -> Result<Taken, String> {
+/// Records a pull response in `tally`, checks its offsets, and advances the read position.
+fn handle_response(
+    queue: &mut Queue,
+    frame: &Frame,
+    tally: &mut Tally,
+) -> Result<PullOutcome, String> {
     let code = frame.header.code;
     *tally.codes.entry(code).or_default() += 1;
     let ext = &frame.header.ext;
     let next = ext.i64("nextBeginOffset").map_err(|e| e.to_string())?;
     match (code, next) {
         (response::SUCCESS, Some(next)) => {
-            let micros = queue.asked.elapsed().as_micros() as u64;
+            let micros = queue.sent_at.elapsed().as_micros() as u64;
             tally.latency_us.saturating_record(micros.max(1));
             let read = count_records(queue, &frame.body, tally)?;
             queue.next = next.max(queue.next);
-            Ok(Taken::Messages(read))
+            Ok(PullOutcome::Messages(read))
         }
-        (response::PULL_NOT_FOUND, _) => Ok(Taken::End),
-        // The first offsets were deleted: begin where the queue begins now.
+        (response::PULL_NOT_FOUND, _) => Ok(PullOutcome::End),
+        // Retention has deleted the oldest messages. Continue at the queue's first offset.
         (response::PULL_OFFSET_MOVED, Some(next)) if next > queue.next => {
             queue.next = next;
-            Ok(Taken::Again)
+            Ok(PullOutcome::Again)
         }
-        (response::PULL_OFFSET_MOVED, _) => Ok(Taken::End),
+        (response::PULL_OFFSET_MOVED, _) => Ok(PullOutcome::End),
         (response::PULL_RETRY_IMMEDIATELY, next) => {
             queue.next = next.unwrap_or(queue.next);
-            Ok(Taken::Again)
+            Ok(PullOutcome::Again)
         }
-        (response::SYSTEM_BUSY | response::SERVICE_NOT_AVAILABLE, _) => Ok(Taken::Again),
+        (response::SYSTEM_BUSY | response::SERVICE_NOT_AVAILABLE, _) => Ok(PullOutcome::Again),
         (code, _) => {
             let remark = frame.header.remark.as_ref().map_or("", |r| r.as_str());
             Err(format!(
-                "a pull of queue {} got code {code}: {remark}",
+                "a pull of queue {} failed with code {code}: {remark}",
                 queue.id
             ))
         }
     }
 }
 
-/// Walks the records of a body; each must have the offset that follows the one before.
+/// Counts the messages in a response body, and records a gap wherever offsets are not consecutive.
 fn count_records(queue: &mut Queue, body: &[u8], tally: &mut Tally) -> Result<u64, String> {
     let (mut rest, mut read) = (body, 0);
     while !rest.is_empty() {
@@ -315,7 +320,7 @@ fn count_records(queue: &mut Queue, body: &[u8], tally: &mut Tally) -> Result<u6
             tally.gap_count += 1;
             if tally.gaps.len() < 8 {
                 tally.gaps.push(format!(
-                    "queue {}: offset {} came where {} was due",
+                    "queue {}: received offset {}, expected {}",
                     queue.id,
                     record.queue_offset(),
                     queue.next
@@ -344,12 +349,15 @@ mod tests {
     }
 
     #[test]
-    fn every_queue_is_dealt_to_one_connection_of_its_broker() {
-        let dealt = lanes(&[target("a", 3)], 2);
-        assert_eq!(dealt, [("a".into(), vec![0, 2]), ("a".into(), vec![1])]);
-        let dealt = lanes(&[target("a", 2), target("b", 2)], 1);
-        assert_eq!(dealt, [("a".into(), vec![0, 1]), ("b".into(), vec![0, 1])]);
-        let dealt = lanes(&[target("a", 1)], 3);
-        assert_eq!(dealt, [("a".into(), vec![0])]);
+    fn every_queue_is_assigned_to_one_connection_of_its_broker() {
+        let assigned = lanes(&[target("a", 3)], 2);
+        assert_eq!(assigned, [("a".into(), vec![0, 2]), ("a".into(), vec![1])]);
+        let assigned = lanes(&[target("a", 2), target("b", 2)], 1);
+        assert_eq!(
+            assigned,
+            [("a".into(), vec![0, 1]), ("b".into(), vec![0, 1])]
+        );
+        let assigned = lanes(&[target("a", 1)], 3);
+        assert_eq!(assigned, [("a".into(), vec![0])]);
     }
 }

@@ -1,6 +1,7 @@
-//! `quorumlog bench disk`: what one synced append costs here, and how fast synced writes run in a row.
+//! `quorumlog bench disk`: measures the latency of a synchronous append and the throughput of large
+//! synchronous writes.
 //!
-//! Figures of a broker that syncs before it acknowledges mean little without these two beside them.
+//! These two values bound the performance of a broker that calls fsync before it acknowledges.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -17,7 +18,8 @@ use crate::cli::{CliError, CliResult};
 
 const APPEND_BYTES: usize = 1024;
 const BLOCK_BYTES: usize = 1024 * 1024;
-/// Preallocated bytes, as for a log segment; both measurements begin again at the front when it is full.
+/// The size of the test file, which is preallocated like a log segment. Writes wrap around at its
+/// end.
 const FILE_BYTES: u64 = 256 * 1024 * 1024;
 
 #[derive(Debug, PartialEq, Serialize)]
@@ -25,10 +27,10 @@ struct DiskReport {
     dir: String,
     appends: u64,
     append_bytes: usize,
-    /// Write of 1 KiB at the end of what was written, and fdatasync.
+    /// The latency of a 1 KiB append followed by fdatasync.
     append: Latency,
     blocks: u64,
-    /// 10^6 bytes a second, 1 MiB writes with an fdatasync each.
+    /// The throughput of 1 MiB writes, each followed by fdatasync, in 10^6 bytes per second.
     synced_mb_per_s: f64,
 }
 
@@ -36,10 +38,7 @@ pub(super) fn run(args: &DiskArgs) -> CliResult {
     let file = Scratch::new(&args.dir)?;
     let limit = Duration::from_secs_f64(args.duration.max(0.1));
     let fail = |error: std::io::Error| {
-        CliError::new(format!(
-            "{} cannot be written: {error}",
-            file.path.display()
-        ))
+        CliError::new(format!("cannot write {}: {error}", file.path.display()))
     };
     let appended = synced_writes(&file.file, APPEND_BYTES, limit).map_err(fail)?;
     let blocks = synced_writes(&file.file, BLOCK_BYTES, limit).map_err(fail)?;
@@ -60,8 +59,8 @@ pub(super) fn run(args: &DiskArgs) -> CliResult {
 
 fn text(report: &DiskReport) -> String {
     format!(
-        "disk of {}\n  1 KiB append + fdatasync, preallocated: p50 {:.3} ms  p99 {:.3} ms  max {:.3} ms  ({} of them)\n  \
-         1 MiB writes, each with fdatasync: {:.0} MB/s  ({} of them)",
+        "disk of {}\n  1 KiB append + fdatasync, preallocated: p50 {:.3} ms  p99 {:.3} ms  max {:.3} ms  ({} writes)\n  \
+         1 MiB writes, each with fdatasync: {:.0} MB/s  ({} writes)",
         report.dir,
         report.append.p50_ms,
         report.append.p99_ms,
@@ -72,7 +71,7 @@ fn text(report: &DiskReport) -> String {
     )
 }
 
-/// Of small synced appends to a file.
+/// Appends to `file` with fdatasync for the duration `limit`, and returns the p99 latency. Blocks.
 pub fn sync_p99(file: &File, limit: Duration) -> std::io::Result<Duration> {
     let appended = synced_writes(file, APPEND_BYTES, limit)?;
     Ok(Duration::from_micros(
@@ -92,10 +91,10 @@ fn synced_writes(file: &File, bytes: usize, limit: Duration) -> std::io::Result<
     let start = Instant::now();
     let mut offset = 0;
     while start.elapsed() < limit {
-        let begun = Instant::now();
+        let started = Instant::now();
         file.write_all_at(&block, offset)?;
         file.sync_data()?;
-        micros.saturating_record((begun.elapsed().as_micros() as u64).max(1));
+        micros.saturating_record((started.elapsed().as_micros() as u64).max(1));
         offset = (offset + bytes as u64) % FILE_BYTES;
     }
     Ok(Measured {
@@ -104,7 +103,7 @@ fn synced_writes(file: &File, bytes: usize, limit: Duration) -> std::io::Result<
     })
 }
 
-/// A preallocated file that is removed again.
+/// A preallocated test file, which is deleted on drop.
 struct Scratch {
     path: PathBuf,
     file: File,
@@ -115,7 +114,7 @@ impl Scratch {
         let path = dir.join(format!("quorumlog-bench-{}.tmp", std::process::id()));
         let fail = |error: std::io::Error| {
             CliError::new(format!(
-                "{} cannot be made: {error}. Name a writable directory with 256 MiB free (--dir)",
+                "cannot create {}: {error}. Specify a writable directory with 256 MiB free (--dir)",
                 path.display()
             ))
         };
@@ -139,7 +138,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // Whoever removed it first did our work.
+        // The file may already have been deleted.
         let _ = std::fs::remove_file(&self.path);
     }
 }
@@ -149,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_measurement_leaves_nothing_behind() {
+    fn the_test_file_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         let args = DiskArgs {
             dir: dir.path().to_path_buf(),
@@ -161,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_not_there_is_named_with_the_flag() {
+    fn the_error_for_a_missing_directory_names_the_path_and_the_flag() {
         let args = DiskArgs {
             dir: "/no/such/dir".into(),
             duration: 0.1,

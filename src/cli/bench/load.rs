@@ -1,4 +1,4 @@
-//! One producing connection: keeps its slots in flight, scans replies for opaque and code.
+//! One producer connection of the benchmark. It keeps a fixed number of sends in flight.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,14 +14,14 @@ use super::target::{Finder, Target};
 use super::template::{Keys, OPAQUE_BASE, OPAQUE_RANGE, Shape, Template};
 use quorumlog::protocol::codes::response;
 
-/// Longest reply that is looked at; a send's reply has no body.
+/// The maximum accepted size of a response, in bytes. A send response has no body.
 const REPLY_BYTES_MAX: usize = 1024 * 1024;
-/// A connection whose requests are refused waits this long, so that refusals are not a busy loop.
+/// The delay after a rejected send, which prevents a busy loop.
 const PAUSE: Duration = Duration::from_millis(10);
-/// Pause before a broken connection is opened again.
+/// The delay before a failed connection is reopened.
 const RECONNECT: Duration = Duration::from_millis(100);
 
-/// What a run sends, and when.
+/// The workload of a run, and the interval in which it is measured.
 pub(super) struct Plan {
     pub finder: Finder,
     pub topic: String,
@@ -35,19 +35,19 @@ pub(super) struct Plan {
     pub measure_until: Instant,
 }
 
-/// What a thread's connections saw while the run was measured.
+/// The statistics of one thread's connections. Only responses in the measured interval count.
 pub(super) struct Tally {
-    /// Requests that were acknowledged (code 0).
+    /// The number of requests that were acknowledged with `SUCCESS`.
     pub acknowledged: u64,
-    /// Microseconds from writing a request to reading its reply, code 0 only.
+    /// The latency of the acknowledged requests, in microseconds.
     pub latency_us: Histogram<u64>,
-    /// Replies by code.
+    /// The number of responses with each code.
     pub codes: BTreeMap<i32, u64>,
-    /// The first remark of each code but 0.
+    /// The first remark that was received with each error code.
     pub remarks: BTreeMap<i32, String>,
-    /// Connections that broke or could not be opened, by reason.
+    /// The number of connection failures, by error message.
     pub errors: BTreeMap<String, u64>,
-    /// Requests without a reply: their connection broke, or the run ended.
+    /// The number of requests that were in flight when their connection failed or the run ended.
     pub unanswered: u64,
 }
 
@@ -67,7 +67,7 @@ impl Tally {
     pub fn merge(&mut self, other: &Tally) {
         self.acknowledged += other.acknowledged;
         self.unanswered += other.unanswered;
-        // Both have the same bounds, so nothing can be out of range.
+        // Both histograms have the same bounds, so the addition cannot fail.
         let _ = self.latency_us.add(&other.latency_us);
         for (code, count) in &other.codes {
             *self.codes.entry(*code).or_default() += count;
@@ -81,7 +81,8 @@ impl Tally {
     }
 }
 
-/// Drives connection `number` until the run is over, reconnecting when it breaks.
+/// Sends on connection `number` until the run ends. After a failure, finds the broker and
+/// reconnects.
 pub(super) async fn drive(
     plan: Arc<Plan>,
     first: Target,
@@ -146,7 +147,7 @@ async fn one_connection(
     exchange(plan, stream, &templates, number, keys, &mut flight).await
 }
 
-/// The slots of one connection. However the connection ends, what is still in flight was not answered.
+/// The requests in flight on one connection. On drop, the remaining requests count as unanswered.
 struct Flight {
     slots: Slots,
     tally: Rc<RefCell<Tally>>,
@@ -196,7 +197,7 @@ async fn exchange(
     }
 }
 
-/// Takes all replies that have arrived; true when one of them was a refusal.
+/// Processes all buffered responses, and returns whether any of them was an error response.
 fn count_replies(
     plan: &Plan,
     replies: &mut Replies,
@@ -207,7 +208,7 @@ fn count_replies(
     let measured = now >= plan.measure_from && now < plan.measure_until;
     let mut refused = false;
     while let Some((opaque, code, remark)) = replies.next()? {
-        let Some(started) = slots.give_back(opaque) else {
+        let Some(started) = slots.release(opaque) else {
             continue;
         };
         refused |= code != response::SUCCESS;
@@ -227,8 +228,8 @@ fn count_replies(
     Ok(refused)
 }
 
-/// The requests in flight of a connection: when each was written. An opaque is the slot plus a round, so
-/// that a reply to an earlier request of the same slot is told apart.
+/// The id (`opaque`) and start time of each request in flight on a connection. An id encodes the
+/// slot and a round number, so that a response to an earlier request in the same slot is ignored.
 struct Slots {
     started: Vec<Option<(i32, Instant)>>,
     free: Vec<usize>,
@@ -257,7 +258,7 @@ impl Slots {
         Some(opaque)
     }
 
-    fn give_back(&mut self, opaque: i32) -> Option<Instant> {
+    fn release(&mut self, opaque: i32) -> Option<Instant> {
         let distance = usize::try_from(opaque.checked_sub(OPAQUE_BASE)?).ok()?;
         let slot = distance % self.started.len();
         let (expected, started) = self.started[slot]?;
@@ -270,7 +271,7 @@ impl Slots {
     }
 }
 
-/// Bytes that arrived, cut into replies without decoding them.
+/// A receive buffer that splits the stream into responses without fully decoding them.
 struct Replies {
     buffer: Vec<u8>,
     start: usize,
@@ -286,7 +287,7 @@ impl Replies {
         }
     }
 
-    /// Room for more bytes; at least a byte.
+    /// Compacts or grows the buffer, and returns its free part, which is never empty.
     fn space(&mut self) -> &mut [u8] {
         self.buffer.copy_within(self.start..self.end, 0);
         self.end -= self.start;
@@ -302,9 +303,10 @@ impl Replies {
         count
     }
 
-    /// Opaque, code and remark (as written) of the next whole reply. An error when what came is no reply.
+    /// Returns the `opaque`, code and raw remark of the next complete response, or `None` if more
+    /// bytes are needed. Fails if the bytes are not a valid response.
     fn next(&mut self) -> std::io::Result<Option<(i32, i32, &[u8])>> {
-        let odd =
+        let invalid =
             |what: &str| std::io::Error::new(std::io::ErrorKind::InvalidData, what.to_string());
         let bytes = &self.buffer[self.start..self.end];
         let Some((length, rest)) = bytes.split_first_chunk::<4>() else {
@@ -312,7 +314,7 @@ impl Replies {
         };
         let length = u32::from_be_bytes(*length) as usize;
         if !(4..=REPLY_BYTES_MAX).contains(&length) {
-            return Err(odd("the reply's length is out of bounds"));
+            return Err(invalid("the reply's length is out of bounds"));
         }
         let Some(frame) = rest.get(..length) else {
             return Ok(None);
@@ -321,12 +323,12 @@ impl Replies {
         match opaque_and_code(frame) {
             Some((opaque, response::SUCCESS)) => Ok(Some((opaque, response::SUCCESS, b""))),
             Some((opaque, code)) => Ok(Some((opaque, code, remark(frame)))),
-            None => Err(odd("the reply has no opaque or code")),
+            None => Err(invalid("the reply has no opaque or code")),
         }
     }
 }
 
-/// Finds the two numbers in a frame (without its length word), JSON or ROCKETMQ header.
+/// Extracts `opaque` and the code from a JSON or binary header. `frame` excludes the length field.
 fn opaque_and_code(frame: &[u8]) -> Option<(i32, i32)> {
     let (word, rest) = frame.split_first_chunk::<4>()?;
     let header_len = usize::from(word[1]) << 16 | usize::from(word[2]) << 8 | usize::from(word[3]);
@@ -342,7 +344,7 @@ fn opaque_and_code(frame: &[u8]) -> Option<(i32, i32)> {
     ))
 }
 
-/// The remark of a JSON header as it is written there, at most 200 bytes; empty when there is none.
+/// Returns up to 200 bytes of a JSON header's remark, without unescaping. Empty if there is none.
 fn remark(frame: &[u8]) -> &[u8] {
     let name = b"\"remark\":\"";
     let Some(at) = memchr::memmem::find(frame, name) else {
@@ -379,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_of_the_server_are_scanned_one_by_one() {
+    fn responses_are_scanned_one_at_a_time() {
         let mut bytes = BytesMut::new();
         Reply::new(0)
             .answering(1_000_000_007)
@@ -413,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_reply_are_an_error() {
+    fn an_invalid_response_is_an_error() {
         for bytes in [
             &b"HTTP/1.1 400"[..],
             &[0, 0, 0, 0],
@@ -426,17 +428,17 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_is_used_again_under_another_opaque() {
+    fn a_reused_slot_gets_a_new_request_id() {
         let now = Instant::now();
         let mut slots = Slots::new(2);
         let (a, b) = (slots.take(now).unwrap(), slots.take(now).unwrap());
         assert_eq!((slots.take(now), slots.in_flight()), (None, 2));
-        assert!(slots.give_back(a).is_some());
-        assert!(slots.give_back(a).is_none());
+        assert!(slots.release(a).is_some());
+        assert!(slots.release(a).is_none());
         let c = slots.take(now).unwrap();
         assert!(c != a && c != b);
-        assert!(slots.give_back(a).is_none());
-        assert!(slots.give_back(5).is_none());
+        assert!(slots.release(a).is_none());
+        assert!(slots.release(5).is_none());
         assert_eq!(slots.in_flight(), 2);
     }
 }

@@ -1,7 +1,8 @@
-//! `quorumlog bench`: a load generator for any RocketMQ broker, and a measurement of the disk.
+//! `quorumlog bench`: a load generator for any RocketMQ-compatible broker, and a disk benchmark.
 //!
-//! The generator shares the machine with what it measures, so it must cost next to nothing: requests are
-//! encoded once and patched, replies are scanned for two numbers.
+//! The generator often shares a machine with the broker, so it must use little CPU. It therefore
+//! bypasses the general remoting client: send requests are encoded once and patched, and responses
+//! are only scanned for their request id (`opaque`) and code.
 
 mod consume;
 mod disk;
@@ -25,35 +26,35 @@ use super::CliResult;
 pub(super) enum BenchCommand {
     /// Send messages as fast as the broker acknowledges them
     Produce(ProduceArgs),
-    /// Read a backlog, and check that no queue offset is missing
+    /// Consume a backlog, and check that no queue offset is missing
     Consume(ConsumeArgs),
-    /// Measure a directory's disk: synced appends and synced bandwidth
+    /// Measure the fsync latency and synchronous write throughput of a disk
     Disk(DiskArgs),
 }
 
-/// What both directions need.
+/// The options that `produce` and `consume` share.
 #[derive(Args, Debug)]
 struct Common {
-    /// Name servers of the broker
+    /// Name server addresses
     #[arg(
         long,
         value_name = "HOST:PORT[;HOST:PORT]",
         default_value = "127.0.0.1:9876"
     )]
     namesrv: String,
-    /// Use this broker and ask no name server
+    /// Connect to this broker instead of using a name server
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "namesrv")]
     broker: Option<String>,
-    /// Topic; `produce` creates it when it is missing
+    /// The topic; `produce` creates it if it does not exist
     #[arg(long, default_value = "BenchTopic")]
     topic: String,
-    /// Queues of the topic when it is created, and of one whose broker cannot say how many it has
+    /// Number of queues of a new topic; also assumed if --broker cannot report the topic's route
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
     queues: u32,
-    /// Connections
+    /// Number of connections
     #[arg(long, short = 'c', default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=4096))]
     connections: u32,
-    /// Processes (the nodes) whose CPU time and memory are shown
+    /// Process ids of the brokers, to report their CPU time and memory
     #[arg(long, value_delimiter = ',', value_name = "PID,PID")]
     pids: Vec<u32>,
     /// Print the result as one JSON object
@@ -68,25 +69,26 @@ pub(super) struct ProduceArgs {
     /// Requests in flight on each connection
     #[arg(long, short = 'i', default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     in_flight: u32,
-    /// Bytes of a message's body
+    /// Size of a message body, in bytes
     #[arg(long, short = 's', default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=4_194_304))]
     size: u32,
-    /// Messages of a request; above 1 they go as a batch (request code 320)
+    /// Messages per request; more than 1 uses batch sends (SEND_BATCH_MESSAGE)
     #[arg(long, short = 'b', default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     batch: u32,
-    /// Send timer messages, due at times spread from an hour to three days ahead
+    /// Send timer messages with delays between one hour and three days
     #[arg(long, conflicts_with = "batch")]
     timers: bool,
-    /// Let each connection send to so many topics of its own, TOPIC-0, TOPIC-1, ...; the broker must make them by itself
+    /// Give each connection N topics of its own (TOPIC-0, TOPIC-1, ...); requires
+    /// autoCreateTopicEnable
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     topics_each: Option<u32>,
-    /// Seconds that are measured
+    /// Duration of the measurement, in seconds
     #[arg(long, short = 'd', default_value_t = 10.0, value_parser = seconds)]
     duration: f64,
-    /// Seconds of load before the measurement
+    /// Duration of the warm-up before the measurement, in seconds
     #[arg(long, default_value_t = 2.0, value_parser = seconds)]
     warm_up: f64,
-    /// Threads of the generator
+    /// Number of load generator threads
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
     threads: u32,
 }
@@ -95,20 +97,20 @@ pub(super) struct ProduceArgs {
 pub(super) struct ConsumeArgs {
     #[command(flatten)]
     common: Common,
-    /// Messages asked for by a pull
+    /// Maximum number of messages per pull
     #[arg(long, short = 'n', default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=1024))]
     messages: u32,
-    /// Stop after so many seconds; otherwise when everything was read
+    /// Time limit in seconds; the run ends earlier when the backlog is consumed
     #[arg(long, short = 'd', default_value_t = 60.0, value_parser = seconds)]
     duration: f64,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct DiskArgs {
-    /// Directory to measure; its files are removed again
+    /// A directory on the disk to measure; the test file is removed afterwards
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// Seconds of each of the two measurements
+    /// Duration of each of the two measurements, in seconds
     #[arg(long, short = 'd', default_value_t = 3.0, value_parser = seconds)]
     duration: f64,
     /// Print the result as one JSON object
@@ -116,11 +118,11 @@ pub(super) struct DiskArgs {
     json: bool,
 }
 
-/// A duration in seconds, from 0 to a day.
+/// Parses a number of seconds, from zero to one day.
 fn seconds(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(number) if (0.0..=86_400.0).contains(&number) => Ok(number),
-        _ => Err("a number of seconds from 0 to 86400 is wanted".to_string()),
+        _ => Err("expected a number of seconds from 0 to 86400".to_string()),
     }
 }
 
@@ -132,7 +134,7 @@ pub(super) fn run(command: BenchCommand) -> CliResult {
     }
 }
 
-/// A progress bar over `length` steps; drawn on a terminal only.
+/// Creates a progress bar with `length` steps, which is drawn only on a terminal.
 fn progress(length: u64, template: &str) -> ProgressBar {
     let bar = ProgressBar::new(length);
     if let Ok(style) = ProgressStyle::with_template(template) {

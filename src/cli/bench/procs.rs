@@ -1,10 +1,10 @@
-//! CPU time and memory of processes, from /proc.
+//! Samples the CPU time and resident memory of processes from `/proc`.
 
 use procfs::ProcResult;
 use procfs::process::Process;
 use serde::Serialize;
 
-/// What a process has used so far.
+/// A process's total CPU time (user and system) and current resident memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Sample {
     pub pid: u32,
@@ -12,7 +12,7 @@ pub(super) struct Sample {
     pub rss_bytes: u64,
 }
 
-/// What a process used in a run.
+/// A process's CPU time per message during a run, and its resident memory at the end.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Usage {
     pub pid: u32,
@@ -20,7 +20,7 @@ pub(super) struct Usage {
     pub rss_bytes: u64,
 }
 
-/// Samples all of the processes; one that is gone is an error that names it.
+/// Samples each process. The error names the first process that cannot be read.
 pub(super) fn sample(pids: &[u32]) -> Result<Vec<Sample>, String> {
     let sample = |&pid: &u32| {
         sample_one(pid).map_err(|error| format!("cannot read process {pid} (--pids): {error}"))
@@ -38,7 +38,7 @@ fn sample_one(pid: u32) -> ProcResult<Sample> {
     })
 }
 
-/// Usage between two samples of the same processes, per message.
+/// Computes each process's usage from two lists of samples that are in the same order.
 pub(super) fn usage(before: &[Sample], after: &[Sample], messages: u64) -> Vec<Usage> {
     before
         .iter()
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_can_be_sampled_and_a_missing_one_is_named() {
+    fn sampling_reads_this_process_and_names_a_missing_process() {
         let own = sample(&[std::process::id()]).unwrap();
         assert!(own[0].rss_bytes > 0);
         let error = sample(&[u32::MAX]).unwrap_err();

@@ -1,4 +1,4 @@
-//! `quorumlog bench produce`: threads of connections, a warm-up, a measured window, a report.
+//! `quorumlog bench produce`: runs producer connections through a warm-up and a measured interval.
 
 use std::cell::RefCell;
 use std::process::ExitCode;
@@ -14,13 +14,13 @@ use super::target::{Finder, Target};
 use super::{ProduceArgs, progress};
 use crate::cli::{CliError, CliResult};
 
-/// How long replies are awaited after the last request.
+/// The time to wait for outstanding responses after the last request.
 const DRAIN: Duration = Duration::from_secs(3);
 
 pub(super) fn run(args: &ProduceArgs) -> CliResult {
     let common = &args.common;
     let finder = Finder::new(common);
-    let targets = finder.find_or_make()?;
+    let targets = finder.find_or_create()?;
     let wall = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
@@ -38,7 +38,7 @@ pub(super) fn run(args: &ProduceArgs) -> CliResult {
         measure_from,
         measure_until: measure_from + Duration::from_secs_f64(args.duration),
     });
-    // Tells this run's keys from those of any other: the broker recognises repeated ones.
+    // A per-run prefix keeps message keys unique, so that the broker does not deduplicate them.
     let run = (wall.as_nanos() as u64) ^ (u64::from(std::process::id()) << 48);
     let threads: Vec<JoinHandle<Result<Tally, CliError>>> = (0..args.threads)
         .map(|thread| {
@@ -64,7 +64,7 @@ pub(super) fn run(args: &ProduceArgs) -> CliResult {
     })
 }
 
-/// Runs the connections of one thread until all are done, or the drain time is over.
+/// Runs the connections of one thread until they finish or [`DRAIN`] expires.
 fn connections(
     plan: Arc<Plan>,
     targets: &[Target],
@@ -75,7 +75,7 @@ fn connections(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|e| CliError::new(format!("the generator cannot be started: {e}")))?;
+        .map_err(|e| CliError::new(format!("cannot start the load generator: {e}")))?;
     let local = tokio::task::LocalSet::new();
     for &number in numbers {
         let target = targets[number % targets.len()].clone();
@@ -89,7 +89,7 @@ fn connections(
     }
     let until = tokio::time::Instant::from_std(plan.measure_until + DRAIN);
     runtime.block_on(async {
-        // What is left when the drain time is over counts as unanswered by what was sent.
+        // Requests that are still in flight at the timeout count as unanswered.
         let _ = tokio::time::timeout_at(until, local).await;
     });
     drop(runtime);
@@ -98,15 +98,15 @@ fn connections(
         .map_err(|_| CliError::new("a connection of the generator outlived its thread"))
 }
 
-/// What the processes used between the window's ends.
+/// The duration of the measured interval, and process samples from its start and its end.
 struct Window {
     seconds: f64,
     before: Vec<procs::Sample>,
     after: Vec<procs::Sample>,
 }
 
-/// Sleeps through the run, drawing a bar, and samples processes at both ends of the measured window. The
-/// last process is this program.
+/// Blocks until the run ends, showing a progress bar, and samples the processes `pids` at both ends
+/// of the measured interval. The last sample in each list is of this process.
 fn watch_window(plan: &Plan, pids: &[u32], json: bool) -> Result<Window, CliError> {
     let mut pids = pids.to_vec();
     pids.push(std::process::id());

@@ -1,4 +1,4 @@
-//! What a bench prints: one JSON object, or a few lines.
+//! The result of a benchmark run, as text or as one JSON object.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::procs::Usage;
 use crate::cli::table::thousands;
 
-/// Latency of single requests, milliseconds.
+/// Request latency percentiles, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(super) struct Latency {
     pub p50_ms: f64,
@@ -18,7 +18,7 @@ pub(super) struct Latency {
 }
 
 impl Latency {
-    /// From a histogram of microseconds; zeros when it is empty.
+    /// Computes the percentiles from a histogram of microseconds. All are zero if it is empty.
     pub fn of(micros: &Histogram<u64>) -> Latency {
         let ms = |value: u64| value as f64 / 1000.0;
         Latency {
@@ -38,35 +38,35 @@ pub(super) struct Report {
     pub brokers: Vec<String>,
     pub connections: u32,
     pub in_flight: u32,
-    /// Messages of a request (send) or asked for by a pull.
+    /// The number of messages per send, or the maximum number per pull.
     pub messages_a_request: u32,
-    /// Bytes of a body; for a read run the mean.
+    /// The size of a message body in bytes; the mean size for a consume run.
     pub body_bytes: u64,
     pub seconds: f64,
     pub messages: u64,
     pub messages_per_s: f64,
-    /// Body bytes, 10^6 a second.
+    /// The throughput of message bodies, in 10^6 bytes per second.
     pub mb_per_s: f64,
     pub latency: Latency,
-    /// Replies by code.
+    /// The number of responses with each code.
     pub codes: BTreeMap<i32, u64>,
-    /// The first remark of each code but 0.
+    /// The first remark that was received with each error code.
     pub remarks: BTreeMap<i32, String>,
     pub errors: BTreeMap<String, u64>,
     pub unanswered: u64,
-    /// CPU of this program per message.
+    /// The load generator's CPU time per message, in microseconds.
     pub own_cpu_us_per_message: f64,
     pub processes: Vec<Usage>,
-    /// CPU of all `--pids` together per message.
+    /// The total CPU time of the `--pids` processes per message, in microseconds.
     pub cpu_us_per_message: Option<f64>,
 }
 
 impl Report {
-    /// The lines for a terminal.
+    /// Formats the report for a terminal.
     pub fn text(&self) -> String {
         let mut lines = vec![
             format!(
-                "{} {} on {}: {} connections x {} in flight, {} x {} bytes a request, {:.1} s",
+                "{} {} on {}: {} connections x {} in flight, {} x {} bytes per request, {:.1} s",
                 self.what,
                 self.topic,
                 self.brokers.join(", "),
@@ -98,20 +98,18 @@ impl Report {
             lines.push(format!("  {count} x {error}"));
         }
         if let Some(cpu) = self.cpu_us_per_message {
-            lines.push(format!(
-                "  CPU of the processes together: {cpu:.2} us a message"
-            ));
+            lines.push(format!("  total CPU of --pids: {cpu:.2} us per message"));
         }
         for process in &self.processes {
             lines.push(format!(
-                "    pid {}: {:.2} us a message, {:.1} MiB resident",
+                "    pid {}: {:.2} us per message, {:.1} MiB resident",
                 process.pid,
                 process.cpu_us_per_message,
                 process.rss_bytes as f64 / (1024.0 * 1024.0)
             ));
         }
         lines.push(format!(
-            "  CPU of this program: {:.2} us a message",
+            "  CPU of the load generator: {:.2} us per message",
             self.own_cpu_us_per_message
         ));
         lines.join("\n")
@@ -129,7 +127,7 @@ impl Report {
         parts.join(", ")
     }
 
-    /// Prints the report as asked.
+    /// Prints the report as JSON or as text.
     pub fn print(&self, json: bool) {
         match serde_json::to_string(self) {
             Ok(text) if json => println!("{text}"),
@@ -176,16 +174,16 @@ mod tests {
         };
         assert_eq!(
             report.text(),
-            "produce T on h:1: 64 connections x 16 in flight, 1 x 1024 bytes a request, 2.0 s\n  \
+            "produce T on h:1: 64 connections x 16 in flight, 1 x 1024 bytes per request, 2.0 s\n  \
              80,000 msg/s  81.9 MB/s  (160,000 messages)\n  \
              request latency ms: p50 1.500  p99 4.000  p99.9 9.250  max 12.000\n  \
              replies: code 0: 160,000, code 14: 3\n    \
              code 14: disk full\n  \
              unanswered requests: 5\n  \
              2 x h:1: broken\n  \
-             CPU of the processes together: 6.50 us a message\n    \
-             pid 7: 6.50 us a message, 40.0 MiB resident\n  \
-             CPU of this program: 3.25 us a message"
+             total CPU of --pids: 6.50 us per message\n    \
+             pid 7: 6.50 us per message, 40.0 MiB resident\n  \
+             CPU of the load generator: 3.25 us per message"
         );
         let json = serde_json::to_value(&report).unwrap();
         assert_eq!(json["codes"]["14"], 3);

@@ -1,24 +1,23 @@
-//! Where a bench sends to: the master of a topic, found through a name server or named, the topic made
-//! when it is missing.
+//! Finds the brokers that host the benchmark topic, and creates the topic if necessary.
 
 use std::time::{Duration, Instant};
 
 use super::Common;
 use crate::cli::CliError;
-use crate::cli::client::{AskError, ask};
+use crate::cli::client::{RequestError, call_first};
 use quorumlog::client::{BrokerData, QueueData, TopicRoute};
 use quorumlog::protocol::codes::response;
 
-/// A broker that takes writes for the topic.
+/// A master or leader that accepts writes for the topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub address: String,
-    /// Broker name, where a name server gave it.
+    /// The broker name from the route; empty with `--broker`.
     pub broker: String,
     pub queues: u32,
 }
 
-/// How targets are found, now and again after a connection broke.
+/// Looks up the targets, at the start of a run and after each connection failure.
 #[derive(Clone, Debug)]
 pub(super) struct Finder {
     namesrv: Option<String>,
@@ -28,8 +27,8 @@ pub(super) struct Finder {
 }
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a topic that was just made may take to appear in the route.
-const ROUTE_WITHIN: Duration = Duration::from_secs(10);
+/// The time limit for a new topic to appear in the route.
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Finder {
     pub fn new(common: &Common) -> Finder {
@@ -45,32 +44,35 @@ impl Finder {
         }
     }
 
-    /// The brokers of the topic as they are now. At least one.
+    /// Returns the topic's current targets. Fails if the topic does not exist or has no target.
     pub fn find_some(&self) -> Result<Vec<Target>, CliError> {
         match self.find().map_err(|e| self.explain(&e))? {
             Some(found) if !found.is_empty() => Ok(found),
             Some(_) => Err(CliError::new(format!(
-                "topic {} has no broker now that can be read and written",
+                "topic {} is not readable and writable on any master. Check the cluster with `quorumlog status`",
                 self.topic
             ))),
-            None => Err(CliError::new(format!("there is no topic {}", self.topic))),
+            None => Err(CliError::new(format!(
+                "topic {} does not exist. Run `quorumlog bench produce` first",
+                self.topic
+            ))),
         }
     }
 
-    /// As [`Finder::find_some`], but makes the topic when there is none. What is there is never changed.
-    pub fn find_or_make(&self) -> Result<Vec<Target>, CliError> {
+    /// Like [`Finder::find_some`], but creates a missing topic. An existing topic is never changed.
+    pub fn find_or_create(&self) -> Result<Vec<Target>, CliError> {
         if self.find().map_err(|e| self.explain(&e))?.is_some() {
             return self.find_some();
         }
-        self.make_topic().map_err(|e| self.explain(&e))?;
-        let deadline = Instant::now() + ROUTE_WITHIN;
+        self.create_topic().map_err(|e| self.explain(&e))?;
+        let deadline = Instant::now() + ROUTE_TIMEOUT;
         loop {
             match self.find() {
                 Ok(Some(found)) if !found.is_empty() => return Ok(found),
                 Err(error) if Instant::now() > deadline => return Err(self.explain(&error)),
                 Ok(_) if Instant::now() > deadline => {
                     return Err(CliError::new(format!(
-                        "topic {} was made, but no broker that takes writes appeared in its route within {ROUTE_WITHIN:?}",
+                        "topic {} was created, but no writable broker appeared in its route within {ROUTE_TIMEOUT:?}",
                         self.topic
                     )));
                 }
@@ -79,16 +81,16 @@ impl Finder {
         }
     }
 
-    /// The brokers of the topic as they are now, those with a master. `None`: there is no such topic.
-    pub fn find(&self) -> Result<Option<Vec<Target>>, AskError> {
+    /// Returns the topic's current targets, or `None` if the topic does not exist. Blocks.
+    pub fn find(&self) -> Result<Option<Vec<Target>>, RequestError> {
         let asked = self.namesrv.as_deref().or(self.broker.as_deref());
         let asked = asked.unwrap_or_default();
-        let route = match ask(asked, TIMEOUT, async |server| {
+        let route = match call_first(asked, TIMEOUT, async |server| {
             server.route(&self.topic).await
         }) {
             Ok(route) => route,
-            // A broker that is no name server as well says nothing of its topics. It makes one at the first send;
-            // to make it here would take queues from one that is there.
+            // A RocketMQ broker does not serve routes, so the topic may or may not exist. Rely on
+            // automatic creation: creating it here could shrink an existing topic.
             Err(error) if self.broker.is_some() && not_a_name_server(&error) => {
                 return Ok(Some(self.named_broker(self.queues)));
             }
@@ -114,11 +116,12 @@ impl Finder {
         self.broker.iter().map(target).collect()
     }
 
-    fn make_topic(&self) -> Result<(), AskError> {
+    fn create_topic(&self) -> Result<(), RequestError> {
         let brokers: Vec<String> = match (&self.broker, &self.namesrv) {
             (Some(broker), _) => vec![broker.clone()],
             (None, Some(namesrv)) => {
-                let cluster = ask(namesrv, TIMEOUT, async |server| server.cluster_info().await)?;
+                let cluster =
+                    call_first(namesrv, TIMEOUT, async |server| server.cluster_info().await)?;
                 let brokers = cluster.broker_addr_table.into_values();
                 let master = |mut broker: BrokerData| broker.broker_addrs.remove(&0);
                 brokers.filter_map(master).collect()
@@ -127,8 +130,8 @@ impl Finder {
         };
         let queues = i32::try_from(self.queues).unwrap_or(i32::MAX);
         for broker in brokers {
-            ask(&broker, TIMEOUT, async |broker| {
-                // The name server of a node that is behind may not know a topic that its master has.
+            call_first(&broker, TIMEOUT, async |broker| {
+                // The name server of a lagging node may not know the topic yet, so ask the master.
                 match broker.route(&self.topic).await {
                     Ok(_) => Ok(()),
                     Err(_) => broker.create_topic(&self.topic, queues).await,
@@ -138,17 +141,17 @@ impl Finder {
         Ok(())
     }
 
-    fn explain(&self, error: &AskError) -> CliError {
+    fn explain(&self, error: &RequestError) -> CliError {
         CliError::new(match &self.namesrv {
             Some(_) => format!(
-                "{error}. Is that a name server (--namesrv)? A single broker can be named with --broker"
+                "{error}. Check that --namesrv is a name server, or specify a broker with --broker"
             ),
-            None => format!("{error}. Is that a broker's client port (--broker)?"),
+            None => format!("{error}. Check that --broker uses the broker's listenPort"),
         })
     }
 }
 
-/// The masters that take writes for a topic that can be read, too, sorted by their names.
+/// Returns the masters on which the topic is readable and writable, sorted by broker name.
 fn targets(route: TopicRoute) -> Vec<Target> {
     let target = |queues: &QueueData| {
         let mut brokers = route.broker_datas.iter();
@@ -171,9 +174,9 @@ fn targets(route: TopicRoute) -> Vec<Target> {
     targets
 }
 
-/// Permissions of a queue.
+/// RocketMQ's permission bits for a readable and writable queue.
 const READ_WRITE: u32 = 4 | 2;
 
-fn not_a_name_server(error: &AskError) -> bool {
+fn not_a_name_server(error: &RequestError) -> bool {
     error.code() == Some(response::REQUEST_CODE_NOT_SUPPORTED)
 }

@@ -1,4 +1,4 @@
-//! Send requests that are encoded once; for each message only the opaque and the unique keys are patched.
+//! Pre-encoded send requests. Each copy is patched with a request id (`opaque`) and unique keys.
 
 use bytes::BytesMut;
 
@@ -7,30 +7,31 @@ use quorumlog::protocol::frame::encode_request;
 use quorumlog::protocol::header::SentExt;
 use quorumlog::protocol::message::{property, push_property};
 
-/// Smallest opaque of a template: all have ten digits, so patching never moves a byte.
+/// The smallest request id. All ids have ten digits, so patching never changes a frame's length.
 pub(super) const OPAQUE_BASE: i32 = 1_000_000_000;
-/// Opaques stay below this distance from the base.
+/// The number of request ids, starting at [`OPAQUE_BASE`].
 pub(super) const OPAQUE_RANGE: i32 = 1_000_000_000;
-/// Stands where a unique key (32 hexadecimal digits) goes.
-const KEY_PLACE: &str = "~key~~key~~key~~key~~key~~key~~k";
-/// Stands where the nine digits of a delay go, and the milliseconds that they may say.
-const DELAY_PLACE: &str = "~~delay~~";
+/// The placeholder for a unique key of 32 hexadecimal digits.
+const KEY_PLACEHOLDER: &str = "~key~~key~~key~~key~~key~~key~~k";
+/// The placeholder for a timer delay of nine decimal digits.
+const DELAY_PLACEHOLDER: &str = "~~delay~~";
+/// The range of timer delays, in milliseconds: one hour to three days.
 const DELAY_MS: std::ops::Range<u32> = 3_600_000..259_200_000;
 
-/// What the messages of a run look like.
+/// The parameters of a send request.
 #[derive(Clone, Debug)]
 pub(super) struct Shape<'a> {
     pub topic: &'a str,
     pub queue: u32,
-    /// Queues of the topic, should the broker make it.
+    /// The number of queues that the topic gets if the broker creates it automatically.
     pub queues: u32,
     pub size: usize,
-    /// Messages of a request; a batch (code 320) when more than one.
+    /// The number of messages per request. More than one uses `SEND_BATCH_MESSAGE`.
     pub batch: usize,
     pub timers: bool,
 }
 
-/// One encoded request and the places that are patched in every copy.
+/// An encoded request, and the byte offsets that are patched in every copy.
 pub(super) struct Template {
     frame: Vec<u8>,
     opaque_at: usize,
@@ -42,10 +43,10 @@ impl Template {
     pub fn new(shape: &Shape<'_>, born_ms: i64) -> Template {
         let batch = shape.batch > 1;
         let mut properties = Vec::new();
-        push_property(&mut properties, property::UNIQ_KEY, KEY_PLACE);
+        push_property(&mut properties, property::UNIQ_KEY, KEY_PLACEHOLDER);
         push_property(&mut properties, property::WAIT, "true");
         if shape.timers {
-            push_property(&mut properties, property::TIMER_DELAY_MS, DELAY_PLACE);
+            push_property(&mut properties, property::TIMER_DELAY_MS, DELAY_PLACEHOLDER);
         }
         let content = vec![b'q'; shape.size];
         let body = if batch {
@@ -84,21 +85,21 @@ impl Template {
             .expect("the encoder writes the opaque it was given")
             + mark.len()
             - 10;
-        let keys_at = memchr::memmem::find_iter(&frame, KEY_PLACE.as_bytes()).collect();
+        let keys_at = memchr::memmem::find_iter(&frame, KEY_PLACEHOLDER.as_bytes()).collect();
         Template {
-            delay_at: memchr::memmem::find(&frame, DELAY_PLACE.as_bytes()),
+            delay_at: memchr::memmem::find(&frame, DELAY_PLACEHOLDER.as_bytes()),
             frame,
             opaque_at,
             keys_at,
         }
     }
 
-    /// Bytes of one request.
+    /// Returns the size of the encoded request, in bytes.
     pub fn len(&self) -> usize {
         self.frame.len()
     }
 
-    /// Appends a copy with this opaque (from [`OPAQUE_BASE`] on) and fresh keys.
+    /// Appends a copy of the request to `out`, with new unique keys and the ten-digit id `opaque`.
     pub fn append(&self, opaque: i32, keys: &mut Keys, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&self.frame);
@@ -108,7 +109,8 @@ impl Template {
         if let Some(at) = self.delay_at {
             let delay =
                 DELAY_MS.start + crc32c::crc32c(&keys.next.to_le_bytes()) % DELAY_MS.len() as u32;
-            copy[at..at + DELAY_PLACE.len()].copy_from_slice(format!("{delay:09}").as_bytes());
+            copy[at..at + DELAY_PLACEHOLDER.len()]
+                .copy_from_slice(format!("{delay:09}").as_bytes());
         }
         for &at in &self.keys_at {
             keys.write(&mut copy[at..at + 32]);
@@ -116,12 +118,12 @@ impl Template {
     }
 }
 
-/// The body of a batch send (remoting-protocol 2.4).
+/// Encodes a batch of `count` equal messages, like RocketMQ's `MessageDecoder.encodeMessages`.
 fn batch_body(count: usize, content: &[u8], properties: &[u8]) -> Vec<u8> {
     let total = 4 * 5 + content.len() + 2 + properties.len();
     let mut body = Vec::with_capacity(count * total);
     for _ in 0..count {
-        // Magic, CRC and flag are zero; the broker makes the first two itself.
+        // The magic, CRC and flag fields are zero. The broker fills in the magic and the CRC.
         body.extend_from_slice(&(total as u32).to_be_bytes());
         body.extend_from_slice(&[0; 12]);
         body.extend_from_slice(&(content.len() as u32).to_be_bytes());
@@ -132,14 +134,14 @@ fn batch_body(count: usize, content: &[u8], properties: &[u8]) -> Vec<u8> {
     body
 }
 
-/// Unique keys: 16 hexadecimal digits of the run, 16 of a counter.
+/// A generator of unique keys: 16 hexadecimal digits for the run, then 16 for a counter.
 pub(super) struct Keys {
     run: [u8; 16],
     next: u64,
 }
 
 impl Keys {
-    /// `run` tells runs apart, `lane` the threads or connections of a run (at most 65,535).
+    /// Creates a generator. Generators with different `run` or `lane` values yield different keys.
     pub fn new(run: u64, lane: u16) -> Keys {
         let mut text = [0; 16];
         hex(run, &mut text);
@@ -228,7 +230,7 @@ mod tests {
             for item in items {
                 assert_eq!(item.body.len(), 100);
                 let key = Properties(item.properties).value("UNIQ_KEY").unwrap();
-                assert!(seen.insert(key.to_string()), "{key} came twice");
+                assert!(seen.insert(key.to_string()), "{key} is duplicated");
             }
         }
         assert_eq!(seen.len(), 6);

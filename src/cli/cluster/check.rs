@@ -1,5 +1,5 @@
-//! The cluster's check of itself: clients send messages and read them back from every node, and the checker of
-//! `quorumlog_chaos` holds one against the other.
+//! Self-test of a local cluster. Producers send messages, a reader fetches them from every node,
+//! and the checker of `quorumlog_chaos` compares the sent messages with the messages read back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,18 +19,18 @@ const MESSAGES: u64 = 1000;
 const CONNECTIONS: u64 = 8;
 const QUEUES: i32 = 4;
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long the cluster may take until it serves.
-const WITHIN: Duration = Duration::from_secs(30);
-/// For all messages: disks may be slow.
-const SENT_WITHIN: Duration = Duration::from_secs(120);
-/// Keys of the check's messages begin so.
+/// The time limit for the cluster to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time limit for sending all messages. It allows for slow disks.
+const SEND_TIMEOUT: Duration = Duration::from_secs(120);
+/// The key prefix of the test messages.
 const PREFIX: &str = "check";
 
-/// What the check found.
+/// The result of the self-test.
 pub(super) struct Checked {
     pub report: Report,
     pub sent: u64,
-    /// What each node says of itself, and how many of the messages it has.
+    /// For each node: its Raft status, and the number of test messages that were read from it.
     pub nodes: Vec<(View, u64)>,
 }
 
@@ -40,14 +40,14 @@ impl Checked {
     }
 }
 
-/// Waits until the cluster serves, sends messages, and reads them back from every node.
+/// Waits until the cluster is ready, sends messages, and reads them back from every node.
 pub(super) async fn check(nodes: &[Node], topic: &str) -> Result<Checked, CliError> {
     wait_serving(nodes).await?;
     let servers: Vec<workload::Node> = nodes.iter().map(Node::server).collect();
-    let made = create_topic(&servers, &Topic::new(topic, QUEUES), WITHIN).await;
-    made.map_err(|error| CliError::new(format!("topic {topic} cannot be made: {error}")))?;
-    let begun = Instant::now();
-    let clock = move || u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
+    let made = create_topic(&servers, &Topic::new(topic, QUEUES), READY_TIMEOUT).await;
+    made.map_err(|error| CliError::new(format!("cannot create topic {topic}: {error}")))?;
+    let started = Instant::now();
+    let clock = move || u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX);
     let recorder = Arc::new(Recorder::in_memory(clock));
     let producers = Producers {
         connections: CONNECTIONS as usize,
@@ -57,16 +57,16 @@ pub(super) async fn check(nodes: &[Node], topic: &str) -> Result<Checked, CliErr
         ..Producers::new(servers.clone(), topic, QUEUES)
     };
     let sending = producers.start(&recorder);
-    sending.progress(MESSAGES, SENT_WITHIN).await;
+    sending.progress(MESSAGES, SEND_TIMEOUT).await;
     let sent = sending.stop().await;
     if sent < MESSAGES {
         return Err(CliError::new(format!(
-            "only {sent} of {MESSAGES} messages were acknowledged within {SENT_WITHIN:?}"
+            "only {sent} of {MESSAGES} messages were acknowledged within {SEND_TIMEOUT:?}"
         )));
     }
     let drainer = Drainer::new(servers, topic, QUEUES);
     let drained = drainer.drain_all(&recorder).await;
-    drained.map_err(|error| CliError::new(format!("reading back: {error}")))?;
+    drained.map_err(|error| CliError::new(format!("cannot read the messages back: {error}")))?;
     let events = recorder
         .events()
         .map_err(|error| CliError::new(error.to_string()))?;
@@ -85,7 +85,7 @@ pub(super) async fn check(nodes: &[Node], topic: &str) -> Result<Checked, CliErr
     })
 }
 
-/// How many of the check's messages each node has.
+/// Counts the distinct test messages that were read from each node.
 fn read_back(events: &[Event]) -> BTreeMap<&str, u64> {
     let mut asked = BTreeMap::new();
     let mut found: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
@@ -107,9 +107,9 @@ fn read_back(events: &[Event]) -> BTreeMap<&str, u64> {
         .collect()
 }
 
-/// Waits until all nodes answer, follow one leader, and are up to date; what each says of itself.
+/// Waits until all nodes respond, agree on the leader and have caught up. Returns their status.
 async fn wait_serving(nodes: &[Node]) -> Result<Vec<View>, CliError> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let mut views = Vec::new();
         for (at, node) in nodes.iter().enumerate() {
@@ -121,11 +121,11 @@ async fn wait_serving(nodes: &[Node]) -> Result<Vec<View>, CliError> {
         if agreed && views.iter().all(|view| view.ready) {
             return Ok(views);
         }
-        if begun.elapsed() > WITHIN {
+        if started.elapsed() > READY_TIMEOUT {
             let logs = nodes.iter().map(|node| node.log_file());
             let logs: Vec<String> = logs.map(|log| log.display().to_string()).collect();
             return Err(CliError::new(format!(
-                "the group does not serve after {WITHIN:?}: {} of {} nodes answer. Their logs are {}",
+                "the cluster is not ready after {READY_TIMEOUT:?}: {} of {} nodes respond. Check their logs: {}",
                 views.len(),
                 nodes.len(),
                 logs.join(", ")

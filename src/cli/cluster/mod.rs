@@ -1,4 +1,6 @@
-//! `quorumlog cluster`: a group of real node processes on this machine that checks itself.
+//! `quorumlog cluster`: starts a Raft group of node processes on this machine and tests it.
+//!
+//! The nodes never outlive this command.
 
 mod check;
 mod nodes;
@@ -17,22 +19,22 @@ use self::nodes::Nodes;
 use self::plan::Node;
 use super::{CliError, CliResult, client, runtime, table};
 
-/// How often the nodes are looked after.
-const LOOK_AFTER: Duration = Duration::from_millis(200);
+/// The interval between checks for node processes that have exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args, Debug)]
 pub(super) struct ClusterArgs {
-    /// Keep configuration, logs and data here, and continue with what is there; otherwise everything lies in
-    /// a temporary directory that is removed at the end
+    /// Keep configuration, logs and data in this directory, and reuse existing data [default: a
+    /// temporary directory that is removed on exit]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Client port of the first node. All other ports move with it; those for clients are printed at the start
+    /// Client port of the first node. All other ports are derived from it
     #[arg(long, value_name = "P", default_value_t = plan::BASE_PORT, value_parser = clap::value_parser!(u16).range(1024..))]
     base_port: u16,
-    /// Nodes of the group
+    /// Number of nodes
     #[arg(long, default_value = "3", value_parser = ["1", "3", "5"])]
     nodes: String,
-    /// Stop after the check, exit 0 only if it passed
+    /// Exit after the self-test, with status 0 only if it passed
     #[arg(long)]
     check: bool,
 }
@@ -40,23 +42,27 @@ pub(super) struct ClusterArgs {
 pub(super) fn run(args: &ClusterArgs) -> CliResult {
     let runtime = runtime(&mut Builder::new_current_thread())?;
     let count = args.nodes.parse().unwrap_or(3);
-    // Removed when dropped, after the nodes have stopped.
+    // A temporary directory is removed when it is dropped, after the nodes have stopped.
     let (dir, _temporary) = directory(args.dir.as_deref())?;
     let planned = plan::plan(count, args.base_port, &dir)?;
     nodes::check_ports(&planned)?;
     runtime.block_on(async {
-        // Before the first node is started: from now on a signal leaves no node behind.
+        // Install the signal handlers first, so that a signal cannot leave a node running.
         let mut interrupted = Interrupted::new()?;
         let mut group = Nodes::start(planned)?;
-        let outcome = attend(&mut group, &mut interrupted, args.check).await;
-        // Nothing else runs on this runtime that blocking could delay.
+        let outcome = supervise(&mut group, &mut interrupted, args.check).await;
+        // Blocking is harmless here, because no other task runs on this runtime.
         group.stop();
         outcome
     })
 }
 
-/// Checks the group, then stays with it unless only the check was asked for.
-async fn attend(group: &mut Nodes, interrupted: &mut Interrupted, check_only: bool) -> CliResult {
+/// Runs the self-test. Unless `check_only` is set, then reports node exits until a signal arrives.
+async fn supervise(
+    group: &mut Nodes,
+    interrupted: &mut Interrupted,
+    check_only: bool,
+) -> CliResult {
     println!(
         "starting {} nodes (pids {}), files in {}",
         group.nodes.len(),
@@ -79,8 +85,8 @@ async fn attend(group: &mut Nodes, interrupted: &mut Interrupted, check_only: bo
         tokio::select! {
             done = &mut checking => break done?,
             () = interrupted.wait() => return Err(CliError::new("interrupted")),
-            () = tokio::time::sleep(LOOK_AFTER) => {
-                if let Some(line) = group.newly_ended().pop() {
+            () = tokio::time::sleep(POLL_INTERVAL) => {
+                if let Some(line) = group.newly_exited().pop() {
                     return Err(CliError::new(line));
                 }
             }
@@ -96,14 +102,14 @@ async fn attend(group: &mut Nodes, interrupted: &mut Interrupted, check_only: bo
     }
     let first = nodes[0].address();
     if let Ok(Some(pages)) = tokio::task::spawn_blocking(move || web_pages(&first)).await {
-        println!("\nweb page of each node, with /metrics:  {pages}");
+        println!("\nweb pages (metrics at /metrics):  {pages}");
     }
     println!("\n{}", how_to_connect(&group.nodes));
     loop {
         tokio::select! {
             () = interrupted.wait() => return Ok(ExitCode::SUCCESS),
-            () = tokio::time::sleep(LOOK_AFTER) => {
-                for line in group.newly_ended() {
+            () = tokio::time::sleep(POLL_INTERVAL) => {
+                for line in group.newly_exited() {
                     println!("{line}");
                 }
             }
@@ -124,7 +130,7 @@ fn directory(dir: Option<&Path>) -> Result<(PathBuf, Option<tempfile::TempDir>),
                 .tempdir()
                 .map_err(|e| {
                     CliError::new(format!(
-                        "no temporary directory can be made: {e}. Name one with --dir"
+                        "cannot create a temporary directory: {e}. Specify a directory with --dir"
                     ))
                 })?;
             Ok((made.path().to_path_buf(), Some(made)))
@@ -132,7 +138,7 @@ fn directory(dir: Option<&Path>) -> Result<(PathBuf, Option<tempfile::TempDir>),
     }
 }
 
-/// A name that no earlier check has used.
+/// Returns a unique topic name, so that a reused data directory does not affect the self-test.
 fn topic_name() -> String {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -140,7 +146,7 @@ fn topic_name() -> String {
     format!("ClusterCheck-{}-{}", std::process::id(), now.as_millis())
 }
 
-/// Each node, and what was read there.
+/// Renders the table of nodes with their roles and self-test results.
 fn render(nodes: &[Node], checked: &Checked) -> String {
     let row = |(node, (view, read)): (&Node, &(View, u64))| {
         let role = if view.leads { "leader" } else { "follower" };
@@ -166,7 +172,7 @@ fn render(nodes: &[Node], checked: &Checked) -> String {
     table::render(&heading, &rows)
 }
 
-/// Each node has taken the next free port.
+/// Lists the URL of each node's web page. The ports must be queried: each node picks a free port.
 fn web_pages(address: &str) -> Option<String> {
     let group = client::group_report(address, Duration::from_secs(2)).ok()?;
     let pages = group
@@ -175,12 +181,12 @@ fn web_pages(address: &str) -> Option<String> {
     pages.reduce(|all, page| format!("{all}  {page}"))
 }
 
-/// How clients of the usual kinds are pointed at the group.
+/// Returns connection snippets for the common clients, and commands to try next.
 fn how_to_connect(nodes: &[Node]) -> String {
     let servers: Vec<String> = nodes.iter().map(Node::namesrv).collect();
     let list = servers.join(";");
     let quoted: Vec<String> = servers.iter().map(|s| format!("\"{s}\"")).collect();
-    let option = if list == super::client::known_name_servers() {
+    let option = if list == super::client::default_name_servers() {
         String::new()
     } else {
         format!(" --namesrv '{list}'")
@@ -191,16 +197,16 @@ fn how_to_connect(nodes: &[Node]) -> String {
          Go       producer.WithNsResolver(primitive.NewPassthroughResolver([]string{{{}}}))\n  \
          C++      producer.setNamesrvAddr(\"{list}\");\n  \
          Python   producer.set_name_server_address(\"{list}\")\n\
-         who leads:     quorumlog status{option}\n\
+         status:        quorumlog status{option}\n\
          topics:        quorumlog topic list{option}\n\
-         put load on:   quorumlog bench produce --namesrv {} -c 64 -i 16\n\
-         The group runs until Ctrl-C.",
+         benchmark:     quorumlog bench produce --namesrv {} -c 64 -i 16\n\
+         Press Ctrl-C to stop the cluster.",
         quoted.join(", "),
         servers[0],
     )
 }
 
-/// SIGINT and SIGTERM.
+/// A listener for SIGINT and SIGTERM.
 struct Interrupted {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
@@ -209,7 +215,7 @@ struct Interrupted {
 impl Interrupted {
     fn new() -> Result<Interrupted, CliError> {
         let listen = |kind| {
-            signal(kind).map_err(|e| CliError::new(format!("signals cannot be received: {e}")))
+            signal(kind).map_err(|e| CliError::new(format!("cannot install a signal handler: {e}")))
         };
         Ok(Interrupted {
             interrupt: listen(SignalKind::interrupt())?,
@@ -230,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_shows_each_node_and_what_was_read_there() {
+    fn the_table_shows_each_node_and_its_message_counts() {
         let nodes = plan::plan(1, plan::BASE_PORT, Path::new("/d")).unwrap();
         let table = [
             ("raftRole", "LEADER"),
@@ -252,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_told_all_name_servers() {
+    fn the_client_snippets_list_all_name_servers() {
         let nodes = plan::plan(3, plan::BASE_PORT, Path::new("/d")).unwrap();
         let text = how_to_connect(&nodes);
         assert!(text.contains("setNamesrvAddr(\"127.0.0.1:9876;127.0.0.1:9877;127.0.0.1:9878\")"));

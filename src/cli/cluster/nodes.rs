@@ -1,4 +1,4 @@
-//! The node processes of a cluster: started, watched, and always stopped.
+//! Starts, monitors and stops the node processes of a local cluster.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::process::Command;
@@ -10,18 +10,18 @@ use rustix::process::Signal;
 use super::plan::{Node, config_text};
 use crate::cli::CliError;
 
-/// How long the nodes have to stop by themselves.
-const STOP_WITHIN: Duration = Duration::from_secs(6);
+/// The time between SIGTERM and SIGKILL.
+const STOP_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Running nodes. Dropping stops them. Should this process die without that, their standard input ends, and
-/// they stop by themselves.
+/// The running nodes. Dropping this value stops them. If this process is killed instead, the nodes
+/// detect the end of their standard input and stop.
 pub(super) struct Nodes {
     pub nodes: Vec<Node>,
-    /// By node; `None` once it has ended.
+    /// The process of each node, or `None` after the process has exited.
     children: Vec<Option<ServerProcess>>,
 }
 
-/// Fails with a sentence when one of the ports is taken.
+/// Checks that all ports of the nodes are free. The error names the first port that is in use.
 pub(super) fn check_ports(nodes: &[Node]) -> Result<(), CliError> {
     for node in nodes {
         for (key, port) in node.ports() {
@@ -58,8 +58,8 @@ impl Nodes {
             .collect()
     }
 
-    /// The nodes that ended since the last call, each with the last line of its log.
-    pub fn newly_ended(&mut self) -> Vec<String> {
+    /// Returns one line for each node that has exited since the last call, with its last log line.
+    pub fn newly_exited(&mut self) -> Vec<String> {
         let mut lines = Vec::new();
         for (node, slot) in self.nodes.iter().zip(&mut self.children) {
             let Some(child) = slot else { continue };
@@ -68,7 +68,7 @@ impl Nodes {
                 let log = std::fs::read_to_string(node.log_file()).unwrap_or_default();
                 let last = log.lines().rev().find(|l| !l.trim().is_empty());
                 lines.push(format!(
-                    "node {} has ended ({exit}): {}",
+                    "node {} exited ({exit}): {}",
                     node.name,
                     last.unwrap_or("its log is empty")
                 ));
@@ -77,13 +77,13 @@ impl Nodes {
         lines
     }
 
-    /// Asks all nodes to stop, and ends those that do not in time.
+    /// Sends SIGTERM to all nodes, waits for them, and kills the nodes that do not exit in time.
     pub fn stop(&mut self) {
         for child in self.children.iter().flatten() {
             // The signal is ignored if the node has already exited.
             let _ = child.signal(Signal::TERM);
         }
-        let deadline = Instant::now() + STOP_WITHIN;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         for child in self.children.iter_mut().flatten() {
             while matches!(child.try_wait(), Ok(None)) && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(20));
@@ -102,21 +102,21 @@ impl Drop for Nodes {
 fn start_node(node: &Node, nodes: &[Node]) -> Result<ServerProcess, CliError> {
     let fail = |what: &str, error: std::io::Error| {
         CliError::new(format!(
-            "{} {what}: {error}. Choose another directory with --dir",
+            "cannot {what} {}: {error}. Choose another directory with --dir",
             node.dir.display()
         ))
     };
-    std::fs::create_dir_all(&node.dir).map_err(|e| fail("cannot be made", e))?;
+    std::fs::create_dir_all(&node.dir).map_err(|e| fail("create", e))?;
     std::fs::write(node.config_file(), config_text(node, nodes))
-        .map_err(|e| fail("cannot be written", e))?;
+        .map_err(|e| fail("write to", e))?;
     let program = std::env::current_exe()
-        .map_err(|e| CliError::new(format!("this program cannot find itself: {e}")))?;
+        .map_err(|e| CliError::new(format!("cannot find the quorumlog executable: {e}")))?;
     let mut command = Command::new(program);
     command
         .args(["serve", "--with-parent", "-c"])
         .arg(node.config_file());
     ServerProcess::spawn(&mut command, &node.log_file())
-        .map_err(|e| CliError::new(format!("node {} cannot be started: {e}", node.name)))
+        .map_err(|e| CliError::new(format!("cannot start node {}: {e}", node.name)))
 }
 
 #[cfg(test)]
@@ -125,7 +125,7 @@ mod tests {
     use crate::cli::cluster::plan::plan;
 
     #[test]
-    fn a_port_in_use_is_named_with_the_flag_that_helps() {
+    fn the_error_for_a_port_in_use_names_the_port_and_the_flag() {
         let taken = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
         let port = taken.local_addr().unwrap().port();
         let dir = tempfile::tempdir().unwrap();

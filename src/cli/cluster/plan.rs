@@ -1,4 +1,4 @@
-//! Ports, directories and configuration files of a group on this machine.
+//! Ports, directories and configuration files of a local cluster.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -7,23 +7,23 @@ use quorumlog_chaos::workload;
 
 use crate::cli::CliError;
 
-/// Client port of the first node when nothing else is asked for: RocketMQ's quick start.
+/// The default client port of the first node, as in RocketMQ's DLedger quick start.
 pub(super) const BASE_PORT: u16 = 30911;
-/// Between the client ports of two nodes.
+/// The distance between the client ports of consecutive nodes.
 const STEP: u32 = 10;
-/// Peer ports are this far above the base port: 40911, 40912, 40913.
+/// The distance from the base port to the first peer port (by default 40911, 40912, 40913).
 const PEER_DISTANCE: u32 = 10_000;
-/// Name servers' ports at the usual base port: 9876, 9877, 9878.
+/// The first name server port when the base port is the default.
 const NAMESRV_PORT: u32 = 9876;
-/// Name servers' ports are this far below another base port.
+/// The distance from any other base port to the first name server port.
 const NAMESRV_DISTANCE: u32 = 20_000;
 
 const GROUP: &str = "RaftNode00";
 
-/// One node of the group.
+/// The name, ports and directory of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Node {
-    /// `n0`, `n1`, ...
+    /// The node's `dLegerSelfId`: `n0`, `n1`, etc.
     pub name: String,
     pub client_port: u16,
     pub peer_port: u16,
@@ -36,7 +36,7 @@ impl Node {
         format!("127.0.0.1:{}", self.client_port)
     }
 
-    /// As the clients of `quorumlog_chaos` name it.
+    /// Converts the node to the type that the workloads of `quorumlog_chaos` use.
     pub fn server(&self) -> workload::Node {
         workload::Node {
             name: self.name.clone(),
@@ -56,7 +56,7 @@ impl Node {
         self.dir.join("broker.log")
     }
 
-    /// The ports that this node listens on, with the key that sets each.
+    /// Returns the ports that the node listens on, each with its configuration key.
     pub fn ports(&self) -> [(&'static str, u16); 4] {
         [
             ("listenPort", self.client_port),
@@ -67,9 +67,11 @@ impl Node {
     }
 }
 
-/// Plans `count` nodes below `dir`. With base port P: clients P, P+10, P+20, ...; peers P+10000, P+10001, ...;
-/// name servers 9876, 9877, ... for the usual base port, else P-20000, P-19999, ... (P+20000, ... when P is
-/// below 21024).
+/// Assigns ports and directories under `dir` to `count` nodes. Fails if a port exceeds 65535.
+///
+/// With base port P, node n uses client port P + 10n and peer port P + 10000 + n. Its name server
+/// port is 9876 + n for the default base port, P + 20000 + n if P is below 21024, and P - 20000 + n
+/// otherwise.
 pub(super) fn plan(count: u16, base: u16, dir: &Path) -> Result<Vec<Node>, CliError> {
     let wide = u32::from(base);
     let namesrv = match base {
@@ -80,7 +82,7 @@ pub(super) fn plan(count: u16, base: u16, dir: &Path) -> Result<Vec<Node>, CliEr
     let port = |number: u32| {
         u16::try_from(number).map_err(|_| {
             CliError::new(format!(
-                "--base-port {base} leads to port {number}, beyond 65535; the peers are {PEER_DISTANCE} above it, so stay below 55000"
+                "--base-port {base} requires port {number}, which exceeds 65535 (peer ports are {PEER_DISTANCE} above the base port). Choose a base port below 55000"
             ))
         })
     };
@@ -97,7 +99,7 @@ pub(super) fn plan(count: u16, base: u16, dir: &Path) -> Result<Vec<Node>, CliEr
         .collect()
 }
 
-/// The configuration of `node` within its group, as an operator would write it.
+/// Returns the contents of the configuration file of `node`.
 pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
     let peers: Vec<String> = nodes
         .iter()
@@ -116,7 +118,7 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
          dLegerPeers={}\n\
          dLegerSelfId={}\n\
          slaveReadEnable=true\n\
-         # This disk is not the group's alone: only diskReserveBytes counts.\n\
+         # The disk is shared with other programs, so only diskReserveBytes limits its use.\n\
          cleanFileForciblyEnable=false\n\
          diskSpaceWarningLevelRatio=100\n",
         node.client_port,
@@ -127,7 +129,7 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
     )
 }
 
-/// A path as a properties value.
+/// Escapes a path for use as a value in a Java properties file.
 fn escaped(path: &Path) -> String {
     path.display().to_string().replace('\\', "\\\\")
 }
@@ -145,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_ports_are_those_of_the_quick_start() {
+    fn the_default_ports_match_the_rocketmq_quick_start() {
         let nodes = plan(3, BASE_PORT, Path::new("/d")).unwrap();
         assert_eq!(
             ports(&nodes),
@@ -159,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn another_base_port_moves_all_of_them() {
+    fn all_ports_are_derived_from_the_base_port() {
         let high = plan(2, 31000, Path::new("/d")).unwrap();
         assert_eq!(ports(&high), [(31000, 41000, 11000), (31010, 41001, 11001)]);
         let low = plan(1, 12000, Path::new("/d")).unwrap();
@@ -167,10 +169,10 @@ mod tests {
     }
 
     #[test]
-    fn a_base_port_that_is_too_high_is_refused_with_the_flag() {
+    fn a_base_port_that_is_too_high_is_rejected() {
         let error = plan(3, 60000, Path::new("/d")).unwrap_err().to_string();
         assert!(
-            error.starts_with("--base-port 60000 leads to port 70000"),
+            error.starts_with("--base-port 60000 requires port 70000"),
             "{error}"
         );
     }

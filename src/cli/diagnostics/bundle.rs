@@ -1,4 +1,4 @@
-//! `quorumlog bundle`: one archive about a node for whoever helps. It holds no message and no secret.
+//! `quorumlog bundle`: creates a support archive for a node. It contains no messages or secrets.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -18,20 +18,20 @@ pub(in crate::cli) struct BundleArgs {
     /// The node's configuration file
     #[arg(short = 'c', long = "config", value_name = "FILE")]
     config: PathBuf,
-    /// The archive to make; it must not be there
+    /// The archive to create; it must not exist
     #[arg(long, value_name = "FILE", default_value = "quorumlog-bundle.tar")]
     out: PathBuf,
-    /// Where the node's standard error goes, if neither logFile is set nor the journal has it
+    /// The file that receives the node's standard error, if neither logFile nor the journal is used
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
 }
 
-/// Of the end of each log file.
+/// The maximum number of bytes that are copied from the end of each log file.
 const LOG_BYTES_MAX: u64 = 8 << 20;
 const TIMEOUT: Duration = Duration::from_secs(10);
-const OF_THE_MACHINE: [&str; 5] = ["version", "loadavg", "meminfo", "diskstats", "pressure/io"];
+const PROC_FILES: [&str; 5] = ["version", "loadavg", "meminfo", "diskstats", "pressure/io"];
 
-/// A file of the archive, or why it is missing.
+/// The name of a file in the archive, and its contents or the error that prevented collecting them.
 type Part = (String, io::Result<String>);
 
 pub(in crate::cli) fn run(args: &BundleArgs) -> CliResult {
@@ -39,14 +39,14 @@ pub(in crate::cli) fn run(args: &BundleArgs) -> CliResult {
         std::fs::read(&args.config).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     let text = text.map_err(|error| {
         CliError::new(format!(
-            "{} cannot be read: {error}. Check -c",
+            "cannot read {}: {error}. Check the path given with -c",
             args.config.display()
         ))
     })?;
     let out = args.out.display();
     let unwritten = |error| {
         CliError::new(format!(
-            "{out} cannot be made: {error}. Name a new file with --out"
+            "cannot create {out}: {error}. Specify a new file with --out"
         ))
     };
     let file = OpenOptions::new()
@@ -60,14 +60,14 @@ pub(in crate::cli) fn run(args: &BundleArgs) -> CliResult {
     let mut notes = format!("quorumlog {}\n", env!("CARGO_PKG_VERSION"));
     for (name, part) in parts(args, &examine(&args.config)) {
         match part {
-            Ok(text) => files.push((name, without_keys(&text, &hidden))),
-            Err(why) => notes.push_str(&format!("without {name}: {why}\n")),
+            Ok(text) => files.push((name, redact(&text, &hidden))),
+            Err(why) => notes.push_str(&format!("skipped {name}: {why}\n")),
         }
     }
     files.push(("notes.txt".to_string(), notes.clone()));
     archive(file, &files).map_err(unwritten)?;
     println!(
-        "{notes}{out}: {} files. They name addresses, topics and groups; they hold no message",
+        "{notes}{out}: {} files. They contain addresses, topic names and group names, but no messages",
         files.len()
     );
     Ok(ExitCode::SUCCESS)
@@ -78,7 +78,7 @@ fn parts(args: &BundleArgs, examined: &Examined) -> Vec<Part> {
         examined
             .group
             .as_ref()
-            .ok_or_else(|| io::Error::other("the node does not answer"))
+            .ok_or_else(|| io::Error::other("the node does not respond"))
     };
     let web = || {
         group()?
@@ -125,7 +125,7 @@ fn parts(args: &BundleArgs, examined: &Examined) -> Vec<Part> {
             parts.push((
                 "broker.log".into(),
                 journal.map_err(|error| {
-                    io::Error::other(format!("{error}; name the file with --log"))
+                    io::Error::other(format!("{error}. Specify the log file with --log"))
                 }),
             ));
         }
@@ -140,7 +140,7 @@ fn parts(args: &BundleArgs, examined: &Examined) -> Vec<Part> {
             output(Command::new("ls").arg("-lR").arg(&config.dir)),
         ));
     }
-    parts.extend(OF_THE_MACHINE.map(|name| {
+    parts.extend(PROC_FILES.map(|name| {
         (
             format!("proc/{name}"),
             std::fs::read_to_string(format!("/proc/{name}")),
@@ -155,7 +155,7 @@ fn metrics(address: &str) -> io::Result<String> {
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
     match io::read_to_string(stream)?.split_once("\r\n\r\n") {
         Some((head, body)) if head.starts_with("HTTP/1.0 200") => Ok(body.to_string()),
-        _ => Err(io::Error::other(format!("{address} gave none"))),
+        _ => Err(io::Error::other(format!("{address} returned no metrics"))),
     }
 }
 
@@ -165,7 +165,7 @@ fn tail(path: &Path) -> io::Result<String> {
         file.metadata()?.len().saturating_sub(LOG_BYTES_MAX),
     ))?;
     file.take(LOG_BYTES_MAX).read_to_end(&mut bytes)?;
-    // Half a line may be a value without its key.
+    // Skip a partial first line: it may contain a secret without the key that would redact it.
     Ok(String::from_utf8_lossy(&bytes)
         .split_inclusive('\n')
         .skip(usize::from(from > 0))
@@ -178,14 +178,15 @@ fn output(command: &mut Command) -> io::Result<String> {
             Ok(String::from_utf8_lossy(&output.stdout).into_owned())
         }
         _ => Err(io::Error::other(format!(
-            "{} tells nothing",
+            "{} failed or printed nothing",
             command.get_program().display()
         ))),
     }
 }
 
-/// Warnings name keys: such a line ends before its key.
-fn without_keys(text: &str, keys: &[String]) -> String {
+/// Redacts `text`. Warnings quote configuration lines, so a line that mentions one of the secret
+/// `keys` is truncated before the key.
+fn redact(text: &str, keys: &[String]) -> String {
     let in_json = |key: &str| {
         let quoted = serde_json::Value::from(key).to_string();
         quoted[1..quoted.len() - 1].to_string()

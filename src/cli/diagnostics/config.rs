@@ -1,4 +1,4 @@
-//! `quorumlog config check`: what a configuration file means, before a node is started with it.
+//! `quorumlog config check`: validates a configuration file and explains its guarantees.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -10,8 +10,9 @@ use quorumlog::config::{BrokerRole, Config, Copies};
 
 #[derive(clap::Subcommand, Debug)]
 pub(in crate::cli) enum ConfigCommand {
-    /// Say what an acknowledgement and a failure will mean with this file, and what is wrong with it
+    /// Validate a file, and explain when it acknowledges a message and how it handles failures
     Check {
+        /// The broker configuration file
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
@@ -19,7 +20,7 @@ pub(in crate::cli) enum ConfigCommand {
 
 pub(in crate::cli) fn run(command: &ConfigCommand) -> CliResult {
     let ConfigCommand::Check { file } = command;
-    // Which node it is does not matter here, and the file may be for another machine.
+    // The node's identity is irrelevant here, and the file may be intended for another machine.
     let owner_of = |dir: &Path| identity_of(dir).map_or(Some(1), |identity| Some(identity.node));
     let config = Config::load(file, "", &owner_of).map_err(|e| CliError::new(e.to_string()))?;
     for (what, meaning) in explain(&config) {
@@ -31,7 +32,7 @@ pub(in crate::cli) fn run(command: &ConfigCommand) -> CliResult {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What happens, and what it means.
+/// Returns the rows of the explanation: the mode, the acknowledgement rule, and each failure case.
 fn explain(config: &Config) -> Vec<(String, String)> {
     let nodes = config.group.peers.len();
     let row = |what: &str, meaning: String| (what.to_string(), meaning);
@@ -41,15 +42,15 @@ fn explain(config: &Config) -> Vec<(String, String)> {
         ("in this node's memory", "in the memory of")
     };
     if config.role == Some(BrokerRole::Learner) {
-        let fails = "writing goes on; it counts for inSyncReplicas, and for no majority";
+        let fails = "writes continue; a learner counts towards inSyncReplicas, but not towards the majority";
         return vec![
             row(
                 "mode",
-                "a learner of the group in controllerAddr: it never leads".to_string(),
+                "a learner of the group in controllerAddr; it never becomes the leader".to_string(),
             ),
             row(
                 "acknowledged",
-                "by the leader; writes that come here are passed on".to_string(),
+                "by the leader; this node forwards writes".to_string(),
             ),
             row("the node fails", fails.to_string()),
         ];
@@ -59,9 +60,9 @@ fn explain(config: &Config) -> Vec<(String, String)> {
     }
     if nodes == 1 {
         let reads = if config.sync_flush {
-            "nobody serves until it is back; messages are lost with its disk"
+            "unavailable until the node returns; a disk failure loses all messages"
         } else {
-            "nobody serves until it is back; a power cut loses the newest messages"
+            "unavailable until the node returns; a power failure loses the newest messages"
         };
         return vec![
             row("mode", "a single broker".to_string()),
@@ -75,24 +76,24 @@ fn explain(config: &Config) -> Vec<(String, String)> {
     let copies = match policy.copies {
         Copies::Exactly(copies) => format!("{place} {} of {nodes} nodes", at_least(copies)),
         Copies::AtMost(copies) => format!(
-            "{place} {} of {nodes} nodes, or of as many as are in sync, at least {}",
+            "{place} {} of {nodes} nodes, or of all in-sync nodes if fewer, at least {}",
             at_least(copies),
             at_least(policy.in_sync_min)
         ),
-        Copies::AllInSync => format!("{place} all nodes that are in sync, at least {majority}"),
+        Copies::AllInSync => format!("{place} all in-sync nodes, at least {majority}"),
     };
     let after = |failed: usize| {
         let left = nodes - failed;
         if left < majority && !config.sync_flush {
-            return "writes are refused until more nodes are back; a power cut of both loses the newest messages";
+            return "writes are rejected until more nodes return; a power failure on both nodes loses the newest messages";
         }
         if left < majority {
-            return "writes are refused until more nodes are back; nothing acknowledged is lost while one of its disks lives";
+            return "writes are rejected until more nodes return; an acknowledged message survives if one of the disks that store it survives";
         }
         if left < policy.in_sync_min {
-            "writes are refused until it is back (inSyncReplicas, minInSyncReplicas); nothing is lost"
+            "writes are rejected until enough nodes are in sync (inSyncReplicas, minInSyncReplicas); nothing is lost"
         } else {
-            "no acknowledged message is lost; writing goes on within about half a second"
+            "no acknowledged message is lost; writes continue within about half a second"
         }
     };
     vec![
@@ -103,55 +104,58 @@ fn explain(config: &Config) -> Vec<(String, String)> {
     ]
 }
 
-/// A master is alone with its vote: what the keys ask for beyond its own copy is all that there is.
+/// Explains a master or a slave. The master is the only Raft voter, so any further copy of a
+/// message is guaranteed only by the acknowledgement settings.
 fn explain_pair(config: &Config, part: BrokerRole, here: &str) -> Vec<(String, String)> {
     let row = |what: &str, meaning: String| (what.to_string(), meaning);
     let policy = config.acks;
     if let BrokerRole::Slave { broker_id } = part {
         let reads = if config.slave_read {
-            "serves reads, also while its master is gone"
+            "serves reads, even while its master is down"
         } else {
             "serves no reads (slaveReadEnable)"
         };
         return vec![
             row("mode", format!("a slave (brokerId {broker_id}): it {reads}")),
-            row("acknowledged", "by its master; writes that come here are passed on".to_string()),
+            row("acknowledged", "by its master; this node forwards writes".to_string()),
             row(
                 "the master fails",
-                "writes fail until this file, or another slave's, says brokerId=0 and brokerRole=SYNC_MASTER, and that broker is \
-                 started again"
+                "writes fail until a slave is promoted: run `quorumlog promote`, or set brokerId=0 and \
+                 brokerRole=SYNC_MASTER and restart the slave"
                     .to_string(),
             ),
         ];
     }
     let slaves = |copies: usize| match copies {
         0 | 1 => String::new(),
-        2 => ", and a slave has it, too".to_string(),
-        copies => format!(", and {} slaves have it, too", copies - 1),
+        2 => " and on a slave".to_string(),
+        copies => format!(" and on {} slaves", copies - 1),
     };
     let fewer = match policy.in_sync_min {
-        0 | 1 => "fewer suffice, in the end the master alone",
-        _ => "fewer suffice, down to minInSyncReplicas; with fewer in sync writes are refused",
+        0 | 1 => "fewer copies are required, down to the master alone",
+        _ => {
+            "fewer copies are required, down to minInSyncReplicas; below that, writes are rejected"
+        }
     };
     let (copies, fewer) = match policy.copies {
-        Copies::Exactly(copies) if policy.in_sync_min > 1 => {
-            (slaves(copies), "writes are refused while fewer are in sync")
-        }
-        Copies::Exactly(1) => (String::new(), "nothing changes for senders"),
+        Copies::Exactly(copies) if policy.in_sync_min > 1 => (
+            slaves(copies),
+            "writes are rejected while fewer than inSyncReplicas are in sync",
+        ),
+        Copies::Exactly(1) => (String::new(), "producers are not affected"),
         Copies::Exactly(copies) => (
             slaves(copies),
-            "messages are stored on the master, and their senders are told SLAVE_NOT_AVAILABLE",
+            "messages are stored on the master, and producers receive SLAVE_NOT_AVAILABLE",
         ),
         Copies::AtMost(copies) => (slaves(copies.max(policy.in_sync_min)), fewer),
-        Copies::AllInSync => (
-            ", and all slaves that are in sync have it, too".to_string(),
-            fewer,
-        ),
+        Copies::AllInSync => (" and on all in-sync slaves".to_string(), fewer),
     };
     let loss = match (copies.is_empty(), policy.in_sync_min) {
-        (true, _) => "what no slave has yet is lost with its disk",
-        (false, 0 | 1) => "what was acknowledged is on a slave, unless it was alone then",
-        (false, _) => "what was acknowledged is on a slave",
+        (true, _) => "if the master's disk is lost, unreplicated messages are lost",
+        (false, 0 | 1) => {
+            "acknowledged messages are on a slave, unless no slave was in sync at the time"
+        }
+        (false, _) => "acknowledged messages are on a slave",
     };
     vec![
         row("mode", "a master; slaves may follow it".to_string()),
@@ -162,7 +166,7 @@ fn explain_pair(config: &Config, part: BrokerRole, here: &str) -> Vec<(String, S
         row("slaves fail", fewer.to_string()),
         row(
             "the master fails",
-            format!("nobody writes until it is back or a slave is made the master; {loss}"),
+            format!("writes fail until the master returns or a slave is promoted; {loss}"),
         ),
     ]
 }
@@ -172,62 +176,62 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_told_by_what_it_means() {
+    fn the_guarantees_of_each_mode_are_explained() {
         const THREE: &str = "enableDLegerCommitLog=true\ndLegerGroup=G\ndLegerSelfId=n0\n\
             dLegerPeers=n0-h:1;n1-h:2;n2-h:3\n";
-        let goes_on = "no acknowledged message is lost; writing goes on";
+        let continues = "no acknowledged message is lost; writes continue";
         for (text, acknowledged, one, two) in [
             (
                 "",
                 "when the message is on this node's disk",
-                "nobody serves",
+                "unavailable until",
                 "",
             ),
             (
                 THREE,
                 "when the message is on the disks of 2 of 3 nodes",
-                goes_on,
-                "writes are refused until more nodes",
+                continues,
+                "writes are rejected until more nodes",
             ),
             (
                 &format!("{THREE}inSyncReplicas=3\n"),
                 "when the message is on the disks of 3 of 3 nodes",
-                "writes are refused until it is back",
-                "writes are refused until more nodes",
+                "writes are rejected until enough nodes are in sync",
+                "writes are rejected until more nodes",
             ),
             (
                 &format!("{THREE}inSyncReplicas=3\nenableAutoInSyncReplicas=true\n"),
-                "when the message is on the disks of 3 of 3 nodes, or of as many as are in sync, at least 2",
-                goes_on,
-                "writes are refused until more nodes",
+                "when the message is on the disks of 3 of 3 nodes, or of all in-sync nodes if fewer, at least 2",
+                continues,
+                "writes are rejected until more nodes",
             ),
             (
                 &format!("{THREE}allAckInSyncStateSet=true\nflushDiskType=ASYNC_FLUSH\n"),
-                "when the message is in the memory of all nodes that are in sync, at least 2",
-                goes_on,
-                "writes are refused until more nodes",
+                "when the message is in the memory of all in-sync nodes, at least 2",
+                continues,
+                "writes are rejected until more nodes",
             ),
             (
                 "brokerRole=SYNC_MASTER\n",
-                "when the message is on this node's disk, and a slave has it, too",
+                "when the message is on this node's disk and on a slave",
                 "messages are stored on the master",
-                "nobody writes until",
+                "writes fail until the master returns",
             ),
             (
                 "totalReplicas=3\ninSyncReplicas=3\n",
-                "when the message is on this node's disk, and 2 slaves have it, too",
-                "writes are refused while",
-                "nobody writes until",
+                "when the message is on this node's disk and on 2 slaves",
+                "writes are rejected while",
+                "writes fail until the master returns",
             ),
             (
                 "brokerRole=SLAVE\nbrokerId=2\n",
-                "by its master; writes that come here are passed on",
-                "writes fail until this file",
+                "by its master; this node forwards writes",
+                "writes fail until a slave is promoted",
                 "",
             ),
         ] {
-            let told = explain(&Config::parse(text, "b.conf").unwrap());
-            let meaning = |at: usize| told.get(at).map_or("", |(_, meaning)| meaning.as_str());
+            let rows = explain(&Config::parse(text, "b.conf").unwrap());
+            let meaning = |at: usize| rows.get(at).map_or("", |(_, meaning)| meaning.as_str());
             assert_eq!(meaning(1), acknowledged);
             assert!(meaning(2).starts_with(one), "{}", meaning(2));
             assert!(meaning(3).starts_with(two), "{}", meaning(3));

@@ -1,4 +1,6 @@
-//! `quorumlog doctor`: looks at what a node needs of its machine, before its start or while it runs. One line a check.
+//! `quorumlog doctor`: checks a node's configuration and machine, and prints one line per check.
+//!
+//! The node may be running or stopped.
 
 use std::fmt;
 use std::io;
@@ -18,22 +20,22 @@ use quorumlog::config::Config;
 
 #[derive(clap::Args, Debug)]
 #[command(
-    after_help = "Run it on the node's machine, as the node's user. Exit status: 0 nothing failed, 1 something did."
+    after_help = "Run this command on the node's machine, as the user that runs the node. Exit status: 0 if no check failed, 1 otherwise."
 )]
 pub(in crate::cli) struct DoctorArgs {
     /// The node's configuration file
     #[arg(short = 'c', long = "config", value_name = "FILE")]
     config: PathBuf,
-    /// Let warnings fail, too
+    /// Treat warnings as failures
     #[arg(long)]
     strict: bool,
 }
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 const SYNC_FOR: Duration = Duration::from_secs(1);
-/// For 10,000 clients and the node's own files.
+/// The recommended limit of open files: enough for 10,000 clients and the node's own files.
 const OPEN_FILES_WANTED: u64 = 16_384;
-/// More than gathering the nodes' reports takes.
+/// The clock skew that triggers a warning. It exceeds the time needed to collect the node reports.
 const CLOCKS_APART_MS: u64 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,12 +52,12 @@ pub(in crate::cli) struct Finding {
 }
 
 impl Level {
-    fn when(self, is_so: bool) -> Level {
-        if is_so { self } else { Level::Ok }
+    fn when(self, condition: bool) -> Level {
+        if condition { self } else { Level::Ok }
     }
 
-    /// `advice` is left out where all is well.
-    fn found(self, check: &'static str, fact: impl fmt::Display, advice: &str) -> Finding {
+    /// Creates a finding with this level. `advice` is omitted if the level is `Ok`.
+    fn finding(self, check: &'static str, fact: impl fmt::Display, advice: &str) -> Finding {
         let text = if self == Level::Ok || advice.is_empty() {
             fact.to_string()
         } else {
@@ -76,7 +78,8 @@ impl fmt::Display for Finding {
     }
 }
 
-/// All that was found, and on the way: the configuration if it can be read, the group if the node runs.
+/// The results of all checks. `config` is present if the configuration is valid, and `group` is
+/// present if the node is running.
 pub(in crate::cli) struct Examined {
     pub findings: Vec<Finding>,
     pub config: Option<Config>,
@@ -106,7 +109,7 @@ pub(in crate::cli) fn examine(file: &Path) -> Examined {
             let findings = errors
                 .0
                 .iter()
-                .map(|error| Level::Fail.found("configuration", error, ""));
+                .map(|error| Level::Fail.finding("configuration", error, ""));
             return Examined {
                 findings: findings.collect(),
                 config: None,
@@ -114,7 +117,7 @@ pub(in crate::cli) fn examine(file: &Path) -> Examined {
             };
         }
     };
-    // Another node may have the port.
+    // The process on the configured port may be a different node, so compare the names.
     let name = owner_of(&config.dir).map(|node| quorumlog_raft::NodeName(node).to_string());
     let group = group_report(&format!("127.0.0.1:{}", config.listen_port), TIMEOUT).ok();
     let group = group.filter(|group| {
@@ -122,29 +125,29 @@ pub(in crate::cli) fn examine(file: &Path) -> Examined {
     });
     let live = group.as_ref();
     let runs = if live.is_some() {
-        "it runs"
+        "running"
     } else {
-        "it does not serve now"
+        "not running"
     };
     let node = format!(
         "{} of {}; {runs}",
         name.as_deref().unwrap_or(config.node_name()),
         config.broker_name
     );
-    let mut findings = vec![Level::Ok.found("configuration", node, "")];
+    let mut findings = vec![Level::Ok.finding("configuration", node, "")];
     findings.extend(
         config
             .warnings
             .iter()
-            .map(|warning| Level::Warn.found("configuration", warning, "")),
+            .map(|warning| Level::Warn.finding("configuration", warning, "")),
     );
     findings.extend(disk(&config));
     findings.extend([clock(live), open_files(live), ports(&config, live)]);
     findings.extend(peers(&config));
     findings.extend(live.map(|GroupReport { health, .. }| match health.state {
-        State::Healthy => Level::Ok.found("group", health, ""),
-        State::Degraded => Level::Warn.found("group", health, ""),
-        State::Unavailable => Level::Fail.found("group", health, ""),
+        State::Healthy => Level::Ok.finding("group", health, ""),
+        State::Degraded => Level::Warn.finding("group", health, ""),
+        State::Unavailable => Level::Fail.finding("group", health, ""),
     }));
     Examined {
         findings,
@@ -155,8 +158,8 @@ pub(in crate::cli) fn examine(file: &Path) -> Examined {
 
 fn disk(config: &Config) -> Vec<Finding> {
     const TMPFS: u32 = 0x0102_1994;
-    const ELSEWHERE: &str = "Name another place in storePathRootDir";
-    // Before the first start the directory is not there.
+    const ELSEWHERE: &str = "Set storePathRootDir to another directory";
+    // The data directory does not exist before the first start. Test its nearest existing parent.
     let there = config
         .dir
         .ancestors()
@@ -168,36 +171,38 @@ fn disk(config: &Config) -> Vec<Finding> {
     let (system, file) = match looked {
         Ok(looked) => looked,
         Err(error) => {
-            let fact = format!("{dir} cannot be written: {error}");
-            return vec![Level::Fail.found(
+            let fact = format!("cannot write to {dir}: {error}");
+            return vec![Level::Fail.finding(
                 "directory",
                 fact,
-                "Give this user room and the right to write there, or change storePathRootDir",
+                "Free disk space and grant this user write access, or change storePathRootDir",
             )];
         }
     };
     let (level, fact) = match () {
-        () if serve::holds_rocketmq(&config.dir) => (Level::Fail, "holds a RocketMQ store"),
-        () if system.f_type as u32 == TMPFS => {
-            (Level::Warn, "is in memory (tmpfs): a power cut loses it")
-        }
-        () if config.dir.starts_with("/tmp") => {
-            (Level::Warn, "is emptied by many systems when they start")
-        }
-        () => (Level::Ok, "can be written"),
+        () if serve::holds_rocketmq(&config.dir) => (Level::Fail, "contains a RocketMQ store"),
+        () if system.f_type as u32 == TMPFS => (
+            Level::Warn,
+            "is in memory (tmpfs): a reboot or power failure loses all data",
+        ),
+        () if config.dir.starts_with("/tmp") => (
+            Level::Warn,
+            "is under /tmp, which many systems clear at boot",
+        ),
+        () => (Level::Ok, "is writable"),
     };
     let syncs = match bench::sync_p99(&file, SYNC_FOR) {
         Ok(p99) => syncs(p99, config),
-        Err(error) => Level::Fail.found(
+        Err(error) => Level::Fail.finding(
             "fsync",
             error,
-            "Make room, or look for errors of the disk in the kernel's log",
+            "Free disk space, or check the kernel log for disk errors",
         ),
     };
     let free = system.f_bavail * system.f_frsize as u64;
     let used = system.f_blocks.saturating_sub(system.f_bfree) * system.f_frsize as u64;
     vec![
-        level.found("directory", format!("{dir} {fact}"), ELSEWHERE),
+        level.finding("directory", format!("{dir} {fact}"), ELSEWHERE),
         space(used, free, config),
         syncs,
     ]
@@ -213,15 +218,20 @@ fn space(used: u64, free: u64, config: &Config) -> Finding {
         .when(free < needed || percent > keys.refused_percent)
         .max(Level::Warn.when(free / 2 < needed || percent > keys.expired_percent));
     let fact = format!(
-        "{percent} % used, {} MiB free; sends are refused above {} % or below {} MiB",
+        "{percent} % used, {} MiB free; sends are rejected above {} % or below {} MiB",
         free >> 20,
         keys.refused_percent,
         needed >> 20
     );
-    level.found("disk space", fact, "Make room, or lower fileReservedTime")
+    level.finding(
+        "disk space",
+        fact,
+        "Free disk space, or lower fileReservedTime",
+    )
 }
 
-/// An election syncs a vote on two nodes, one after the other, and must be over before the next one begins.
+/// Rates the fsync latency. An election needs two consecutive fsyncs (the candidate's vote and a
+/// voter's), and both must complete within the minimum election timeout.
 fn syncs(p99: Duration, config: &Config) -> Finding {
     let needed = config.election_min / 2;
     let fails = p99 >= needed && config.group.peers.len() > 1;
@@ -233,7 +243,11 @@ fn syncs(p99: Duration, config: &Config) -> Finding {
         p99.as_secs_f64() * 1000.0,
         needed.as_millis()
     );
-    level.found("fsync", fact, "Take a faster disk that nothing else uses, or raise raftElectionTimeoutMin and raftElectionTimeoutMax")
+    level.finding(
+        "fsync",
+        fact,
+        "Use a faster, dedicated disk, or raise raftElectionTimeoutMin and raftElectionTimeoutMax",
+    )
 }
 
 fn clock(group: Option<&GroupReport>) -> Finding {
@@ -252,14 +266,14 @@ fn clock(group: Option<&GroupReport>) -> Finding {
     )
 }
 
-/// `times`: of the nodes that answer.
+/// Rates clock skew and NTP status. `times` has the wall clock of each reachable node, in ms.
 fn clocks(times: &[i64], is_synchronised: Option<bool>) -> Finding {
     let apart = times
         .iter()
         .max()
         .zip(times.iter().min())
         .filter(|_| times.len() > 1);
-    let (is_well, fact) = match (
+    let (is_ok, fact) = match (
         apart.map(|(last, first)| last.abs_diff(*first)),
         is_synchronised,
     ) {
@@ -274,17 +288,17 @@ fn clocks(times: &[i64], is_synchronised: Option<bool>) -> Finding {
         (None, Some(true)) => (true, "synchronised".into()),
         (None, None) => (
             false,
-            "timedatectl does not say whether it is synchronised".into(),
+            "timedatectl does not report whether the clock is synchronised".into(),
         ),
     };
-    Level::Warn.when(!is_well).found(
+    Level::Warn.when(!is_ok).finding(
         "clock",
         fact,
-        "Run NTP on all nodes: no message is lost by a wrong clock, but timers are due by it",
+        "Run NTP on all nodes. Clock skew cannot lose messages, but it shifts the delivery of timer messages",
     )
 }
 
-/// The hard limit, to which a node raises its own.
+/// Rates the hard limit of open files. A node raises its soft limit to the hard limit at startup.
 fn open_files(group: Option<&GroupReport>) -> Finding {
     let of_node = || {
         let process = Process::new(group?.own()?.process.cast_signed()).ok()?;
@@ -299,9 +313,9 @@ fn open_files(group: Option<&GroupReport>) -> Finding {
         .when(limit < 256)
         .max(Level::Warn.when(limit < OPEN_FILES_WANTED));
     let advice = format!(
-        "Each client takes one: allow {OPEN_FILES_WANTED} (ulimit -Hn, or LimitNOFILE in the unit)"
+        "Each connection uses one file descriptor. Raise the limit to {OPEN_FILES_WANTED} (ulimit -Hn, or LimitNOFILE in the systemd unit)"
     );
-    level.found("limits", format!("{limit} open files"), &advice)
+    level.finding("limits", format!("{limit} open files"), &advice)
 }
 
 fn ports(config: &Config, group: Option<&GroupReport>) -> Finding {
@@ -310,10 +324,10 @@ fn ports(config: &Config, group: Option<&GroupReport>) -> Finding {
             format!("web page at http://{address}/")
         });
         let level = Level::Warn.when(own.web.is_none() && config.web.is_some());
-        return level.found(
+        return level.finding(
             "ports",
-            format!("clients at {}, {web}", config.listen_port),
-            "Name a free port in metricsPromExporterPort",
+            format!("client port {}, {web}", config.listen_port),
+            "Set metricsPromExporterPort to a free port",
         );
     }
     let mut bound: Vec<_> = serve::ports(config)
@@ -327,10 +341,7 @@ fn ports(config: &Config, group: Option<&GroupReport>) -> Finding {
         .collect();
     let peers = config.peer_listen();
     if !peers.ends_with(":0") {
-        bound.push((
-            format!("{peers} (for the other nodes)"),
-            TcpListener::bind(&peers),
-        ));
+        bound.push((format!("{peers} (peer port)"), TcpListener::bind(&peers)));
     }
     if let Some(web) = &config.web
         && let Some(port) = web.port
@@ -345,12 +356,12 @@ fn ports(config: &Config, group: Option<&GroupReport>) -> Finding {
         .filter_map(|(port, bound)| Some(format!("{port}: {}", bound.as_ref().err()?)))
         .collect();
     if taken.is_empty() {
-        Level::Ok.found("ports", format!("all {} are free", bound.len()), "")
+        Level::Ok.finding("ports", format!("all {} are free", bound.len()), "")
     } else {
-        Level::Fail.found(
+        Level::Fail.finding(
             "ports",
             taken.join("; "),
-            "See who has it with `ss -ltnp`, or change the key",
+            "Find the process that uses the port with `ss -ltnp`, or configure another port",
         )
     }
 }
@@ -370,15 +381,15 @@ fn peers(config: &Config) -> Vec<Finding> {
                 "{name} at {address}: round trip {:.1} ms",
                 took.as_secs_f64() * 1000.0
             );
-            let advice = "Set raftHeartbeatInterval to twice that, and the election timeouts to three and six times the interval";
+            let advice = "Set raftHeartbeatInterval to twice the round-trip time, and the election timeouts to three and six times the interval";
             Level::Warn
                 .when(took * 2 > within)
-                .found("peer", fact, advice)
+                .finding("peer", fact, advice)
         }
-        Err(error) => Level::Warn.found(
+        Err(error) => Level::Warn.finding(
             "peer",
             format!("{name} at {address}: {error}"),
-            "Start it, or check the address and the firewall",
+            "Start that server, or check the address and the firewall",
         ),
     };
     nodes.chain(servers).map(look).collect()
@@ -387,9 +398,9 @@ fn peers(config: &Config) -> Vec<Finding> {
 fn round_trip(address: &str) -> io::Result<Duration> {
     let mut outcome = Err(io::ErrorKind::NotFound.into());
     for address in address.to_socket_addrs()? {
-        let begun = Instant::now();
+        let started = Instant::now();
         outcome = outcome
-            .or_else(|_| TcpStream::connect_timeout(&address, TIMEOUT).map(|_| begun.elapsed()));
+            .or_else(|_| TcpStream::connect_timeout(&address, TIMEOUT).map(|_| started.elapsed()));
     }
     outcome
 }
@@ -399,7 +410,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_judged_by_what_the_group_needs() {
+    fn measurements_are_rated_against_the_configuration() {
         let text = include_str!("../../../conf/broker-n0.conf");
         let group = Config::parse(text, "f").unwrap();
         let slow = Config::parse(

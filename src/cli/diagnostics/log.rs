@@ -1,4 +1,4 @@
-//! `quorumlog log`: reads a node's files offline, entry by entry, and never writes.
+//! `quorumlog log`: dumps and verifies the commit log in a data directory. It never writes.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
@@ -15,7 +15,7 @@ use quorumlog::protocol::message::{Record, property};
 use quorumlog::store::Command;
 use quorumlog::store::format::describe::{Described, describe};
 
-/// Prints one line per entry (with `messages`, one per record too), then what is damaged.
+/// Prints one line per entry (and per message if `messages` is set), followed by any damage found.
 pub(in crate::cli) fn dump(dir: &Path, force: bool, messages: bool) -> CliResult {
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let mut written = Ok(());
@@ -33,14 +33,14 @@ pub(in crate::cli) fn dump(dir: &Path, force: bool, messages: bool) -> CliResult
         .and_then(|()| out.flush());
     match written {
         Ok(()) => {}
-        // `| head` has seen enough.
+        // The reader of the pipe, such as `head`, has exited.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
-        Err(error) => return Err(CliError::new(format!("standard output: {error}"))),
+        Err(error) => return Err(CliError::new(format!("cannot write the output: {error}"))),
     }
     Ok(exit(report.sound() && damaged == 0))
 }
 
-/// Checks everything, and prints counts and damage.
+/// Verifies all entries and messages, and prints the segments, the totals and any damage found.
 pub(in crate::cli) fn verify(dir: &Path, force: bool) -> CliResult {
     let mut counts = Counts::default();
     let report = read(dir, force, &mut |entry| counts.take(entry))?;
@@ -56,7 +56,7 @@ fn exit(sound: bool) -> ExitCode {
     }
 }
 
-/// Walks the entries of a directory that no node uses.
+/// Calls `visit` for each log entry. Unless `force` is set, fails if a node holds the directory.
 fn read(
     dir: &Path,
     force: bool,
@@ -64,7 +64,7 @@ fn read(
 ) -> Result<Report, CliError> {
     let files = Env::real().files;
     let lock = dir.join("LOCK");
-    // A directory that was never used has no lock file, and a look must not make one.
+    // An unused directory has no lock file, and a read-only command must not create one.
     let held = if force || !lock.exists() {
         None
     } else {
@@ -73,13 +73,13 @@ fn read(
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 return Err(CliError::new(format!(
                     "{} is in use by a running node. Stop it first, or read anyway with --force \
-                     (the last entries may then look damaged)",
+                     (the last entries may then appear damaged)",
                     dir.display()
                 )));
             }
             Err(error) => {
                 return Err(CliError::new(format!(
-                    "{}: {error}. Read without taking the lock with --force",
+                    "{}: {error}. Use --force to read without the lock",
                     lock.display()
                 )));
             }
@@ -87,14 +87,14 @@ fn read(
     };
     let report = inspect(dir, &*files, visit).map_err(|error| {
         CliError::new(format!(
-            "{error}. Name a node's directory (storePathRootDir), it holds `log`"
+            "{error}. Specify a node's data directory (storePathRootDir), which contains `log`"
         ))
     });
     drop(held);
     report
 }
 
-/// The units of a proposed entry; none of an entry that Raft made for itself.
+/// Decodes the operations in an entry. Raft's internal entries contain none.
 fn units<'a>(entry: &'a Inspected<'_>) -> Result<Vec<Described<'a>>, String> {
     match entry.kind {
         "normal" => describe(&entry.payload),
@@ -136,7 +136,7 @@ fn entry_lines(
     text
 }
 
-/// `: 2 sends (5 messages), 1 delivery, PutTopic T`.
+/// Summarises the operations of an entry, such as `: sends 2 (messages 5), put topic T`.
 fn units_text(units: &[Described<'_>]) -> String {
     if units.is_empty() {
         return String::new();
@@ -180,7 +180,9 @@ fn command_text(command: &Command) -> String {
         Command::Recall(offset) => format!("recall timer {offset}"),
         Command::RollBack(offset) => format!("roll back half message {offset}"),
         Command::CheckHalves { halves, .. } => format!("check {} transactions", halves.len()),
-        Command::EnsureOffsets { group, topic, .. } => format!("first offsets {group} {topic}"),
+        Command::EnsureOffsets { group, topic, .. } => {
+            format!("initialise offsets {group} {topic}")
+        }
         Command::Pop(pop, _) => format!("pop {} {}", pop.group, pop.topic),
         Command::Acknowledge(receipts) => format!("acknowledge {} receipts", receipts.len()),
         Command::ChangeInvisibleTime { receipt, .. } => {
@@ -225,21 +227,21 @@ fn findings_text(report: &Report) -> String {
         let kind = if finding.fatal {
             "DAMAGED"
         } else {
-            "repaired at the next start"
+            "will be repaired at the next start"
         };
         text.push_str(&format!("{kind}: {finding}\n"));
     }
     text
 }
 
-/// What a verification counted.
+/// The totals of a verification.
 #[derive(Default)]
 struct Counts {
     entries: BTreeMap<&'static str, u64>,
     units: u64,
     messages: u64,
     body_bytes: u64,
-    /// Entries whose payload cannot be read, though their own checksum is right.
+    /// One description for each entry that has a valid checksum but an undecodable payload.
     damaged: Vec<String>,
 }
 
@@ -304,7 +306,7 @@ fn verdict(report: &Report, counts: &Counts) -> String {
         .map(|(kind, count)| format!("{} {kind}", table::thousands(*count)))
         .collect();
     text.push_str(&format!(
-        "\nentries: {}\nunits: {}, messages: {} ({} bytes of bodies)\n",
+        "\nentries: {}\noperations: {}, messages: {} ({} bytes of bodies)\n",
         if kinds.is_empty() {
             "none".to_string()
         } else {
@@ -319,7 +321,11 @@ fn verdict(report: &Report, counts: &Counts) -> String {
     }
     text.push_str(&findings_text(report));
     let sound = report.sound() && counts.damaged.is_empty();
-    text.push_str(if sound { "sound\n" } else { "NOT SOUND\n" });
+    text.push_str(if sound {
+        "log is intact\n"
+    } else {
+        "log is DAMAGED\n"
+    });
     text
 }
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use quorumlog_chaos::drill::modes::{self, MODES};
 use tokio::runtime::Builder;
 
-use super::say;
+use super::print_line;
 use crate::cli::{CliError, CliResult, runtime, table};
 
 pub(super) fn run() -> CliResult {
@@ -14,7 +14,7 @@ pub(super) fn run() -> CliResult {
         .map_err(|error| CliError::new(format!("cannot find the quorumlog executable: {error}")))?;
     let (mut rows, mut passed) = (Vec::new(), true);
     for mode in &MODES {
-        say(format_args!("{} ...", mode.name));
+        print_line(format_args!("{} ...", mode.name));
         let reports = runtime.block_on(modes::run(&server, mode));
         for report in reports.map_err(|error| CliError::new(error.to_string()))? {
             passed &= report.passed;
@@ -40,7 +40,7 @@ pub(super) fn run() -> CliResult {
     } else {
         "FAILED: a mode violated its guarantees (docs/modes.md)"
     };
-    say(format_args!(
+    print_line(format_args!(
         "\n{}\n{verdict}",
         table::render(&heading, &rows)
     ));

@@ -1,35 +1,35 @@
-//! Says beforehand exactly what drills would do to a given group, and asks for consent by a flag.
+//! Prints the commands that drills would run on an existing cluster, and requires confirmation.
 
 use std::fmt::Write as _;
 use std::path::Path;
 
 use quorumlog_chaos::drill::{Given, Kind};
 
-use super::say;
+use super::print_line;
 use crate::cli::CliError;
 
-/// The group, when its owner has agreed; otherwise the plan is printed, and nothing happens.
-pub(super) fn agreed(file: &Path, kinds: &[Kind], yes: bool) -> Result<Option<Given>, CliError> {
+/// Reads the cluster file and prints the plan. Returns the cluster only if `yes` confirms the plan.
+pub(super) fn confirm(file: &Path, kinds: &[Kind], yes: bool) -> Result<Option<Given>, CliError> {
     let given = Given::read(file).map_err(|error| CliError::new(error.to_string()))?;
-    say(format_args!("{}", text(&given, kinds)));
+    print_line(format_args!("{}", text(&given, kinds)));
     if yes {
         return Ok(Some(given));
     }
-    say(format_args!(
-        "Nothing was done. To do this to that group, add --yes-damage-this-group"
+    print_line(format_args!(
+        "No command was run. To run this plan, add --yes-damage-this-group"
     ));
     Ok(None)
 }
 
-/// What would be done, in words and commands.
+/// Formats the plan: each drill, and every command that the drill may run.
 fn text(given: &Given, kinds: &[Kind]) -> String {
-    let mut text = String::from("On the group of");
+    let mut text = String::from("Target nodes:");
     for node in &given.nodes {
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(text, " {} ({})", node.name, node.address);
     }
     text.push_str(
-        "\na topic is made for each drill and filled with some hundred messages a second. It is not removed.\n",
+        "\nEach drill creates a topic and sends a few hundred messages per second to it. The topics are not deleted.\n",
     );
     for kind in kinds {
         let _ = write!(text, "\n{kind}: {}\n", kind.what());
@@ -39,7 +39,12 @@ fn text(given: &Given, kinds: &[Kind]) -> String {
                     Some(command) => {
                         writeln!(text, "  {} of {} may run: {command}", verb.key(), node.name)
                     }
-                    None => writeln!(text, "  SKIP: there is no `{}.{}`", node.name, verb.key()),
+                    None => writeln!(
+                        text,
+                        "  SKIP: the file has no `{}.{}` command",
+                        node.name,
+                        verb.key()
+                    ),
                 };
             }
         }
@@ -52,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_plan_names_every_command_that_may_run_and_what_is_missing() {
+    fn the_plan_lists_the_commands_that_may_run_and_the_missing_commands() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("group.conf");
         let mut lines = String::new();
@@ -73,6 +78,10 @@ mod tests {
         ] {
             assert!(text.contains(expected), "{text}");
         }
-        assert!(agreed(&file, &[Kind::LeaderKill], false).unwrap().is_none());
+        assert!(
+            confirm(&file, &[Kind::LeaderKill], false)
+                .unwrap()
+                .is_none()
+        );
     }
 }

@@ -1,5 +1,6 @@
-//! Where drills take place: a throw-away group on this machine, in network namespaces and on disks of its own where the
-//! machine allows it, or a given group.
+//! Runs drills on a temporary cluster or on an existing cluster, and cleans up afterwards.
+//!
+//! As root, a temporary cluster gets network namespaces and a dedicated file system per node.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -11,15 +12,16 @@ use quorumlog_chaos::drill::{DrillError, Drilled, Given, Group, Kind, Settings, 
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{places_of, say, terminal};
+use super::{places_of, print_line, terminal};
 use crate::cli::{CliError, runtime};
 
 const NODES: usize = 3;
 
+/// The drill results, a description of the cluster, and the cluster's nodes.
 type Staged = (Vec<Drill>, String, Vec<Place>);
 
-/// Runs the drills on groups that are made for them.
-pub(super) fn on_throw_away(
+/// Runs the drills on temporary clusters on this machine.
+pub(super) fn on_temporary_cluster(
     kinds: &[Kind],
     settings: &Settings,
     loopback: bool,
@@ -30,11 +32,11 @@ pub(super) fn on_throw_away(
     }
     let site = Arc::new(site(root)?);
     let what = match site.placement() {
-        Placement::Loopback => "a throw-away group of three nodes on loopback",
-        Placement::Namespaces => "a throw-away group of three nodes in network namespaces",
+        Placement::Loopback => "a temporary cluster of three nodes on loopback",
+        Placement::Namespaces => "a temporary cluster of three nodes in network namespaces",
     };
     let server = std::env::current_exe()
-        .map_err(|error| CliError::new(format!("this program cannot find itself: {error}")))?;
+        .map_err(|error| CliError::new(format!("cannot find the quorumlog executable: {error}")))?;
     let stage = Stage {
         site: Arc::clone(&site),
         server,
@@ -47,85 +49,91 @@ pub(super) fn on_throw_away(
     Ok((drills, what.to_owned(), nodes))
 }
 
-/// Runs the drills on a given group, whose owner has agreed.
-pub(super) fn on_given(
+/// Runs the drills on an existing cluster. The operator must have confirmed the plan.
+pub(super) fn on_external_cluster(
     given: Given,
     kinds: &[Kind],
     settings: &Settings,
 ) -> Result<Vec<Drill>, CliError> {
     let runtime = runtime(&mut Builder::new_multi_thread())?;
-    let mender = given.clone();
+    let target = given.clone();
     let work = async {
         let mut drills = Vec::new();
         let mut group = Some(Group::given(given));
         for kind in kinds {
             let Some(now) = group.take() else {
-                let reason = "the group was not whole after the drill before".to_owned();
-                drills.push(told(skipped(*kind, reason)));
+                let reason = "the cluster did not recover from the previous drill".to_owned();
+                drills.push(print_verdict(skipped(*kind, reason)));
                 continue;
             };
-            let drilled = one(*kind, now, settings).await;
+            let drilled = run_drill(*kind, now, settings).await;
             drills.push(drilled.drill);
             group = drilled.group;
         }
         Ok(drills)
     };
     let outcome = runtime.block_on(interruptible(work));
-    // After a drill that came to its end there is nothing to mend.
-    runtime.block_on(mend(&mender));
+    // This does nothing if all drills completed, because they undo their own faults.
+    runtime.block_on(restore(&target));
     outcome
 }
 
-/// Mends what an interrupted or failed drill left damaged, and says what has to be done by hand. Whoever started the drill
-/// may be gone with his terminal, so it must not end because nobody can be told.
-async fn mend(given: &Given) {
-    let say = |line: String| {
-        let _told = writeln!(std::io::stderr(), "{line}");
+/// Undoes the faults that an interrupted or failed drill left behind, and prints the commands that
+/// failed. Write errors are ignored, because the terminal may be closed.
+async fn restore(given: &Given) {
+    let print_line = |line: String| {
+        let _ = writeln!(std::io::stderr(), "{line}");
     };
     let failed = given
-        .mend(|node, command| say(format!("mending {node} (a minute at most): {command}")))
+        .mend(|node, command| print_line(format!("restoring {node} (up to one minute): {command}")))
         .await;
     for (node, error) in failed {
-        say(format!(
-            "{node} IS STILL DAMAGED: {error}. Run that command by hand"
+        print_line(format!(
+            "{node} WAS NOT RESTORED: {error}. Run that command manually"
         ));
     }
 }
 
-/// Namespaces where they can be made, so that the network can be hurt, too.
+/// Creates the nodes' network: namespaces if possible, which allow network faults, or else
+/// loopback.
 fn site(root: bool) -> Result<Site, CliError> {
     if root {
         match Site::create(Placement::Namespaces, NODES) {
             Ok(site) => return Ok(site),
-            Err(error) => say(format_args!("no network namespaces: {error}")),
+            Err(error) => print_line(format_args!(
+                "cannot create network namespaces, using loopback: {error}"
+            )),
         }
     }
     Site::create(Placement::Loopback, NODES).map_err(|error| CliError::new(error.to_string()))
 }
 
-/// Removes what killed runs left behind.
+/// Removes the processes, namespaces and disks that killed runs left behind.
 fn clean_up() {
     for removed in [remove_leftovers(), disk::remove_leftover_disks()] {
         match removed {
             Ok(names) if names.is_empty() => {}
-            Ok(names) => say(format_args!(
-                "removed what an earlier run left: {}",
+            Ok(names) => print_line(format_args!(
+                "removed leftovers of an earlier run: {}",
                 names.join(", ")
             )),
-            Err(error) => say(format_args!(
-                "what an earlier run left cannot be removed: {error}"
+            Err(error) => print_line(format_args!(
+                "cannot remove leftovers of an earlier run: {error}"
             )),
         }
     }
 }
 
-/// The work, or an error when somebody interrupts it. Dropping the work ends the group.
+/// Runs `work` until it completes or a signal arrives. Dropping `work` stops a temporary cluster.
 async fn interruptible<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
-    let handler =
-        |kind| signal(kind).map_err(|error| CliError::new(format!("no signal handler: {error}")));
+    let handler = |kind| {
+        signal(kind)
+            .map_err(|error| CliError::new(format!("cannot install a signal handler: {error}")))
+    };
     let mut interrupt = handler(SignalKind::interrupt())?;
     let mut terminate = handler(SignalKind::terminate())?;
-    // `nohup`: the terminal may go. With a handler the nodes would not inherit that, and go with it.
+    // Under `nohup`, leave SIGHUP ignored. With a handler installed, the nodes would not inherit
+    // that setting and would exit when the terminal closes.
     let mut hangup = if ignores_hangup() {
         None
     } else {
@@ -145,24 +153,23 @@ async fn interruptible<T>(work: impl Future<Output = Result<T, CliError>>) -> Re
     }
 }
 
-/// Was this process started with SIGHUP ignored?
+/// Returns whether this process was started with SIGHUP ignored.
 fn ignores_hangup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    let status = procfs::process::Process::myself().and_then(|process| process.status());
     let hangup = SignalKind::hangup().as_raw_value();
-    ignored.is_some_and(|mask| mask >> (hangup - 1) & 1 == 1)
+    status.is_ok_and(|status| status.sigign >> (hangup - 1) & 1 == 1)
 }
 
+/// The environment in which temporary clusters are started.
 struct Stage {
     site: Arc<Site>,
     server: PathBuf,
-    /// Disks of their own may be made.
+    /// Whether nodes can be given dedicated file systems, which requires root.
     disks: bool,
 }
 
-/// A group with its files.
-struct Standing {
+/// A running temporary cluster and its directory. Consecutive drills reuse it if possible.
+struct TemporaryCluster {
     group: Group,
     disks: bool,
     dir: tempfile::TempDir,
@@ -174,14 +181,14 @@ impl Stage {
         kinds: &[Kind],
         settings: &Settings,
     ) -> Result<(Vec<Drill>, Vec<Place>), CliError> {
-        let mut standing: Option<Standing> = None;
+        let mut running: Option<TemporaryCluster> = None;
         let mut drills = Vec::new();
         let mut nodes = Vec::new();
         for kind in kinds {
             let disks = self.disks && needs_disks(*kind);
-            let now = match standing.take() {
-                Some(standing) if standing.disks == disks => standing,
-                // The old one ends before the new one begins.
+            let now = match running.take() {
+                Some(running) if running.disks == disks => running,
+                // Stop the old cluster first, because the new cluster uses the same ports.
                 other => {
                     drop(other);
                     self.group(disks)
@@ -190,9 +197,9 @@ impl Stage {
                 }
             };
             nodes = places_of(&now.group);
-            let drilled = one(*kind, now.group, settings).await;
+            let drilled = run_drill(*kind, now.group, settings).await;
             drills.push(drilled.drill);
-            standing = drilled.group.map(|group| Standing {
+            running = drilled.group.map(|group| TemporaryCluster {
                 group,
                 disks,
                 dir: now.dir,
@@ -201,16 +208,16 @@ impl Stage {
         Ok((drills, nodes))
     }
 
-    async fn group(&self, disks: bool) -> Result<Standing, DrillError> {
+    async fn group(&self, disks: bool) -> Result<TemporaryCluster, DrillError> {
         let dir = tempfile::Builder::new()
             .prefix("quorumlog-drill-")
             .tempdir()
             .map_err(|source| quorumlog_chaos::cluster::ClusterError::Io {
-                what: "a temporary directory".to_owned(),
+                what: "creating a temporary directory".to_owned(),
                 source,
             })?;
         let group = Group::throw_away(&self.site, &self.server, dir.path(), disks).await?;
-        Ok(Standing { group, disks, dir })
+        Ok(TemporaryCluster { group, disks, dir })
     }
 }
 
@@ -218,20 +225,20 @@ fn needs_disks(kind: Kind) -> bool {
     matches!(kind, Kind::PowerCut | Kind::DiskFull | Kind::SlowDisk)
 }
 
-async fn one(kind: Kind, group: Group, settings: &Settings) -> Drilled {
-    say(format_args!("\n{kind}: {}", kind.what()));
+async fn run_drill(kind: Kind, group: Group, settings: &Settings) -> Drilled {
+    print_line(format_args!("\n{kind}: {}", kind.what()));
     let repeat = settings.repeat;
     let drilled = drill(kind, group, settings, |run| {
-        say(format_args!("  {}", terminal::run_line(run, repeat)));
+        print_line(format_args!("  {}", terminal::run_line(run, repeat)));
     })
     .await;
     Drilled {
-        drill: told(drilled.drill),
+        drill: print_verdict(drilled.drill),
         ..drilled
     }
 }
 
-fn told(drill: Drill) -> Drill {
-    say(format_args!("{}", terminal::drill_lines(&drill)));
+fn print_verdict(drill: Drill) -> Drill {
+    print_line(format_args!("{}", terminal::drill_lines(&drill)));
     drill
 }

@@ -1,4 +1,4 @@
-//! Reports as lines on a terminal.
+//! Terminal output of drill reports.
 
 use std::fmt::Write as _;
 
@@ -6,27 +6,27 @@ use quorumlog_chaos::drill::report::{Drill, Report, Run, Verdict};
 
 use crate::cli::table;
 
-/// A verdict in one word.
+/// Returns the label of a verdict.
 fn word(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Held => "held",
         Verdict::Broken => "BROKEN",
-        Verdict::Unjudged => "NOT JUDGED",
+        Verdict::Unjudged => "INCONCLUSIVE",
         Verdict::Skipped => "SKIP",
     }
 }
 
-/// One repetition.
+/// Formats the measurements of one repetition. `of` is the total number of repetitions.
 pub(super) fn run_line(run: &Run, of: u32) -> String {
     let mut line = format!("{}/{of}  {}", run.number, run.hit);
     for (name, value) in [
-        ("first refusal after", run.refusal_ms),
+        ("first rejection after", run.refusal_ms),
         ("first write after", run.rto_write_ms),
         ("longest gap", run.write_gap_ms),
-        ("level again after", run.rejoin_ms),
+        ("caught up after", run.rejoin_ms),
     ] {
         if let Some(value) = value {
-            // Writing to a text cannot fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(line, ", {name} {}", time(value));
         }
     }
@@ -36,7 +36,7 @@ pub(super) fn run_line(run: &Run, of: u32) -> String {
     line
 }
 
-/// What one drill found.
+/// Formats the verdict of one drill. Unless all guarantees held, each guarantee is listed.
 pub(super) fn drill_lines(drill: &Drill) -> String {
     let mut text = format!("  {}", word(drill.verdict));
     if let Some(reason) = &drill.reason {
@@ -45,7 +45,7 @@ pub(super) fn drill_lines(drill: &Drill) -> String {
     if drill.verdict == Verdict::Held {
         let lost = drill.promises.iter().find(|promise| promise.id == "rpo");
         let found = lost.map_or("", |promise| promise.found.as_str());
-        let _ = write!(text, ": {} promises. {found}", drill.promises.len());
+        let _ = write!(text, ": {} guarantees. {found}", drill.promises.len());
         return text;
     }
     for promise in &drill.promises {
@@ -55,7 +55,7 @@ pub(super) fn drill_lines(drill: &Drill) -> String {
     text
 }
 
-/// The table at the end.
+/// Formats the summary table of all drills.
 pub(super) fn summary(report: &Report) -> String {
     let mut rows = Vec::new();
     for drill in &report.drills {
@@ -91,22 +91,29 @@ pub(super) fn summary(report: &Report) -> String {
         }
     }
     let heading = [
-        "DRILL", "PROMISES", "MEASURED", "N", "P50", "P99", "MAX", "GOAL",
+        "DRILL",
+        "GUARANTEES",
+        "MEASURED",
+        "N",
+        "P50",
+        "P99",
+        "MAX",
+        "GOAL",
     ];
     format!(
-        "\n{}\nall together: {}",
+        "\n{}\noverall: {}",
         table::render(&heading, &rows),
         word(report.verdict)
     )
 }
 
-/// The beginning of a text, for a table.
+/// Returns at most 70 characters of the first line of `text`.
 fn brief(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     line.chars().take(70).collect()
 }
 
-/// Milliseconds with a unit that suits them.
+/// Formats a duration given in milliseconds, switching to seconds at 10 s.
 fn time(ms: f64) -> String {
     match ms {
         ms if ms < 10.0 => format!("{ms:.1} ms"),
@@ -120,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_a_unit_and_no_more_digits_than_mean_something() {
+    fn durations_are_rounded_and_have_a_unit() {
         for (ms, text) in [
             (0.25, "0.2 ms"),
             (9.94, "9.9 ms"),
@@ -132,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repetition_tells_what_it_measured_and_what_went_wrong() {
+    fn a_repetition_shows_its_measurements_and_its_failure() {
         let run = Run {
             number: 2,
             hit: "n1 (leader)".to_owned(),

@@ -1,4 +1,4 @@
-//! `quorumlog drill watch`: options and terminal of the measuring half alone.
+//! `quorumlog drill watch`: measures a cluster while the operator injects the faults.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,45 +8,45 @@ use quorumlog_chaos::drill::report::{Target, Verdict};
 use quorumlog_chaos::drill::{Settings, Watch, watch};
 use tokio::runtime::Builder;
 
-use super::{Clock, finish, make_out, places, say, terminal};
+use super::{Clock, create_output_dir, finish, places, print_line, terminal};
 use crate::cli::{CliError, CliResult, runtime};
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct WatchArgs {
-    /// Name servers of the group
+    /// Name server addresses of the cluster
     #[arg(
         long,
         value_name = "HOST:PORT[;HOST:PORT]",
         default_value = "127.0.0.1:9876"
     )]
     namesrv: String,
-    /// Broker name, when the cluster has several
+    /// The brokerName to measure, if the cluster has several
     #[arg(long)]
     broker: Option<String>,
-    /// Topic to make and use; it must not exist yet. By default a new name
+    /// The topic to create and use; it must not exist [default: a generated name]
     #[arg(long)]
     topic: Option<String>,
-    /// How long to watch: seconds, or with a unit as in 60s or 5m
+    /// Duration of the measurement, such as 90, 60s or 5m
     #[arg(long = "for", value_name = "TIME", default_value = "60s", value_parser = time)]
     length: Duration,
-    /// Command that does damage; can be given several times. They run spread evenly over the time
+    /// A shell command that injects a fault. Repeatable; the commands run at even intervals
     #[arg(long, value_name = "COMMAND")]
     hook: Vec<String>,
-    /// Where report.json, report.html and the history go
+    /// Output directory for report.json, report.html and the operation history
     #[arg(long, value_name = "DIR", default_value = "drill-report")]
     out: PathBuf,
-    /// Sends of the probe in a second, over all nodes
+    /// Probe messages per second, in total across all nodes
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(200..=5000))]
     rate: u32,
-    /// Milliseconds that an attempt of the probe waits for its answer
+    /// Timeout of each probe request, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     probe_timeout: u64,
-    /// Decides what is sent
+    /// Random seed for the message contents
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
-/// A time as `90`, `90s` or `5m`.
+/// Parses a duration such as `90`, `90s` or `5m`, from one second to one day.
 fn time(text: &str) -> Result<Duration, String> {
     let (number, factor) = match text.strip_suffix('m') {
         Some(number) => (number, 60),
@@ -58,12 +58,12 @@ fn time(text: &str) -> Result<Duration, String> {
         .and_then(|number| number.checked_mul(factor))
     {
         Some(seconds) if (1..=86_400).contains(&seconds) => Ok(Duration::from_secs(seconds)),
-        _ => Err("a time from 1s to 1440m is wanted".to_owned()),
+        _ => Err("expected a duration from 1s to 1440m".to_owned()),
     }
 }
 
 pub(super) fn run(args: &WatchArgs) -> CliResult {
-    make_out(&args.out)?;
+    create_output_dir(&args.out)?;
     let clock = Clock::start();
     let what = Watch {
         name_servers: args.namesrv.clone(),
@@ -83,10 +83,10 @@ pub(super) fn run(args: &WatchArgs) -> CliResult {
     let runtime = runtime(&mut Builder::new_multi_thread())?;
     let watched = runtime
         .block_on(watch(&what, interrupted(), |line| {
-            say(format_args!("  {line}"))
+            print_line(format_args!("  {line}"))
         }))
         .map_err(|error| CliError::new(error.to_string()))?;
-    say(format_args!("{}", terminal::drill_lines(&watched.drill)));
+    print_line(format_args!("{}", terminal::drill_lines(&watched.drill)));
     let kind = if watched.quorumlog {
         "quorumlog"
     } else {
@@ -94,7 +94,7 @@ pub(super) fn run(args: &WatchArgs) -> CliResult {
     };
     let target = Target {
         what: format!(
-            "broker {} ({kind}), found by {}",
+            "broker {} ({kind}), found through {}",
             watched.broker, args.namesrv
         ),
         nodes: places(watched.nodes.iter().map(|node| (&node.name, node.address))),
@@ -105,14 +105,15 @@ pub(super) fn run(args: &WatchArgs) -> CliResult {
     finish(&clock, target, vec![watched.drill], &args.out)
 }
 
-/// The first Ctrl-C ends the watching, the second one the program. Before writes are watched one is enough.
+/// Completes at the first Ctrl-C, which ends the measurement. A second Ctrl-C exits the process.
+/// The handler is installed when the measurement starts; until then, one Ctrl-C exits.
 async fn interrupted() {
     if tokio::signal::ctrl_c().await.is_err() {
-        // Without a handler Ctrl-C ends the program.
+        // No handler was installed, so Ctrl-C terminates the process.
         return std::future::pending().await;
     }
-    say(format_args!(
-        "  interrupted; once more to leave without a report"
+    print_line(format_args!(
+        "  interrupted; press Ctrl-C again to exit without a report"
     ));
     tokio::spawn(async {
         if tokio::signal::ctrl_c().await.is_ok() {
@@ -126,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_with_and_without_a_unit() {
+    fn durations_are_parsed_with_and_without_a_unit() {
         assert_eq!(time("90"), Ok(Duration::from_secs(90)));
         assert_eq!(time("60s"), Ok(Duration::from_secs(60)));
         assert_eq!(time("5m"), Ok(Duration::from_secs(300)));

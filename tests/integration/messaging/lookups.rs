@@ -120,7 +120,7 @@ async fn a_message_that_waits_is_found_in_its_topic_and_shown_as_waiting() {
         assert_eq!(found[0].property("DELAY"), Some(level));
         let (status, text) = ask(&cluster, &sent.id, None);
         assert!(
-            text.starts_with("stored, and waits for its time: topic lookups, queue 0"),
+            text.starts_with("stored, waiting for its delivery time: topic lookups, queue 0"),
             "{text}"
         );
         assert_eq!(status, Some(0));
@@ -259,5 +259,5 @@ async fn without_a_majority_messages_are_found_and_nothing_is_called_absent() {
 fn a_group_that_does_not_answer_leaves_it_open() {
     let (status, text) = said(&run(&["query", "k", "--broker", "127.0.0.1:1"]));
     assert_eq!(status, Some(3));
-    assert!(text.starts_with("not decidable now: "), "{text}");
+    assert!(text.starts_with("unknown: "), "{text}");
 }

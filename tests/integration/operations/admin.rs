@@ -78,9 +78,9 @@ async fn a_person_makes_a_topic_sends_reads_and_resets_a_group() {
         .unwrap();
     for (words, advice) in [
         ("send order a", "quorumlog topic create order"),
-        ("topic create orders", "is there already"),
-        ("topic delete orders", "holds 4 messages: add --yes"),
-        ("group lag biling", "there is no group biling"),
+        ("topic create orders", "already exists"),
+        ("topic delete orders", "contains 4 messages. Add --yes"),
+        ("group lag biling", "group biling does not exist"),
         (
             "group reset billing -t orders --to-offsets 0,9",
             "takes 2 offsets",

@@ -1,4 +1,4 @@
-//! A node is started, written to and stopped; then its files are read offline, whole and damaged.
+//! Writes a log with a real node, then dumps and verifies the log before and after damaging it.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::unix::fs::FileExt;
@@ -24,7 +24,7 @@ fn topic(name: &str) -> TopicConfig {
     }
 }
 
-/// A directory with a topic and two messages in its log.
+/// Writes a log with one topic and two messages to `dir`.
 async fn written_log(dir: &Path) {
     let text = format!("brokerIP1=127.0.0.1\nstorePathRootDir={}\n", dir.display());
     let router = node::start(Config::parse(&text, "test").unwrap(), &StartArgs::default())
@@ -94,7 +94,7 @@ fn verified(dir: &Path) -> (bool, String) {
     (sound, verdict(&report, &counts))
 }
 
-/// The only segment file, and the byte where `content` first stands in it.
+/// Returns the only segment file, and the offset of the first occurrence of `content` in it.
 fn place_of(dir: &Path, content: &[u8]) -> (PathBuf, u64) {
     let segment = std::fs::read_dir(dir.join("log"))
         .unwrap()
@@ -107,12 +107,12 @@ fn place_of(dir: &Path, content: &[u8]) -> (PathBuf, u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_is_dumped_and_verified_and_damage_is_named() {
+async fn dump_and_verify_read_a_log_and_locate_damage() {
     let dir = tempfile::tempdir().unwrap();
     written_log(dir.path()).await;
 
     let lines = dumped(dir.path(), true);
-    // The node's own commands may share these entries.
+    // The node's own commands may be batched into the same entries.
     assert!(lines.contains("put topic T"), "{lines}");
     assert!(lines.contains("sends 1 (messages 2)"), "{lines}");
     let record = "    T/0 keys k1 id u1 body 10 bytes\n";
@@ -125,7 +125,7 @@ async fn a_log_is_dumped_and_verified_and_damage_is_named() {
         text.contains("messages: 2 (20 bytes of bodies)\n"),
         "{text}"
     );
-    assert!(text.ends_with("sound\n"), "{text}");
+    assert!(text.ends_with("log is intact\n"), "{text}");
 
     let (segment, at) = place_of(dir.path(), b"hello body");
     let file = std::fs::OpenOptions::new()
@@ -139,11 +139,11 @@ async fn a_log_is_dumped_and_verified_and_damage_is_named() {
         text.contains(&format!("DAMAGED: {} at byte", segment.display())),
         "{text}"
     );
-    assert!(text.ends_with("NOT SOUND\n"), "{text}");
+    assert!(text.ends_with("log is DAMAGED\n"), "{text}");
 }
 
 #[test]
-fn a_directory_in_use_is_refused_unless_forced() {
+fn a_directory_in_use_is_rejected_unless_forced() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("log")).unwrap();
     let held = Env::real().files.lock(&dir.path().join("LOCK")).unwrap();
@@ -160,7 +160,7 @@ fn a_directory_in_use_is_refused_unless_forced() {
 }
 
 #[test]
-fn a_directory_that_is_none_of_a_node_is_named() {
+fn the_error_for_a_missing_data_directory_names_the_path() {
     let error = verify(Path::new("/no/such/dir"), false)
         .unwrap_err()
         .to_string();
