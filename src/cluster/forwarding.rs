@@ -220,6 +220,10 @@ impl Forwarding {
         deadline: Instant,
     ) -> Result<u64, Refusal> {
         let asked = PeerRequest::Write(command.clone()).encode(&[]);
+        if asked.len() > CALL_BYTES_MAX {
+            let (bytes, limit) = (asked.len() as u64, CALL_BYTES_MAX as u64);
+            return Err(Refusal::TooLarge { bytes, limit });
+        }
         let left = deadline.saturating_duration_since(Instant::now());
         let answer = tokio::select! {
             biased;

@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::clock::PeerTime;
 use crate::store::{Command, SendId};
 
-const VERSION: u8 = 5;
-/// Bound of the bincode header; its length has 16 bits.
-const HEADER_BYTES_MAX: usize = 32 * 1024;
+const VERSION: u8 = 6;
+/// Length of the version byte and the header length (`u64`) that start a request.
+const PREFIX_BYTES: usize = 9;
 
-/// What stands before the client's frame at most: version, length of the header, header.
-pub const REQUEST_HEAD_BYTES_MAX: usize = 3 + HEADER_BYTES_MAX;
+/// Upper bound on the bytes that precede a client's frame. Their fields have fixed sizes.
+pub const REQUEST_HEAD_BYTES_MAX: usize = 128;
 
 /// What is asked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,18 +73,18 @@ pub enum WireError {
 }
 
 fn codec() -> impl Options {
-    bincode::DefaultOptions::new().with_limit(HEADER_BYTES_MAX as u64)
+    bincode::DefaultOptions::new()
 }
 
 impl PeerRequest {
+    /// Encodes a request of any size. The caller checks the result against the limit of a call.
     pub fn encode(&self, frame: &[u8]) -> Bytes {
-        // The names and addresses in it are checked where they come from.
         let header = codec()
             .serialize(self)
-            .expect("the header of a passed request is below its bound");
-        let mut out = BytesMut::with_capacity(3 + header.len() + frame.len());
+            .expect("encoding into memory without a size limit cannot fail");
+        let mut out = BytesMut::with_capacity(PREFIX_BYTES + header.len() + frame.len());
         out.put_u8(VERSION);
-        out.put_u16(header.len() as u16);
+        out.put_u64(header.len() as u64);
         out.put_slice(&header);
         out.put_slice(frame);
         out.freeze()
@@ -92,14 +92,14 @@ impl PeerRequest {
 
     /// The question, and the frame behind it.
     pub fn decode(mut bytes: Bytes) -> Result<(PeerRequest, Bytes), WireError> {
-        if bytes.len() < 3 {
+        if bytes.len() < PREFIX_BYTES {
             return Err(WireError::Short(bytes.len()));
         }
         let version = bytes.get_u8();
         if version != VERSION {
             return Err(WireError::Version(version));
         }
-        let len = usize::from(bytes.get_u16());
+        let len = usize::try_from(bytes.get_u64()).unwrap_or(usize::MAX);
         if bytes.len() < len {
             return Err(WireError::Short(bytes.len()));
         }
@@ -128,7 +128,7 @@ impl PeerAnswer {
             PeerAnswer::Time(told) => {
                 time = codec()
                     .serialize(told)
-                    .expect("numbers are below the bound");
+                    .expect("encoding into memory without a size limit cannot fail");
                 (KIND_TIME, None, &time)
             }
         };
@@ -184,6 +184,10 @@ mod tests {
                 budget_ms: 1500,
             },
             PeerRequest::Write(Command::DeleteTopic { name: "t".into() }),
+            PeerRequest::Write(Command::Trim {
+                position: 1,
+                mins: (0..100_000).map(|topic| ((topic, 0), 1 << 40)).collect(),
+            }),
         ]
     }
 

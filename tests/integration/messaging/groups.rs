@@ -6,6 +6,7 @@ use quorumlog_chaos::wire::{Connection, Consumer, Frame, Pull, code};
 use serde_json::json;
 
 use super::bad_input::frame;
+use crate::common::pair::until;
 use crate::common::requests::{QueueRef, consumer_list, lock, unlock, unregister};
 use crate::common::{BROKER, Cluster, Setup};
 
@@ -236,4 +237,27 @@ async fn a_queue_is_locked_by_one_client_until_it_unlocks() {
     unlock(&leader, GROUP, "c1", &low).await.expect("an answer");
     let held = lock(&leader, GROUP, "c2", &all).await;
     assert_eq!(held.as_deref(), Ok(&all[..]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_forwards_the_release_of_many_locks() {
+    let cluster = Cluster::start().await;
+    let topic = "t".repeat(127);
+    cluster.create_topic(&topic, 600).await;
+    let queues = Vec::from_iter((0..600).map(|queue_id| QueueRef {
+        broker_name: BROKER.to_owned(),
+        queue_id,
+        topic: topic.clone(),
+    }));
+    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let consumer = Consumer::new(GROUP, &topic, "*", 1);
+    follower.heartbeat("c1", &[], &[consumer]).await.unwrap();
+    let holds_all = async |client| lock(&follower, GROUP, client, &queues).await.unwrap() == queues;
+    until("c1 holds the locks", async || holds_all("c1").await).await;
+    // The follower releases the locks that it has applied, so it may need a second request.
+    let begun = Instant::now();
+    while !holds_all("c2").await {
+        assert!(begun.elapsed() < PATIENCE, "the locks were not released");
+        unregister(&follower, "c1", GROUP).await.unwrap();
+    }
 }
