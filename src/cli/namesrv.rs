@@ -1,6 +1,5 @@
 //! `quorumlog namesrv`: runs a standalone name server, with which brokers register.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -12,7 +11,7 @@ use quorumlog::server::{listener, name_server};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct NamesrvArgs {
-    /// RocketMQ's namesrv.conf; listenPort (9876 without), adminWhitelist and proxyProtocolFrom are read from it
+    /// RocketMQ's namesrv.conf; listenPort (9876 without), bindAddress, adminWhitelist and proxyProtocolFrom are read from it
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
     config: Option<PathBuf>,
 }
@@ -21,14 +20,14 @@ pub(super) fn run(args: &NamesrvArgs) -> CliResult {
     super::logging::start(&Default::default())?;
     let mut warnings = Vec::new();
     let read = config::name_server(args.config.as_deref(), &mut warnings);
-    let (port, access) = read.map_err(|error| CliError::new(error.to_string()))?;
+    let (address, access) = read.map_err(|error| CliError::new(error.to_string()))?;
     for warning in &warnings {
         tracing::warn!("{warning}");
     }
     let runtime = runtime(&mut Builder::new_current_thread())?;
     runtime.block_on(async {
         let mut stop = serve::Stop::new(false)?;
-        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+        let port = address.port();
         let bound = listener::bind(address, "listenPort").map_err(CliError::new)?;
         let socket = bound.listen().map_err(CliError::new)?;
         serve::say(std::io::stdout(), &format!("name server listening on port {port}"));

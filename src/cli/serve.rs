@@ -1,7 +1,7 @@
 //! `quorumlog serve`: one node, from its configuration file to the last reply.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -237,7 +237,7 @@ pub(super) fn ports(config: &Config) -> Vec<(&'static str, u16, Listener)> {
 fn bind(config: &Config) -> Result<Vec<(BoundPort, Listener)>, CliError> {
     let mut bound = Vec::new();
     for (key, port, listener) in ports(config) {
-        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+        let address = SocketAddr::new(config.bind_address, port);
         bound.push((
             listener::bind(address, key).map_err(CliError::new)?,
             listener,
@@ -253,7 +253,7 @@ fn vip_ports(config: &Config) -> Vec<(tokio::net::TcpListener, Listener)> {
         ("writeFrontPort", config.front_port, Listener::WriteFront),
     ];
     let open = |(key, port, listener): (_, u16, _)| {
-        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port.checked_sub(2)?));
+        let address = SocketAddr::new(config.bind_address, port.checked_sub(2)?);
         let socket = listener::bind(address, key).and_then(BoundPort::listen);
         let warn = |why: &String| {
             tracing::warn!("no VIP channel two below {key}: {why}, or vipChannelEnabled=false")

@@ -8,6 +8,7 @@ pub(super) const READ: &[&str] = &[
     "brokerName",
     "brokerIP1",
     "brokerId",
+    "bindAddress",
     "listenPort",
     "writeFrontPort",
     "vipChannelEnabled",
@@ -311,10 +312,6 @@ pub(super) const NO_EFFECT: &[(&str, &str)] = &[
         "connections are closed after 120 s without a byte",
     ),
     ("useEpollNativeSelector", "the runtime always uses epoll"),
-    (
-        "bindAddress",
-        "the doors listen on all addresses; brokerIP1 is the one that clients are told",
-    ),
     ("rocketmqHome", "nothing is read from a home directory"),
     ("disableConsumeIfConsumerReadSlowly", "not built yet"),
     (

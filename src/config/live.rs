@@ -153,6 +153,7 @@ impl Config {
             ("vipChannelEnabled", &self.vip_channel),
             ("namesrvListenPort", &self.namesrv_port),
             ("namesrvAddr", &self.name_servers.join(";")),
+            ("bindAddress", &self.bind_address),
             ("adminWhitelist", &joined(&self.access.admins, ";")),
             ("proxyProtocolFrom", &joined(&self.access.proxies, ";")),
             // mqadmin 4.9 exports nothing without these.

@@ -20,7 +20,7 @@ mod retention;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -48,6 +48,9 @@ pub struct Config {
     pub broker_host: String,
     /// The same as messages and their ids hold it.
     pub broker_ip: Ipv4Addr,
+    /// `bindAddress`: the address that the client, name server and peer ports listen on. The
+    /// default, 0.0.0.0, means all IPv4 and IPv6 addresses.
+    pub bind_address: IpAddr,
     /// `listenPort`, default 10911.
     pub listen_port: u16,
     /// `writeFrontPort`, default `listenPort + 1` (the port that RocketMQ's `haListenPort` takes).
@@ -193,7 +196,8 @@ impl Config {
         let mut warnings = Vec::new();
         let source = Source::parse(text, file, &mut warnings)?;
         let broker_name = source.broker_name()?;
-        let (broker_host, broker_ip) = network::broker_host(&source, &mut warnings)?;
+        let bind_address = network::bind_address(&source)?;
+        let (broker_host, broker_ip) = network::broker_host(&source, bind_address, &mut warnings)?;
         let is_controlled = source.flag("enableControllerMode", false)?;
         let is_voted = is_controlled || source.flag("enableDLegerCommitLog", false)?;
         let (group, controllers) = if is_controlled {
@@ -244,6 +248,7 @@ impl Config {
             broker_name,
             broker_host,
             broker_ip,
+            bind_address,
             listen_port: source.port("listenPort", 1)?.unwrap_or(LISTEN_PORT),
             front_port: 0,
             vip_channel: source.flag("vipChannelEnabled", true)?,
@@ -300,17 +305,19 @@ impl Config {
         with_front_port(&source, config)
     }
 
-    /// Where the peer listener of this node listens: the port of its own entry in `dLegerPeers`, on loopback
-    /// if the entry names a loopback address, else on all addresses (the entry may be a translated one).
+    /// Returns the listen address of the peer port. The port is that of this node's own peer
+    /// address. The host is the peer address if that is on loopback, and otherwise `bindAddress`,
+    /// because the peer address may be a translated one.
     pub fn peer_listen(&self) -> String {
         let own = &self.group.peers[&self.group.node];
-        match own.parse::<SocketAddr>() {
-            Ok(address) if address.ip().is_loopback() => own.clone(),
-            Ok(address) if address.is_ipv6() => format!("[::]:{}", address.port()),
-            _ => match own.rsplit_once(':') {
-                Some((_, port)) => format!("0.0.0.0:{port}"),
-                None => own.clone(),
-            },
+        let port = own.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        match (own.parse::<SocketAddr>(), port) {
+            (Ok(address), _) if address.ip().is_loopback() => own.clone(),
+            (Ok(SocketAddr::V6(_)), Some(port)) if self.bind_address.is_unspecified() => {
+                format!("[::]:{port}")
+            }
+            (_, Some(port)) => SocketAddr::new(self.bind_address, port).to_string(),
+            (_, None) => own.clone(),
         }
     }
 
@@ -376,25 +383,32 @@ fn all_faults(
     faults
 }
 
-/// `listenPort` of RocketMQ's namesrv.conf, and who may ask what.
+/// Reads the listen address and the access lists from RocketMQ's namesrv.conf.
 pub fn name_server(
     path: Option<&Path>,
     warnings: &mut Vec<String>,
-) -> Result<(u16, Access), ConfigError> {
+) -> Result<(SocketAddr, Access), ConfigError> {
     const DEFAULT: u16 = 9876;
+    const READ: &[&str] = &[
+        "listenPort",
+        "bindAddress",
+        "adminWhitelist",
+        "proxyProtocolFrom",
+    ];
     let Some(path) = path else {
-        return Ok((DEFAULT, Access::default()));
+        return Ok(((Ipv4Addr::UNSPECIFIED, DEFAULT).into(), Access::default()));
     };
     let file = path.display().to_string();
     let text = read_file(path)?;
     let source = Source::parse(&text, &file, warnings)?;
     for property in source.properties() {
-        if !["listenPort", "adminWhitelist", "proxyProtocolFrom"].contains(&property.key.as_str()) {
+        if !READ.contains(&property.key.as_str()) {
             warnings.push(source.warn(&property.key, "has no effect on a name server here"));
         }
     }
     let port = source.port("listenPort", 1)?.unwrap_or(DEFAULT);
-    Ok((port, network::access(&source)?))
+    let address = SocketAddr::new(network::bind_address(&source)?, port);
+    Ok((address, network::access(&source)?))
 }
 
 fn read_file(path: &Path) -> Result<String, ConfigError> {

@@ -51,12 +51,28 @@ fn networks(source: &Source<'_>, key: &str) -> Result<Vec<IpNet>, ConfigError> {
     list.filter(|text| !text.is_empty()).map(network).collect()
 }
 
-/// `brokerIP1` as routes have it, and the IPv4 address that message ids hold.
+/// Reads `bindAddress`. The default is the unspecified address.
+pub(super) fn bind_address(source: &Source<'_>) -> Result<IpAddr, ConfigError> {
+    let value = source.value("bindAddress").unwrap_or("0.0.0.0");
+    let address = value.trim_matches(['[', ']']).parse::<IpAddr>();
+    address.map(|ip| ip.to_canonical()).map_err(|_| {
+        source.error(
+            "bindAddress",
+            &format!("bindAddress={value} is not an IP address"),
+            "Write an address of this machine, or 0.0.0.0 for all addresses",
+        )
+    })
+}
+
+/// Returns `brokerIP1` as routes contain it, and the IPv4 address for message ids. `brokerIP1`
+/// defaults to a specific `bindAddress`, because clients could reach no other address.
 pub(super) fn broker_host(
     source: &Source<'_>,
+    bind_address: IpAddr,
     warnings: &mut Vec<String>,
 ) -> Result<(String, Ipv4Addr), ConfigError> {
-    let Some(value) = source.value("brokerIP1") else {
+    let bound = (!bind_address.is_unspecified()).then(|| bind_address.to_string());
+    let Some(value) = source.value("brokerIP1").or(bound.as_deref()) else {
         let ip = first_address().unwrap_or_else(|| {
             let text =
                 "no address of this host was found; clients are told 127.0.0.1 (set brokerIP1)";
@@ -143,6 +159,30 @@ mod tests {
         assert!(first_address().is_none_or(|own| access.is_admin(own.into())));
         let wrong = Config::parse("adminWhitelist=10.0.*.*", "b.conf").unwrap_err();
         assert!(wrong.problem.contains("10.0.*.* is neither"), "{wrong}");
+    }
+
+    #[test]
+    fn bind_address_applies_to_the_peer_port_and_is_the_default_broker_address() {
+        let parse = |lines| Config::parse(&format!("haListenPort=7\n{lines}"), "b.conf");
+        for (lines, host, peer_listen) in [
+            ("bindAddress=10.0.0.5", "10.0.0.5", "10.0.0.5:7"),
+            ("bindAddress=fd00::5", "[fd00::5]", "[fd00::5]:7"),
+            (
+                "bindAddress=10.0.0.5\nbrokerIP1=10.9.9.9",
+                "10.9.9.9",
+                "10.0.0.5:7",
+            ),
+            (
+                "bindAddress=0.0.0.0\nbrokerIP1=127.0.0.1",
+                "127.0.0.1",
+                "127.0.0.1:7",
+            ),
+        ] {
+            let config = parse(lines).unwrap();
+            assert_eq!(config.broker_host, host);
+            assert_eq!(config.peer_listen(), peer_listen);
+        }
+        assert!(parse("bindAddress=eth0").is_err());
     }
 
     #[test]

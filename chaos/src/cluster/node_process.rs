@@ -163,10 +163,12 @@ fn configuration(site: &Site, at: usize, store: &Path, setup: &Setup) -> BTreeMa
         .map(|at| format!("n{at}-{}:{}", site.address(at), site.first_port(at) + 4))
         .collect();
     let port = site.first_port(at);
+    let bind_address = site.network().map_or("127.0.0.1", |_| "0.0.0.0");
     let usual = [
         ("brokerClusterName", "DefaultCluster".to_owned()),
         ("brokerName", BROKER.to_owned()),
         ("brokerIP1", site.address(at).to_string()),
+        ("bindAddress", bind_address.to_owned()),
         ("listenPort", port.to_string()),
         ("namesrvListenPort", (port + 3).to_string()),
         ("storePathRootDir", store.display().to_string()),

@@ -25,7 +25,7 @@ pub(super) struct Nodes {
 pub(super) fn check_ports(nodes: &[Node]) -> Result<(), CliError> {
     for node in nodes {
         for (key, port) in node.ports() {
-            TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).map_err(|error| {
+            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
                 CliError::new(format!(
                     "port {port} ({key} of {}) cannot be used: {error}. Choose other ports with --base-port",
                     node.name

@@ -110,6 +110,7 @@ pub(super) fn config_text(node: &Node, nodes: &[Node]) -> String {
          brokerClusterName=RaftCluster\n\
          brokerName={GROUP}\n\
          brokerIP1=127.0.0.1\n\
+         bindAddress=127.0.0.1\n\
          listenPort={}\n\
          namesrvListenPort={}\n\
          storePathRootDir={}\n\

@@ -4,7 +4,7 @@
 
 use std::fmt;
 use std::io;
-use std::net::{TcpListener, TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
@@ -119,7 +119,9 @@ pub(in crate::cli) fn examine(file: &Path) -> Examined {
     };
     // The process on the configured port may be a different node, so compare the names.
     let name = owner_of(&config.dir).map(|node| quorumlog_raft::NodeName(node).to_string());
-    let group = group_report(&format!("127.0.0.1:{}", config.listen_port), TIMEOUT).ok();
+    let ip = Some(config.bind_address).filter(|ip| !ip.is_unspecified());
+    let own = SocketAddr::new(ip.unwrap_or([127, 0, 0, 1].into()), config.listen_port);
+    let group = group_report(&own.to_string(), TIMEOUT).ok();
     let group = group.filter(|group| {
         group.group == config.broker_name && Some(&group.seen_from) == name.as_ref()
     });
@@ -335,7 +337,7 @@ fn ports(config: &Config, group: Option<&GroupReport>) -> Finding {
         .map(|(key, port, _)| {
             (
                 format!("{port} ({key})"),
-                TcpListener::bind(("0.0.0.0", port)),
+                TcpListener::bind((config.bind_address, port)),
             )
         })
         .collect();

@@ -178,6 +178,7 @@ async fn a_node_is_reached_by_its_name_on_the_vip_channel_and_over_ipv6() {
     let cluster = Cluster::start_with(
         setup
             .with("brokerIP1", "localhost")
+            .with("bindAddress", "0.0.0.0")
             .with("autoCreateTopicEnable", "false"),
     )
     .await;

@@ -2,5 +2,6 @@
 
 mod admin;
 mod drill;
+mod listeners;
 mod output;
 mod smoke;

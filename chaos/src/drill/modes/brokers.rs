@@ -45,7 +45,10 @@ impl<'a> Brokers<'a> {
         let site = Site::create(Placement::Loopback, mode.brokers)?;
         let port = site.first_port(0) + 3;
         let config = dir.join("namesrv.conf");
-        fs_err::write(&config, format!("listenPort={port}\n"))?;
+        fs_err::write(
+            &config,
+            format!("bindAddress=127.0.0.1\nlistenPort={port}\n"),
+        )?;
         let mut command = Command::new(server);
         command.args(["namesrv", "-c"]).arg(config);
         let mut brokers = Brokers {
@@ -75,7 +78,7 @@ impl<'a> Brokers<'a> {
 
     fn write_config(&self, at: usize, is_master: bool) -> Result<(), ClusterError> {
         let common = format!(
-            "brokerName={BROKER}\nbrokerIP1=127.0.0.1\nlistenPort={}\nstorePathRootDir={}\n\
+            "brokerName={BROKER}\nbindAddress=127.0.0.1\nlistenPort={}\nstorePathRootDir={}\n\
              vipChannelEnabled=false\ncleanFileForciblyEnable=false\n\
              diskSpaceWarningLevelRatio=100\nhaMaxGapNotInSync={MAX_GAP_BYTES}\n{}",
             self.ports[at],

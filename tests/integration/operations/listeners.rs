@@ -1,0 +1,96 @@
+//! Listen addresses, as the kernel reports them for the running processes.
+
+use std::net::{IpAddr, SocketAddr};
+use std::process::{Child, Command, Stdio};
+
+use procfs::net::TcpState;
+use procfs::process::{FDTarget, Process};
+use quorumlog_chaos::cluster::usage::children;
+
+use crate::common::free_port;
+use crate::common::pair::until;
+
+/// A `quorumlog` process that is killed on drop.
+struct Running(Child);
+
+impl Running {
+    fn start(args: &[&str]) -> Running {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
+        Running(command.args(args).stdout(Stdio::null()).spawn().unwrap())
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Returns the addresses of the listening TCP sockets of a process.
+fn listening(pid: u32) -> Vec<SocketAddr> {
+    let process = Process::new(pid as i32).unwrap();
+    let open = Vec::from_iter(process.fd().unwrap().flatten().map(|fd| fd.target));
+    let sockets = [process.tcp(), process.tcp6()].into_iter().flatten();
+    sockets
+        .flatten()
+        .filter(|socket| socket.state == TcpState::Listen)
+        .filter(|socket| open.contains(&FDTarget::Socket(socket.inode)))
+        .map(|socket| socket.local_address)
+        .collect()
+}
+
+/// Waits until the process has `count` listeners, and asserts that all are on `ip`.
+async fn assert_listens_on(pid: u32, count: usize, ip: [u8; 4]) {
+    until("all ports are open", async || listening(pid).len() >= count).await;
+    let found = listening(pid);
+    let expected = IpAddr::from(ip);
+    assert!(found.iter().all(|at| at.ip() == expected), "{found:?}");
+}
+
+#[tokio::test]
+async fn bind_address_applies_to_every_listener() {
+    for (command, lines, count) in [
+        ("namesrv", "", 1),
+        // The client port, its VIP port, the name server and the peer port.
+        ("serve", "haListenPort=PEER", 4),
+        // The same, and the write front with its VIP port.
+        (
+            "serve",
+            "enableDLegerCommitLog=true\ndLegerGroup=g\ndLegerPeers=n0-localhost:PEER\ndLegerSelfId=n0",
+            6,
+        ),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, port) = (dir.path().join("conf"), free_port());
+        let text = format!(
+            "bindAddress=127.0.0.7\nbrokerIP1=localhost\nlistenPort={port}\nnamesrvListenPort={}\n\
+             metricsExporterType=DISABLE\nstorePathRootDir={}\n{}\n",
+            port + 3,
+            dir.path().join("store").display(),
+            lines.replace("PEER", &(port + 4).to_string())
+        );
+        std::fs::write(&file, text).unwrap();
+        let process = Running::start(&[command, "-c", file.to_str().unwrap()]);
+        assert_listens_on(process.0.id(), count, [127, 0, 0, 7]).await;
+    }
+}
+
+#[tokio::test]
+async fn the_cluster_command_listens_on_loopback_only() {
+    let dir = tempfile::tempdir().unwrap();
+    let (dir, port) = (dir.path().to_str().unwrap(), free_port().to_string());
+    let cluster = Running::start(&[
+        "cluster",
+        "--nodes",
+        "1",
+        "--dir",
+        dir,
+        "--base-port",
+        &port,
+    ]);
+    let nodes = || children(cluster.0.id()).unwrap();
+    until("the node runs", async || !nodes().is_empty()).await;
+    // Six ports as above, and the web page.
+    assert_listens_on(nodes()[0], 7, [127, 0, 0, 1]).await;
+}
