@@ -118,6 +118,7 @@ fn group_config(config: &Config) -> RaftConfig {
             config.role,
             Some(BrokerRole::Slave { .. } | BrokerRole::Learner)
         ),
+        peer_whitelist: [&config.access.admins[..], &config.access.peers].concat(),
         segment_bytes: config.segment_bytes,
         flush: if config.sync_flush {
             FlushMode::Sync

@@ -13,6 +13,7 @@ pub(super) const READ: &[&str] = &[
     "writeFrontPort",
     "vipChannelEnabled",
     "adminWhitelist",
+    "peerWhitelist",
     "proxyProtocolFrom",
     "brokerPermission",
     "haListenPort",

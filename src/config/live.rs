@@ -155,6 +155,7 @@ impl Config {
             ("namesrvAddr", &self.name_servers.join(";")),
             ("bindAddress", &self.bind_address),
             ("adminWhitelist", &joined(&self.access.admins, ";")),
+            ("peerWhitelist", &joined(&self.access.peers, ";")),
             ("proxyProtocolFrom", &joined(&self.access.proxies, ";")),
             // mqadmin 4.9 exports nothing without these.
             ("filterServerNums", &0),

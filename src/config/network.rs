@@ -1,8 +1,9 @@
 //! The keys that say where clients find this node, and whose word counts.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
 
 use ipnet::IpNet;
+use quorumlog_raft::env::real::source_towards;
 
 use super::ConfigError;
 use super::group::check_address;
@@ -12,6 +13,9 @@ use super::read::Source;
 pub struct Access {
     /// `adminWhitelist`: who may delete, reconfigure and reset, beside this machine.
     pub admins: Vec<IpNet>,
+    /// `peerWhitelist`: addresses that may connect to the peer port in addition to this machine,
+    /// the members and `admins`. It grants no admin rights on the client ports.
+    pub peers: Vec<IpNet>,
     /// `proxyProtocolFrom`: whose PROXY header names the client.
     pub proxies: Vec<IpNet>,
 }
@@ -31,6 +35,7 @@ impl Access {
 pub(super) fn access(source: &Source<'_>) -> Result<Access, ConfigError> {
     Ok(Access {
         admins: networks(source, "adminWhitelist")?,
+        peers: networks(source, "peerWhitelist")?,
         proxies: networks(source, "proxyProtocolFrom")?,
     })
 }
@@ -127,13 +132,6 @@ fn first_address() -> Option<Ipv4Addr> {
     ipv4(source_towards([198, 51, 100, 1].into())?)
 }
 
-/// The address that this host would send to `ip` from: the same one if it is its own. Nothing is sent.
-fn source_towards(ip: IpAddr) -> Option<IpAddr> {
-    let socket = UdpSocket::bind(if ip.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
-    socket.connect(SocketAddr::new(ip, 9)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::Config;
@@ -159,6 +157,15 @@ mod tests {
         assert!(first_address().is_none_or(|own| access.is_admin(own.into())));
         let wrong = Config::parse("adminWhitelist=10.0.*.*", "b.conf").unwrap_err();
         assert!(wrong.problem.contains("10.0.*.* is neither"), "{wrong}");
+    }
+
+    #[test]
+    fn the_peer_whitelist_grants_no_admin_rights() {
+        let access = Config::parse("peerWhitelist=203.0.113.0/24", "b.conf")
+            .unwrap()
+            .access;
+        assert_eq!(access.peers.len(), 1);
+        assert!(!access.is_admin([203, 0, 113, 7].into()));
     }
 
     #[test]

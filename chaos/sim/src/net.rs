@@ -164,10 +164,10 @@ struct Listener {
 }
 
 impl PeerListener for Listener {
-    fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn PeerStream>>> {
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, IpAddr)>> {
         Box::pin(async move {
             let (stream, from) = self.listener.accept().await?;
-            Ok(self.breaks.wrap(stream, self.us, from.ip()))
+            Ok((self.breaks.wrap(stream, self.us, from.ip()), from.ip()))
         })
     }
 }

@@ -9,6 +9,7 @@ pub mod random;
 pub mod real;
 
 use std::io;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,7 +101,10 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> PeerStream for T {}
 
 /// A listening socket of the peer network.
 pub trait PeerListener: Send + Sync + 'static {
-    fn accept(&self) -> futures_util::future::BoxFuture<'_, io::Result<Box<dyn PeerStream>>>;
+    /// Waits for a connection, and returns it with the caller's IP address.
+    fn accept(
+        &self,
+    ) -> futures_util::future::BoxFuture<'_, io::Result<(Box<dyn PeerStream>, IpAddr)>>;
 }
 
 /// A connection between nodes is dead when it shows no sign of life for this long.
@@ -116,6 +120,20 @@ pub trait Net: Send + Sync + 'static {
         &'a self,
         address: &'a str,
     ) -> futures_util::future::BoxFuture<'a, io::Result<Box<dyn PeerStream>>>;
+
+    /// Resolves the host name in `host:port` without blocking. The default is a network without
+    /// host names, in which every lookup fails.
+    fn resolve<'a>(
+        &'a self,
+        _address: &'a str,
+    ) -> futures_util::future::BoxFuture<'a, io::Result<Vec<IpAddr>>> {
+        Box::pin(async { Err(io::ErrorKind::NotFound.into()) })
+    }
+
+    /// Returns whether `ip` is an address of this machine.
+    fn is_local(&self, ip: IpAddr) -> bool {
+        ip.is_loopback()
+    }
 }
 
 /// Where the log writer runs, and everything else that waits for the disk.

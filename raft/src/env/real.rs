@@ -4,7 +4,7 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, IoSliceMut};
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -273,11 +273,11 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
 struct Listener(TcpListener);
 
 impl PeerListener for Listener {
-    fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn PeerStream>>> {
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, IpAddr)>> {
         Box::pin(async move {
-            let (stream, _) = self.0.accept().await?;
+            let (stream, from) = self.0.accept().await?;
             prepare(&stream)?;
-            Ok(Box::new(stream) as Box<dyn PeerStream>)
+            Ok((Box::new(stream) as Box<dyn PeerStream>, from.ip()))
         })
     }
 }
@@ -298,7 +298,26 @@ pub fn bound_socket(mut address: SocketAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
+/// Returns the source address that this machine would use to reach `ip`. That is `ip` itself only
+/// if `ip` is an address of this machine. No packet is sent.
+pub fn source_towards(ip: IpAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind(if ip.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+    socket.connect(SocketAddr::new(ip, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
 impl Net for TcpNet {
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<IpAddr>>> {
+        Box::pin(async move {
+            let found = tokio::net::lookup_host(address).await?;
+            Ok(found.map(|address| address.ip()).collect())
+        })
+    }
+
+    fn is_local(&self, ip: IpAddr) -> bool {
+        ip.is_loopback() || source_towards(ip) == Some(ip)
+    }
+
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
         Box::pin(async move {
             let listener = match address.parse() {

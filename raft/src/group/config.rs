@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ipnet::IpNet;
+
 use crate::log::FlushMode;
 use crate::types::NodeId;
 
@@ -51,6 +53,8 @@ pub struct RaftConfig {
     pub lost: BTreeSet<NodeId>,
     /// Address to listen on for peers.
     pub listen: String,
+    /// Networks that may connect to the peer port, in addition to this machine and the members.
+    pub peer_whitelist: Vec<IpNet>,
     /// The node's own directory. `log/`, `vote`, `node.id` and `LOCK` are made in it.
     pub dir: PathBuf,
     /// Bytes of a segment's entries before a new one is begun. An entry never spans two segments.
@@ -96,6 +100,7 @@ impl RaftConfig {
             alone_after: None,
             lost: BTreeSet::new(),
             listen: listen.to_string(),
+            peer_whitelist: Vec::new(),
             dir: dir.to_path_buf(),
             segment_bytes: 64 << 20,
             flush: FlushMode::Sync,

@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream;
 use futures_util::stream::BoxStream;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -216,6 +217,13 @@ struct Range {
 }
 
 impl Inbound for RaftInbound {
+    fn member_addresses(&self) -> Vec<String> {
+        let metrics = self.raft.server_metrics();
+        let stored = metrics.borrow_watched().membership_config.clone();
+        let members = stored.membership().nodes();
+        members.map(|(_, peer)| peer.address.clone()).collect()
+    }
+
     fn vote(
         &self,
         request: VoteRequest<TypeConfig>,

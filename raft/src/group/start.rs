@@ -49,6 +49,14 @@ pub(super) async fn start(
     if let Some(warning) = sabotage::warning().map_err(StartError::Config)? {
         tracing::warn!("{warning}");
     }
+    let listen = config.listen.parse::<std::net::SocketAddr>();
+    if listen.is_ok_and(|address| !address.ip().is_loopback()) {
+        tracing::warn!(
+            "the peer port {} is not on loopback, and it checks only the IP addresses of callers. \
+             Keep it on a trusted network",
+            config.listen
+        );
+    }
     let us = identity(&config);
     let starting = Starting::new(&config, &us, &env);
     let log = open_repaired(&config, &env, &starting).await?;
@@ -401,6 +409,7 @@ fn identity(config: &RaftConfig) -> Identity {
         incarnation: random::thread_rng().next_u64(),
         lease: config.timers.election_max,
         takes_all: config.is_learner || config.peers.len() == 1,
+        whitelist: config.peer_whitelist.clone(),
     }
 }
 

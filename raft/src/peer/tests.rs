@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -22,6 +23,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::client::network::Network;
+use super::wire::handshake;
 use super::*;
 use crate::begin::begin;
 use crate::env::{Net, PeerListener, PeerStream};
@@ -31,16 +33,16 @@ use crate::types::{EntryId, NodeId, Peer, WriteKind};
 /// One listening address, in memory.
 #[derive(Default)]
 struct MemoryNet {
-    listening: Mutex<Option<mpsc::UnboundedSender<DuplexStream>>>,
+    listening: Mutex<Option<mpsc::UnboundedSender<(DuplexStream, IpAddr)>>>,
 }
 
-struct MemoryListener(tokio::sync::Mutex<mpsc::UnboundedReceiver<DuplexStream>>);
+struct MemoryListener(tokio::sync::Mutex<mpsc::UnboundedReceiver<(DuplexStream, IpAddr)>>);
 
 impl PeerListener for MemoryListener {
-    fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn PeerStream>>> {
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, IpAddr)>> {
         Box::pin(async move {
             match self.0.lock().await.recv().await {
-                Some(stream) => Ok(Box::new(stream) as Box<dyn PeerStream>),
+                Some((stream, from)) => Ok((Box::new(stream) as Box<dyn PeerStream>, from)),
                 None => std::future::pending().await,
             }
         })
@@ -61,7 +63,9 @@ impl Net for MemoryNet {
         Box::pin(async move {
             let (near, far) = tokio::io::duplex(64 << 10);
             let listening = self.listening.lock().unwrap();
-            let sent = listening.as_ref().map(|sender| sender.send(far));
+            let sent = listening
+                .as_ref()
+                .map(|sender| sender.send((far, [127, 0, 0, 1].into())));
             match sent {
                 Some(Ok(())) => Ok(Box::new(near) as Box<dyn PeerStream>),
                 _ => Err(io::ErrorKind::ConnectionRefused.into()),
@@ -206,6 +210,7 @@ async fn pair() -> Pair {
         incarnation: node,
         lease: LEASE,
         takes_all: false,
+        whitelist: Vec::new(),
     };
     let listener = net.listen("two").await.unwrap();
     let inbound = Arc::new(Shared(made.clone()));
@@ -467,4 +472,53 @@ async fn calls_reach_the_other_node_in_the_order_in_which_they_began() {
     let called = pair.made.called.lock().unwrap();
     let late = called.windows(2).find(|pair| pair[0] > pair[1]);
     assert_eq!((called.len(), late), (CALLS as usize, None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_with_an_unknown_address_receives_no_byte() {
+    let net = Arc::new(MemoryNet::default());
+    let us = Identity {
+        group: "secret".into(),
+        node: 2,
+        incarnation: 2,
+        lease: LEASE,
+        takes_all: true,
+        whitelist: vec!["10.1.0.0/16".parse().unwrap()],
+    };
+    let made = Arc::new(Made {
+        open: watch::channel(false).1,
+        streamed: AtomicUsize::new(0),
+        lost: AtomicUsize::new(0),
+        called: Mutex::default(),
+    });
+    let peers = [(1, "10.0.0.1:1".to_string())].into();
+    let links = Links::start(&us, &peers, Arc::new(MemoryNet::default()));
+    let listener = net.listen("two").await.unwrap();
+    tokio::spawn(serve(listener, us, links, Arc::new(Shared(made))));
+    let sender = net.listening.lock().unwrap().clone().unwrap();
+    let greet = async |from: [u8; 4], group: &str| {
+        let (near, far) = tokio::io::duplex(64 << 10);
+        sender.send((far, from.into())).unwrap();
+        let (reader, mut writer) = tokio::io::split(near);
+        let hello = handshake::Hello {
+            group: group.into(),
+            from: 1,
+            to: 2,
+            incarnation: 1,
+        };
+        handshake::greet(&mut handshake::reader(reader), &mut writer, &hello).await
+    };
+    for group in ["guess", "secret"] {
+        let outcome = greet([10, 0, 0, 9], group).await;
+        assert!(
+            matches!(outcome, Err(handshake::HandshakeError::Closed)),
+            "{outcome:?}"
+        );
+    }
+    // A member and a whitelisted caller still get the reason for a mismatch.
+    for from in [[10, 0, 0, 1], [10, 1, 0, 1]] {
+        let reason = greet(from, "guess").await.unwrap_err().to_string();
+        assert!(reason.contains("secret"), "{reason}");
+        greet(from, "secret").await.unwrap();
+    }
 }

@@ -393,6 +393,7 @@ struct Costly(AtomicUsize);
 impl Handler for Costly {
     fn access(&self) -> &Access {
         const NONE: &Access = &Access {
+            peers: Vec::new(),
             admins: Vec::new(),
             proxies: Vec::new(),
         };

@@ -44,6 +44,11 @@ impl Links {
         self.0.by_node.read().clone()
     }
 
+    /// Returns the network on which the links connect.
+    pub(crate) fn net(&self) -> Arc<dyn Net> {
+        self.0.net.clone()
+    }
+
     pub(crate) fn get(&self, node: NodeId) -> Option<Arc<Link>> {
         self.all().get(&node).cloned()
     }

@@ -66,6 +66,12 @@ pub(crate) trait Inbound: Send + Sync + 'static {
 
     fn call(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Bytes>;
 
+    /// Returns the peer addresses in the current membership. A learner has no link to the learners
+    /// that joined after it, but must accept them: any of them may be promoted.
+    fn member_addresses(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// The last connection from `from` ended.
     fn lost(&self, from: NodeId);
 }

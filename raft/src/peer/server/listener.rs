@@ -3,12 +3,14 @@
 //! What an accepted connection asks for is handled by `session`.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::address_filter::AddressFilter;
 use super::inbound::Inbound;
 use super::session;
 use crate::env::{PeerListener, PeerStream};
@@ -62,6 +64,7 @@ struct Open {
 
 /// Shared by all connections of a listener.
 pub(crate) struct PeerAcceptor {
+    filter: AddressFilter,
     us: Identity,
     links: Links,
     inbound: Arc<dyn Inbound>,
@@ -78,6 +81,7 @@ pub(crate) async fn serve(
     inbound: Arc<dyn Inbound>,
 ) {
     let acceptor = Arc::new(PeerAcceptor {
+        filter: AddressFilter::new(us.whitelist.clone(), links.net()),
         us,
         links,
         inbound,
@@ -87,8 +91,8 @@ pub(crate) async fn serve(
     let mut tasks = JoinSet::new();
     let mut handshakes: VecDeque<(AbortHandle, Arc<()>)> = VecDeque::new();
     loop {
-        let stream = match listener.accept().await {
-            Ok(stream) => stream,
+        let (stream, ip) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 acceptor.warn_once(format!("cannot accept a peer connection: {error}"));
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -104,12 +108,23 @@ pub(crate) async fn serve(
             }
         }
         let token = Arc::new(());
-        let task = tasks.spawn(connection(acceptor.clone(), stream, token.clone()));
+        let task = tasks.spawn(connection(acceptor.clone(), stream, ip, token.clone()));
         handshakes.push_back((task, token));
     }
 }
 
-async fn connection(acceptor: Arc<PeerAcceptor>, stream: Box<dyn PeerStream>, token: Arc<()>) {
+async fn connection(
+    acceptor: Arc<PeerAcceptor>,
+    stream: Box<dyn PeerStream>,
+    ip: IpAddr,
+    token: Arc<()>,
+) {
+    let mut members = acceptor.inbound.member_addresses();
+    members.extend(acceptor.links.all().values().map(|link| link.address()));
+    if !acceptor.filter.accepts(ip, &members).await {
+        // Close without a byte: even a rejection would reveal the version, group and node id.
+        return;
+    }
     let (reader, mut writer) = tokio::io::split(stream);
     let mut reader = handshake::reader(reader);
     let knows = |node| acceptor.links.get(node).is_some();

@@ -34,6 +34,8 @@ pub(crate) struct Identity {
     pub lease: Duration,
     /// Whoever is of its group is let in: nodes join groups of one voter at any time.
     pub takes_all: bool,
+    /// Networks that may connect, in addition to this machine and the members.
+    pub whitelist: Vec<ipnet::IpNet>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

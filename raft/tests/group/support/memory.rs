@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -33,11 +34,14 @@ impl MemoryNet {
 struct Listener(AsyncMutex<mpsc::UnboundedReceiver<DuplexStream>>);
 
 impl PeerListener for Listener {
-    fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn PeerStream>>> {
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, IpAddr)>> {
         Box::pin(async move {
             let stream = self.0.lock().await.recv().await;
             let stream = stream.ok_or(io::ErrorKind::NotConnected)?;
-            Ok(Box::new(stream) as Box<dyn PeerStream>)
+            Ok((
+                Box::new(stream) as Box<dyn PeerStream>,
+                [127, 0, 0, 1].into(),
+            ))
         })
     }
 }

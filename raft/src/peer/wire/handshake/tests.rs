@@ -7,6 +7,7 @@ fn us() -> Identity {
         incarnation: 7,
         lease: Duration::from_millis(300),
         takes_all: false,
+        whitelist: Vec::new(),
     }
 }
 
