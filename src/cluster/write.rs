@@ -23,8 +23,8 @@ pub struct Write {
 
 pub enum Change {
     Messages(Messages),
-    /// The copy of one message that has waited.
-    Delivery(PendingMessage, Messages),
+    /// A pending message, its record length, and the copy that replaces it.
+    Delivery(PendingMessage, u32, Messages),
     Command(Command),
 }
 
@@ -70,7 +70,7 @@ impl Change {
     pub fn write_kind(&self) -> WriteKind {
         match self {
             // It is moved so that a segment can go: a full disk needs that most.
-            Change::Delivery(_, copy) if names::is_waiting_topic(&copy.topic) => WriteKind::State,
+            Change::Delivery(.., copy) if names::is_waiting_topic(&copy.topic) => WriteKind::State,
             Change::Messages(_) | Change::Delivery(..) => WriteKind::Messages,
             Change::Command(_) => WriteKind::State,
         }
@@ -81,7 +81,7 @@ impl Change {
         match self {
             Change::Messages(messages) => messages.waits,
             // A slave that has the message and not its recall would deliver it.
-            Change::Command(Command::Recall(_)) => true,
+            Change::Command(Command::Recall(..)) => true,
             _ => false,
         }
     }
@@ -93,9 +93,10 @@ impl Change {
                 let records: SmallVec<[NewRecord<'_>; 1]> = messages.records().collect();
                 entry.push_send(&records, messages.deduplicate, id);
             }
-            Change::Delivery(waiting, copy) => {
+            Change::Delivery(waiting, bytes, copy) => {
                 entry.push_delivery(
                     *waiting,
+                    *bytes,
                     &copy.records().next().expect("a copy is one message"),
                 );
             }

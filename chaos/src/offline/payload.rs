@@ -61,8 +61,9 @@ pub enum Command {
     /// Node, session, and the session that it replaces.
     OpenSession(u64, u64, Option<u64>),
     BeginEpoch(u64),
-    Recall(i64),
-    RollBack(i64),
+    /// Queue offset and record length.
+    Recall(i64, u64),
+    RollBack(i64, u64),
     CheckHalves(u64, Vec<(i64, u64)>),
     EnsureOffsets(String, String, Vec<(i64, i64)>),
     Pop([String; 2], [i64; 2], bool, Option<String>, Vec<Take>),
@@ -115,7 +116,7 @@ pub fn units(payload: &Bytes) -> Result<Units, String> {
         return Ok(Units::default());
     }
     let mut fields = Fields(payload);
-    if fields.u8() != Some(2) {
+    if fields.u8() != Some(3) {
         return Err("payload version".to_owned());
     }
     let count = fields.u32().ok_or("the number of units")?;
@@ -187,6 +188,7 @@ fn delivery(kind: u8, content: &Bytes, start: usize) -> Result<Unit, String> {
         _ => (HALF_TOPIC, 0),
     };
     let offset = fields.i64().ok_or("no offset")?;
+    fields.u32().ok_or("no length of the pending message")?;
     let record = record(content, start, &mut fields)?;
     if !fields.is_empty() {
         return Err("bytes behind the record".to_owned());

@@ -185,8 +185,8 @@ impl Replay {
             Command::EnsureTopic(topic) if !self.topics.contains_key(&topic.name) => {
                 self.put_topic(topic);
             }
-            Command::Recall(offset) => _ = self.waiting((TIMER_TOPIC, 0)).remove(&offset),
-            Command::RollBack(offset) => _ = self.waiting((HALF_TOPIC, 0)).remove(&offset),
+            Command::Recall(offset, _) => _ = self.waiting((TIMER_TOPIC, 0)).remove(&offset),
+            Command::RollBack(offset, _) => _ = self.waiting((HALF_TOPIC, 0)).remove(&offset),
             Command::DeleteTopic(name) => {
                 if let Some(gone) = self.topics.remove(&name) {
                     if gone.next.values().any(|next| *next > 0) {

@@ -120,7 +120,7 @@ impl<'a> Delivery<'a> {
             .expect("only pending messages are delivered");
         Write {
             first,
-            ..Change::Delivery(waiting, copy).into()
+            ..Change::Delivery(waiting, message.len() as u32, copy).into()
         }
     }
 }
@@ -156,6 +156,7 @@ pub fn to_end_of_queue(message: &Bytes) -> Write {
     copy.common.prepared_transaction_offset = first_offset(&record) + 1;
     Change::Delivery(
         PendingMessage::of(&record).expect("only pending messages are moved"),
+        message.len() as u32,
         copy,
     )
     .into()

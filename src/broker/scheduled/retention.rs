@@ -122,7 +122,7 @@ async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
     let now = Local.timestamp_millis_opt(node.wall_ms()).earliest();
     let expired = deletes_expired(keys, disk_percent, now.map_or(0, |now| now.hour()));
     let moved = match forced {
-        0 => Ok(()),
+        0 => Ok(Moved::All),
         _ => {
             move_waiting(
                 node,
@@ -132,15 +132,13 @@ async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
             .await
         }
     };
-    node.too_much_waits.store(
-        matches!(&moved, Err(Refusal::Busy(why)) if why == TOO_MANY_PENDING),
-        Ordering::Relaxed,
-    );
+    let too_much = matches!(moved, Ok(Moved::TooMuchPending));
+    node.too_much_waits.store(too_much, Ordering::Relaxed);
     let command = match trim(node, forced, expired).await? {
         Some(command) => command,
         // Messages age by the replicated clock, which advances only with log entries.
         None if node.now_ms() - node.store.now_ms() > RUNNING_STEP_MS / 3 => NO_TRIM,
-        None => return moved,
+        None => return moved.and_then(|_| check_room_to_wait(node)),
     };
     node.cluster
         .write(&command, Instant::now() + REPLY_WITHIN)
@@ -182,13 +180,19 @@ async fn delete_expired(node: &Node) -> Result<Prepared, Refusal> {
     Ok(trim(node, 0, true).await?.unwrap_or(NO_TRIM).into())
 }
 
+/// Result of [`move_waiting`].
+enum Moved {
+    All,
+    /// More than half of the log is pending, so copies would free too little space.
+    TooMuchPending,
+}
+
 /// Copies the pending messages located before position `before` to the ends of their queues, so
-/// that their segments can be deleted. Fails if pending messages exceed half of `log_bytes`.
-async fn move_waiting(node: &Node, before: Position, log_bytes: u64) -> Result<(), Refusal> {
+/// that their segments can be deleted. Stops if pending messages exceed half of `log_bytes`.
+async fn move_waiting(node: &Node, before: Position, log_bytes: u64) -> Result<Moved, Refusal> {
     loop {
-        let (mut moves, mut waiting_bytes, host) = (Vec::new(), 0, node.address());
+        let (mut moves, host) = (Vec::new(), node.address());
         for waiting in node.store.waiting_queues(PIPELINE.messages_max) {
-            let count = waiting.count;
             let read = node.blocking(move |store| {
                 store.messages_at_offsets(
                     waiting.topic,
@@ -199,19 +203,16 @@ async fn move_waiting(node: &Node, before: Position, log_bytes: u64) -> Result<(
                 )
             });
             let messages = read.await?.map_err(unreadable)?;
-            let bytes: usize = messages.iter().map(|message| message.len()).sum();
-            waiting_bytes += count * (bytes / messages.len().max(1)) as u64;
             let old = messages
                 .iter()
                 .filter(|message| (Record::stored(message).physical_offset() as u64) < before);
             moves.extend(old.map(delivery::to_end_of_queue));
         }
         if moves.is_empty() {
-            return Ok(());
+            return Ok(Moved::All);
         }
-        // With so many pending messages, copying would repeat endlessly without freeing space.
-        if waiting_bytes > log_bytes / 2 {
-            return Err(Refusal::Busy(TOO_MANY_PENDING.into()));
+        if node.store.pending_bytes() > log_bytes / 2 {
+            return Ok(Moved::TooMuchPending);
         }
         delivery::deliver(node, moves).await?;
     }

@@ -132,7 +132,7 @@ async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         return Err(failed(response::ILLEGAL_OPERATION, why));
     };
     if was_waiting {
-        return Ok(Command::Recall(offset).into());
+        return Ok(Command::Recall(offset, record.len() as u32).into());
     }
     // A message that is no longer pending well before its due time must have been recalled, so a
     // repeated recall succeeds.

@@ -90,7 +90,7 @@ async fn end(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     if !commits {
         return ending(
             Event::Rollback,
-            Command::RollBack(record.queue_offset()).into(),
+            Command::RollBack(record.queue_offset(), record.len() as u32).into(),
         );
     }
     let mut delivery = Delivery::of(&record);

@@ -177,8 +177,8 @@ fn command_text(command: &Command) -> String {
         } => format!("commit {group} {topic}/{queue} at {offset}"),
         Command::OpenSession { node, .. } => format!("session of node {}", NodeName(*node)),
         Command::BeginEpoch { epoch } => format!("epoch {epoch}"),
-        Command::Recall(offset) => format!("recall timer {offset}"),
-        Command::RollBack(offset) => format!("roll back half message {offset}"),
+        Command::Recall(offset, _) => format!("recall timer {offset}"),
+        Command::RollBack(offset, _) => format!("roll back half message {offset}"),
         Command::CheckHalves { halves, .. } => format!("check {} transactions", halves.len()),
         Command::EnsureOffsets { group, topic, .. } => {
             format!("initialise offsets {group} {topic}")

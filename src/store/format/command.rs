@@ -146,10 +146,10 @@ pub enum Command {
     BeginEpoch {
         epoch: u64,
     },
-    /// Discards the timer message at this queue offset, if it still waits.
-    Recall(i64),
-    /// Discards the half message at this queue offset, if it still waits.
-    RollBack(i64),
+    /// Discards the timer message with this queue offset and record length, if it is pending.
+    Recall(i64, u32),
+    /// Discards the half message with this queue offset and record length, if it is pending.
+    RollBack(i64, u32),
     /// `node` is to ask producers about these half messages: queue offset, and the checks that each has had.
     CheckHalves {
         node: u64,

@@ -29,7 +29,9 @@ pub fn describe(payload: &[u8]) -> Result<Vec<Described<'_>>, String> {
                 .map(|placed| checked(payload, placed.map_err(text)?))
                 .collect::<Result<Vec<_>, _>>()
                 .map(Described::Send),
-            EntryOp::Delivery { waiting, record } => Ok(Described::Delivery {
+            EntryOp::Delivery {
+                waiting, record, ..
+            } => Ok(Described::Delivery {
                 waiting,
                 record: checked(payload, record)?,
             }),
@@ -86,6 +88,7 @@ mod tests {
                 level: 3,
                 offset: 7,
             },
+            0,
             &record,
         );
         builder.push_command(&Command::DeleteTopic { name: "X".into() });

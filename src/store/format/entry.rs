@@ -13,7 +13,7 @@ use super::send_id::SendId;
 use crate::protocol::message::NewRecord;
 
 /// Version of the payload's layout.
-pub(crate) const PAYLOAD_VERSION: u8 = 2;
+pub(crate) const PAYLOAD_VERSION: u8 = 3;
 /// Version byte, number of units (u32, little endian like every number here), and the time (i64).
 pub(crate) const PAYLOAD_HEADER_BYTES: usize = 13;
 /// Where the number of units stands.
@@ -130,17 +130,19 @@ impl EntryBuilder {
     }
 
     /// Adds the delivery of a message: applied only if it still waits, and in a delay level only if it is the next one.
-    pub fn push_delivery(&mut self, waiting: PendingMessage, record: &NewRecord<'_>) {
+    /// `bytes` is the record length of the pending message; `record` is its copy.
+    pub fn push_delivery(&mut self, waiting: PendingMessage, bytes: u32, record: &NewRecord<'_>) {
         let (kind, offset) = match waiting {
             PendingMessage::Delayed { offset, .. } => (KIND_DELIVERY, offset),
             PendingMessage::Timer(offset) => (KIND_TIMER_DELIVERY, offset),
             PendingMessage::Half(offset) => (KIND_HALF_DELIVERY, offset),
         };
-        let start = self.begin(kind, 12 + RECORD_PREFIX_BYTES + record.encoded_len());
+        let start = self.begin(kind, 16 + RECORD_PREFIX_BYTES + record.encoded_len());
         if let PendingMessage::Delayed { level, .. } = waiting {
             self.buffer.put_u32_le(level);
         }
         self.buffer.put_i64_le(offset);
+        self.buffer.put_u32_le(bytes);
         self.push_record(record);
         self.end(start);
     }

@@ -53,6 +53,8 @@ pub(crate) enum EntryOp<'a> {
     },
     Delivery {
         waiting: PendingMessage,
+        /// Record length of the pending message.
+        bytes: u32,
         record: Placed<'a>,
     },
     /// Encoded by `codec`; starts at this byte of the payload.
@@ -262,9 +264,14 @@ impl<'a> Cursor<'a> {
         at_offset: impl FnOnce(i64) -> PendingMessage,
     ) -> Result<EntryOp<'a>, EntryOpError> {
         let waiting = at_offset(self.u64()? as i64);
+        let bytes = self.u32()?;
         let record = self.record()?;
         self.expect_end()?;
-        Ok(EntryOp::Delivery { waiting, record })
+        Ok(EntryOp::Delivery {
+            waiting,
+            bytes,
+            record,
+        })
     }
 
     fn expect_end(&self) -> Result<(), EntryOpError> {

@@ -19,11 +19,35 @@ pub struct WaitingQueue {
     pub queue: i32,
     /// Of the oldest ones; at least one.
     pub offsets: Vec<i64>,
-    /// Of all.
-    pub count: u64,
 }
 
 impl State {
+    fn waiting_queues(&self, limit: usize) -> Vec<WaitingQueue> {
+        let mut all = Vec::new();
+        let mut add = |topic, queue, offsets: &mut dyn Iterator<Item = i64>| {
+            let offsets = Vec::from_iter(offsets.take(limit));
+            if !offsets.is_empty() {
+                all.push(WaitingQueue {
+                    topic,
+                    queue,
+                    offsets,
+                });
+            }
+        };
+        add(TIMER_TOPIC, 0, &mut self.metadata.timers.iter());
+        add(
+            TRANSACTION_HALF_TOPIC,
+            0,
+            &mut self.metadata.halves.all().keys().copied(),
+        );
+        let levels = self.topics.by_name(SCHEDULE_TOPIC);
+        for (&id, queue) in levels.iter().flat_map(|topic| &topic.queues) {
+            let next = self.next_delivery(id as u32 + 1);
+            add(SCHEDULE_TOPIC, id, &mut (next..queue.next()));
+        }
+        all
+    }
+
     pub(crate) fn trim(&mut self, position: Position, mins: &[(QueueKey, i64)]) -> CommandOutcome {
         if position <= self.metadata.trimmed {
             return CommandOutcome::Done;
@@ -63,7 +87,12 @@ impl State {
             .range(..halves)
             .map(|(offset, _)| PendingMessage::Half(*offset));
         for gone in Vec::from_iter(timers.chain(halves)) {
-            self.end_waiting(gone);
+            self.end_waiting(gone, 0);
+        }
+        // The lengths of purged messages are unknown. They stay in the count until a trim finds
+        // no pending message.
+        if self.waiting_queues(1).is_empty() {
+            self.metadata.pending_bytes = 0;
         }
         CommandOutcome::Done
     }
@@ -99,39 +128,12 @@ impl Store {
 
     /// The queues in which messages wait, each with its `limit` oldest ones.
     pub fn waiting_queues(&self, limit: usize) -> Vec<WaitingQueue> {
-        let state = self.shared.read();
-        let of = |topic, queue, count, offsets: &mut dyn Iterator<Item = i64>| WaitingQueue {
-            topic,
-            queue,
-            count,
-            offsets: offsets.take(limit).collect(),
-        };
-        let (timers, halves) = (&state.metadata.timers, state.metadata.halves.all());
-        let mut all = vec![
-            of(TIMER_TOPIC, 0, timers.len(), &mut timers.iter()),
-            of(
-                TRANSACTION_HALF_TOPIC,
-                0,
-                halves.len() as u64,
-                &mut halves.keys().copied(),
-            ),
-        ];
-        for (&id, queue) in state
-            .topics
-            .by_name(SCHEDULE_TOPIC)
-            .iter()
-            .flat_map(|topic| &topic.queues)
-        {
-            let next = state.next_delivery(id as u32 + 1);
-            all.push(of(
-                SCHEDULE_TOPIC,
-                id,
-                queue.count_from(next) as u64,
-                &mut (next..queue.next()),
-            ));
-        }
-        all.retain(|queue| queue.count > 0);
-        all
+        self.shared.read().waiting_queues(limit)
+    }
+
+    /// Returns the total record length of all pending messages.
+    pub fn pending_bytes(&self) -> u64 {
+        self.shared.read().metadata.pending_bytes
     }
 
     /// The command that forgets all before the log's snapshot. A master needs it whose `Trim` was cut from its log after it had

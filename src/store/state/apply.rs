@@ -14,7 +14,7 @@ use super::keys::Keys;
 use super::queue::Queue;
 use super::{State, Topic};
 use crate::protocol::message::{Record, property, tags_code};
-use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC, is_waiting_topic};
 use crate::store::format::codec;
 use crate::store::format::command::Command;
 use crate::store::format::entry::{OutcomeWriter, WriteOutcome};
@@ -65,7 +65,11 @@ impl State {
                     deduplicate,
                     records,
                 } => self.send_once(id, deduplicate, records, context)?,
-                EntryOp::Delivery { waiting, record } => self.deliver(waiting, record, context)?,
+                EntryOp::Delivery {
+                    waiting,
+                    bytes,
+                    record,
+                } => self.deliver(waiting, bytes, record, context)?,
                 EntryOp::Command { at, bytes } => {
                     let command: Command = codec::decode(bytes).map_err(|error| EntryOpError {
                         at,
@@ -82,6 +86,7 @@ impl State {
     fn deliver<'a>(
         &mut self,
         waiting: PendingMessage,
+        bytes: u32,
         record: Placed<'a>,
         context: &mut EntryContext<'_>,
     ) -> Result<WriteOutcome, EntryOpError> {
@@ -112,7 +117,7 @@ impl State {
                 .add(std::iter::once(length));
         }
         if is_stored || sabotage::on(Sabotage::DueDropped) {
-            self.end_waiting(waiting);
+            self.end_waiting(waiting, bytes);
         }
         Ok(outcome)
     }
@@ -194,6 +199,10 @@ impl State {
         if self.counts {
             topic.stored.add(items.iter().map(|item| item.length));
             self.stored.add(items.iter().map(|item| item.length));
+        }
+        if is_waiting_topic(&topic.name) {
+            let bytes = items.iter().map(|item| u64::from(item.length));
+            self.metadata.pending_bytes += bytes.sum::<u64>();
         }
         let begin = self.metadata.first_offset;
         let queue = topic.queues.entry(queue_id);

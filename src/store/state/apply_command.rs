@@ -88,8 +88,8 @@ impl State {
                 CommandOutcome::Done
             }
             Command::BeginEpoch { epoch } => self.begin_epoch(epoch),
-            Command::Recall(offset) => self.discard(PendingMessage::Timer(offset)),
-            Command::RollBack(offset) => self.discard(PendingMessage::Half(offset)),
+            Command::Recall(offset, bytes) => self.discard(PendingMessage::Timer(offset), bytes),
+            Command::RollBack(offset, bytes) => self.discard(PendingMessage::Half(offset), bytes),
             Command::CheckHalves { node, halves } => self.check_halves(node, &halves),
             Command::EnsureOffsets {
                 group,
@@ -124,11 +124,11 @@ impl State {
         }
     }
 
-    fn discard(&mut self, waiting: PendingMessage) -> CommandOutcome {
+    fn discard(&mut self, waiting: PendingMessage, bytes: u32) -> CommandOutcome {
         if !self.is_waiting(waiting) {
             return CommandOutcome::Gone;
         }
-        self.end_waiting(waiting);
+        self.end_waiting(waiting, bytes);
         CommandOutcome::Done
     }
 

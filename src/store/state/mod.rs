@@ -176,6 +176,9 @@ pub(crate) struct Metadata {
     pub delay_progress: BTreeMap<u32, i64>,
     pub timers: WaitingTimers,
     pub halves: OpenTransactions,
+    /// Total record length of all pending messages. The state does not keep the length of each
+    /// message, so the entry that ends a pending message carries that length.
+    pub pending_bytes: u64,
     /// Topic, group, queue: only while something is not acknowledged.
     pub popped: BTreeMap<String, BTreeMap<String, BTreeMap<i32, Popped>>>,
     /// Topic, then group.
@@ -274,7 +277,9 @@ impl State {
         }
     }
 
-    pub(crate) fn end_waiting(&mut self, waiting: PendingMessage) {
+    /// Marks a pending message, whose record is `bytes` long, as delivered or discarded.
+    pub(crate) fn end_waiting(&mut self, waiting: PendingMessage, bytes: u32) {
+        self.metadata.pending_bytes = self.metadata.pending_bytes.saturating_sub(bytes.into());
         match waiting {
             PendingMessage::Delayed { level, offset } => {
                 self.metadata.delay_progress.insert(level, offset + 1);

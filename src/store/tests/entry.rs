@@ -48,7 +48,9 @@ fn describe(payload: &[u8]) -> Result<Vec<String>, unit::EntryOpError> {
                 }
                 text
             }
-            EntryOp::Delivery { waiting, record } => format!(
+            EntryOp::Delivery {
+                waiting, record, ..
+            } => format!(
                 "deliver {waiting:?} {}",
                 String::from_utf8_lossy(record.record.body())
             ),

@@ -114,7 +114,7 @@ fn a_message_that_waits_is_not_forgotten() {
             "{name}"
         );
         node.commit(|entry| {
-            message.with_records(|records| entry.push_delivery(waiting, &records[0]))
+            message.with_records(|records| entry.push_delivery(waiting, 0, &records[0]))
         });
         assert!(trim(&mut node, u64::MAX) > position, "{name}");
         assert_eq!(node.store.waiting_queues(9)[0].offsets, [1], "{name}");
@@ -209,6 +209,7 @@ fn a_log_that_was_purged_without_its_trim_goes_on() {
     let mut node = node.restart();
     assert_eq!(trim(&mut node, ends[2]), 0);
     node.command(node.store.trim_purged().unwrap().unwrap());
+    assert_eq!(node.store.pending_bytes(), 0);
     assert_eq!(trim(&mut node, ends[2]), ends[2]);
 }
 

@@ -1,7 +1,7 @@
 //! Timer messages, half messages and popped messages, through sealed segments and restarts.
 
 use super::world::{Message, Node, stored, topic};
-use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 use crate::store::format::pop::{Pop, PopSelection, Receipt};
 use crate::store::state::popped::Available;
 use crate::store::*;
@@ -16,8 +16,10 @@ fn node(segment_bytes: u64) -> Node {
 
 fn deliver(node: &mut Node, waiting: PendingMessage, topic: &str) -> WriteOutcome {
     let copy = Message::new(topic, 0, "m");
-    node.commit(|builder| copy.with_records(|records| builder.push_delivery(waiting, &records[0])))
-        .remove(0)
+    node.commit(|builder| {
+        copy.with_records(|records| builder.push_delivery(waiting, 0, &records[0]))
+    })
+    .remove(0)
 }
 
 fn restart_from_checkpoint(mut node: Node) -> Node {
@@ -42,7 +44,7 @@ fn timers_are_due_in_the_order_of_their_times_wherever_they_lie() {
         waiting.push((due_ms, offset));
     }
     waiting.retain(|(_, offset)| {
-        offset % 5 != 0 || node.command(Command::Recall(*offset)) != CommandOutcome::Done
+        offset % 5 != 0 || node.command(Command::Recall(*offset, 0)) != CommandOutcome::Done
     });
     assert_eq!(waiting.len(), 3_200);
     waiting.sort_unstable();
@@ -63,7 +65,11 @@ fn timers_are_due_in_the_order_of_their_times_wherever_they_lie() {
 
 #[test]
 fn the_first_outcome_of_a_waiting_message_counts() {
-    type Kind = (&'static str, fn(i64) -> PendingMessage, fn(i64) -> Command);
+    type Kind = (
+        &'static str,
+        fn(i64) -> PendingMessage,
+        fn(i64, u32) -> Command,
+    );
     let kinds: [Kind; 2] = [
         (TIMER_TOPIC, PendingMessage::Timer, Command::Recall),
         (
@@ -87,15 +93,67 @@ fn the_first_outcome_of_a_waiting_message_counts() {
             WriteOutcome::NoSuchTopic
         );
         stored(deliver(&mut node, waiting(0), "orders"));
-        assert_eq!(node.command(discard(1)), CommandOutcome::Done);
+        assert_eq!(node.command(discard(1, 0)), CommandOutcome::Done);
         for offset in 0..3 {
             assert_eq!(
                 deliver(&mut node, waiting(offset), "orders"),
                 WriteOutcome::NotNext
             );
-            assert_eq!(node.command(discard(offset)), CommandOutcome::Gone);
+            assert_eq!(node.command(discard(offset, 0)), CommandOutcome::Gone);
         }
         assert_eq!(node.store.open_transactions("g"), (0, 0));
+    }
+}
+
+#[test]
+fn pending_bytes_are_exact_through_moves_deliveries_and_restarts() {
+    let mut node = node(1_000);
+    node.command(Command::PutTopic(topic(SCHEDULE_TOPIC, 1)));
+    let mut length_of = |topic, body_bytes| {
+        node.send(&Message::new(topic, 0, &"m".repeat(body_bytes)));
+        node.read_all(topic, 0).last().unwrap().len() as u32
+    };
+    let large = length_of(TIMER_TOPIC, 5_000);
+    let metadata = length_of(TIMER_TOPIC, 1);
+    let half = length_of(TRANSACTION_HALF_TOPIC, 20);
+    let delayed = length_of(SCHEDULE_TOPIC, 300);
+    length_of("orders", 7);
+    let mut node = restart_from_checkpoint(node);
+    let mut expected = u64::from(large + metadata + half + delayed);
+    assert_eq!(node.store.pending_bytes(), expected);
+
+    let level = PendingMessage::Delayed {
+        level: 1,
+        offset: 0,
+    };
+    let delivery = |waiting, bytes, topic| {
+        move |entry: &mut EntryBuilder| {
+            let copy = Message::new(topic, 0, "m");
+            copy.with_records(|records| entry.push_delivery(waiting, bytes, &records[0]));
+        }
+    };
+    let discard = |command| move |entry: &mut EntryBuilder| entry.push_command(&command);
+    let steps: [(&dyn Fn(&mut EntryBuilder), u32); 6] = [
+        (
+            &delivery(PendingMessage::Timer(1), metadata, TIMER_TOPIC),
+            0,
+        ),
+        (&delivery(level, delayed, "deleted"), 0),
+        (&delivery(level, delayed, "orders"), delayed),
+        (&discard(Command::Recall(0, large)), large),
+        (&discard(Command::RollBack(0, half)), half),
+        (
+            &delivery(PendingMessage::Timer(2), metadata, "orders"),
+            metadata,
+        ),
+    ];
+    for (step, freed) in steps {
+        expected -= u64::from(freed);
+        // The second proposal changes nothing.
+        for _ in 0..2 {
+            node.commit(step);
+            assert_eq!(node.store.pending_bytes(), expected);
+        }
     }
 }
 

@@ -231,7 +231,7 @@ impl Message {
 
     pub fn push_delivery(&self, builder: &mut EntryBuilder, level: u32, offset: i64) {
         self.with_records(|records| {
-            builder.push_delivery(PendingMessage::Delayed { level, offset }, &records[0])
+            builder.push_delivery(PendingMessage::Delayed { level, offset }, 0, &records[0])
         });
     }
 

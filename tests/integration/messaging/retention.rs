@@ -125,3 +125,25 @@ async fn timers_alone_cannot_fill_the_disk() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_large_timer_among_small_timers_does_not_stop_retention() {
+    let setup = KEYS
+        .iter()
+        .fold(Setup::default(), |setup, (key, value)| {
+            setup.with(key, value)
+        })
+        .with("brokerDeduplication", "false")
+        .with("fileReservedBytes", "4194304");
+    let cluster = Cluster::start_with(Setup { nodes: 1, ..setup }).await;
+    cluster.create_topic("t", 1).await;
+    let to = cluster.connect_leader().await;
+    let timer =
+        |bytes| Message::new("t", 0, "k", vec![7; bytes]).with_property("TIMER_DELAY_SEC", "600");
+    assert_eq!(send(&to, timer(1 << 20)).await.code, 0);
+    for _ in 0..1_000 {
+        assert_eq!(send(&to, timer(1)).await.code, 0);
+    }
+    displace(&to).await;
+    assert_eq!(send(&to, timer(1)).await.code, 0);
+}
