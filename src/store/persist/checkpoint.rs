@@ -24,7 +24,7 @@ use crate::store::state::{Metadata, State, Topic};
 pub(crate) const ENDING: &str = ".ckpt";
 const MAGIC: [u8; 8] = *b"QLCHECK\n";
 /// A purged log cannot tell its beginning again: whoever raises this after a release must go on reading the one before.
-const VERSION: u32 = 22;
+const VERSION: u32 = 23;
 
 #[derive(Serialize, Deserialize)]
 struct TopicRow<'a> {

@@ -6,8 +6,7 @@
 use std::net::Ipv4Addr;
 
 use hashbrown::HashTable;
-
-use super::hash::StableHasher;
+use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 /// Keys held at most.
 pub(crate) const WINDOW_KEYS: usize = 131_072;
@@ -25,37 +24,34 @@ const STEP_MS: i64 = 15_000;
 pub(crate) struct Key([u64; 2]);
 
 /// A key in the making, message by message.
-pub(crate) struct KeyOf(StableHasher);
+pub(crate) struct KeyOf(u128);
 
 impl KeyOf {
     /// `incarnation` tells a topic from one of the same name that was deleted before.
     pub(crate) fn send_to(topic: &str, incarnation: u64) -> KeyOf {
-        let mut hasher = StableHasher::new();
-        hasher.write(topic.as_bytes());
-        hasher.write_u64(incarnation);
-        KeyOf(hasher)
+        KeyOf(xxh3_128_with_seed(topic.as_bytes(), incarnation))
     }
 
     /// `sender` is the client's address as the broker saw it. It counts for keys of the Go client only, see
     /// [`is_of_go`]. `body_crc` is the record's own, of 31 bits: too few for a client that keeps the key and changes the
     /// body a thousand times a second, so another polynomial's counts, too.
     pub(crate) fn with(
-        mut self,
+        self,
         unique_key: &str,
         body_crc: u32,
         body: &[u8],
         sender: Ipv4Addr,
     ) -> KeyOf {
         let sender = is_of_go(unique_key).then(|| sender.to_bits());
-        self.0.write(unique_key.as_bytes());
-        self.0
-            .write_u64(u64::from(body_crc) << 32 | u64::from(crc32c::crc32c(body)));
-        self.0.write_u64(u64::from(sender.unwrap_or(0)));
-        self
+        let rest = u128::from(body_crc) << 64
+            | u128::from(crc32c::crc32c(body)) << 32
+            | u128::from(sender.unwrap_or(0));
+        let parts = [self.0, xxh3_128(unique_key.as_bytes()), rest];
+        KeyOf(xxh3_128(parts.map(u128::to_le_bytes).as_flattened()))
     }
 
     pub(crate) fn finish(self) -> Key {
-        Key(self.0.finish())
+        Key([self.0 as u64, (self.0 >> 64) as u64])
     }
 }
 
@@ -238,6 +234,12 @@ mod tests {
             queue_offset: number as i64,
             position: number * 100,
         }
+    }
+
+    /// Checkpoints contain keys, so a different value requires a new checkpoint version.
+    #[test]
+    fn key_values_are_stable() {
+        assert_eq!(key(1), Key([0x48DF53CDCE689511, 0xD33FAB170EBE354D]));
     }
 
     #[test]

@@ -7,7 +7,6 @@ pub(super) mod apply_command;
 pub(super) mod changes;
 pub mod counts;
 pub(super) mod dedup;
-pub(super) mod hash;
 pub(super) mod keys;
 pub mod popped;
 pub(super) mod queue;
