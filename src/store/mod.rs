@@ -192,7 +192,13 @@ impl Store {
     }
 
     /// Who holds the lock of (group, topic, queue), and when it was last renewed (ms, by the state's clock).
-    pub fn lock_holder(&self, group: &str, topic: &str, queue: i32) -> Option<(String, i64)> {
+    #[cfg(test)]
+    pub(crate) fn lock_holder(
+        &self,
+        group: &str,
+        topic: &str,
+        queue: i32,
+    ) -> Option<(String, i64)> {
         let queue = format::command::QueueId {
             topic: topic.to_string(),
             queue,

@@ -5,7 +5,6 @@ mod entry;
 mod epoch;
 mod fake_log;
 mod key;
-mod mem_files;
 mod read;
 mod restart;
 mod same_state;

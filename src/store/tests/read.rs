@@ -247,7 +247,7 @@ fn a_read_that_would_wait_says_so() {
 
     // The same when only the index file is cold.
     let node = node.restart();
-    node.files.cold.store(true, Ordering::Relaxed);
+    node.files.set_cold(100);
     let read = |wait| {
         node.store
             .read("orders", 0, 0, ALL, &Filter::All, HOST, wait)

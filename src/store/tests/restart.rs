@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 
 use quorumlog_raft::StateMachine;
 use quorumlog_raft::env::Files;
@@ -67,8 +66,8 @@ fn boundaries(node: &Node) -> Vec<u64> {
 fn a_restart_goes_on_from_the_last_segment_boundary() {
     let node = node();
     let boundaries = boundaries(&node);
-    assert_eq!(node.files.names(".ckpt").len(), boundaries.len());
-    assert_eq!(node.files.names(".index").len(), boundaries.len());
+    assert_eq!(node.paths(".ckpt").len(), boundaries.len());
+    assert_eq!(node.paths(".index").len(), boundaries.len());
     let (mut node, restored) = restart(node);
     assert_eq!(restored, boundaries.last().copied());
     // Keys from before the restart are still known.
@@ -84,8 +83,8 @@ fn a_damaged_checkpoint_falls_back_to_an_older_one_then_to_the_beginning() {
     let mut node = node;
     for whole in (0..boundaries.len()).rev() {
         // Replaying makes them again each time.
-        for path in &node.files.names(".ckpt")[whole..] {
-            node.files.flip(path, 50);
+        for path in &node.paths(".ckpt")[whole..] {
+            node.flip_bit(path, 50);
         }
         let restored;
         (node, restored) = restart(node);
@@ -96,8 +95,8 @@ fn a_damaged_checkpoint_falls_back_to_an_older_one_then_to_the_beginning() {
 #[test]
 fn any_byte_of_a_checkpoint_counts() {
     let node = node();
-    let newest = node.files.names(".ckpt").pop().unwrap();
-    let whole = node.files.bytes(&newest);
+    let newest = node.paths(".ckpt").pop().unwrap();
+    let whole = node.file_bytes(&newest);
     let end = newest
         .file_stem()
         .unwrap()
@@ -109,12 +108,12 @@ fn any_byte_of_a_checkpoint_counts() {
     let load = || checkpoint::read(&*node.files, dir, end);
     assert!(load().is_ok());
     for byte in 0..whole.len() {
-        node.files.flip(&newest, byte);
+        node.flip_bit(&newest, byte);
         assert!(load().is_err(), "byte {byte} of {}", whole.len());
-        node.files.flip(&newest, byte);
+        node.flip_bit(&newest, byte);
     }
     for length in (0..whole.len()).rev() {
-        node.files.cut(&newest, length);
+        node.truncate_file(&newest, length);
         assert!(load().is_err(), "{length} bytes of {}", whole.len());
     }
 }
@@ -123,8 +122,8 @@ fn any_byte_of_a_checkpoint_counts() {
 fn missing_and_damaged_index_files_are_made_again_as_they_were() {
     let mut node = node();
     let (state, messages) = (node.state_bytes(), everything(&node));
-    let indexes = node.files.names(".index");
-    let contents: Vec<Vec<u8>> = indexes.iter().map(|path| node.files.bytes(path)).collect();
+    let indexes = node.paths(".index");
+    let contents: Vec<Vec<u8>> = indexes.iter().map(|path| node.file_bytes(path)).collect();
     let last = indexes.len() - 1;
     for damaged in [
         vec![0],
@@ -135,8 +134,8 @@ fn missing_and_damaged_index_files_are_made_again_as_they_were() {
         for &number in &damaged {
             match number % 3 {
                 0 => node.files.remove(&indexes[number]).unwrap(),
-                1 => node.files.flip(&indexes[number], 77 * number),
-                _ => node.files.cut(&indexes[number], 50),
+                1 => node.flip_bit(&indexes[number], 77 * number),
+                _ => node.truncate_file(&indexes[number], 50),
             }
         }
         node = node.restart();
@@ -151,7 +150,7 @@ fn missing_and_damaged_index_files_are_made_again_as_they_were() {
                 .unwrap();
         }
         for (path, content) in indexes.iter().zip(&contents) {
-            assert!(node.files.bytes(path) == *content, "{}", path.display());
+            assert!(node.file_bytes(path) == *content, "{}", path.display());
         }
     }
 }
@@ -159,19 +158,19 @@ fn missing_and_damaged_index_files_are_made_again_as_they_were() {
 #[test]
 fn any_byte_of_an_index_file_counts() {
     let node = node();
-    let path = node.files.names(".index").swap_remove(1);
+    let path = node.paths(".index").swap_remove(1);
     let (first, end) = node.log.segments()[1];
     let open = |end| IndexFile::open(Source::File(node.files.open(&path, false)?), first, end);
     let load = || open(end)?.check();
     assert!(load().is_ok() && open(end + 1).is_err());
-    let length = node.files.bytes(&path).len();
+    let length = node.file_bytes(&path).len();
     for byte in 0..length {
-        node.files.flip(&path, byte);
+        node.flip_bit(&path, byte);
         assert!(load().is_err(), "byte {byte} of {length}");
-        node.files.flip(&path, byte);
+        node.flip_bit(&path, byte);
     }
     for shorter in (0..length).rev() {
-        node.files.cut(&path, shorter);
+        node.truncate_file(&path, shorter);
         assert!(load().is_err(), "{shorter} bytes of {length}");
     }
 }
@@ -179,10 +178,10 @@ fn any_byte_of_an_index_file_counts() {
 #[test]
 fn files_that_are_damaged_while_running_are_made_again_by_whoever_reads_them() {
     let (expected, node) = (everything(&node()), node());
-    let paths = node.files.names("");
-    let contents = || Vec::from_iter(paths.iter().map(|path| node.files.bytes(path)));
+    let paths = node.paths("");
+    let contents = || Vec::from_iter(paths.iter().map(|path| node.file_bytes(path)));
     let whole = contents();
-    paths.iter().for_each(|path| node.files.flip(path, 80));
+    paths.iter().for_each(|path| node.flip_bit(path, 80));
     assert_eq!(everything(&node), expected);
     for end in boundaries(&node) {
         node.store.shared.checkpoint_at(end).unwrap();
@@ -193,11 +192,11 @@ fn files_that_are_damaged_while_running_are_made_again_by_whoever_reads_them() {
 #[test]
 fn a_start_reads_no_index() {
     let node = node();
-    for path in node.files.names(".index") {
+    for path in node.paths(".index") {
         node.files.remove(&path).unwrap();
     }
     let node = node.restart();
-    assert_eq!(node.files.names(".index").len(), 0);
+    assert_eq!(node.paths(".index").len(), 0);
     assert_eq!(
         node.machine.restored().map(|mark| mark.end),
         boundaries(&node).pop()
@@ -234,21 +233,21 @@ fn a_segment_with_many_messages_of_a_queue_is_read_block_by_block() {
 fn a_full_disk_costs_checkpoints_and_nothing_else() {
     let mut node = Node::new(2_000);
     node.command(Command::PutTopic(topic("orders", 1)));
-    node.files.full.store(true, Ordering::Relaxed);
+    node.files.set_full(true);
     for number in 0..60 {
         stored(node.send(&Message::new("orders", 0, &format!("{number}"))));
     }
     assert!(node.log.segments().len() > 3);
-    assert_eq!(node.files.names("").len(), 0);
+    assert_eq!(node.paths("").len(), 0);
     assert_eq!(node.read_all("orders", 0).len(), 60);
     // When there is space again everything is written at the next boundary.
-    node.files.full.store(false, Ordering::Relaxed);
+    node.files.set_full(false);
     let before = node.log.segments().len();
     while node.log.segments().len() == before {
         stored(node.send(&Message::new("orders", 0, "more")));
     }
-    assert_eq!(node.files.names(".index").len(), before);
-    assert!(!node.files.names(".ckpt").is_empty());
+    assert_eq!(node.paths(".index").len(), before);
+    assert!(!node.paths(".ckpt").is_empty());
     let live = node.read_all("orders", 0);
     assert_eq!(node.restart().read_all("orders", 0), live);
 }
@@ -269,6 +268,6 @@ fn unfinished_files_are_removed() {
     node.files.open(path, true).unwrap();
     let (node, _) = restart(node);
     assert!(!node.files.exists(path).unwrap());
-    let names: BTreeSet<_> = node.files.names(".tmp").into_iter().collect();
+    let names: BTreeSet<_> = node.paths(".tmp").into_iter().collect();
     assert!(names.is_empty());
 }

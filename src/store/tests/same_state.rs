@@ -127,19 +127,19 @@ fn push(units: &[Unit], builder: &mut EntryBuilder) {
 }
 
 fn damage_and_restart(node: Node, restart: &Restart) -> Node {
-    if let (true, Some(newest)) = (restart.newest_checkpoint, node.files.names(".ckpt").pop()) {
-        node.files.flip(&newest, 40);
+    if let (true, Some(newest)) = (restart.newest_checkpoint, node.paths(".ckpt").pop()) {
+        node.flip_bit(&newest, 40);
     }
     for (which, byte) in &restart.indexes {
-        let names = node.files.names(".index");
+        let names = node.paths(".index");
         if names.is_empty() {
             break;
         }
         let path = which.get(&names);
         match byte {
             Some(byte) => {
-                let length = node.files.bytes(path).len();
-                node.files.flip(path, byte.index(length));
+                let length = node.file_bytes(path).len();
+                node.flip_bit(path, byte.index(length));
             }
             None => quorumlog_raft::env::Files::remove(&*node.files, path).unwrap(),
         }

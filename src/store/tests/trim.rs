@@ -83,7 +83,7 @@ fn all_replicas_forget_the_same_messages_and_their_files() {
         );
         assert!(replica.log.segments()[0].1 > trimmed);
         assert_eq!(
-            replica.files.names("").len(),
+            replica.paths("").len(),
             2 * (replica.log.segments().len() - 1)
         );
     }

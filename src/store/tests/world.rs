@@ -1,15 +1,15 @@
 //! A node over a log and files in memory that can be restarted and damaged, and messages for it.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorumlog_raft::StateMachine;
-use quorumlog_raft::env::{Env, WriterMode};
+use quorumlog_raft::env::faulty::FaultyFiles;
+use quorumlog_raft::env::{Env, Files, WriterMode};
 
 use super::fake_log::FakeLog;
-use super::mem_files::MemFiles;
 use crate::protocol::filter::Filter;
 use crate::protocol::message::{NewRecord, push_property};
 use crate::store::format::entry;
@@ -23,7 +23,7 @@ pub struct Node {
     /// The time that the next entries bear.
     pub now_ms: i64,
     pub log: FakeLog,
-    pub files: Arc<MemFiles>,
+    pub files: Arc<FaultyFiles>,
     pub store: Store,
     pub machine: Machine,
 }
@@ -34,7 +34,7 @@ impl Node {
     }
 
     /// Opens the store and replays the log from where it was restored.
-    pub fn open(log: FakeLog, files: Arc<MemFiles>) -> Node {
+    pub fn open(log: FakeLog, files: Arc<FaultyFiles>) -> Node {
         let options = StoreOptions {
             dir: PathBuf::from("/node"),
             env: Env {
@@ -60,6 +60,40 @@ impl Node {
     pub fn restart(self) -> Node {
         let Node { log, files, .. } = self;
         Node::open(log, files)
+    }
+
+    /// Returns the sorted paths of the checkpoint and index files whose names end in `suffix`.
+    pub fn paths(&self, suffix: &str) -> Vec<PathBuf> {
+        let mut paths = Vec::new();
+        for dir in [Path::new("/node/checkpoint"), &self.log.dir] {
+            let names = self.files.list(dir).unwrap().into_iter();
+            paths.extend(
+                names
+                    .filter(|name| name.ends_with(suffix))
+                    .map(|name| dir.join(name)),
+            );
+        }
+        paths.sort();
+        paths
+    }
+
+    pub fn file_bytes(&self, path: &Path) -> Vec<u8> {
+        self.files.bytes(path).unwrap()
+    }
+
+    /// Flips one bit of the byte at `at` modulo the file's length.
+    pub fn flip_bit(&self, path: &Path, at: usize) {
+        let mut bytes = self.file_bytes(path);
+        let at = at % bytes.len();
+        bytes[at] ^= 1;
+        self.files.put(path, bytes);
+    }
+
+    /// Truncates a file to `length` modulo its current length.
+    pub fn truncate_file(&self, path: &Path, length: usize) {
+        let mut bytes = self.file_bytes(path);
+        bytes.truncate(length % bytes.len());
+        self.files.put(path, bytes);
     }
 
     pub fn commit(&mut self, build: impl FnOnce(&mut EntryBuilder)) -> Vec<WriteOutcome> {
