@@ -1,7 +1,8 @@
-//! Who hears of new messages.
+//! Callback for queue growth, which wakes long polls.
 
-/// Told about every queue that grew, after the entry that made it grow was applied. Called from the apply
-/// path: must not block.
+/// Receives a notification for each queue to which an applied entry added messages.
 pub trait MessageArrivingListener: Send + Sync + 'static {
+    /// Reports that `queue` of `topic` has grown, and that its next offset is now `end`. The state
+    /// machine calls this method after it has applied the entry, so the method must not block.
     fn arrived(&self, topic: &str, queue: i32, end: i64);
 }

@@ -1,24 +1,28 @@
-//! What can go wrong when the state is opened or read.
+//! Errors of opening and reading the store.
 
 use std::path::{Path, PathBuf};
 
 use quorumlog_raft::Position;
 
-/// Why the state could not be opened or read. Says whether a retry can help.
+/// An error in opening or reading the store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
+    /// A checkpoint, index or snapshot file cannot be read or written.
     #[error("{path}: {source}")]
     Io {
+        /// The affected file or directory.
         path: PathBuf,
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The log no longer or not yet holds what was asked for; a retry with other bounds may.
+    /// The log cannot return the requested bytes, for example because they were purged or are not
+    /// appended yet.
     #[error("{0}")]
     Log(#[from] quorumlog_raft::log::ReadError),
-    /// The bytes in the log are not what was written: an operator must look.
+    /// The bytes in the log differ from the bytes that were written.
     #[error("the record at position {position} is damaged: {what}")]
     Damaged { position: Position, what: String },
-    /// Nothing was found among the newest places that the key's hash leads to, and there are more.
+    /// A lookup by key reached its limit of examined messages without a match.
     #[error("too many messages share the hash of this key: ask for a shorter time")]
     TooManyKeys,
 }

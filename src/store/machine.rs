@@ -1,4 +1,4 @@
-//! The state machine: the only writer of the state.
+//! The Raft state machine, which is the only writer of the replicated state.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,12 +13,15 @@ use super::persist::shared::Shared;
 use super::state::State;
 use super::state::apply::{EntryContext, Grown};
 
-/// The state machine. Owns all changes.
+/// Applies committed entries to the store, in log order.
+///
+/// Applying an entry that cannot be decoded panics, because skipping the entry would make this
+/// replica diverge.
 pub struct Machine {
     shared: Arc<Shared>,
     checkpointer: Checkpointer,
     pub(super) restored: Option<AppliedMark>,
-    /// Of the entry being applied; kept for its memory.
+    /// Queues that grew in the current entry. The field exists to reuse the allocation.
     grown: Vec<Grown>,
 }
 
@@ -55,7 +58,8 @@ impl StateMachine for Machine {
         };
         let outcomes = match state.apply(&entry.payload, &mut context) {
             Ok(outcomes) => outcomes,
-            // To skip it would make this replica differ from those that can read it.
+            // Skipping the entry would make this replica differ from the replicas that can decode
+            // it.
             Err(error) => panic!(
                 "committed entry {} at position {} cannot be applied by this program: {error}. \
                  Its checksum is right: it was written by a newer version, or this is a bug",
@@ -90,7 +94,8 @@ impl StateMachine for Machine {
     }
 }
 
-/// When the entry is the first of its segment, everything before belongs to sealed ones.
+/// Seals the active segment if `entry` is the first entry of a new segment. Returns the job that
+/// writes the sealed segment's index and checkpoint.
 fn begin(state: &mut State, entry: &Committed) -> Option<Job> {
     if state.mark.is_none() {
         state.segment = entry.segment;
@@ -108,7 +113,7 @@ fn begin(state: &mut State, entry: &Committed) -> Option<Job> {
     }
     let sealed = Arc::new(state.seal(entry.segment));
     Arc::make_mut(&mut state.sealed).push(sealed.clone());
-    // I-20: with a stamp that is not of its content no checkpoint can be gone on from.
+    // Fault injection: labels the checkpoint with an entry that it does not include.
     if sabotage::on(Sabotage::CheckpointLate)
         && let Some(mark) = &mut state.mark
     {
@@ -119,7 +124,7 @@ fn begin(state: &mut State, entry: &Committed) -> Option<Job> {
 
 fn finish(state: &mut State, entry: &Committed) {
     match &mut state.mark {
-        // The members are cloned only when they changed: there may be 80,000 entries a second.
+        // Clone the membership only when it changed: there may be 80,000 entries per second.
         Some(mark) if mark.members_id == entry.mark.members_id => {
             mark.id = entry.mark.id;
             mark.end = entry.mark.end;

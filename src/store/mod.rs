@@ -1,8 +1,18 @@
-//! What committed entries mean: topics, groups, queues, consumer offsets, locks, the dedup window.
+//! The replicated state machine: topics, groups, queues, consumer offsets, locks and deduplication.
 //!
-//! One writer, the state machine ([`Machine`]), applies entries in log order; any number of readers use
-//! [`Store`]. Message bytes stay in the log; here are only their places. It knows the raft crate's
-//! state-machine trait and the protocol's message layout, nothing of requests or connections.
+//! One writer, [`Machine`], applies entries in log order. Any number of readers use [`Store`].
+//! Message bytes stay in the log, and the store keeps only their positions. The state depends only
+//! on the applied entries, so it is the same on every replica.
+//!
+//! Terms used in this module:
+//!
+//! - A *position* is a byte offset in the log. A *queue offset* numbers the messages of a queue.
+//! - *Log time* is the replicated clock: the highest timestamp of any applied entry, in
+//!   milliseconds since the Unix epoch.
+//! - A *pending* message is a delayed, timer or half message that is stored in a system topic and
+//!   has been neither delivered nor discarded.
+//! - A record is *filled in* when its queue offset, position and store host have been set. These
+//!   fields are not final in the log, and every read sets them.
 
 mod arriving;
 mod error;
@@ -49,13 +59,14 @@ pub use error::StoreError;
 pub use machine::Machine;
 pub use state::RUNNING_STEP_MS;
 
-/// Where and how the state is kept.
+/// Options for [`Store::open`].
 #[derive(Clone)]
 pub struct StoreOptions {
-    /// The node's directory (`storePathRootDir`). `checkpoint/` and `tables/` (sled) are made in it; index
-    /// files lie beside the log's segments.
+    /// The node's data directory (`storePathRootDir`). The store creates `checkpoint/` and
+    /// `tables/` (the route cache) in it. Index files are next to the log's segments.
     pub dir: PathBuf,
-    /// Where files are; [`WriterMode::Task`] keeps everything in one thread, and without sled.
+    /// The file system and threading mode. With [`WriterMode::Task`] the store uses no background
+    /// thread and no route cache.
     pub env: Env,
 }
 
@@ -68,7 +79,13 @@ impl fmt::Debug for StoreOptions {
 }
 
 impl Store {
-    /// Restores the newest usable checkpoint, and makes the state machine that goes on from there.
+    /// Restores the newest usable checkpoint, and returns the read handle and the state machine
+    /// that continues from that checkpoint.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StoreError::Io`] if the directory is unusable, or if the start of the log was
+    /// purged and its snapshot cannot be read.
     pub fn open(options: StoreOptions, log: LogReader) -> Result<(Store, Machine), StoreError> {
         Store::open_over(options, Arc::new(log))
     }
@@ -101,43 +118,49 @@ impl Store {
         Ok((Store { shared }, machine))
     }
 
-    /// Sets who is told about new messages; once, before the group starts.
+    /// Sets the listener for new messages. Call this before the Raft group starts.
+    ///
+    /// # Panics
+    ///
+    /// Panics if a listener is already set.
     pub fn set_arriving_listener(&self, listener: Arc<dyn MessageArrivingListener>) {
         let first = self.shared.arrivals.set(listener).is_ok();
         assert!(first, "a second listener for arrivals");
     }
 
-    /// Never: changes what this node alone knows.
+    /// Fault injection: applies a command on this node only, without the log.
     #[cfg(feature = "sabotage")]
     pub(crate) fn keep_here(&self, command: Command) {
         let mut state = self.shared.write();
         state.command(command);
     }
 
+    /// Returns the configuration of a topic, or `None` if the topic does not exist.
     pub fn topic(&self, name: &str) -> Option<TopicConfig> {
         let state = self.shared.read();
         Some(state.topics.by_name(name)?.config.clone())
     }
 
-    /// All topics, sorted by name.
+    /// Returns all topics, sorted by name.
     pub fn topics(&self) -> Vec<TopicConfig> {
         let state = self.shared.read();
         let topics = state.topics.sorted().into_iter();
         topics.map(|topic| topic.config.clone()).collect()
     }
 
-    /// The names of all topics, sorted.
+    /// Returns the names of all topics, sorted.
     pub fn topic_names(&self) -> Vec<String> {
         let state = self.shared.read();
         let topics = state.topics.sorted().into_iter();
         topics.map(|topic| topic.config.name.clone()).collect()
     }
 
+    /// Returns the configuration of a subscription group, or `None` if the group does not exist.
     pub fn group(&self, name: &str) -> Option<SubscriptionGroupConfig> {
         self.shared.read().metadata.groups.get(name).cloned()
     }
 
-    /// All subscription groups, sorted by name.
+    /// Returns all subscription groups, sorted by name.
     pub fn groups(&self) -> Vec<SubscriptionGroupConfig> {
         self.shared
             .read()
@@ -148,7 +171,7 @@ impl Store {
             .collect()
     }
 
-    /// What each node of the group said of itself, sorted by id.
+    /// Returns the latest announcement of each node, sorted by node id.
     pub fn nodes(&self) -> Vec<NodeInfo> {
         self.shared
             .read()
@@ -159,24 +182,27 @@ impl Store {
             .collect()
     }
 
-    /// The last changes of settings that decide what may be lost: when, which node, from what to what.
+    /// Returns the recent changes of durability settings and run-time configuration, oldest first.
+    /// Each line has the time, the origin, the key, and the old and new values.
     pub fn setting_changes(&self) -> Vec<String> {
         let state = self.shared.read();
         state.metadata.setting_changes.iter().cloned().collect()
     }
 
+    /// Returns the offset that a consumer group has committed in a queue, if any.
     pub fn consumer_offset(&self, group: &str, topic: &str, queue: i32) -> Option<i64> {
         let state = self.shared.read();
         let topics = state.metadata.offsets.get(group)?;
         topics.get(topic)?.get(&queue).copied()
     }
 
-    /// The offset that a group was reset to and has not followed yet, and whether a consumer was told of it.
+    /// Returns the target of an offset reset that the group's consumer has not reached yet, and
+    /// whether the consumer has been notified of the reset.
     pub fn pending_reset(&self, group: &str, topic: &str, queue: i32) -> Option<(i64, bool)> {
         self.shared.read().pending_reset(group, topic, queue)
     }
 
-    /// The queues that a client of a group has locked.
+    /// Returns the queues whose locks `client` holds in `group`, including expired locks.
     pub fn locked_by(&self, group: &str, client: &str) -> Vec<format::command::QueueId> {
         let state = self.shared.read();
         let locks = state.metadata.locks.get(group).into_iter().flatten();
@@ -184,14 +210,14 @@ impl Store {
         held.map(|(queue, _)| queue.clone()).collect()
     }
 
-    /// Whether any member of a group holds the lock of a queue.
+    /// Returns whether any member of `group` holds a queue lock that is unexpired at `now_ms`.
     pub fn holds_locks(&self, group: &str, now_ms: i64) -> bool {
         let state = self.shared.read();
         let mut locks = state.metadata.locks.get(group).into_iter().flatten();
         locks.any(|(_, lock)| !state::apply_command::expired(lock, now_ms))
     }
 
-    /// Who holds the lock of (group, topic, queue), and when it was last renewed (ms, by the state's clock).
+    /// Returns the client that holds a queue lock, and the log time of the last renewal.
     #[cfg(test)]
     pub(crate) fn lock_holder(
         &self,
@@ -208,51 +234,59 @@ impl Store {
         Some((lock.client.to_string(), lock.renewed_ms))
     }
 
-    /// The newest epoch that the state knows of; see [`quorumlog_raft::epoch_of`].
+    /// Returns the latest master epoch that was applied. See [`quorumlog_raft::epoch_of`].
     pub fn epoch(&self) -> u64 {
         self.shared.read().metadata.epoch
     }
 
-    /// The open session of a node.
+    /// Returns the id of a node's open send session, if any.
     pub fn session_of(&self, node: u64) -> Option<u64> {
         self.shared.read().metadata.sessions.open_of(node)
     }
 
-    /// The state's clock, ms since the epoch: what the entries told last.
+    /// Returns the log time: the highest timestamp of any applied entry, in Unix milliseconds.
     pub fn now_ms(&self) -> i64 {
         self.shared.now_ms.load(Ordering::Acquire)
     }
 
-    /// Index of the last entry that this state includes; 0 when there is none. What was read before from here
-    /// includes nothing newer, though the log may not have told yet that the entry is applied.
+    /// Returns the index of the last applied entry, or 0 if there is none.
+    ///
+    /// No earlier read from this store reflects a later entry. The applied index that Raft reports
+    /// may lag behind this value.
     pub fn applied_index(&self) -> u64 {
         let state = self.shared.read();
         state.mark.as_ref().map_or(0, |mark| mark.id.index)
     }
 
-    /// Whether a queue still has the first message that it ever held.
+    /// Returns whether retention has deleted no message of the queue yet.
     pub fn is_untrimmed(&self, topic: &str, queue: i32) -> bool {
         let state = self.shared.read();
         let queue = state.queue(topic, queue);
         queue.is_none_or(|queue| queue.min == queue.begin)
     }
 
-    /// First and next queue offset; `None` for a queue that never held a message.
+    /// Returns the first offset of a queue and the offset that its next message will get, or `None`
+    /// if the queue never held a message.
     pub fn queue_bounds(&self, topic: &str, queue: i32) -> Option<(i64, i64)> {
         let state = self.shared.read();
         let queue = state.queue(topic, queue)?;
         Some((queue.min, queue.next()))
     }
 
-    /// Next queue offset to be delivered of a delay level (1-based): everything before was delivered.
+    /// Returns the queue offset of the next message to deliver in a delay level. Levels start at 1.
     pub fn delay_progress(&self, level: u32) -> i64 {
         self.shared.read().next_delivery(level)
     }
 
-    /// Reads messages of a queue from `from` on, skipping those that `filter` refuses.
-    /// `store_host` is written into the records.
+    /// Reads the messages of a queue that match `filter`, starting at offset `from`. `store_host`
+    /// is written into the returned records.
     ///
-    /// One read looks at 4,096 messages at most, with SQL92 at 1 MiB: with a filter that matches few, go on from `next`.
+    /// One call examines about 4,096 messages at most, or 1 MiB with an SQL92 filter. The caller
+    /// continues from the returned `next` offset.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or an index cannot be read, or if a record is damaged.
     #[expect(clippy::too_many_arguments)]
     pub fn read(
         &self,
@@ -275,7 +309,12 @@ impl Store {
         })
     }
 
-    /// The message at a position, filled in. `None` when no applied message starts there. May block.
+    /// Returns the filled-in record that starts at `position`, or `None` if no applied message
+    /// starts there. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or an index cannot be read, or if the record is damaged.
     pub fn message_at(
         &self,
         position: Position,
@@ -284,8 +323,14 @@ impl Store {
         self.shared.message_at(position, store_host)
     }
 
-    /// The messages at these queue offsets, filled in, up to the first that is not there or would exceed `bytes_max`. The first
-    /// one may. May block.
+    /// Returns the filled-in records at the given queue offsets. May block on disk I/O.
+    ///
+    /// Reading stops at the first missing offset, or before the total size exceeds `bytes_max`. The
+    /// first record is returned even if it exceeds `bytes_max`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or an index cannot be read, or if a record is damaged.
     pub fn messages_at_offsets(
         &self,
         topic: &str,
@@ -299,7 +344,7 @@ impl Store {
             let found = self
                 .shared
                 .message_at_offset(topic, queue, offset, store_host)?;
-            // In a gap the next one is found.
+            // An offset in a gap between epochs resolves to the next message.
             let Some(message) =
                 found.filter(|found| Record::stored(found).queue_offset() == offset)
             else {
@@ -314,8 +359,13 @@ impl Store {
         Ok(messages)
     }
 
-    /// The newest messages with a key, in the order of the log, each whole and filled in. One that still waits for its
-    /// time is as it lies in its system topic. May block.
+    /// Returns the newest filled-in records that match a key query, in log order. A pending message
+    /// is returned as it is stored in its system topic. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StoreError::TooManyKeys`] if the search limit is reached without a match. Also
+    /// fails if the log or an index cannot be read.
     pub fn messages_by_key(
         &self,
         query: &KeyQuery,
@@ -324,9 +374,16 @@ impl Store {
         self.shared.messages_by_key(query, store_host)
     }
 
-    /// Smallest queue offset whose store time is >= `timestamp_ms` (the end if none); with `upper`, the
-    /// largest whose store time is <= it (RocketMQ 5.5.0 answers end - 1 beyond the end), or the first one
-    /// if there is none. 0 for a queue that never held a message. May block.
+    /// Finds a queue offset by store time. May block on disk I/O.
+    ///
+    /// Returns the first offset whose store time is at least `timestamp_ms`, or the end of the
+    /// queue if there is none. With `upper`, returns the last offset whose store time is at most
+    /// `timestamp_ms`, or the first offset if there is none. Returns 0 for a queue that never held
+    /// a message.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or an index cannot be read, or if a record is damaged.
     pub fn offset_by_time(
         &self,
         topic: &str,
@@ -338,7 +395,12 @@ impl Store {
             .offset_by_time(topic, queue, timestamp_ms, upper)
     }
 
-    /// Store time of the message at a queue offset; `None` if it is not there. May block.
+    /// Returns the store time of the message at a queue offset, or `None` if there is no such
+    /// message. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or an index cannot be read, or if the record is damaged.
     pub fn store_time(
         &self,
         topic: &str,
@@ -348,19 +410,20 @@ impl Store {
         self.shared.store_time(topic, queue, offset)
     }
 
-    /// Bytes of log between the message at `offset` and the newest applied one: how far back it is. Of a
-    /// message in a sealed segment that nobody has read lately it is an estimate; never waits for the disk.
+    /// Returns the number of log bytes between the message at `offset` and the end of the applied
+    /// log. Never blocks, so the result is an estimate if the message's index entry is not in
+    /// memory.
     pub fn bytes_behind(&self, topic: &str, queue: i32, offset: i64) -> Option<u64> {
         self.shared.bytes_behind(topic, queue, offset)
     }
 
-    /// The topics as this node last knew them before it stopped, for naming until the log has
-    /// been replayed. From sled; empty when there is nothing or it cannot be opened.
+    /// Returns the topics that the route cache held when the store was opened. They serve route
+    /// requests until the log has been replayed. Empty if the cache was missing or unreadable.
     pub fn cached_topics(&self) -> &[TopicConfig] {
         &self.shared.cached_routes.topics
     }
 
-    /// As [`Store::cached_topics`], for the nodes' addresses.
+    /// Returns the node announcements that the route cache held when the store was opened.
     pub fn cached_nodes(&self) -> &[NodeInfo] {
         &self.shared.cached_routes.nodes
     }

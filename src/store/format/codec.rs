@@ -1,16 +1,16 @@
-//! bincode behind a version byte: the encoding of commands, and of small values in files.
+//! Versioned bincode encoding of commands and of metadata in files.
 //!
-//! Nothing else in the store names bincode. Values that must be read in place (records, queue items, the
-//! dedup window) have fixed layouts of their own.
+//! This is the only module of the store that uses bincode. Values that are read in place (records,
+//! index entries, the deduplication window) have fixed layouts instead.
 
 use bincode::Options;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Version of the encoding written today.
+/// Version byte that starts every encoded value.
 const VERSION: u8 = 2;
 
-/// Why bytes cannot be decoded. No retry helps: a bug, damage, or a newer program wrote them.
+/// A decoding error. The cause is a bug, corruption or a newer format, so a retry cannot help.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CodecError {
     #[error("no version byte")]
@@ -21,7 +21,7 @@ pub(crate) enum CodecError {
     Value(String),
 }
 
-/// Encodes a value, version byte first.
+/// Encodes a value, preceded by the version byte.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = vec![VERSION];
     bincode::DefaultOptions::new()
@@ -30,7 +30,7 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bytes
 }
 
-/// Decodes exactly one value. Never allocates more than the bytes given can stand for.
+/// Decodes exactly one value. Allocation is bounded by the length of `bytes`.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let (&version, value) = bytes.split_first().ok_or(CodecError::Empty)?;
     if version != VERSION {

@@ -1,4 +1,4 @@
-//! Changes of the small state, as they stand in entries.
+//! Commands: the metadata changes that log entries contain.
 
 use std::collections::BTreeMap;
 
@@ -8,21 +8,27 @@ use super::pop::{Pop, PopSelection, Receipt};
 pub use crate::protocol::pop::RequestMode;
 use crate::store::index::queue_item::QueueKey;
 
-/// A topic. `perm` bits: 4 read, 2 write, 1 inherit (RocketMQ).
+/// Configuration of a topic, corresponding to RocketMQ's `TopicConfig`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicConfig {
+    /// Topic name.
     pub name: String,
+    /// Number of queues that routes offer to consumers.
     pub read_queues: u32,
+    /// Number of queues that routes offer to producers.
     pub write_queues: u32,
+    /// Permission bits: 4 is read, 2 is write, 1 is inherit.
     pub perm: u32,
+    /// RocketMQ's `topicSysFlag`.
     pub sys_flag: i32,
+    /// Whether the topic is marked as ordered.
     pub order: bool,
-    /// RocketMQ's `+key=value` attribute text.
+    /// Topic attributes in RocketMQ's `+key=value` syntax.
     pub attributes: String,
 }
 
 impl TopicConfig {
-    /// A topic without anything special: as many queues to read as to write.
+    /// Returns a configuration with `queues` read and write queues and no flags or attributes.
     pub fn plain(name: &str, queues: u32, perm: u32) -> TopicConfig {
         TopicConfig {
             name: name.to_string(),
@@ -36,28 +42,41 @@ impl TopicConfig {
     }
 }
 
-/// A subscription group, with RocketMQ's defaults (remoting-protocol 6.3).
+/// Configuration of a consumer group, corresponding to RocketMQ's class of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionGroupConfig {
+    /// Group name.
     pub name: String,
+    /// Whether the group may consume.
     pub consume_enable: bool,
+    /// Whether the group may consume in broadcasting mode.
     pub broadcast_enable: bool,
+    /// Number of queues in the group's retry topic. 0 disables retries.
     pub retry_queues: u32,
+    /// Number of retries before a message goes to the dead-letter queue.
     pub retry_max_times: i32,
+    /// Whether members are notified when the membership of the group changes.
     pub notify_changes: bool,
-    /// The broker that its consumers pull from, and the one for those that are far behind.
+    /// The `brokerId` that the group's consumers pull from.
     pub broker_id: u64,
+    /// The `brokerId` that consumers pull from when they are far behind.
     pub broker_id_when_slow: u64,
+    /// RocketMQ's `consumeFromMinEnable`.
     pub consume_from_min: bool,
+    /// RocketMQ's `consumeMessageOrderly`.
     pub orderly: bool,
+    /// RocketMQ's `consumeTimeoutMinute`.
     pub timeout_minutes: i32,
+    /// RocketMQ's `groupSysFlag`.
     pub sys_flag: i32,
-    /// `groupRetryPolicy` as JSON, for the proxy; `None`: RocketMQ's default.
+    /// `groupRetryPolicy` as JSON, which RocketMQ's proxy reads. `None` means RocketMQ's default.
     pub retry_policy: Option<String>,
+    /// Group attributes by name.
     pub attributes: BTreeMap<String, String>,
 }
 
 impl SubscriptionGroupConfig {
+    /// Returns a configuration with RocketMQ's defaults.
     pub fn new(name: &str) -> SubscriptionGroupConfig {
         SubscriptionGroupConfig {
             name: name.to_string(),
@@ -78,152 +97,219 @@ impl SubscriptionGroupConfig {
     }
 }
 
-/// What a node tells the others of itself, so that routes can name it whether it lives or not.
+/// A node's addresses and settings. They are replicated so that routes can list the node even while
+/// it is down.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
+    /// Raft node id.
     pub node: u64,
-    /// What clients know it by while it does not lead.
+    /// The `brokerId` under which clients see the node while it is not the leader.
     pub broker_id: u64,
-    /// `host:port` for clients.
+    /// `host:port` of the client port.
     pub address: String,
-    /// `host:port` of its write front.
+    /// `host:port` of the write front.
     pub front_address: String,
+    /// `host:port` of the built-in name server.
     pub namesrv_address: String,
+    /// Whether the node serves reads as a follower (`slaveReadEnable`).
     pub slave_read: bool,
-    /// Keys that decide what may be lost, with their values.
+    /// The node's durability settings, as keys and values.
     pub settings: Vec<(String, String)>,
 }
 
-/// One queue of a topic.
+/// Identifies one queue of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct QueueId {
+    /// Topic name.
     pub topic: String,
+    /// Queue id within the topic.
     pub queue: i32,
 }
 
-/// A change of the small state. New kinds are added at the end; the codec has a version byte.
+/// A change of the replicated metadata.
+///
+/// The order of the variants is part of the log format: add new variants at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Creates or replaces.
+    /// Creates a topic or replaces its configuration.
     PutTopic(TopicConfig),
-    /// Creates if absent; an existing topic is left as it is.
+    /// Creates a topic unless it exists.
     EnsureTopic(TopicConfig),
-    /// Removes the topic, its queues and its consumer offsets. Absent is fine.
+    /// Removes a topic with its queues, consumer offsets and locks. Succeeds if the topic is
+    /// absent.
     DeleteTopic {
+        /// Topic name.
         name: String,
     },
+    /// Creates a subscription group or replaces its configuration.
     PutGroup(SubscriptionGroupConfig),
+    /// Creates a subscription group unless it exists.
     EnsureGroup(SubscriptionGroupConfig),
-    /// Stores a consumer's progress; smaller ones overwrite bigger ones (RocketMQ).
+    /// Stores a consumer group's offset. As in RocketMQ, the offset may move backward.
     CommitOffset {
+        /// Consumer group.
         group: String,
+        /// Topic name.
         topic: String,
+        /// Queue id.
         queue: i32,
+        /// Next queue offset to consume.
         offset: i64,
     },
-    /// Grants each queue that is free, expired or already held by `client`.
+    /// Locks each listed queue whose lock is free, expired or already held by `client`.
     Lock {
+        /// Consumer group. Each group has its own locks.
         group: String,
+        /// Client id.
         client: String,
+        /// Queues to lock.
         queues: Vec<QueueId>,
     },
+    /// Releases the listed queue locks that `client` holds.
     Unlock {
+        /// Consumer group.
         group: String,
+        /// Client id.
         client: String,
+        /// Queues to unlock.
         queues: Vec<QueueId>,
     },
+    /// Records a node's addresses and settings.
     AnnounceNode(NodeInfo),
-    /// Nobody knows how much time has passed: each lock counts as renewed now.
+    /// Renews all queue locks. Used when log time may have jumped, for example after a restart.
     RenewLocks,
-    /// Opens a node's session in place of the one that it names; does nothing if that is not the open one.
+    /// Opens a send session for a node, provided that `replaces` is the node's current session.
     OpenSession {
+        /// Raft node id.
         node: u64,
+        /// Id of the new session.
         id: u64,
+        /// Id of the session to replace, or `None` if the node has no session.
         replaces: Option<u64>,
     },
-    /// Another node got the only vote: no queue goes on at an offset that the one before may have given out. The first command
-    /// of the epoch, and nothing before it in its segment changes a queue.
+    /// Starts a new offset epoch after a slave was promoted. All queues continue above every offset
+    /// that the previous master can have assigned.
+    ///
+    /// This must be the first command of the epoch, and no earlier entry in its segment may have
+    /// added a message.
     BeginEpoch {
+        /// The new epoch. The command has no effect unless this exceeds the current epoch.
         epoch: u64,
     },
     /// Discards the timer message with this queue offset and record length, if it is pending.
     Recall(i64, u32),
     /// Discards the half message with this queue offset and record length, if it is pending.
     RollBack(i64, u32),
-    /// `node` is to ask producers about these half messages: queue offset, and the checks that each has had.
+    /// Assigns the next transaction check of some half messages to a node.
     CheckHalves {
+        /// The node that will send the checks to producers.
         node: u64,
+        /// Queue offset and number of previous checks of each half message. A message is skipped if
+        /// the number is out of date.
         halves: Vec<(i64, u32)>,
     },
-    /// Gives a group these offsets in the queues where it has none. One beyond the end of its queue becomes that end.
+    /// Initializes a group's offsets in the queues where the group has none. In every listed queue,
+    /// an offset beyond the end of the queue is lowered to that end.
     EnsureOffsets {
+        /// Consumer group.
         group: String,
+        /// Topic name.
         topic: String,
+        /// Queue id and initial offset.
         offsets: Vec<(i32, i64)>,
     },
+    /// Makes the selected messages invisible to the group, as far as they are still available.
     Pop(Pop, Vec<PopSelection>),
+    /// Acknowledges popped messages.
     Acknowledge(Vec<Receipt>),
-    /// `suspend`: the next delivery is no retry.
+    /// Changes the time at which popped messages become visible again.
     ChangeInvisibleTime {
+        /// The messages to change.
         receipt: Receipt,
+        /// Log time until which the messages stay invisible.
         until_ms: i64,
+        /// If set, the next delivery does not count as a retry.
         suspend: bool,
     },
+    /// Selects pull or POP consumption for a group and topic.
     SetRequestMode {
+        /// Consumer group.
         group: String,
+        /// Topic name.
         topic: String,
+        /// The new mode.
         mode: RequestMode,
     },
-    /// Sets a group's offsets, by queue. `by_pull`: each stays as it is until a consumer has followed.
+    /// Resets a group's offsets in a topic.
     ResetOffsets {
+        /// Consumer group.
         group: String,
+        /// Topic name.
         topic: String,
+        /// Queue id and new offset.
         offsets: Vec<(i32, i64)>,
+        /// If set, pull responses redirect the consumer, and its commits are ignored until it has
+        /// reached the new offset.
         by_pull: bool,
     },
-    /// A consumer is told of the reset to `offset`, or has `arrived` there.
+    /// Records a consumer's progress in following an offset reset.
     FollowReset {
+        /// Consumer group.
         group: String,
+        /// The queue that was reset.
         queue: QueueId,
+        /// Target of the reset. The command has no effect if another reset has replaced that reset.
         offset: i64,
+        /// `false` if the consumer has been notified, `true` if it has reached the offset.
         arrived: bool,
     },
-    /// Forgets the messages before `position`. `mins`: where each queue ended there, sorted.
+    /// Deletes all messages before a log position.
     Trim {
+        /// The end of the last segment to delete.
         position: u64,
+        /// The new first offset of each queue, sorted by queue.
         mins: Vec<(QueueKey, i64)>,
     },
-    /// Creates or replaces all of them.
+    /// Creates or replaces several topics.
     PutTopics(Vec<TopicConfig>),
-    /// Removes a group's settings and locks, and on request how far it has come. Absent is fine.
+    /// Removes a subscription group with its locks and POP state. Succeeds if the group is absent.
     DeleteGroup {
+        /// Group name.
         name: String,
+        /// Whether the group's consumer offsets are removed too.
         with_offsets: bool,
     },
-    /// Values that count in place of those in the nodes' files; an empty one counts no more.
+    /// Overrides keys of the nodes' configuration files. An empty value removes the override.
     SetConfig(BTreeMap<String, String>),
-    /// Of the name server's table; without a value the key is removed.
+    /// Sets or removes a value in the name server's key-value table.
     SetKeyValue {
+        /// Namespace of the key.
         namespace: String,
+        /// Key within the namespace.
         key: String,
+        /// The new value. `None` removes the key.
         value: Option<String>,
     },
 }
 
-/// What a command did.
+/// The result of applying a [`Command`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommandOutcome {
+    /// The command was applied.
     Done,
-    /// The queues now held by the client that asked.
+    /// The requested queues whose locks the client now holds.
     Locked(Vec<QueueId>),
-    /// A consumer offset for a topic or group that does not exist.
+    /// The topic or queue does not exist.
     NoSuchTopic,
+    /// The subscription group does not exist.
     NoSuchGroup,
-    /// The message waits no more, or its receipt counts no more.
+    /// The message is no longer pending, or the receipt is no longer valid.
     Gone,
-    /// For each message that a pop has read: how often it was tried before, or `None` if the pop does not get it.
+    /// For each message selected by a pop: the number of earlier deliveries that count as retries,
+    /// or `None` if the message was no longer available.
     Popped(Vec<Option<i32>>),
 }
 
-/// A lock without renewal is free after this long. Clients renew it every 20 s, and trust it for 30 s.
+/// Time after which a queue lock expires without renewal. Clients renew a lock every 20 s, and rely
+/// on it for 30 s.
 pub const LOCK_EXPIRY_MS: i64 = 35_000;

@@ -1,4 +1,4 @@
-//! What an entry's payload says, for tools that look into a log offline. Checks everything on the way.
+//! Decodes and verifies entry payloads for offline log tools.
 
 use super::command::Command;
 use super::entry::RECORD_PREFIX_BYTES;
@@ -6,20 +6,27 @@ use super::pending::PendingMessage;
 use super::unit::{EntryOp, EntryOpError, EntryOps, Placed};
 use crate::protocol::message::Record;
 
-/// One unit of a payload.
+/// One decoded operation of an entry payload.
 #[derive(Clone, Debug)]
 pub enum Described<'a> {
     /// The messages of one send request.
     Send(Vec<Record<'a>>),
-    /// The delivery of a message that has waited.
+    /// The delivery of a pending message.
     Delivery {
+        /// The pending message that the delivery ends.
         waiting: PendingMessage,
+        /// The copy that is stored in its place.
         record: Record<'a>,
     },
+    /// A metadata change.
     Command(Command),
 }
 
-/// Reads all units of a payload. The error says where (byte in the payload) and what is damaged.
+/// Decodes all operations of a payload, and verifies the checksums of their records.
+///
+/// # Errors
+///
+/// Returns a description of the first damage, with its byte offset in the payload.
 pub fn describe(payload: &[u8]) -> Result<Vec<Described<'_>>, String> {
     let text = |error: EntryOpError| error.to_string();
     EntryOps::new(payload)
@@ -42,7 +49,7 @@ pub fn describe(payload: &[u8]) -> Result<Vec<Described<'_>>, String> {
         .collect()
 }
 
-/// The record, if its CRC32C and its body's CRC32 are right.
+/// Returns the record if both its CRC32C and the CRC32 of its body match.
 fn checked<'a>(payload: &'a [u8], placed: Placed<'a>) -> Result<Record<'a>, String> {
     let Placed { at, record } = placed;
     let damaged = |what: &str| format!("payload byte {at}: {what}");
@@ -51,7 +58,7 @@ fn checked<'a>(payload: &'a [u8], placed: Placed<'a>) -> Result<Record<'a>, Stri
     if prefix != crc32c::crc32c(bytes).to_le_bytes() {
         return Err(damaged("the record's checksum is wrong"));
     }
-    // RocketMQ keeps 31 bits of it.
+    // RocketMQ stores only the low 31 bits of the body CRC.
     if record.body_crc() != crc32fast::hash(record.body()) & 0x7fff_ffff {
         return Err(damaged("the body's checksum is wrong"));
     }

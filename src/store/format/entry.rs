@@ -1,8 +1,9 @@
-//! The payload of an entry: a version byte and a sequence of units, each the work of one request.
+//! Encoding of entry payloads, and of the outcomes of applying them.
 //!
-//! A unit is kind, length and content. Messages are stored records behind a CRC32C each, so that a single
-//! record read later can be checked by itself. Outcomes of applying the units go back in the same order.
-//! Reading a payload back is `unit`'s work.
+//! A payload is a header followed by operations, each of which is the write of one request. An
+//! operation consists of a kind, a length and its content. Every message record is preceded by its
+//! CRC32C, so that a record can be verified when it is read alone. Apply returns one outcome per
+//! operation, in the same order. All numbers are little endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -12,13 +13,13 @@ use super::pending::PendingMessage;
 use super::send_id::SendId;
 use crate::protocol::message::NewRecord;
 
-/// Version of the payload's layout.
+/// Version of the payload layout.
 pub(crate) const PAYLOAD_VERSION: u8 = 3;
-/// Version byte, number of units (u32, little endian like every number here), and the time (i64).
+/// Length of the header: version (u8), number of operations (u32) and timestamp (i64).
 pub(crate) const PAYLOAD_HEADER_BYTES: usize = 13;
-/// Where the number of units stands.
+/// Byte range of the number of operations in the header.
 const UNITS_AT: std::ops::Range<usize> = 1..5;
-/// Kind (u8) and length of the content (u32).
+/// Length of an operation's header: kind (u8) and content length (u32).
 pub(crate) const UNIT_HEADER_BYTES: usize = 5;
 pub(crate) const KIND_SEND: u8 = 1;
 pub(crate) const KIND_DELIVERY: u8 = 2;
@@ -26,54 +27,61 @@ pub(crate) const KIND_COMMAND: u8 = 3;
 pub(crate) const KIND_TIMER_DELIVERY: u8 = 4;
 pub(crate) const KIND_HALF_DELIVERY: u8 = 5;
 pub(crate) const SEND_DEDUPLICATE: u8 = 1;
-/// A [`SendId`] follows the flags.
+/// Send flag: a [`SendId`] follows the flags.
 pub(crate) const SEND_NUMBERED: u8 = 2;
 const SEND_ID_BYTES: usize = 32;
 
-/// A builder takes memory in pieces of at least this size and gives it out entry by entry, so that small
-/// entries neither grow step by step nor hold a large piece each.
+/// Minimum size of a buffer allocation. Consecutive small entries share one allocation.
 const PIECE_BYTES: usize = 64 * 1024;
-/// Up to this, an entry gets as much memory at once as the one before it needed, and a quarter more.
+/// Maximum size of a speculative allocation, which is 1.25 times the size of the previous entry.
 const PIECE_BYTES_MAX: usize = 512 * 1024;
 
-/// Gathers units into the payload of one entry.
+/// Builds the payload of one log entry from a sequence of operations.
 pub struct EntryBuilder {
     buffer: BytesMut,
     units: usize,
     time_ms: i64,
-    /// Length of the last entry.
+    /// Length of the previous payload.
     last_bytes: usize,
 }
 
-/// What became of one write.
+/// The result of applying one operation of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
-    /// Messages have their places: queue offset and position of the first. The records of one unit follow
-    /// one another with [`RECORD_PREFIX_BYTES`] between them. `duplicate`: these are the places of an
-    /// earlier unit with the same keys or number, nothing was added.
+    /// The messages are stored. The records of a batch have consecutive offsets, and
+    /// [`RECORD_PREFIX_BYTES`] bytes lie between them in the log.
     Stored {
+        /// Queue id.
         queue: i32,
+        /// Queue offset of the first message.
         queue_offset: i64,
+        /// Log position of the first record.
         position: u64,
+        /// If set, nothing was added, and the other fields describe an earlier copy of the send.
         duplicate: bool,
     },
-    /// The topic was gone when the entry was applied: not stored, never visible.
+    /// The topic did not exist when the entry was applied. The messages never become visible.
     NoSuchTopic,
-    /// The queue was gone when the entry was applied: not stored, never visible.
+    /// The queue did not exist when the entry was applied. The messages never become visible.
     NoSuchQueue,
-    /// A delivery of a message that waits no more, or is not the next one of its level: nothing was added.
+    /// A delivery had no effect: its message is no longer pending, or is not next in its delay
+    /// level.
     NotNext,
-    /// A numbered send that came later than it might be stored: no copy of it is or will be.
+    /// A send with a [`SendId`] arrived after its deadline. No copy of the send is or will be
+    /// stored.
     TooLate,
-    /// A numbered send that nobody waits for any more: nothing was added.
+    /// A send with a [`SendId`] had no effect because its node no longer waits for the outcome. An
+    /// earlier copy may have been stored.
     Settled,
+    /// The outcome of a command.
     Command(CommandOutcome),
 }
 
-/// Bytes in front of each record inside a unit (its CRC32C).
+/// Length of the CRC32C that precedes each record in a payload.
 pub const RECORD_PREFIX_BYTES: usize = 4;
 
 impl EntryBuilder {
+    /// Creates an empty builder.
     pub fn new() -> EntryBuilder {
         EntryBuilder {
             buffer: BytesMut::new(),
@@ -83,17 +91,25 @@ impl EntryBuilder {
         }
     }
 
-    /// Sets the time that the next entry bears: that at which its first unit is put in, by the state's clock.
+    /// Sets the timestamp of the next entry, in log time.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the entry already has an operation.
     pub fn begins_at(&mut self, time_ms: i64) {
         assert!(self.units == 0, "the entry has begun");
         self.time_ms = time_ms;
     }
 
-    /// Adds the messages of one send request (one, or a batch): consecutive places in one queue. With
-    /// `deduplicate`, a unit whose topic and records (see `dedup::Key`) are in the window gets the first one's places.
+    /// Adds the messages of one send request, which get consecutive offsets in one queue.
     ///
-    /// Panics when there is no record, or when the records are not all for one queue of one topic: such a
-    /// unit must never reach a log.
+    /// With `deduplicate`, apply stores nothing if the same send is in the deduplication window.
+    /// With `id`, apply stores at most one copy per [`SendId`].
+    ///
+    /// # Panics
+    ///
+    /// Panics if `records` is empty or spans several queues, because apply could not decode the
+    /// operation. Also panics if [`NewRecord::encode`] does.
     pub fn push_send(&mut self, records: &[NewRecord<'_>], deduplicate: bool, id: Option<&SendId>) {
         let first = records
             .first()
@@ -129,8 +145,11 @@ impl EntryBuilder {
         self.end(start);
     }
 
-    /// Adds the delivery of a message: applied only if it still waits, and in a delay level only if it is the next one.
-    /// `bytes` is the record length of the pending message; `record` is its copy.
+    /// Adds the delivery of a pending message. `bytes` is the record length of the pending message,
+    /// and `record` is the copy that replaces it.
+    ///
+    /// Apply stores the copy only if the message is still pending. A delayed message must also be
+    /// the next message of its level.
     pub fn push_delivery(&mut self, waiting: PendingMessage, bytes: u32, record: &NewRecord<'_>) {
         let (kind, offset) = match waiting {
             PendingMessage::Delayed { offset, .. } => (KIND_DELIVERY, offset),
@@ -147,6 +166,7 @@ impl EntryBuilder {
         self.end(start);
     }
 
+    /// Adds a command.
     pub fn push_command(&mut self, command: &Command) {
         let bytes = codec::encode(command);
         let start = self.begin(KIND_COMMAND, bytes.len());
@@ -154,26 +174,29 @@ impl EntryBuilder {
         self.end(start);
     }
 
-    /// Takes back the last unit, before which there were `len` bytes.
+    /// Removes the last operation. `len` is the value of [`EntryBuilder::len`] before that
+    /// operation was added.
     pub fn take_back(&mut self, len: usize) {
         self.buffer.truncate(len);
         self.units -= 1;
     }
 
-    /// Bytes so far.
+    /// Returns the current length of the payload in bytes.
     pub fn len(&self) -> usize {
         self.buffer.len()
     }
 
+    /// Returns the number of operations added so far.
     pub fn units(&self) -> usize {
         self.units
     }
 
+    /// Returns whether the entry has no operation.
     pub fn is_empty(&self) -> bool {
         self.units == 0
     }
 
-    /// The payload; the builder is empty again and keeps its capacity policy.
+    /// Returns the finished payload, and leaves the builder empty for the next entry.
     pub fn take(&mut self) -> Bytes {
         if self.units == 0 {
             return Bytes::new();
@@ -184,7 +207,7 @@ impl EntryBuilder {
         self.buffer.split().freeze()
     }
 
-    /// Opens a unit whose content will have about `content` bytes; returns where the content starts.
+    /// Starts an operation and reserves about `content` bytes. Returns the offset of its content.
     fn begin(&mut self, kind: u8, content: usize) -> usize {
         let wanted = PAYLOAD_HEADER_BYTES + UNIT_HEADER_BYTES + content;
         if self.buffer.is_empty() {
@@ -203,7 +226,7 @@ impl EntryBuilder {
         self.buffer.len()
     }
 
-    /// Closes the unit whose content starts at `start`.
+    /// Finishes the operation whose content starts at `start`.
     fn end(&mut self, start: usize) {
         let length = u32::try_from(self.buffer.len() - start)
             .expect("the proposer bounds an entry far below 4 GiB");
@@ -235,10 +258,10 @@ const OUTCOME_NOT_NEXT: u8 = 5;
 const OUTCOME_COMMAND: u8 = 6;
 const OUTCOME_TOO_LATE: u8 = 7;
 const OUTCOME_SETTLED: u8 = 8;
-/// Bytes of an encoded [`WriteOutcome::Stored`], the largest of the fixed ones.
+/// Length of an encoded [`WriteOutcome::Stored`], the largest fixed-size outcome.
 const OUTCOME_STORED_BYTES: usize = 21;
 
-/// Outcomes while an entry is applied: version, then each as a tag and, where it has one, a content.
+/// Encodes the outcomes of one entry: a version byte, then a tag and optional content for each.
 pub(crate) struct OutcomeWriter(BytesMut);
 
 impl OutcomeWriter {
@@ -286,7 +309,7 @@ impl OutcomeWriter {
     }
 }
 
-/// A result as the state machine gives it, for tests of what reads it.
+/// Encodes outcomes as the state machine does, for tests of their consumers.
 #[cfg(test)]
 pub(crate) fn encode_outcomes(outcomes: &[WriteOutcome]) -> Bytes {
     let mut writer = OutcomeWriter::with_units(outcomes.len());
@@ -296,16 +319,20 @@ pub(crate) fn encode_outcomes(outcomes: &[WriteOutcome]) -> Bytes {
     writer.finish()
 }
 
-/// Why a result from the state machine cannot be read: a bug, or another format version.
+/// The result of an entry cannot be decoded. The cause is a bug or a different format version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the result of an entry cannot be read: {0}")]
 pub struct OutcomeError(pub String);
 
-/// Reads the outcomes of an entry's units, in order.
+/// Decodes the outcomes of an entry's operations, in order.
+///
+/// # Errors
+///
+/// Fails if `result` is truncated or has an unknown version or tag.
 pub fn decode_outcomes(result: &Bytes) -> Result<Vec<WriteOutcome>, OutcomeError> {
     let mut rest: &[u8] = result;
     if rest.is_empty() {
-        return Ok(Vec::new()); // Of an entry without units.
+        return Ok(Vec::new()); // The entry had no operations.
     }
     let short = |_| OutcomeError(format!("cut short at {} bytes", result.len()));
     match rest.try_get_u8().map_err(short)? {

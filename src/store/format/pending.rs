@@ -3,16 +3,18 @@
 use crate::protocol::message::Record;
 use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 
-/// A message that waits or did, by its queue offset in its system topic.
+/// Identifies a current or former pending message by its queue offset in its system topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PendingMessage {
     Delayed { level: u32, offset: i64 },
+    /// A timer message.
     Timer(i64),
+    /// The half message of a transaction.
     Half(i64),
 }
 
 impl PendingMessage {
-    /// Of a record that was read; `None` for one of an ordinary topic.
+    /// Identifies a filled-in record. Returns `None` if the record is in an ordinary topic.
     pub fn of(record: &Record<'_>) -> Option<PendingMessage> {
         let offset = record.queue_offset();
         match record.topic() {

@@ -2,36 +2,46 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Who pops, when and how.
+/// The parameters of one POP request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pop {
+    /// Consumer group.
     pub group: String,
+    /// Topic name.
     pub topic: String,
-    /// By the state's clock. It stands in the receipts.
+    /// Log time of the pop. Receipts contain this value.
     pub pop_ms: i64,
+    /// Time for which the popped messages stay invisible.
     pub invisible_ms: i64,
-    /// Nothing of a queue is given out while one of its messages is invisible.
+    /// If set, a queue delivers nothing while one of its messages is invisible.
     pub orderly: bool,
-    /// An orderly pop that is repeated under the same id gets the same messages.
+    /// The client's `attemptId`. An orderly pop that repeats the id gets the same messages again.
     pub attempt: Option<String>,
 }
 
-/// The messages that a pop has read of one queue.
+/// The messages that a pop has read from one queue, and asks apply to make invisible.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PopSelection {
+    /// Queue id.
     pub queue: i32,
+    /// Queue offsets of the messages.
     pub offsets: Vec<i64>,
-    /// For new messages the first offset that was looked at, and the one to go on from.
+    /// For messages that were never popped, the first examined offset and the offset to continue
+    /// from. `None` for a redelivery.
     pub new: Option<(i64, i64)>,
 }
 
-/// Names popped messages of one queue.
+/// Identifies one delivery of popped messages from one queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
+    /// Consumer group.
     pub group: String,
+    /// Topic name.
     pub topic: String,
+    /// Queue id.
     pub queue: i32,
+    /// Queue offsets of the messages.
     pub offsets: Vec<i64>,
-    /// When they were popped, or their invisible time was changed.
+    /// Log time at which the messages were popped, or their invisible time was last changed.
     pub pop_ms: i64,
 }

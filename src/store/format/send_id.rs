@@ -1,14 +1,17 @@
-//! The number of a send: tells its copies from all other sends.
+//! Idempotency key of a send between nodes.
 
 use serde::{Deserialize, Serialize};
 
-/// What tells a numbered send from all others.
+/// Idempotency key of a send. The node that received the send assigns it, and uses the same session
+/// and sequence number when it retries the send with another leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendId {
+    /// Id of the receiving node's session.
     pub session: u64,
+    /// Sequence number of the send within the session.
     pub number: u64,
-    /// The lowest number of the session that waits for its outcome.
+    /// The lowest sequence number for which the node still awaits an outcome.
     pub lowest: u64,
-    /// The latest time, by the state's clock, at which it may be stored.
+    /// Deadline in log time. Apply does not store the send after this time.
     pub latest_ms: i64,
 }

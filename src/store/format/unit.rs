@@ -1,7 +1,7 @@
-//! Reads the units of an entry's payload in place, for applying it.
+//! Zero-copy decoding of the operations in an entry payload.
 //!
-//! The entry's own CRC was right when these bytes were read, so an error here is a bug or a newer format:
-//! the caller must stop, because skipping what it cannot read would make replicas differ.
+//! The log has already verified the entry's CRC, so an error here means a bug or a newer format.
+//! The caller must stop, because skipping an operation would make replicas diverge.
 
 use crate::protocol::message::{Record, RecordError};
 
@@ -13,7 +13,7 @@ use super::entry::{
 use super::pending::PendingMessage;
 use super::send_id::SendId;
 
-/// Why a payload cannot be read, and where (byte in the payload).
+/// A payload decoding error, with its byte offset in the payload.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("payload byte {at}: {what}")]
 pub(crate) struct EntryOpError {
@@ -43,7 +43,7 @@ pub(crate) enum EntryOpErrorKind {
     MixedQueues,
 }
 
-/// One unit, in place.
+/// One operation, borrowed from the payload.
 #[derive(Clone)]
 pub(crate) enum EntryOp<'a> {
     Send {
@@ -57,20 +57,20 @@ pub(crate) enum EntryOp<'a> {
         bytes: u32,
         record: Placed<'a>,
     },
-    /// Encoded by `codec`; starts at this byte of the payload.
+    /// An encoded command, which starts at byte `at` of the payload.
     Command { at: usize, bytes: &'a [u8] },
 }
 
-/// A record and the byte of the payload it starts at.
+/// A record and its byte offset in the payload.
 #[derive(Clone, Copy)]
 pub(crate) struct Placed<'a> {
     pub at: usize,
     pub record: Record<'a>,
 }
 
-/// The units of one payload. Ends after the last one or after an error.
+/// Iterator over the operations of a payload. It ends after the first error.
 pub(crate) struct EntryOps<'a> {
-    /// When the first was put in, by the state's clock.
+    /// Timestamp of the entry, in log time.
     pub time_ms: i64,
     cursor: Cursor<'a>,
     left: u32,
@@ -98,7 +98,8 @@ impl<'a> EntryOps<'a> {
         })
     }
 
-    /// How many units the payload says it has left, never more than could be there.
+    /// Returns the declared number of remaining operations, capped by what the remaining bytes can
+    /// hold.
     pub(crate) fn len(&self) -> usize {
         (self.left as usize).min(self.cursor.rest() / UNIT_HEADER_BYTES)
     }
@@ -168,7 +169,7 @@ impl<'a> Iterator for EntryOps<'a> {
     }
 }
 
-/// The records of a send unit. Ends after the last one or after an error.
+/// Iterator over the records of a send operation. It ends after the first error.
 #[derive(Clone)]
 pub(crate) struct Records<'a> {
     cursor: Cursor<'a>,
@@ -195,7 +196,7 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
-/// A place in the payload; nothing behind `bytes` is read.
+/// A read position in the payload. Reads never go beyond `bytes`.
 #[derive(Clone)]
 struct Cursor<'a> {
     bytes: &'a [u8],

@@ -1,8 +1,9 @@
-//! The immutable index beside each sealed segment: the places of its messages by queue, by key and by due time.
+//! The immutable index file of a sealed segment. It locates messages by queue, key and due time.
 //!
-//! A header, then four tables (docs/format.md), each in blocks with a CRC32C. Nothing of it stays in memory, and a look-up reads
-//! a few blocks. Every queue that holds messages has a row, also one with none in this segment: so the segment of a queue offset
-//! is found by bisection. Until the file is written, its bytes are read in memory.
+//! The file has a header and four tables (docs/format.md), split into blocks with a CRC32C each. A
+//! lookup reads a few blocks, and nothing stays in memory. Every non-empty queue has a row, even
+//! without a message in this segment, so a binary search over the segments finds a queue offset.
+//! Until the file is written, readers use the same bytes in memory.
 
 use std::io;
 use std::marker::PhantomData;
@@ -22,39 +23,39 @@ const MAGIC: [u8; 8] = *b"QLINDEX\n";
 const VERSION: u32 = 4;
 const HEADER_BYTES: usize = 72;
 const CRC_BYTES: usize = 4;
-/// Values of a block.
+/// Number of values per block.
 const BLOCK: usize = 256;
 
-/// What the index of a segment that was just sealed is made of.
+/// The data from which the index of a newly sealed segment is encoded.
 pub(crate) struct SealedContent {
-    /// By the state's running time.
+    /// The group's running time when the segment was sealed. Retention measures age from it.
     pub sealed_ms: i64,
-    /// Each queue, the offset of its first item or else its end, and its items.
+    /// For each queue: its key, its next offset at the start of the segment, and its entries.
     pub queues: Vec<(QueueKey, i64, Vec<IndexEntry>)>,
     pub keys: Vec<Arc<Vec<KeyItem>>>,
-    /// Sorted.
+    /// Pending timers, sorted by due time.
     pub timers: Vec<TimerItem>,
 }
 
-/// One queue in a segment.
+/// The offset range of one queue in a segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Row {
     pub queue: QueueKey,
-    /// Queue offset of its first item.
+    /// Queue offset of the queue's first entry in the segment.
     pub first: i64,
     count: u32,
-    /// Of that item among those of all queues.
+    /// Index of that entry in the entry table, which holds the entries of all queues.
     place: u32,
 }
 
 impl Row {
-    /// Where the queue ended when the segment did.
+    /// Returns the queue's next offset at the end of the segment.
     pub(crate) fn end(&self) -> i64 {
         self.first + i64::from(self.count)
     }
 }
 
-/// What a table holds.
+/// A fixed-size table element.
 trait Value: Copy {
     const BYTES: usize = 16;
     fn put(&self, to: &mut Vec<u8>);
@@ -128,7 +129,7 @@ impl Value for TimerItem {
     }
 }
 
-/// Where a table is in the file.
+/// The location and length of a table in the file.
 #[derive(Clone, Copy)]
 struct Table<T> {
     offset: usize,
@@ -158,7 +159,7 @@ pub(crate) fn path(dir: &Path, segment: Position) -> PathBuf {
     dir.join(format!("{segment:020}{ENDING}"))
 }
 
-/// The bytes of an index file: the same for the same content.
+/// Encodes an index file. The encoding is deterministic.
 pub(crate) fn encode(segment: Position, end: Position, content: SealedContent) -> Bytes {
     let SealedContent {
         sealed_ms,
@@ -219,12 +220,12 @@ fn put_table(bytes: &mut Vec<u8>, values: impl Iterator<Item = impl Value>) {
     }
 }
 
-/// Begins with the block's offset, so that a block at another place is damaged.
+/// Returns a CRC that is seeded with the block's offset, so that a misplaced block fails the check.
 fn block_crc(offset: usize, block: &[u8]) -> u32 {
     crc32c::crc32c_append(offset as u32, block)
 }
 
-/// Where the bytes of an index are.
+/// The storage that an index is read from.
 pub(crate) enum Source {
     Memory(Bytes),
     File(Arc<dyn LogFile>),
@@ -235,7 +236,7 @@ fn damaged(what: &str) -> io::Error {
 }
 
 impl Source {
-    /// `len` bytes, checked by the CRC that follows them.
+    /// Reads `len` bytes, and verifies them against the CRC that follows.
     fn read(&self, offset: usize, len: usize) -> io::Result<Bytes> {
         let bytes = match self {
             Source::Memory(bytes) => bytes.slice(offset..offset + len + CRC_BYTES),
@@ -254,7 +255,7 @@ impl Source {
     }
 }
 
-/// An index whose header was read. All its methods may wait for the disk.
+/// An open index file. Every method may block on disk I/O.
 pub(crate) struct IndexFile {
     source: Source,
     segment: Position,
@@ -264,7 +265,7 @@ pub(crate) struct IndexFile {
     keys: Table<KeyItem>,
     timers: Table<TimerItem>,
     first_hash: u64,
-    /// When the first and the last message with a key were stored.
+    /// Range of the store times of all indexed keys, in Unix seconds.
     stored_s: RangeInclusive<u32>,
 }
 
@@ -304,7 +305,7 @@ impl IndexFile {
         }
     }
 
-    /// Empty behind the last one.
+    /// Reads one block. A block beyond the end of the table is empty.
     fn block<T: Value>(&self, table: Table<T>, block: usize) -> io::Result<Vec<T>> {
         Ok(self
             .block_bytes(table, block)?
@@ -313,7 +314,7 @@ impl IndexFile {
             .collect())
     }
 
-    /// The last block whose first value is `before`.
+    /// Returns the last block whose first value satisfies `before`.
     fn last_block<T: Value>(
         &self,
         table: Table<T>,
@@ -327,7 +328,7 @@ impl IndexFile {
         Ok(partition_point(table.blocks(), guess, begins_before)?.checked_sub(1))
     }
 
-    /// Reads all of it; its bytes.
+    /// Verifies all blocks, and returns the length of the file.
     pub(crate) fn check(&self) -> io::Result<usize> {
         self.check_table(self.rows)?;
         self.check_table(self.items)?;
@@ -340,13 +341,14 @@ impl IndexFile {
         (0..table.blocks()).try_for_each(|block| self.block_bytes(table, block).map(drop))
     }
 
-    /// All rows, sorted by queue.
+    /// Returns all rows, sorted by queue.
     pub(crate) fn rows(&self) -> io::Result<Vec<Row>> {
         let blocks = (0..self.rows.blocks()).map(|block| self.block(self.rows, block));
         Ok(blocks.collect::<io::Result<Vec<_>>>()?.concat())
     }
 
-    /// `None`: the queue held no message then. `block`: where the row was in another segment, and then where it is in this one.
+    /// Returns the row of a queue, or `None` if the queue was empty when the segment was sealed.
+    /// `block` is a hint for the row's block, and is updated for the search in the next segment.
     pub(crate) fn row(&self, queue: QueueKey, block: &mut usize) -> io::Result<Option<Row>> {
         let find = |block| -> io::Result<_> {
             let rows = self.block_bytes(self.rows, block)?;
@@ -363,7 +365,8 @@ impl IndexFile {
         find(*block)
     }
 
-    /// The row's items in the block of the one at `offset`, or of the first behind it.
+    /// Returns the row's entries in the block that contains `offset`, or in the row's first block
+    /// if `offset` precedes the row.
     pub(crate) fn run(&self, row: &Row, offset: i64) -> io::Result<IndexRange> {
         let (place, count) = (row.place as usize, row.count as usize);
         let block = (place + (offset - row.first).max(0) as usize) / BLOCK;
@@ -380,12 +383,12 @@ impl IndexFile {
         })
     }
 
-    /// A block of the timers; nothing behind the last one.
+    /// Reads one block of timers. A block beyond the end of the table is empty.
     pub(crate) fn timers(&self, block: usize) -> io::Result<Vec<TimerItem>> {
         self.block(self.timers, block)
     }
 
-    /// The wanted keys, `limit` at most: the newest ones of a hash.
+    /// Returns up to `limit` matching keys, the newest first for each hash.
     pub(crate) fn newest_keys(
         &self,
         wanted: &WantedKeys,
@@ -396,13 +399,13 @@ impl IndexFile {
         if times.end() < wanted_times.start() || wanted_times.end() < times.start() {
             return Ok(found);
         }
-        // Further keys have the smallest hashes; few segments have any.
+        // The overflow key has the smallest hashes, and few segments contain it.
         for hashes in wanted
             .hashes
             .iter()
             .filter(|hashes| *hashes.end() >= self.first_hash)
         {
-            // Hashes are spread evenly.
+            // Hashes are uniformly distributed, so interpolation gives a good first guess.
             let guess = (u128::from(*hashes.end()) * self.keys.blocks() as u128) >> u64::BITS;
             let mut next =
                 self.last_block(self.keys, guess as usize, |key| key.hash <= *hashes.end())?;
@@ -420,7 +423,8 @@ impl IndexFile {
     }
 }
 
-/// The first of `0..len` that is not `before`. Looks around `guess` first, then bisects.
+/// Returns the first index in `0..len` for which `before` is false. Probes near `guess` first, and
+/// then does a binary search.
 pub(crate) fn partition_point<E>(
     len: usize,
     mut guess: usize,

@@ -1,32 +1,33 @@
-//! One key of one message, and what a look-up by key looks for.
+//! Entries of the key index, and the search criteria of a lookup by key.
 //!
-//! A hash only says where to look: whoever follows it reads the message.
+//! The index stores only hashes. A lookup must read each candidate message to confirm the match.
 
 use std::ops::RangeInclusive;
 
 use quorumlog_raft::Position;
 
-/// The lower half of a hash is the topic's, so that a key can be looked for in all topics, too.
+/// Mask of the topic's half of a hash. Ignoring this half searches for a key in all topics.
 const TOPIC_BITS: u64 = 0xFFFF_FFFF;
-/// What a message can be found by.
+/// The kind of key by which a message is looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyKind {
-    /// Its unique id, or one word of `KEYS`.
+    /// The message's `UNIQ_KEY`, or one word of its `KEYS` property.
     Key,
-    /// Its tag.
+    /// The message's tag.
     Tag,
 }
 
-/// Stands for the further keys of a message that has very many. No key is empty.
+/// Overflow key, which is indexed in place of the keys beyond the limit per message. Every lookup
+/// also searches for the overflow key. No real key is empty.
 pub(crate) const FURTHER_KEYS: &str = "";
 
-/// One key of one message.
+/// Index entry for one key of one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyItem {
     pub hash: u64,
-    /// The lower half of the message's position: a segment is shorter than 4 GiB.
+    /// The low 32 bits of the message's position. They suffice because a segment is below 4 GiB.
     pub position: u32,
-    /// When the message was stored, seconds since the epoch.
+    /// Store time of the message, in Unix seconds.
     pub stored_s: u32,
 }
 
@@ -36,7 +37,8 @@ impl KeyItem {
     }
 }
 
-/// CRC32C of the key, then that of the topic: inverted for a tag.
+/// Returns the key's CRC32C in the high half and the topic's CRC32C in the low half. The low half
+/// is inverted for a tag.
 pub(crate) fn hash(topic: TopicBits, kind: KeyKind, key: &str) -> u64 {
     match kind {
         KeyKind::Key => key_hash(key) | topic.0,
@@ -48,7 +50,7 @@ fn key_hash(key: &str) -> u64 {
     u64::from(crc32c::crc32c(key.as_bytes())) << 32
 }
 
-/// A topic's part of the hashes.
+/// The low half of the key hashes of one topic.
 #[derive(Clone, Copy)]
 pub(crate) struct TopicBits(u64);
 
@@ -58,16 +60,16 @@ impl TopicBits {
     }
 }
 
-/// Keys to look for, and when their messages were stored.
+/// The hashes and the store time range that a lookup searches for.
 #[derive(Clone, Debug)]
 pub(crate) struct WantedKeys {
-    /// That of the key, and that of messages with further ones.
+    /// Hash ranges of the requested key and of the overflow key.
     pub hashes: [RangeInclusive<u64>; 2],
     pub stored_s: RangeInclusive<u32>,
 }
 
 impl WantedKeys {
-    /// In any topic if none is named.
+    /// Creates the criteria. If `topic` is `None`, they match the key in every topic.
     pub(crate) fn new(
         topic: Option<&str>,
         kind: KeyKind,

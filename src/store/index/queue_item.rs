@@ -1,16 +1,16 @@
-//! Where one message of a queue is.
+//! Index entries that map queue offsets and due times to messages.
 
 use std::sync::Arc;
 
 use quorumlog_raft::Position;
 
-/// Place of one message.
+/// The location of one message in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IndexEntry {
-    /// Of the record's first byte; its CRC lies in the four bytes before.
+    /// Position of the record's first byte. The record's CRC is in the preceding four bytes.
     pub position: Position,
     pub length: u32,
-    /// RocketMQ's tags code: a sign-extended 32-bit hash, hence kept in 32 bits.
+    /// RocketMQ's tags code. It is a sign-extended 32-bit hash, so 32 bits hold it.
     pub tags: i32,
 }
 
@@ -20,22 +20,23 @@ impl IndexEntry {
     }
 }
 
-/// When a timer message is due, and its offset in the queue of timers.
+/// The due time of a timer message, and its queue offset in the timer topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TimerItem {
     pub due_ms: i64,
     pub offset: i64,
 }
 
-/// A queue for good: the incarnation of its topic, and its number.
+/// The topic's incarnation and the queue id. The pair is never reused, even after the topic is
+/// deleted and created again.
 pub type QueueKey = (u64, i32);
 
-/// Items of one queue that follow each other, all in one segment.
+/// Consecutive index entries of one queue within one segment.
 #[derive(Clone, Debug)]
 pub(crate) struct IndexRange {
-    /// First position of the segment.
+    /// Start position of the segment.
     pub segment: Position,
-    /// Queue offset of the first item.
+    /// Queue offset of the first entry.
     pub first: i64,
     pub items: Arc<[IndexEntry]>,
 }
@@ -45,7 +46,7 @@ impl IndexRange {
         self.first + self.items.len() as i64
     }
 
-    /// The items from a queue offset on, with their offsets.
+    /// Returns the entries from `offset` on, each with its queue offset.
     pub(crate) fn from(&self, offset: i64) -> impl Iterator<Item = (i64, &IndexEntry)> {
         let first = offset.clamp(self.first, self.end());
         (first..).zip(&self.items[(first - self.first) as usize..])

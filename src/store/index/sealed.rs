@@ -1,4 +1,4 @@
-//! What is in memory of a sealed segment: its bounds, and its index until that is in a file.
+//! In-memory state of a sealed segment: its bounds, and its index until the index file is written.
 
 use std::sync::atomic::{AtomicI64, AtomicUsize};
 
@@ -12,13 +12,14 @@ pub(crate) struct Sealed {
     pub first: Position,
     pub end: Position,
     unwritten: Mutex<Unwritten>,
-    /// No timer of a block before this one waits, as far as this node has looked.
+    /// Search hint: the index blocks before this block contain no pending timer.
     pub first_timer_block: AtomicUsize,
-    /// No timer that waits is due before.
+    /// Search hint: no pending timer of the segment is due before this time.
     pub first_due_ms: AtomicI64,
 }
 
-/// Sorting and encoding is left to whoever first needs the bytes: no entry waits for it.
+/// An index that is not in a file yet. The first reader sorts and encodes it, so apply does not
+/// wait for that work.
 #[derive(Default)]
 struct Unwritten {
     content: Option<Box<SealedContent>>,
@@ -26,7 +27,7 @@ struct Unwritten {
 }
 
 impl Sealed {
-    /// Without content its index is in a file.
+    /// Creates the state of a segment. `content` is `None` if the index file already exists.
     pub(crate) fn new(first: Position, end: Position, content: Option<SealedContent>) -> Sealed {
         Sealed {
             first,
@@ -44,7 +45,8 @@ impl Sealed {
         self.unwritten.lock()
     }
 
-    /// The bytes of its index, unless they are in a file. May take some milliseconds.
+    /// Returns the encoded index, or `None` if it has been written. The first call may take a few
+    /// milliseconds.
     pub(crate) fn unwritten(&self) -> Option<Bytes> {
         let mut unwritten = self.lock();
         if let Some(content) = unwritten.content.take() {

@@ -1,7 +1,8 @@
-//! The small state at the end of a segment, in a checked file: `<dir>/checkpoint/<end position>.ckpt`.
+//! Checkpoint files: the state at the end of a segment, in `<dir>/checkpoint/<end position>.ckpt`.
 //!
-//! There is one for each sealed segment. So a restart replays only what follows the last, a lost index is made again from its
-//! segment alone, and the log can be purged up to any of them. The places of messages are not in it.
+//! Every sealed segment has a checkpoint. A restart therefore replays only the active segment, a
+//! lost index is rebuilt from one segment, and the log can be purged up to any segment boundary. A
+//! checkpoint does not contain the positions of messages.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -23,7 +24,8 @@ use crate::store::state::{Metadata, State, Topic};
 
 pub(crate) const ENDING: &str = ".ckpt";
 const MAGIC: [u8; 8] = *b"QLCHECK\n";
-/// A purged log cannot tell its beginning again: whoever raises this after a release must go on reading the one before.
+/// Format version. A checkpoint cannot be rebuilt once the log before it is purged, so after a
+/// release every new version must still read the previous one.
 const VERSION: u32 = 23;
 
 #[derive(Serialize, Deserialize)]
@@ -37,7 +39,7 @@ pub(crate) fn path(dir: &Path, end: Position) -> PathBuf {
     dir.join(format!("{end:020}{ENDING}"))
 }
 
-/// The bytes of the file.
+/// Encodes the checkpoint file of `state`.
 pub(crate) fn encode(state: &State) -> Bytes {
     let topics = state.topics.sorted().into_iter().map(|topic| TopicRow {
         config: Cow::Borrowed(&topic.config),
@@ -54,7 +56,8 @@ pub(crate) fn encode(state: &State) -> Bytes {
         bytes.put_slice(&part);
     }
     if sabotage::on(Sabotage::WindowNotKept) {
-        // I-4: retries are recognised after a restart.
+        // Fault injection: loses the deduplication window, so a retry after a restart is stored
+        // twice.
         Window::new().encode(&mut bytes)
     } else {
         state.window.encode(&mut bytes)
@@ -67,7 +70,7 @@ fn damaged(what: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }
 
-/// Reads and checks the file of the checkpoint at `end`.
+/// Reads and verifies the checkpoint at position `end`.
 pub(crate) fn read(files: &dyn Files, dir: &Path, end: Position) -> io::Result<Checkpoint> {
     let bytes = read_file(files, &path(dir, end))?.freeze();
     let [mark, ..] = split(&bytes)?;
@@ -78,7 +81,7 @@ pub(crate) fn read(files: &dyn Files, dir: &Path, end: Position) -> io::Result<C
         .ok_or_else(|| damaged("made for another position"))
 }
 
-/// The state of a checkpoint. It knows no sealed segments.
+/// Decodes the state in a checkpoint. The list of sealed segments is left empty.
 pub(crate) fn decode(checkpoint: Checkpoint) -> io::Result<State> {
     let [_, body, window] = split(&checkpoint.bytes)?;
     let (metadata, rows): (Metadata, Vec<TopicRow<'_>>) = codec::decode(body).map_err(damaged)?;
@@ -91,7 +94,7 @@ pub(crate) fn decode(checkpoint: Checkpoint) -> io::Result<State> {
     };
     for row in rows {
         let mut topic = Topic::new(row.config.into_owned(), row.incarnation);
-        // I-5: a queue goes on where it ended.
+        // Fault injection: loses the queue ends, so offsets are reused.
         if !sabotage::on(Sabotage::EndsNotRestored) {
             topic.queues = row.queues.into_owned();
         }
@@ -100,7 +103,8 @@ pub(crate) fn decode(checkpoint: Checkpoint) -> io::Result<State> {
     Ok(state)
 }
 
-/// Checks a file's bytes; the mark, the small state and the window in it.
+/// Verifies a checkpoint file, and splits it into the applied mark, the metadata and the
+/// deduplication window.
 fn split(bytes: &[u8]) -> io::Result<[&[u8]; 3]> {
     let mut fields = match bytes.split_last_chunk() {
         Some((checked, crc)) if crc32c::crc32c(checked) == u32::from_le_bytes(*crc) => {

@@ -1,7 +1,8 @@
-//! The store's files, kept beside the apply path on a thread of its own: it writes indexes, checkpoints and tables, checks them
-//! slowly, and lets the log purge what is forgotten.
+//! Background maintenance of the store's files.
 //!
-//! Nothing waits for it: until an index is in its file it stays in memory. In a simulation it works inline, in one order.
+//! The checkpointer writes indexes, checkpoints and the route cache, scrubs these files slowly, and
+//! lets the log purge trimmed segments. Apply never waits for it: an index stays in memory until
+//! its file is written. In the simulation the work runs inline, so that it is deterministic.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,20 +23,21 @@ use crate::store::error::StoreError;
 use crate::store::index::index_file::{self, IndexFile};
 use crate::store::index::sealed::Sealed;
 
-/// Between two looks at what the tables should know, two steps of the check, and two tries at a file that failed.
+/// Interval between route cache updates, scrub steps, and retries of a failed write.
 const PAUSE: Duration = Duration::from_secs(3);
-/// Bytes that one step of the check reads, about.
+/// Approximate number of bytes that one scrub step reads.
 const CHECKED_BYTES: usize = 1 << 20;
-/// Checkpoints that may wait for the disk; older ones are made again when they are needed.
+/// Maximum number of unwritten checkpoints in memory. Older checkpoints are dropped, and rebuilt
+/// from the log when needed.
 const WAITING_MAX: usize = 4;
 
 pub(crate) enum Job {
-    /// With the checkpoint at its end.
+    /// A segment was sealed. The bytes are the checkpoint at its end.
     Sealed(Arc<Sealed>, Bytes),
     Trimmed,
 }
 
-/// The apply path's end of the keeper. Dropping it lets the keeper finish what waits.
+/// The state machine's handle to the checkpointer. Dropping it waits for the queued jobs.
 pub(crate) enum Checkpointer {
     Thread(Option<(Sender<Job>, JoinHandle<()>)>),
     Inline(Box<Worker>),
@@ -68,10 +70,11 @@ impl Checkpointer {
         ))))
     }
 
-    /// Returns at once, except in a simulation. The state must not be locked.
+    /// Submits a job. Does not block, except in the simulation. The caller must not hold the state
+    /// lock.
     pub(crate) fn hand_over(&mut self, job: Job) {
         match self {
-            // A panic of the thread ends the process.
+            // A send error can be ignored: a panic in the thread aborts the process.
             Checkpointer::Thread(running) => drop(running.as_ref().map(|(jobs, _)| jobs.send(job))),
             Checkpointer::Inline(worker) => worker.work([job].into_iter()),
         }
@@ -94,13 +97,14 @@ impl Drop for Checkpointer {
 pub(crate) struct Worker {
     shared: Arc<Shared>,
     tables: Option<RouteCache>,
-    /// Segments whose files are not written, oldest first.
+    /// Segments whose files are not written yet, oldest first.
     waiting: VecDeque<(Arc<Sealed>, Option<Bytes>)>,
-    /// Up to where the log was told to purge, this store's files were removed, and the check has come.
+    /// Positions up to which a purge was requested, index and checkpoint files were removed, and
+    /// the scrub has advanced.
     purged: Position,
     removed: Position,
     checked: Position,
-    /// The last try failed; said once.
+    /// Whether the last attempt failed. Consecutive failures are logged once.
     failing: bool,
 }
 
@@ -160,7 +164,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Gives up the segments of which all is forgotten, and removes the files of those that the log has purged.
+    /// Asks the log to purge fully trimmed segments, and removes the indexes and checkpoints of the
+    /// segments that the log has purged.
     fn purge(&mut self) -> Result<(), StoreError> {
         let shared = &self.shared;
         let needed = {
@@ -192,7 +197,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Reads the files of the next few segments, and after the last one the snapshot: reading mends what is damaged.
+    /// Scrubs the files of the next few segments, and the snapshot after the last segment. Reading
+    /// a damaged file rebuilds it.
     fn check_some(&mut self) -> Result<(), StoreError> {
         let sealed = self.shared.read().sealed.clone();
         let (shared, mut bytes) = (&self.shared, 0);
@@ -221,7 +227,7 @@ impl Worker {
         if changes.is_empty() {
             return;
         }
-        // Shared, though the next entry waits for it: after many changes the rows of a whole table.
+        // The read lock delays apply while the rows are copied, which may be a whole table.
         let rows = self.shared.read().changed_rows(&changes);
         if let Err(error) = tables.write(&rows) {
             tracing::warn!("the tables are no longer written: {error}");

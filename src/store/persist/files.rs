@@ -1,4 +1,4 @@
-//! Small helpers over the environment's files: whole-file reads and atomic replacement.
+//! File helpers over [`Files`]: whole-file reads, atomic replacement and cleanup.
 
 use std::io;
 use std::ops::RangeBounds;
@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use bytes::BytesMut;
 use quorumlog_raft::env::Files;
 
-/// Ending of files that are being written; whatever has it may be removed.
+/// Suffix of a file that is being written. Such a file may be removed after a restart.
 pub(crate) const UNFINISHED: &str = ".tmp";
 
-/// Reads a whole file. The length is the file system's, not a peer's word.
+/// Reads a whole file into memory.
 pub(crate) fn read_file(files: &dyn Files, path: &Path) -> io::Result<BytesMut> {
     let file = files.open(path, false)?;
     let length = file.len()? as usize;
@@ -25,8 +25,12 @@ pub(crate) fn read_file(files: &dyn Files, path: &Path) -> io::Result<BytesMut> 
     Ok(bytes)
 }
 
-/// Puts `parts` into a file that is either the old one or whole: written beside it, made durable, renamed.
-/// The new name itself is durable only after a `sync_dir`.
+/// Atomically replaces a file with the concatenation of `parts`: writes a temporary file, fsyncs it
+/// and renames it. The rename is durable only after the caller syncs the directory.
+///
+/// # Errors
+///
+/// Returns the first I/O error. The old file is then unchanged.
 pub fn replace_file(files: &dyn Files, path: &Path, parts: &[&[u8]]) -> io::Result<()> {
     let beside = unfinished(path);
     let file = files.open(&beside, true)?;
@@ -37,7 +41,8 @@ pub fn replace_file(files: &dyn Files, path: &Path, parts: &[&[u8]]) -> io::Resu
     files.rename(&beside, path)
 }
 
-/// Removes the files of an ending that are unfinished, or named after a position outside of `kept`.
+/// Removes the files with the given suffix that are temporary, or whose names are positions outside
+/// `kept`.
 pub(crate) fn keep_only(
     files: &dyn Files,
     dir: &Path,
@@ -61,7 +66,7 @@ fn unfinished(path: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Reads numbers from the front of bytes; `None` at the end.
+/// Little-endian reader over a byte slice. Each method returns `None` if too few bytes remain.
 pub(crate) struct Fields<'a>(pub &'a [u8]);
 
 impl<'a> Fields<'a> {

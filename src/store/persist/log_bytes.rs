@@ -1,4 +1,4 @@
-//! What the store needs of the log: a seam, so that tests bring a log of their own.
+//! The store's interface to the log, which tests replace with an in-memory log.
 
 use std::path::PathBuf;
 
@@ -6,12 +6,12 @@ use bytes::Bytes;
 use quorumlog_raft::log::{ReadError, ScannedEntry};
 use quorumlog_raft::{Checkpoint, LogReader, Position};
 
-/// As the methods of the same names of [`LogReader`].
+/// The subset of [`LogReader`] that the store uses.
 pub(crate) trait LogBytes: Send + Sync + 'static {
     fn read_cached(&self, position: Position, len: usize) -> Result<Option<Bytes>, ReadError>;
     fn read(&self, position: Position, len: usize) -> Result<Bytes, ReadError>;
     fn segments(&self) -> Vec<(Position, Position)>;
-    /// The one of [`LogBytes::segments`] that holds `position`.
+    /// Returns the start and end of the segment that contains `position`.
     fn segment_at(&self, position: Position) -> Option<(Position, Position)>;
     fn scan(
         &self,

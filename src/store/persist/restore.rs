@@ -1,4 +1,5 @@
-//! Opening the state: the newest usable checkpoint. No index is read, so the time does not grow with the log.
+//! Restores the state from the newest usable checkpoint. No index is read, so the startup time does
+//! not depend on the length of the log.
 
 use std::io;
 use std::path::Path;
@@ -14,12 +15,13 @@ use crate::store::index::index_file;
 use crate::store::index::sealed::Sealed;
 use crate::store::state::State;
 
-/// The state to go on from. `dir`: of the checkpoints.
+/// Removes stale files and returns the state from which replay continues. `dir` is the checkpoint
+/// directory.
 pub(crate) fn restore(files: &dyn Files, log: &dyn LogBytes, dir: &Path) -> io::Result<State> {
     files.create_dir_all(dir)?;
     let (first, segments) = (log.first_position(), log.segments());
     let active = segments.last().map_or(first, |segment| segment.0);
-    // Later ones are of a part of the log that was cut off: what will be sealed may have other messages at the same places.
+    // Later files belong to a truncated part of the log, whose positions will be reused.
     keep_only(files, dir, checkpoint::ENDING, first + 1..=active)?;
     keep_only(files, &log.dir(), index_file::ENDING, first..active)?;
     let mut state = newest_state(files, log, dir, active)?;
@@ -35,7 +37,8 @@ pub(crate) fn restore(files: &dyn Files, log: &dyn LogBytes, dir: &Path) -> io::
     Ok(state)
 }
 
-/// The state of the newest usable checkpoint up to `end`; else that at the log's beginning.
+/// Returns the state in the newest usable checkpoint at or before `end`. Falls back to the log's
+/// snapshot, or to the empty state if the log was never purged.
 pub(crate) fn newest_state(
     files: &dyn Files,
     log: &dyn LogBytes,

@@ -1,6 +1,7 @@
-//! Topics and nodes of the running node in sled, for routes before the log has been replayed.
+//! Cache of topics and nodes in sled, which serves routes until the log has been replayed.
 //!
-//! Never read into the state. Whatever goes wrong here is said once and costs nothing but those answers.
+//! The cache is never loaded into the replicated state. An error is logged once, and affects only
+//! these early route responses.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -12,25 +13,26 @@ use crate::store::state::State;
 use crate::store::state::changes::{Changes, Rows};
 
 const CACHE_BYTES: u64 = 8 * 1024 * 1024;
-/// How often a lock that is held is tried again, and the pause between.
+/// Number of attempts to acquire sled's file lock, and the pause between attempts.
 const LOCK_TRIES: usize = 50;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
-/// Rows of one table to write: `None` removes one. `all`: the table has no other rows.
+/// Rows to write to one table. A `None` value removes the row. If `all` is set, rows that are not
+/// listed are removed too.
 struct TableRows {
     all: bool,
-    /// Sorted.
+    /// Sorted by key.
     rows: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
-/// What changed since the tables were last written.
+/// The rows that changed since the cache was last written.
 pub(crate) struct ChangedRows {
     topics: TableRows,
     nodes: TableRows,
 }
 
 impl State {
-    /// The rows that `changes` names, as they are now: what has changed since then is written again later.
+    /// Returns the current values of the rows listed in `changes`.
     pub(crate) fn changed_rows(&self, changes: &Changes) -> ChangedRows {
         ChangedRows {
             topics: self.topic_rows(changes),
@@ -90,7 +92,7 @@ impl TableRows {
     }
 }
 
-/// What the tables said when they were opened.
+/// The contents of the route cache when it was opened.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CachedRoutes {
     pub topics: Vec<TopicConfig>,
@@ -101,13 +103,13 @@ pub(crate) struct RouteCache {
     db: sled::Db,
     topics: sled::Tree,
     nodes: sled::Tree,
-    /// Is there while sled works.
+    /// Marker file that exists while a sled operation is in progress.
     mark: PathBuf,
 }
 
 impl RouteCache {
-    /// Opens `<dir>/tables` and reads what is warm. Tables that cannot be opened are removed and begun
-    /// anew; where that fails too there are none.
+    /// Opens the cache in `<dir>/tables` and reads its contents. An unreadable cache is recreated.
+    /// If that fails too, the node runs without a cache.
     pub(crate) fn open(dir: &Path) -> (Option<RouteCache>, CachedRoutes) {
         let path = dir.join("tables");
         let mark = dir.join("tables.busy");
@@ -170,7 +172,7 @@ impl RouteCache {
         })
     }
 
-    /// Writes the rows. After an error the tables are of no more use.
+    /// Writes and flushes the rows. The cache must not be used after an error.
     pub(crate) fn write(&self, rows: &ChangedRows) -> Result<(), String> {
         marked(&self.mark, || self.try_write(rows))
     }
@@ -183,13 +185,15 @@ impl RouteCache {
     }
 }
 
-/// sled's threads hold the lock of a database for a moment after its last user has gone.
+/// Returns whether sled's file lock is taken. sled's threads hold the lock briefly after the
+/// database is dropped.
 fn is_locked(error: &sled::Error) -> bool {
     matches!(error, sled::Error::Io(error) if error.to_string().contains("could not acquire lock"))
 }
 
-/// Lets sled work, and leaves the mark there unless all went well: the next start must not open the same tables again.
-/// sled panics at some damage, which ends the process in a release build.
+/// Runs a sled operation, and leaves the marker file behind unless the operation succeeds. sled
+/// panics on some corruption, which aborts a release build, so the next start must not open the
+/// same files again.
 fn marked<T>(mark: &Path, work: impl FnOnce() -> Result<T, sled::Error>) -> Result<T, String> {
     std::fs::write(mark, b"").map_err(|error| error.to_string())?;
     let done = match catch_unwind(AssertUnwindSafe(work)) {
@@ -200,7 +204,8 @@ fn marked<T>(mark: &Path, work: impl FnOnce() -> Result<T, sled::Error>) -> Resu
     Ok(done)
 }
 
-/// Only what differs, and in no batch: sled keeps some KiB for each row of a batch.
+/// Writes only the rows that differ. No batch is used, because sled holds several KiB per batched
+/// row.
 fn write_table(tree: &sled::Tree, table: &TableRows) -> Result<(), sled::Error> {
     if table.all {
         for key in tree.iter().keys() {
@@ -224,7 +229,7 @@ fn write_table(tree: &sled::Tree, table: &TableRows) -> Result<(), sled::Error> 
     Ok(())
 }
 
-/// All values of a table; those that cannot be read are left out.
+/// Returns all values of a table, skipping values that cannot be decoded.
 fn values<T: serde::de::DeserializeOwned>(tree: &sled::Tree) -> Result<Vec<T>, sled::Error> {
     let mut values = Vec::new();
     for row in tree.iter() {

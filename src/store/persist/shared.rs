@@ -1,4 +1,4 @@
-//! What the state machine and the readers share.
+//! Data shared by the state machine, the readers and the checkpointer.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, AtomicU64};
@@ -14,22 +14,22 @@ use crate::store::index::range_cache::RangeCache;
 use crate::store::state::State;
 
 pub(crate) struct Shared {
-    /// Held for writing once per entry, and for reading never across a wait for the disk.
+    /// Apply takes the write lock once per entry. Readers never hold the lock during disk I/O.
     state: RwLock<State>,
     pub log: Arc<dyn LogBytes>,
     pub files: Arc<dyn Files>,
-    /// The directory of the checkpoints; index files lie beside the segments.
+    /// The checkpoint directory. Index files are next to the log's segments.
     pub checkpoints: PathBuf,
     /// Held while an index or a checkpoint is written.
     pub writing: Mutex<()>,
     pub runs: RangeCache,
     pub arrivals: OnceLock<Arc<dyn MessageArrivingListener>>,
     pub cached_routes: CachedRoutes,
-    /// Says whether what is stored now is counted.
+    /// Returns whether messages applied now count in this node's statistics.
     pub counts: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
-    /// As in the state, for whoever only wants to know the time.
+    /// Copy of the log time that can be read without the state lock.
     pub now_ms: AtomicI64,
-    /// Position of the message that was last found to be the oldest; 0 before.
+    /// Cached position of the oldest message, or 0 before the first search.
     pub oldest: AtomicU64,
 }
 

@@ -6,47 +6,55 @@ use bytes::Bytes;
 
 use crate::store::persist::shared::Shared;
 
-/// The state as readers see it: always an applied prefix of the log. Cheap to clone.
+/// Read handle of the replicated state. Each read sees an applied prefix of the log. Clones are
+/// cheap and share the state.
 #[derive(Clone)]
 pub struct Store {
     pub(in crate::store) shared: Arc<Shared>,
 }
 
-/// May a read wait for the disk?
+/// Whether a read may block on disk I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Only what is in memory; otherwise [`ReadOutcome::WouldBlock`].
+    /// The read uses only data in memory, and otherwise returns [`ReadOutcome::WouldBlock`].
     No,
-    /// On a thread that may block.
+    /// The read may block, so it must not run on an async worker thread.
     Yes,
 }
 
-/// How much one read may return. At least one message is always returned when there is one.
+/// Size limits of one read. The first matching message is returned even if it exceeds them.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadLimits {
+    /// Maximum number of messages.
     pub messages_max: usize,
+    /// Maximum total length of the records.
     pub bytes_max: usize,
 }
 
-/// Result of reading a queue. Offsets are queue offsets; `max` is the next one to be assigned.
+/// The result of reading a queue.
 #[derive(Clone, Debug)]
 pub enum ReadOutcome {
-    /// Whole records, filled in (queue offset, position, store host), and where to go on.
+    /// Matching messages were found.
     Found {
+        /// The concatenated records, with queue offset, position and store host filled in.
         records: Bytes,
+        /// Number of records.
         count: usize,
+        /// Queue offset at which the next read continues.
         next: i64,
+        /// First offset of the queue.
         min: i64,
+        /// Offset that the queue's next message will get.
         max: i64,
     },
-    /// Entries were examined, none matched the filter.
+    /// Messages were examined, but none matched the filter.
     NoneMatched { next: i64, min: i64, max: i64 },
-    /// The offset is the queue's end.
+    /// The requested offset is the end of the queue.
     AtEnd { min: i64, max: i64 },
-    /// The queue holds nothing and never did (or is not known).
+    /// The queue does not exist or never held a message.
     Empty,
-    /// Before the first or behind the last.
+    /// The requested offset is before the start or beyond the end of the queue.
     OutOfRange { min: i64, max: i64 },
-    /// The bytes are not in memory; read again with [`Wait::Yes`] on a thread that may block.
+    /// The data is not in memory. Repeat the read with [`Wait::Yes`] on a thread that may block.
     WouldBlock,
 }

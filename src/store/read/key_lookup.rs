@@ -1,4 +1,4 @@
-//! Finding messages by a key.
+//! Message lookup by key or tag.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
@@ -13,20 +13,24 @@ use crate::store::persist::shared::Shared;
 use crate::store::state::keys;
 use crate::store::{ReadLimits, StoreError};
 
-/// Places that one look-up follows: others may have the same hash.
+/// Maximum number of candidates that one search examines. Different keys may share a hash.
 const EXAMINED_MAX: usize = 1024;
-/// Searches of one look-up while messages with its key are being delivered.
+/// Maximum number of searches per lookup. A search is repeated if a pending message with the key
+/// was delivered meanwhile.
 const SEARCHES_MAX: usize = 3;
 
-/// What to look for.
+/// The parameters of a lookup by key.
 #[derive(Clone, Debug)]
 pub struct KeyQuery {
-    /// Any, if none is named.
+    /// The topic to search, or `None` for all topics.
     pub topic: Option<String>,
+    /// Whether `key` is a message key or a tag.
     pub kind: KeyKind,
+    /// The exact key or tag.
     pub key: String,
-    /// When the messages were stored, ms since the epoch.
+    /// Range of store times, in Unix milliseconds.
     pub stored_ms: RangeInclusive<i64>,
+    /// Size limits of the result.
     pub limits: ReadLimits,
 }
 
@@ -51,7 +55,8 @@ impl Shared {
         query: &KeyQuery,
         store_host: SocketAddrV4,
     ) -> Result<Vec<Bytes>, StoreError> {
-        // A message that is delivered during a search waits no more, and its copy is too new to be found.
+        // A search can miss a message that is delivered concurrently: the original is no longer
+        // pending, and the copy is newer than the search.
         let (mut found, mut ended) = (Vec::new(), Vec::new());
         for _ in 0..SEARCHES_MAX {
             let ended_before = std::mem::take(&mut ended);
@@ -63,7 +68,7 @@ impl Shared {
         Ok(found)
     }
 
-    /// Messages that wait no more are left out, and named in `ended`.
+    /// Runs one search. Matches that are no longer pending are omitted and added to `ended`.
     fn search(
         &self,
         query: &KeyQuery,
@@ -104,7 +109,7 @@ impl Shared {
                     break 'segments;
                 }
                 let Some(message) = self.message_at(position, store_host)? else {
-                    continue; // Its topic was deleted.
+                    continue; // The message's topic was deleted.
                 };
                 let record = Record::stored(&message);
                 if !query.fits(&record) {

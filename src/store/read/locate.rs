@@ -1,4 +1,5 @@
-//! From a queue offset to the place of its message, and back: in memory for the active segment, by the indexes for sealed ones.
+//! Maps queue offsets to log positions, using memory for the active segment and index files for
+//! sealed segments.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,19 +12,19 @@ use crate::store::index::sealed::Sealed;
 use crate::store::persist::shared::Shared;
 use crate::store::{StoreError, Wait};
 
-/// Items copied out of the active segment at once.
+/// Maximum number of index entries copied from the active segment in one call.
 const ACTIVE_ITEMS: usize = 64;
 
 pub(crate) enum Located {
-    /// It ends behind the offset, and begins there too if no message has that offset.
+    /// A range that contains the offset, or that starts after it if the offset is in a gap.
     IndexRange(IndexRange),
-    /// The queue is not what it was, or ends before.
+    /// The topic was deleted, or the offset is outside the queue.
     Nothing,
     WouldBlock,
 }
 
 impl Shared {
-    /// Some items of a queue from `offset` on.
+    /// Returns index entries of a queue at and after `offset`.
     pub(crate) fn locate(
         &self,
         topic: &str,
@@ -62,7 +63,8 @@ impl Shared {
             _ if wait == Wait::No => return Ok(Located::WouldBlock),
             near => near.map_or(Position::MAX, |run| run.segment),
         };
-        // Only a log that was cut back to before a `Trim` which it had obeyed has no row: the queue goes on with what is there.
+        // A row is missing only if the log was truncated to before a `Trim` whose segments were
+        // already purged. The read then continues in the active segment.
         let run = self.find_sealed(&sealed, key, offset, near)?;
         Ok(Located::IndexRange(run.unwrap_or(IndexRange {
             segment: 0,
@@ -71,7 +73,8 @@ impl Shared {
         })))
     }
 
-    /// In the first segment at whose end the queue had passed `offset`; that is most often the one at `near` or the next.
+    /// Searches for the first sealed segment in which the queue's end exceeds `offset`. The search
+    /// starts at position `near`, because that segment or the next one usually matches.
     fn find_sealed(
         &self,
         sealed: &[Arc<Sealed>],
@@ -92,7 +95,8 @@ impl Shared {
         Ok(run.inspect(|run| self.runs.keep(key, run)))
     }
 
-    /// The offsets of a queue's messages in the segment that starts at `segment`. Waits for the disk.
+    /// Returns the offsets of a queue's messages in the segment that starts at `segment`. May block
+    /// on disk I/O.
     pub(crate) fn offsets_in_segment(
         &self,
         topic: &str,

@@ -1,4 +1,4 @@
-//! Finding a message by its position in the log or by its store time.
+//! Message lookup by log position and by store time.
 
 use std::net::SocketAddrV4;
 
@@ -12,14 +12,14 @@ use crate::store::StoreError;
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
 use crate::store::persist::shared::Shared;
 
-/// Bytes of a record besides body, topic and properties are fewer; a topic is no longer than a u16 says.
+/// Upper bound on a record's length: body, properties, a topic with a u16 length, and fixed fields.
 const RECORD_BYTES_MAX: usize = BODY_BYTES_MAX + PROPERTIES_BYTES_MAX + 65_535 + 128;
-/// A record is never shorter than this; its size is in the first four bytes.
+/// Length of the shortest possible record.
 const RECORD_BYTES_MIN: usize = 91;
 
 impl Shared {
-    /// The message whose record starts at `position`, filled in; `None` when none does. Any number may be
-    /// asked for: what is found there is believed only if the queue's index points to it.
+    /// Returns the filled-in record that starts at `position`, if any. The position may come from a
+    /// client, so the bytes there count as a record only if the queue's index points to them.
     pub(crate) fn message_at(
         &self,
         position: Position,
@@ -46,7 +46,8 @@ impl Shared {
         self.message_at_offset(topic, queue, offset, store_host)
     }
 
-    /// Bytes that may be a CRC and a record at `position`, by the size that they claim; and their segment.
+    /// Reads the bytes at `position` as a CRC and a record of the length that they declare. Returns
+    /// the start of their segment and the bytes.
     fn candidate(&self, position: Position) -> Result<Option<(Position, Bytes)>, StoreError> {
         let prefix = RECORD_PREFIX_BYTES as u64;
         let Some(start) = position.checked_sub(prefix) else {
@@ -94,7 +95,8 @@ impl Shared {
         Ok(Record::parse(&bytes).ok().map(|record| record.store_ms()))
     }
 
-    /// See [`crate::store::Store::offset_by_time`]. Takes the queue's store times as rising, as RocketMQ does.
+    /// See [`crate::store::Store::offset_by_time`]. Like RocketMQ, this assumes that store times do
+    /// not decrease within a queue.
     pub(crate) fn offset_by_time(
         &self,
         topic: &str,
@@ -110,14 +112,14 @@ impl Shared {
         let Some((min, max)) = bounds else {
             return Ok(0);
         };
-        // The first offset in min..max whose store time is not before the time (`upper`: behind it).
+        // Find the first offset whose store time is >= the timestamp, or > with `upper`.
         let (mut start, mut end) = (min, max);
         while start < end {
             let middle = start + (end - start) / 2;
             let Some(time) = self.store_time(topic, queue, middle)? else {
                 match self.read().queue(topic, queue) {
                     Some(trimmed) if middle < trimmed.min => start = trimmed.min,
-                    _ => end = middle, // Behind the last message, or the topic was deleted meanwhile.
+                    _ => end = middle, // The offset is past the end, or the topic was deleted.
                 }
                 continue;
             };

@@ -1,7 +1,8 @@
-//! Reading messages: which ones (from the index, under the lock), then their bytes (from the log, without).
+//! The read path. A read selects index entries under the state lock, and then reads the records
+//! from the log without the lock.
 //!
-//! Every record is checked against its CRC32C and against what the index says of it before it is given
-//! out; bytes that fail are an error, never a message.
+//! Every record is verified against its CRC32C and its index entry. A record that fails the check
+//! causes an error and is never returned.
 
 pub(super) mod handle;
 pub(super) mod key_lookup;
@@ -29,18 +30,20 @@ use crate::protocol::filter::Filter;
 use crate::protocol::message::{self, Record, fill_in};
 use crate::protocol::sql::Sql;
 
-/// Items looked at by one read: a filter that matches nothing must not hold a thread for long.
+/// Number of index entries after which a read stops, so that a selective filter cannot occupy a
+/// thread for long.
 const EXAMINED_MAX: usize = 4096;
-/// Bytes of records that one read looks into for an SQL92 filter; fewer for one with many comparisons.
+/// Record bytes that one read examines for an SQL92 filter. The budget shrinks for filters with
+/// many comparisons.
 const EXAMINED_BYTES_MAX: usize = 1024 * 1024;
-/// So many comparisons take about as long as reading their message.
+/// Number of SQL92 comparisons that cost about as much as reading one message.
 const COMPARISONS_PER_READ: usize = 16;
-/// Bytes read at once from the log, when several records are.
+/// Maximum length of a log read that covers several records.
 const SPAN_BYTES_MAX: u64 = 256 * 1024;
-/// Foreign bytes between two records that are cheaper to read along than a read more.
+/// Largest distance between two records at which one log read is cheaper than two.
 const GAP_BYTES_MAX: u64 = 4 * 1024;
 
-/// A message to be returned.
+/// A message selected for the result of a read.
 #[derive(Clone, Copy)]
 struct Pick {
     offset: i64,
@@ -48,7 +51,7 @@ struct Pick {
     segment: Position,
 }
 
-/// What to read of which queue.
+/// The parameters of a queue read.
 pub(crate) struct Request<'a> {
     pub topic: &'a str,
     pub queue: i32,
@@ -59,12 +62,12 @@ pub(crate) struct Request<'a> {
     pub wait: Wait,
 }
 
-/// Where a queue begins and ends, and which incarnation of its topic that was.
+/// The offset range of a queue, and the incarnation of its topic at that time.
 #[derive(Clone)]
 struct Bounds {
     min: i64,
     max: i64,
-    /// Offsets behind the last message that the next one will not get.
+    /// Unused offsets between the last message and the start of the current epoch.
     last_gap: Range<i64>,
     incarnation: u64,
 }
@@ -72,7 +75,7 @@ struct Bounds {
 impl Shared {
     pub(crate) fn read_queue(&self, request: &Request<'_>) -> Result<ReadOutcome, StoreError> {
         let outcome = self.read_within_bounds(request);
-        // Retention may have taken the messages from under the read.
+        // Retention may have deleted the messages during the read.
         match self.bounds(request.topic, request.queue) {
             Some(Bounds { min, max, .. }) if request.from < min => {
                 Ok(ReadOutcome::OutOfRange { min, max })
@@ -127,7 +130,8 @@ impl Shared {
         })
     }
 
-    /// The index knows no properties: reads all messages, some at a time, and keeps those that match.
+    /// Reads with an SQL92 filter. The index has no properties, so this reads every message, in
+    /// small batches, and keeps the matches.
     fn read_by_properties(
         &self,
         request: &Request<'_>,
@@ -167,7 +171,7 @@ impl Shared {
                 }
             }
         }
-        // The queue may have grown meanwhile.
+        // The queue may have grown during the read.
         let (records, max) = (kept.freeze(), max.max(next));
         Ok(match count {
             0 => ReadOutcome::NoneMatched { next, min, max },
@@ -181,7 +185,7 @@ impl Shared {
         })
     }
 
-    /// `None` for a queue that never held a message.
+    /// Returns the bounds of a queue, or `None` if the queue never held a message.
     fn bounds(&self, topic: &str, queue: i32) -> Option<Bounds> {
         let state = self.read();
         let topic = state.topics.by_name(topic)?;
@@ -194,7 +198,7 @@ impl Shared {
         })
     }
 
-    /// The messages to return, and the offset to go on from. `None`: the disk would have to be waited for.
+    /// Returns the messages to read and the offset to continue from, or `None` if that would block.
     fn select(
         &self,
         request: &Request<'_>,
@@ -235,8 +239,8 @@ impl Shared {
         Ok(Some((picks, next)))
     }
 
-    /// Copies the records into one buffer, checked and filled in. `None`: the disk would have to be waited
-    /// for.
+    /// Reads, verifies and fills in the records, and concatenates them. Returns `None` if that
+    /// would block.
     fn fetch(
         &self,
         topic: &str,
@@ -275,7 +279,7 @@ impl Shared {
         Ok(Some(records.freeze()))
     }
 
-    /// The message at a queue offset, filled in. Waits for the disk.
+    /// Returns the filled-in record at a queue offset. May block on disk I/O.
     pub(crate) fn message_at_offset(
         &self,
         topic: &str,
@@ -292,7 +296,7 @@ impl Shared {
         }
     }
 
-    /// Where the message at a queue offset is. Waits for the disk.
+    /// Returns the position of the message at a queue offset. May block on disk I/O.
     pub(crate) fn position_of(
         &self,
         topic: &str,
@@ -304,7 +308,7 @@ impl Shared {
             .map(|pick| pick.item.position))
     }
 
-    /// The index's item at a queue offset; `None` when it is not there. Waits for the disk.
+    /// Returns the index entry at a queue offset, if any. May block on disk I/O.
     fn pick(&self, topic: &str, queue: i32, offset: i64) -> Result<Option<Pick>, StoreError> {
         let Some(bounds) = self.bounds(topic, queue) else {
             return Ok(None);
@@ -322,7 +326,7 @@ impl Shared {
         }))
     }
 
-    /// The queue offset of the message whose record starts at `position`, by the queue's index.
+    /// Searches a queue's index for the record at `position`, and returns its offset and entry.
     pub(crate) fn offset_of_position(
         &self,
         topic: &str,
@@ -346,7 +350,7 @@ impl Shared {
     }
 }
 
-/// First byte to be read of a message: its CRC.
+/// Returns the position of the CRC that precedes a message's record.
 fn first_byte(pick: &Pick) -> Position {
     pick.item.position - RECORD_PREFIX_BYTES as u64
 }
@@ -355,12 +359,12 @@ fn end_byte(pick: &Pick) -> Position {
     pick.item.position + u64::from(pick.item.length)
 }
 
-/// Are two successive messages worth one read?
+/// Returns whether two successive messages are close enough to share one log read.
 fn near(a: &Pick, b: &Pick) -> bool {
     a.segment == b.segment && first_byte(b).saturating_sub(end_byte(a)) <= GAP_BYTES_MAX
 }
 
-/// Splits neighbours into groups that one read may cover.
+/// Splits nearby messages into groups of at most [`SPAN_BYTES_MAX`] bytes.
 fn spans(mut picks: &[Pick]) -> Vec<&[Pick]> {
     let mut spans = Vec::new();
     while let Some(first) = picks.first() {
@@ -373,13 +377,13 @@ fn spans(mut picks: &[Pick]) -> Vec<&[Pick]> {
     spans
 }
 
-/// Checks bytes that should be a CRC and then a record of this queue; the record's bytes.
+/// Verifies that `bytes` is a CRC followed by a record of the given queue, and returns the record.
 pub(crate) fn check<'a>(bytes: &'a [u8], topic: &str, queue: i32) -> Result<&'a [u8], String> {
     let Some((prefix, record)) = bytes.split_first_chunk::<RECORD_PREFIX_BYTES>() else {
         return Err("cut short".to_string());
     };
     let (expected, found) = (u32::from_le_bytes(*prefix), crc32c::crc32c(record));
-    // I-5: bytes that are not what was written are not served.
+    // Fault injection: skips the check, so a damaged record is served.
     if expected != found && !sabotage::on(Sabotage::RecordUnchecked) {
         return Err(format!("its CRC32C is {found:#010x}, not {expected:#010x}"));
     }

@@ -1,6 +1,7 @@
-//! What readers ask about timer messages and half messages.
+//! Queries about timer messages and half messages.
 //!
-//! The timers of a sealed segment are in its index, by due time: so memory does not grow with their number.
+//! The timers of a sealed segment are in its index file, sorted by due time. Memory holds only one
+//! bit for each of them.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -11,16 +12,22 @@ use crate::store::state::waiting::Half;
 use crate::store::{Store, StoreError};
 
 impl Store {
-    /// Whether the message was neither delivered nor discarded.
+    /// Returns whether the message has been neither delivered nor discarded.
     pub fn is_waiting(&self, waiting: PendingMessage) -> bool {
         self.shared.read().is_waiting(waiting)
     }
 
+    /// Returns the number of pending timer messages.
     pub fn waiting_timers(&self) -> u64 {
         self.shared.read().metadata.timers.len()
     }
 
-    /// Queue offsets of the first `limit` timer messages whose time has passed, the earliest first. May block.
+    /// Returns the queue offsets of up to `limit` pending timers that are due before `now_ms`, the
+    /// earliest first. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an index can be neither read nor rebuilt.
     pub fn due_timers(&self, now_ms: i64, limit: usize) -> Result<Vec<i64>, StoreError> {
         let (mut due, sealed): (Vec<TimerItem>, _) = {
             let state = self.shared.read();
@@ -32,7 +39,7 @@ impl Store {
             (active.take(limit).copied().collect(), state.sealed.clone())
         };
         for segment in sealed.iter() {
-            // Once there are enough, only earlier ones matter.
+            // Once `limit` timers are found, only earlier timers can change the result.
             let last = due.last().filter(|_| due.len() == limit);
             let before_ms = last.map_or(now_ms, |last| last.due_ms + 1);
             if segment.first_due_ms.load(Relaxed) < before_ms {
@@ -44,7 +51,8 @@ impl Store {
         Ok(due.iter().map(|timer| timer.offset).collect())
     }
 
-    /// At least the first `limit` timers of a segment that wait and whose time has passed.
+    /// Returns a segment's pending timers that are due before `now_ms`, the earliest first. Stops
+    /// at the end of the block in which `limit` is reached.
     fn due_in(
         &self,
         segment: &Sealed,
@@ -73,7 +81,7 @@ impl Store {
         Ok(due)
     }
 
-    /// The open transaction of the half message at a queue offset.
+    /// Returns the open transaction of the half message at a queue offset, if any.
     pub fn half(&self, offset: i64) -> Option<Half> {
         self.shared
             .read()
@@ -84,7 +92,7 @@ impl Store {
             .cloned()
     }
 
-    /// The first `limit` open transactions from a queue offset on.
+    /// Returns up to `limit` open transactions with their queue offsets, starting at `from`.
     pub fn halves(&self, from: i64, limit: usize) -> Vec<(i64, Half)> {
         let state = self.shared.read();
         let halves = state.metadata.halves.all().range(from..).take(limit);
@@ -93,7 +101,7 @@ impl Store {
             .collect()
     }
 
-    /// How many transactions are open: of a producer group, and of all.
+    /// Returns the number of open transactions of a producer group, and of all groups.
     pub fn open_transactions(&self, group: &str) -> (usize, usize) {
         let halves = &self.shared.read().metadata.halves;
         (halves.count_of(group), halves.all().len())

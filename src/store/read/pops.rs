@@ -1,5 +1,5 @@
-//! POP in the state: finds a group's popped messages for commands and for readers, and keeps its offsets in step with them.
-//! What happens within one queue is `popped`'s.
+//! Applies POP commands and answers POP queries. Keeps a group's consumer offset at its oldest
+//! unacknowledged message. The rules for a single queue are in [`crate::store::state::popped`].
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -11,13 +11,13 @@ use crate::store::state::popped::{Available, Popped};
 use crate::store::state::{State, Topic};
 
 impl State {
-    /// First and next offset of a queue.
+    /// Returns the first and the next offset of a queue.
     fn bounds(&self, topic: &str, queue: i32) -> (i64, i64) {
         self.queue(topic, queue)
             .map_or((0, 0), |queue| (queue.min, queue.next()))
     }
 
-    /// `None`: the group has no offset there.
+    /// Returns a group's POP state in a queue, or `None` if the group has no offset there.
     fn popped(&self, group: &str, topic: &str, queue: i32) -> Option<Cow<'_, Popped>> {
         let kept = || self.metadata.popped.get(topic)?.get(group)?.get(&queue);
         kept().map(Cow::Borrowed).or_else(|| {
@@ -27,7 +27,7 @@ impl State {
         })
     }
 
-    /// Takes out what a group has popped of a queue: it goes on at its offset.
+    /// Removes a group's POP state in a queue. The next pop starts at the committed offset.
     pub(crate) fn remove_popped(&mut self, group: &str, topic: &str, queue: i32) -> Option<Popped> {
         self.metadata
             .popped
@@ -86,7 +86,7 @@ impl State {
 
     pub(crate) fn pop(&mut self, pop: &Pop, takes: &[PopSelection]) -> CommandOutcome {
         let given = takes.iter().flat_map(|take| {
-            // A pop begins at the group's offset by itself.
+            // A pop starts at the committed offset, so it completes a pending reset.
             self.end_reset(&pop.group, &pop.topic, take.queue);
             self.change_popped(&pop.group, &pop.topic, take.queue, |popped| {
                 popped.take(pop, take)
@@ -96,7 +96,8 @@ impl State {
         CommandOutcome::Popped(given.collect())
     }
 
-    /// Does `change` to each message of the receipts; it tells whether the receipt counted.
+    /// Calls `change` with the offset and pop time of each message in the receipts. Returns `Gone`
+    /// if any call returns `false`, which marks an invalid receipt.
     pub(crate) fn change_each(
         &mut self,
         receipts: &[Receipt],
@@ -121,7 +122,8 @@ impl State {
 }
 
 impl Store {
-    /// What a pop may get of each of these queues. Those in which its group has no offset are left out.
+    /// Returns the messages available to a pop in each queue. Queues in which the group has no
+    /// offset are omitted.
     pub fn available(&self, pop: &Pop, queues: Range<i32>) -> Vec<(i32, Available)> {
         let state = self.shared.read();
         let of = |queue| {
@@ -134,12 +136,13 @@ impl Store {
         queues.filter_map(of).collect()
     }
 
-    /// The first offset of a queue that no pop of the group has looked at; `None` where it has no offset.
+    /// Returns the first offset that no pop of the group has examined, or `None` if the group has
+    /// no offset in the queue.
     pub fn pop_offset(&self, group: &str, topic: &str, queue: i32) -> Option<i64> {
         Some(self.shared.read().popped(group, topic, queue)?.next)
     }
 
-    /// How many messages a queue has from an offset on.
+    /// Returns the number of messages in a queue at or after offset `from`.
     pub fn messages_from(&self, topic: &str, queue: i32, from: i64) -> i64 {
         let state = self.shared.read();
         state
@@ -147,6 +150,7 @@ impl Store {
             .map_or(0, |queue| queue.count_from(from))
     }
 
+    /// Returns the request mode (pull or POP) that was set for a group and topic, if any.
     pub fn request_mode(&self, group: &str, topic: &str) -> Option<RequestMode> {
         let state = self.shared.read();
         state.metadata.request_modes.get(topic)?.get(group).copied()

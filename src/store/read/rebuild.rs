@@ -1,5 +1,7 @@
-//! Reading the index and the checkpoint of a sealed segment, and making them again where they are missing or damaged: the
-//! segment is replayed on the checkpoint before it. When they are first written is the keeper's to say.
+//! Reads and writes the index and checkpoint files of sealed segments.
+//!
+//! A missing or damaged file is rebuilt by replaying its segment on the preceding checkpoint. The
+//! checkpointer decides when the files are first written.
 
 use std::io;
 
@@ -18,7 +20,8 @@ use crate::store::state::State;
 use crate::store::state::apply::EntryContext;
 
 impl Shared {
-    /// Reads in a segment's index. `None`: retention has taken the segment. Waits for the disk.
+    /// Calls `read` on a segment's index, and rebuilds the index if that fails. Returns `None` if
+    /// retention has deleted the segment. May block on disk I/O.
     pub(crate) fn with_index<T>(
         &self,
         sealed: &Sealed,
@@ -38,7 +41,7 @@ impl Shared {
             Err(_) if is_gone() => return Ok(None),
             Err(_) => {}
         }
-        // Of many readers the first one makes it.
+        // Retry under the lock, so that only the first of several readers rebuilds the index.
         let writing = self.writing();
         let found = attempt().or_else(|error| {
             tracing::warn!(
@@ -54,7 +57,8 @@ impl Shared {
         if is_gone() { Ok(None) } else { found.map(Some) }
     }
 
-    /// The checkpoint at the end of a sealed segment. Waits for the disk.
+    /// Returns the checkpoint at the end of a sealed segment, rebuilding it if necessary. May block
+    /// on disk I/O.
     pub(crate) fn checkpoint_at(&self, end: Position) -> Result<Checkpoint, StoreError> {
         let read = || checkpoint::read(&*self.files, &self.checkpoints, end);
         read().or_else(|error| {
@@ -72,7 +76,8 @@ impl Shared {
         self.writing.lock()
     }
 
-    /// Moves an index from memory to its file. The name need not be durable: a missing file is made again.
+    /// Moves an index from memory to its file. The directory is not synced, because a missing index
+    /// is rebuilt.
     pub(crate) fn write_index(
         &self,
         sealed: &Sealed,
@@ -103,7 +108,8 @@ impl Shared {
         self.files.sync_dir(&self.checkpoints)
     }
 
-    /// The state at the end of a sealed segment, and that segment.
+    /// Replays the log up to the segment boundary `end`. Returns the state and the last sealed
+    /// segment.
     fn replay_to(&self, end: Position) -> Result<(State, Sealed), StoreError> {
         let state = restore::newest_state(&*self.files, &*self.log, &self.checkpoints, end - 1);
         let mut state = state.map_err(StoreError::io(&self.checkpoints))?;
@@ -129,7 +135,8 @@ impl Shared {
     }
 }
 
-/// `end`: of the entry's segment; only there does the mark count.
+/// Applies one scanned entry. `end` is the end of the entry's segment: the applied mark is used
+/// only after the whole segment has been replayed.
 fn replay(state: &mut State, entry: ScannedEntry, end: Position) -> Result<(), StoreError> {
     let before = state
         .mark

@@ -1,4 +1,4 @@
-//! What operators read of the state: what was stored, and how far consumer groups are behind.
+//! Statistics for operators: stored messages and consumer lag.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -14,32 +14,35 @@ use crate::store::state::settings::Settings;
 use crate::store::state::{State, Topic};
 use crate::store::{Store, StoreError};
 
-/// More timers that are due are not counted.
+/// Upper limit of the reported number of overdue timers.
 const OVERDUE_MAX: usize = 10_000;
 const NOBODY: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
 
-/// Where a consumer group stands in one queue.
+/// The progress of a consumer group in one queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueLag {
+    /// Topic name.
     pub topic: Arc<str>,
+    /// Queue id.
     pub queue: i32,
-    /// The queue's first offset, and the one that its next message gets.
+    /// First offset of the queue.
     pub min: i64,
+    /// Offset that the queue's next message will get.
     pub end: i64,
-    /// What the group has committed.
+    /// The group's committed offset, if any.
     pub offset: Option<i64>,
-    /// The oldest message that is there and not consumed, or `end`.
+    /// Offset of the oldest retained message that is not consumed, or `end` if there is none.
     pub next: i64,
-    /// Messages that are there and not consumed.
+    /// Number of retained messages that are not consumed.
     pub lag: i64,
-    /// The first offset that was not given to a consumer.
+    /// First offset that has not been delivered to a consumer.
     pub pulled: i64,
-    /// The part of `lag` that was.
+    /// The part of `lag` that has been delivered but not acknowledged.
     pub in_flight: i64,
 }
 
 impl Topic {
-    /// The queues that it is set to have, and those beyond that hold messages still.
+    /// Returns the ids of the configured queues, and of removed queues that still hold messages.
     fn queue_ids(&self) -> impl Iterator<Item = i32> {
         let count = self.config.read_queues.max(self.config.write_queues) as i32;
         let beyond = self.queues.range(count..);
@@ -81,13 +84,18 @@ impl State {
 }
 
 impl Store {
-    /// Has what is stored counted whenever `leads` says so; once.
+    /// Enables the message statistics. An entry is counted only if `leads` returns `true` when the
+    /// entry is applied.
+    ///
+    /// # Panics
+    ///
+    /// Panics if called twice.
     pub fn count_while(&self, leads: impl Fn() -> bool + Send + Sync + 'static) {
         let first = self.shared.counts.set(Box::new(leads)).is_ok();
         assert!(first, "a second rule for counting");
     }
 
-    /// Of each topic that has got messages, sorted by name.
+    /// Returns the statistics of each topic that has counted messages, sorted by topic name.
     pub fn stored(&self) -> Vec<(Arc<str>, Stored)> {
         let state = self.shared.read();
         let topics = state
@@ -102,7 +110,8 @@ impl Store {
         stored
     }
 
-    /// Each message once: one that waits counts when it is delivered.
+    /// Returns the statistics by topic and message kind. A pending message is counted once, when it
+    /// is delivered.
     pub fn stored_by_kind(&self) -> Vec<(Arc<str>, Kind, Stored)> {
         let mut all = Vec::new();
         for topic in self
@@ -120,7 +129,7 @@ impl Store {
         all
     }
 
-    /// All topics, with how many messages each keeps.
+    /// Returns each topic with the number of messages that it retains.
     pub fn topic_sizes(&self) -> Vec<(Arc<str>, i64)> {
         let size = |topic: &Topic| {
             let kept = topic
@@ -132,11 +141,13 @@ impl Store {
         self.shared.read().topics.iter().map(size).collect()
     }
 
+    /// Returns the number of topics and the number of subscription groups.
     pub fn topic_and_group_count(&self) -> (usize, usize) {
         let state = self.shared.read();
         (state.topics.iter().count(), state.metadata.groups.len())
     }
 
+    /// Returns the statistics of one topic. They are zero if the topic does not exist.
     pub fn stored_in(&self, topic: &str) -> Stored {
         let state = self.shared.read();
         state
@@ -146,11 +157,12 @@ impl Store {
             .unwrap_or_default()
     }
 
-    /// Of all topics, deleted ones too.
+    /// Returns the statistics summed over all topics, including deleted topics.
     pub fn stored_total(&self) -> Stored {
         self.shared.read().stored
     }
 
+    /// Returns the counted number of timer messages that were delivered, recalled or moved.
     pub fn timers_ended(&self) -> Count {
         Count {
             messages: self.shared.read().timers_ended,
@@ -158,7 +170,12 @@ impl Store {
         }
     }
 
-    /// How many timer messages are due and not delivered, and for how many milliseconds the first is. May block.
+    /// Returns the number of overdue timer messages (at most 10,000), and the delay of the earliest
+    /// one in milliseconds. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or an index cannot be read.
     pub fn overdue_timers(&self, now_ms: i64) -> Result<(usize, i64), StoreError> {
         let due = self.due_timers(now_ms, OVERDUE_MAX)?;
         let first = self
@@ -172,9 +189,14 @@ impl Store {
         Ok((due.len(), now_ms - due_ms.unwrap_or(now_ms)))
     }
 
-    /// Store time of the oldest message. May block.
+    /// Returns the store time of the oldest retained message. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or an index cannot be read.
     pub fn earliest_store_time(&self) -> Result<Option<i64>, StoreError> {
-        // It stays the oldest while it is there. To search reads a part of the index for each queue.
+        // The cached message remains the oldest until it is deleted. The search below reads an
+        // index block for each queue.
         if let Some(message) =
             self.message_at(self.shared.oldest.load(Ordering::Relaxed), NOBODY)?
         {
@@ -208,7 +230,7 @@ impl Store {
         });
         for positions in of_sealed.chain(of_active) {
             for position in positions?.unwrap_or_default() {
-                // Its topic may have been deleted.
+                // The message's topic may have been deleted.
                 if let Some(message) = self.message_at(position, NOBODY)? {
                     self.shared.oldest.store(position, Ordering::Relaxed);
                     return Ok(Some(Record::stored(&message).store_ms()));
@@ -218,14 +240,14 @@ impl Store {
         Ok(None)
     }
 
-    /// The topics in which a group has an offset.
+    /// Returns the topics in which a group has a consumer offset.
     pub fn topics_of(&self, group: &str) -> BTreeSet<String> {
         let state = self.shared.read();
         let topics = state.metadata.offsets.get(group).into_iter().flatten();
         topics.map(|(topic, _)| topic.clone()).collect()
     }
 
-    /// The groups that have an offset in a topic.
+    /// Returns the groups that have a consumer offset in a topic.
     pub fn groups_in(&self, topic: &str) -> BTreeSet<String> {
         let state = self.shared.read();
         let groups = state
@@ -236,12 +258,17 @@ impl Store {
         groups.map(|(group, _)| group.clone()).collect()
     }
 
-    /// Looks at the settings, while no entry is applied.
+    /// Calls `look` with the replicated settings. Apply is blocked during the call.
     pub fn settings<T>(&self, look: impl FnOnce(&Settings) -> T) -> T {
         look(&self.shared.read().metadata.settings)
     }
 
-    /// Store time of the last message before a queue offset, if it is still there. May block.
+    /// Returns the store time of the last message before a queue offset, if that message is
+    /// retained. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or an index cannot be read, or if the record is damaged.
     pub fn store_time_before(
         &self,
         topic: &str,
@@ -256,7 +283,8 @@ impl Store {
         last.map_or(Ok(None), |last| self.store_time(topic, queue, last))
     }
 
-    /// Where a group stands in each queue of a topic. Of messages in flight the state knows the popped ones only.
+    /// Returns a group's progress in each queue of a topic. Only popped messages count as in
+    /// flight, because pulls are not recorded in the replicated state.
     pub fn lag(&self, group: &str, topic: &str) -> Vec<QueueLag> {
         let state = self.shared.read();
         let Some(topic) = state.topics.by_name(topic) else {

@@ -1,4 +1,5 @@
-//! Retention in the state: how far the log may be forgotten, and forgetting it. When that is to be is the broker's to say.
+//! Builds and applies `Trim` commands, which delete the oldest messages. A trim stops before the
+//! oldest pending message. The broker's retention task decides when to trim.
 
 use std::sync::Arc;
 
@@ -13,11 +14,13 @@ use crate::store::persist::checkpoint;
 use crate::store::state::State;
 use crate::store::{Store, StoreError};
 
-/// The messages of a system queue that still wait.
+/// A queue of a system topic that contains pending messages.
 pub struct WaitingQueue {
+    /// Name of the system topic.
     pub topic: &'static str,
+    /// Queue id.
     pub queue: i32,
-    /// Of the oldest ones; at least one.
+    /// Offsets of the oldest pending messages. Never empty.
     pub offsets: Vec<i64>,
 }
 
@@ -71,7 +74,7 @@ impl State {
                 popped.trim(topic.queues.get(id).map_or(0, |queue| queue.min));
             }
         }
-        // None, unless they were purged already: see `trim_purged`.
+        // A trim includes pending messages only if they were already purged: see `trim_purged`.
         let [timers, halves] = [TIMER_TOPIC, TRANSACTION_HALF_TOPIC]
             .map(|topic| self.queue(topic, 0).map_or(0, |queue| queue.min));
         let timers = self
@@ -99,12 +102,13 @@ impl State {
 }
 
 impl Store {
-    /// The position before which all messages are forgotten.
+    /// Returns the position before which all messages have been deleted.
     pub fn trimmed(&self) -> Position {
         self.shared.read().metadata.trimmed
     }
 
-    /// Where the sealed segments end that hold messages, oldest first, and where the log does.
+    /// Returns the end positions of the retained sealed segments, oldest first, and the end of the
+    /// applied log.
     pub fn segment_ends(&self) -> (Vec<Position>, Position) {
         let state = self.shared.read();
         (
@@ -113,7 +117,12 @@ impl Store {
         )
     }
 
-    /// The end of the last segment whose last entry is `age_ms` old when the state's clock shows `now_ms`, or 0. May block.
+    /// Returns the end of the newest sealed segment that is at least `age_ms` old at log time
+    /// `now_ms`, or 0 if there is none. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an index can be neither read nor rebuilt.
     pub fn older_than(&self, age_ms: i64, now_ms: i64) -> Result<Position, StoreError> {
         let before_ms = self.shared.read().metadata.running_ms_at(now_ms) - age_ms;
         let sealed = self.shared.read().sealed.clone();
@@ -126,7 +135,8 @@ impl Store {
         Ok(sealed[..count].last().map_or(0, |last| last.end))
     }
 
-    /// The queues in which messages wait, each with its `limit` oldest ones.
+    /// Returns the queues that contain pending messages, each with up to `limit` of its oldest
+    /// offsets.
     pub fn waiting_queues(&self, limit: usize) -> Vec<WaitingQueue> {
         self.shared.read().waiting_queues(limit)
     }
@@ -136,8 +146,15 @@ impl Store {
         self.shared.read().metadata.pending_bytes
     }
 
-    /// The command that forgets all before the log's snapshot. A master needs it whose `Trim` was cut from its log after it had
-    /// purged. May block.
+    /// Returns a command that trims everything before the log's snapshot, or `None` without a
+    /// snapshot. May block on disk I/O.
+    ///
+    /// A master needs this command if it purged segments and then lost the `Trim` entry when its
+    /// log was truncated.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the snapshot cannot be read.
     pub fn trim_purged(&self) -> Result<Option<Command>, StoreError> {
         let snapshot = self
             .shared
@@ -163,9 +180,15 @@ impl Store {
         }))
     }
 
-    /// The command that forgets the segments up to `wanted`, as far as no message waits in them; `None` if that is none. May block.
+    /// Returns a command that trims the sealed segments up to position `wanted`, stopping before
+    /// the first segment with a pending message. Returns `None` if no segment can be trimmed. May
+    /// block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an index can be neither read nor rebuilt.
     pub fn trim_up_to(&self, mut wanted: Position) -> Result<Option<Command>, StoreError> {
-        // First: what begins to wait later is in none of these.
+        // List the segments first: a message that becomes pending later cannot be in them.
         let sealed = self.shared.read().sealed.clone();
         for waiting in self.waiting_queues(1) {
             let position =

@@ -1,5 +1,6 @@
-//! What each unit of an entry does to the state. Nothing here but the entries decides: every replica must
-//! come to the same state and the same outcomes.
+//! Applies the operations of a log entry to the state.
+//!
+//! The result depends only on the entries, so every replica reaches the same state and outcomes.
 
 use std::sync::Arc;
 
@@ -23,26 +24,26 @@ use crate::store::format::send_id::SendId;
 use crate::store::format::unit::{EntryOp, EntryOpError, EntryOpErrorKind, EntryOps, Placed};
 use crate::store::index::queue_item::{IndexEntry, TimerItem};
 
-/// A queue that an entry made grow.
+/// A queue to which an entry added messages, and its new end offset.
 pub(crate) struct Grown {
     pub topic: Arc<str>,
     pub queue: i32,
     pub end: i64,
 }
 
-/// One entry being applied.
+/// Input and side output of applying one entry.
 pub(crate) struct EntryContext<'a> {
-    /// Of the payload's first byte.
+    /// Log position of the payload's first byte.
     pub payload_position: Position,
-    /// Queues that grew, each once, in the order in which they first did.
+    /// The queues that grew, each listed once, in the order of their first message.
     pub grown: &'a mut Vec<Grown>,
 }
 
 impl State {
-    /// Applies the units of one payload, in order.
+    /// Applies the operations of one payload in order, and returns their encoded outcomes.
     ///
-    /// An error leaves the state half changed: the caller must not go on. The entry was committed and its
-    /// CRC was right, so this program cannot know what the others make of it.
+    /// After an error the state is partly updated, and the caller must stop. The entry is
+    /// committed, so other replicas may have applied it completely.
     pub(crate) fn apply(
         &mut self,
         payload: &[u8],
@@ -51,7 +52,7 @@ impl State {
         let units = EntryOps::new(payload)?;
         self.metadata.running_ms = self.metadata.running_ms_at(units.time_ms);
         self.metadata.now_ms = if sabotage::on(Sabotage::ClockFollows) {
-            // I-14: what has expired or is due must stay so.
+            // Fault injection: lets log time go backward, which revives expired locks.
             units.time_ms
         } else {
             self.metadata.now_ms.max(units.time_ms)
@@ -99,7 +100,8 @@ impl State {
         }
         let (topic, length) = (record.record.topic(), record.record.len() as u32);
         let outcome = self.send(false, std::iter::once(Ok(record)), context)?;
-        // Where topic or queue is gone the message goes on waiting: the leader finds another place for it.
+        // If the topic or queue is gone, the message stays pending and the leader picks another
+        // destination.
         let is_stored = matches!(outcome, WriteOutcome::Stored { .. });
         if is_stored
             && self.counts
@@ -122,7 +124,7 @@ impl State {
         Ok(outcome)
     }
 
-    /// Takes note of a timer message or a half message that was just stored. Neither comes in a batch.
+    /// Registers a newly stored timer or half message as pending. Such messages are never batched.
     fn begin_waiting(&mut self, record: &Record<'_>, offset: i64) {
         match record.topic() {
             TIMER_TOPIC => {
@@ -138,7 +140,8 @@ impl State {
         }
     }
 
-    /// Stores a numbered send if no other copy of it was, or is to be.
+    /// Stores a send, unless its session already has an outcome for `id` or the deadline has
+    /// passed.
     fn send_once<'a>(
         &mut self,
         id: Option<SendId>,
@@ -157,7 +160,7 @@ impl State {
         Ok(outcome)
     }
 
-    /// Gives the records of one unit their places, consecutive ones in one queue.
+    /// Assigns consecutive offsets in one queue to the records of a send.
     fn send<'a>(
         &mut self,
         deduplicate: bool,
@@ -185,7 +188,7 @@ impl State {
             payload,
             &mut self.keys,
         )?;
-        // I-4: what is sent again under its keys is stored once.
+        // Fault injection: ignores the deduplication key, so a retry is stored twice.
         let key = key.filter(|_| !sabotage::on(Sabotage::NoDeduplication));
         if let Some(place) = key.and_then(|key| self.window.find(&key)) {
             self.keys.forget_unit();
@@ -228,8 +231,10 @@ impl State {
     }
 }
 
-/// The items of a unit's records, whose keys it adds, and the key that the unit is known by if it is to be recognised. A record
-/// without a UNIQ_KEY may be any: a unit that has one has no key.
+/// Builds the index entries of a send's records, and adds their keys to `keys`.
+///
+/// Also returns the send's deduplication key if `deduplicate` is set and every record has a
+/// `UNIQ_KEY`.
 fn gather<'a>(
     topic: &Topic,
     queue_id: i32,
@@ -258,7 +263,7 @@ fn gather<'a>(
         items.push(IndexEntry {
             position,
             length: record.len() as u32,
-            // The code is a sign-extended 32-bit hash: nothing is cut off.
+            // The code is a sign-extended 32-bit hash, so the cast loses nothing.
             tags: tags_code(hot.tags) as i32,
         });
     }

@@ -1,4 +1,4 @@
-//! What each command does to the state.
+//! Applies commands to the state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::store::format::command::{
 };
 use crate::store::format::pending::PendingMessage;
 
-/// How often the expired locks of all groups go, at most: all replicas do it at the same command.
+/// Minimum log time between two sweeps of expired locks. A `Lock` command triggers the sweep, so
+/// all replicas sweep at the same entry.
 const LOCK_SWEEP_MS: i64 = 10_000;
 
 impl State {
@@ -141,7 +142,8 @@ impl State {
         CommandOutcome::Done
     }
 
-    /// Who runs a group must see later what a node was changed from, and when.
+    /// Adds an audit line for each durability setting that differs from the node's last
+    /// announcement.
     fn note_settings(&mut self, info: &NodeInfo) {
         let Some(before) = self.metadata.nodes.get(&info.node) else {
             return;
@@ -206,7 +208,7 @@ impl State {
     fn put_topic(&mut self, config: TopicConfig) -> CommandOutcome {
         self.changes.topics.add(config.name.clone());
         match self.topics.by_name_mut(&config.name) {
-            // Queues beyond a smaller number stay as they are: their messages can still be read.
+            // Reducing the queue count keeps the removed queues, so their messages remain readable.
             Some(topic) => topic.config = config,
             None => self.create_topic(config),
         }
@@ -315,7 +317,7 @@ impl State {
         let Some(known) = self.topics.by_name(&topic) else {
             return CommandOutcome::NoSuchTopic;
         };
-        // A queue that holds messages counts although the topic has become smaller than it.
+        // A removed queue that has held messages still accepts commits.
         if !known.has_queue(queue) && !known.queues.contains_key(&queue) {
             return CommandOutcome::NoSuchTopic;
         }
@@ -328,7 +330,8 @@ impl State {
         CommandOutcome::Done
     }
 
-    /// A group that asks no more would else keep what it held for good.
+    /// Removes the expired locks of all groups. Otherwise the locks of an inactive group would stay
+    /// forever.
     fn drop_expired_locks(&mut self) {
         let now_ms = self.metadata.now_ms;
         if now_ms - self.metadata.locks_swept_ms < LOCK_SWEEP_MS {

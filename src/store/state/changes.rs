@@ -1,13 +1,13 @@
-//! Which rows of the tables have changed since they were last written.
+//! Tracks the rows of the route cache that changed since the cache was last written.
 //!
-//! Names only, and of a table that changed too much nothing but that: bounded whatever the commands do.
+//! Only keys are tracked, and only up to a limit, so memory use is bounded.
 
 use std::collections::BTreeSet;
 
-/// Names kept of one table; beyond, the whole table is written.
+/// Maximum number of tracked keys per table. Beyond it, the whole table is rewritten.
 const NAMES_MAX: usize = 10_000;
 
-/// One table's changed rows.
+/// The changed rows of one table.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Rows<K> {
     Some(BTreeSet<K>),
@@ -42,7 +42,7 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    /// Everything has to be written: the tables may hold anything.
+    /// Marks all rows as changed, for a cache whose contents are unknown.
     pub(crate) fn all() -> Changes {
         Changes {
             topics: Rows::All,

@@ -1,16 +1,19 @@
-//! How many messages this node has stored as the leader since it started, by topic. No part of the replicated state.
+//! Counts of the messages that this node has stored as leader since it started. The counts are
+//! local, and are not part of the replicated state.
 
 use std::ops::AddAssign;
 
-/// Upper bounds of the sizes that messages are counted by, bytes (RocketMQ's).
+/// Upper bounds of the message size histogram in bytes, as in RocketMQ's metrics.
 pub const SIZE_BOUNDS: [u32; 6] = [1 << 10, 4 << 10, 512 << 10, 1 << 20, 2 << 20, 4 << 20];
 
+/// Cumulative counts of messages, bytes and requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
+    /// Number of messages.
     pub messages: u64,
-    /// Of whole records.
+    /// Total length of the records.
     pub bytes: u64,
-    /// The requests that carried them.
+    /// Number of requests that carried the messages.
     pub times: u64,
 }
 
@@ -23,7 +26,7 @@ impl AddAssign for Count {
 }
 
 impl Count {
-    /// What was added since `before`; all of it where the count has begun again.
+    /// Returns the increase since `before`, or `self` if the counters were reset in between.
     pub fn since(self, before: Count) -> Count {
         let added = || {
             Some(Count {
@@ -36,19 +39,26 @@ impl Count {
     }
 }
 
+/// Counts and size histogram of stored messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stored {
+    /// The totals.
     pub count: Count,
-    /// Messages by the first of [`SIZE_BOUNDS`] that they do not exceed; then the larger ones.
+    /// Number of messages in each bucket of [`SIZE_BOUNDS`], not cumulative. The last element
+    /// counts larger messages.
     pub sizes: [u64; SIZE_BOUNDS.len() + 1],
 }
 
-/// How a message came into its topic: at once, or after it had waited.
+/// The way in which a message reached its topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
+    /// Stored directly by a send.
     Plain,
+    /// Delivered from a delay level.
     Delayed,
+    /// Delivered by a timer.
     Timer,
+    /// Delivered from a half message.
     Transaction,
 }
 

@@ -1,40 +1,51 @@
-//! The window of recent sends, which turns a producer's retry into the first one's places.
+//! Deduplication of producer retries (`brokerDeduplication`).
 //!
-//! Part of the replicated state: what it holds depends on the entries alone (their order and their own
-//! store times), so every replica gives the same answer.
+//! 1. Apply computes a key for each send that asks for deduplication. The key hashes the topic and
+//!    its incarnation, and each message's `UNIQ_KEY` and body.
+//! 2. If the key is in the window, apply stores nothing and returns the offsets of the first copy.
+//! 3. Otherwise apply stores the send and inserts the key. A key is evicted after [`WINDOW_MS`], or
+//!    earlier if the window holds [`WINDOW_KEYS`] newer keys.
+//!
+//! The window depends only on the entries and their timestamps, and checkpoints include it. Every
+//! replica therefore makes the same decision, also after a restart or a leader change. Eviction can
+//! cause a duplicate but never a loss. The scheme assumes that two sends with equal keys are the
+//! same send: a producer that deliberately repeats a `UNIQ_KEY` and body within the window has one
+//! copy stored. The hashes are not cryptographic.
 
 use std::net::Ipv4Addr;
 
 use hashbrown::HashTable;
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
-/// Keys held at most.
+/// Maximum number of keys in the window.
 pub(crate) const WINDOW_KEYS: usize = 131_072;
-/// A key is forgotten when messages this much younger have been stored.
+/// Time after which a key is evicted.
 pub(crate) const WINDOW_MS: i64 = 60_000;
 
-/// Most that one entry moves the window's clock: after all nodes have restarted nobody knows how much time has passed, and
-/// clients may still retry.
+/// Maximum time by which one entry advances the window's clock. Log time may jump after all nodes
+/// restart, while clients are still retrying.
 const STEP_MS: i64 = 15_000;
 
-/// What a send is known by: 128 bits of its topic, the topic's incarnation, and the UNIQ_KEY, body and sender of
-/// each of its messages in order. All of them: clients keep the key of a message that they send again in another
-/// batch, and what came with it the first time says nothing of what comes with it now.
+/// Deduplication key of a send: a 128-bit hash of the topic, its incarnation, and each message's
+/// `UNIQ_KEY` and body, in order. The key covers all messages, because a client may send a message
+/// again in a different batch with the same `UNIQ_KEY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Key([u64; 2]);
 
-/// A key in the making, message by message.
+/// Computes a [`Key`] incrementally, one message at a time.
 pub(crate) struct KeyOf(u128);
 
 impl KeyOf {
-    /// `incarnation` tells a topic from one of the same name that was deleted before.
+    /// Starts a key. `incarnation` distinguishes the topic from a deleted topic of the same name.
     pub(crate) fn send_to(topic: &str, incarnation: u64) -> KeyOf {
         KeyOf(xxh3_128_with_seed(topic.as_bytes(), incarnation))
     }
 
-    /// `sender` is the client's address as the broker saw it. It counts for keys of the Go client only, see
-    /// [`is_of_go`]. `body_crc` is the record's own, of 31 bits: too few for a client that keeps the key and changes the
-    /// body a thousand times a second, so another polynomial's counts, too.
+    /// Adds one message to the key.
+    ///
+    /// `sender` is the client's address, and is used only for ids from the Go client (see
+    /// [`is_from_go_client`]). `body_crc` is the record's 31-bit CRC. That is too short for a
+    /// client that reuses one id with thousands of bodies, so the body's CRC32C is included too.
     pub(crate) fn with(
         self,
         unique_key: &str,
@@ -55,14 +66,16 @@ impl KeyOf {
     }
 }
 
-/// Was a UNIQ_KEY made by the Go client? In hex: the address that the process sees itself, its id, four bytes that tell
-/// processes apart in Java's keys and are zero in Go's, the second, and a count. Two containers on two machines can
-/// make the same.
+/// Returns whether the Go client generated a `UNIQ_KEY`.
+///
+/// An id consists of the local IP address, the process id, four random bytes, a timestamp and a
+/// counter, in hex. The Go client leaves the random bytes zero, so containers on different machines
+/// can generate the same id.
 fn is_of_go(unique_key: &str) -> bool {
     unique_key.len() == 32 && unique_key.get(12..20) == Some("00000000")
 }
 
-/// Where the first message of a send went.
+/// The location of the first message of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StoredAt {
     pub queue: i32,
@@ -78,19 +91,19 @@ struct Slot {
     place: StoredAt,
 }
 
-/// Bytes of one slot in a checkpoint, little endian.
+/// Length of one encoded slot in a checkpoint.
 const SLOT_BYTES: usize = 48;
 
-/// At most 131,072 slots of 48 bytes and a table of 262,144 slot numbers with a control byte each:
-/// 7.6 MiB when full, nearly nothing when new.
+/// The keys of recent sends, in insertion order. A full window takes 7.6 MiB, and an empty window
+/// allocates nothing.
 pub(crate) struct Window {
-    /// A ring: the slot of sequence number n is n modulo [`WINDOW_KEYS`].
+    /// Ring buffer. Sequence number `n` is in slot `n % WINDOW_KEYS`.
     slots: Vec<Slot>,
     oldest: u64,
     next: u64,
-    /// Time in the window. Never runs backwards, and moves by at most [`STEP_MS`] at a time.
+    /// The window's monotonic clock, which advances by at most [`STEP_MS`] per entry.
     clock_ms: i64,
-    /// The state's clock, as told last.
+    /// The log time at the last call of [`Window::advance`].
     seen_ms: i64,
     by_key: HashTable<u32>,
 }
@@ -120,7 +133,7 @@ impl Window {
         Some(self.slots[*slot as usize].place)
     }
 
-    /// Moves on with the state's clock and forgets what is too old.
+    /// Advances the window's clock with log time, and evicts expired keys.
     pub(crate) fn advance(&mut self, now_ms: i64) {
         self.clock_ms += now_ms.saturating_sub(self.seen_ms).min(STEP_MS);
         self.seen_ms = now_ms;
@@ -133,7 +146,7 @@ impl Window {
         }
     }
 
-    /// Adds a key that [`Window::find`] did not find.
+    /// Inserts a key that is not in the window.
     pub(crate) fn insert(&mut self, key: Key, place: StoredAt) {
         if self.next - self.oldest == WINDOW_KEYS as u64 {
             self.forget_oldest();
@@ -174,7 +187,8 @@ impl Window {
         (self.next - self.oldest) as usize
     }
 
-    /// Clocks and slots, oldest first: the same bytes for the same contents, wherever the ring stands.
+    /// Encodes the clocks and the slots, oldest first. Equal contents give equal bytes, whatever
+    /// the position of the ring.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(16 + (self.next - self.oldest) as usize * SLOT_BYTES);
         out.extend_from_slice(&self.clock_ms.to_le_bytes());
@@ -190,7 +204,7 @@ impl Window {
         }
     }
 
-    /// Reads what [`Window::encode`] wrote; `None` when it is not that.
+    /// Decodes the output of [`Window::encode`]. Returns `None` if the length is invalid.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Window> {
         let (clocks, slots) = bytes.split_at_checked(16)?;
         if slots.len() % SLOT_BYTES != 0 || slots.len() / SLOT_BYTES > WINDOW_KEYS {
@@ -254,7 +268,7 @@ mod tests {
         assert_eq!(window.len(), 0);
     }
 
-    /// Messages of one clock, as often as the clock may step.
+    /// Advances the window from `from` to `to` in steps that are not capped.
     fn pass(window: &mut Window, from: i64, to: i64) {
         let mut now = from;
         while now < to {
@@ -268,7 +282,7 @@ mod tests {
         let mut window = Window::new();
         window.advance(100_000);
         window.insert(key(1), place(1));
-        // Side by side, stored in another order.
+        // Concurrent writes may be stored out of timestamp order.
         for _ in 0..100 {
             window.advance(99_990);
             window.advance(100_000);
@@ -286,11 +300,11 @@ mod tests {
         let mut window = Window::new();
         window.advance(10 * DAY_MS);
         window.insert(key(1), place(1));
-        // All nodes have restarted with clocks that are far ahead; clients retry for a while.
+        // All nodes restart with clocks that are far ahead, and clients keep retrying.
         let there = 11 * DAY_MS;
         pass(&mut window, there, there + 40_000);
         assert_eq!(window.find(&key(1)), Some(place(1)));
-        // The window still ends.
+        // The key still expires.
         pass(&mut window, there + 40_000, there + 80_000);
         assert_eq!(window.find(&key(1)), None);
     }

@@ -1,4 +1,4 @@
-//! The keys of the messages in the active segment. Those of a sealed one are in its index.
+//! In-memory key index of the active segment. The keys of sealed segments are in index files.
 
 use std::sync::Arc;
 
@@ -7,15 +7,17 @@ use quorumlog_raft::Position;
 use crate::protocol::message::{HotProperties, Record};
 use crate::store::index::key_item::{FURTHER_KEYS, KeyItem, KeyKind, TopicBits, WantedKeys, hash};
 
-/// Keys of one message that are kept each by itself: else a few bytes of it would take many times as much memory.
+/// Maximum number of keys indexed per message. Without a limit, a few bytes of properties could
+/// take many times their size in memory.
 const KEYS_MAX: usize = 16;
-/// Keys are gathered in chunks of about this many, so that a look-up holds the state's lock for a moment only.
+/// Approximate number of keys per chunk. Full chunks are shared with readers, so a lookup holds the
+/// state lock only briefly.
 const CHUNK_KEYS: usize = 16 * 1024;
 
-/// In the order of the log.
+/// Chunks of keys, in log order.
 type Chunks = Vec<Arc<Vec<KeyItem>>>;
 
-/// The wanted keys, `limit` at most: the newest ones of a hash.
+/// Returns up to `limit` matching keys, the newest first for each hash range.
 pub(crate) fn newest(chunks: &Chunks, wanted: &WantedKeys, limit: usize) -> Vec<KeyItem> {
     let newest_first = chunks.iter().rev().flat_map(|chunk| chunk.iter().rev());
     let found = wanted.hashes.iter().flat_map(|hashes| {
@@ -27,10 +29,10 @@ pub(crate) fn newest(chunks: &Chunks, wanted: &WantedKeys, limit: usize) -> Vec<
 
 #[derive(Default)]
 pub(crate) struct Keys {
-    /// Full chunks, and the one that grows.
+    /// The full chunks. New keys go into `last`.
     full: Chunks,
     last: Vec<KeyItem>,
-    /// Keys in `last` before the newest unit.
+    /// Length of `last` before the current operation.
     before_unit: usize,
 }
 
@@ -42,13 +44,13 @@ impl Keys {
         self.before_unit = self.last.len();
     }
 
-    /// The newest unit gets no places of its own.
+    /// Removes the keys of the current operation, which is a duplicate.
     pub(crate) fn forget_unit(&mut self) {
         self.last.truncate(self.before_unit);
     }
 
-    /// Adds the keys of a message with these properties. One that waits for its time is found under the topic that it
-    /// is for.
+    /// Indexes the keys and the tag of a message. A pending message is indexed under its
+    /// destination topic.
     pub(crate) fn add(&mut self, record: &Record<'_>, hot: &HotProperties<'_>, position: Position) {
         let topic = TopicBits::of(record.real_topic());
         let mut push = |kind, key| {
@@ -73,13 +75,13 @@ impl Keys {
             .push(Arc::new(std::mem::replace(&mut self.last, next)));
     }
 
-    /// Closes the active segment; its keys.
+    /// Removes and returns all keys, when the active segment is sealed.
     pub(crate) fn seal(&mut self) -> Chunks {
         self.close_chunk();
         std::mem::take(&mut self.full)
     }
 
-    /// Where to look. Of the chunk that still grows only what is wanted.
+    /// Returns the chunks to search: all full chunks, and the matching keys of the current chunk.
     pub(crate) fn chunks(&self, wanted: &WantedKeys) -> Chunks {
         let growing = self.last.iter().filter(|item| wanted.include(item));
         let mut chunks = self.full.clone();

@@ -1,6 +1,7 @@
-//! Everything that entries have said so far: topics with their queues, groups, offsets, locks, the window.
+//! The replicated state: topics and queues, groups, offsets, locks, sessions and the deduplication
+//! window.
 //!
-//! Plain data behind one lock. Changing it is the work of `apply`; keeping it, of `checkpoint`.
+//! The state is plain data behind one lock. Only applying an entry changes it.
 
 pub(super) mod apply;
 pub(super) mod apply_command;
@@ -44,15 +45,16 @@ use crate::protocol::names::{self, SCHEDULE_TOPIC};
 pub(crate) struct Topic {
     pub name: Arc<str>,
     pub config: TopicConfig,
-    /// Number of the creation: tells this topic from one of the same name that was deleted before.
+    /// Unique number of this creation of the topic. It distinguishes the topic from a deleted topic
+    /// of the same name.
     pub incarnation: u64,
-    /// Not in retry, dead-letter and delay topics: a message that is given back comes there under the key that
-    /// it had, again and again.
+    /// Whether sends may be deduplicated. False for retry, dead-letter and pending-message topics,
+    /// where the same message legitimately arrives several times with one `UNIQ_KEY`.
     pub deduplicates: bool,
-    /// Queues that hold a message or did.
+    /// The queues that hold or once held a message.
     pub queues: BTreeMap<i32, Queue>,
     pub stored: Stored,
-    /// The parts of `stored` that had waited.
+    /// The part of `stored` that came from pending messages, by kind.
     pub delivered: BTreeMap<Kind, Stored>,
 }
 
@@ -72,20 +74,21 @@ impl Topic {
         }
     }
 
-    /// May a message go to this queue? Readable and writable queues both count: RocketMQ's rule.
+    /// Returns whether a message may be stored in a queue. As in RocketMQ, the id must be below the
+    /// larger of the read and write queue counts.
     pub(crate) fn has_queue(&self, queue: i32) -> bool {
         u32::try_from(queue)
             .is_ok_and(|queue| queue < self.config.read_queues.max(self.config.write_queues))
     }
 }
 
-/// Topics by name, each in a slot whose number stays while the topic lives.
+/// The topics by name. Each topic keeps its slot until it is deleted.
 #[derive(Default)]
 pub(crate) struct Topics {
     slots: Vec<Option<Topic>>,
     free: Vec<usize>,
     by_name: HashMap<Arc<str>, usize, FixedState>,
-    /// The slot found last: messages for one topic come in rows.
+    /// The slot of the last lookup. Consecutive messages often go to the same topic.
     last: usize,
 }
 
@@ -124,31 +127,31 @@ impl Topics {
         self.slots[slot].take()
     }
 
-    /// Sorted by name.
+    /// Returns the topics sorted by name.
     pub(crate) fn sorted(&self) -> Vec<&Topic> {
         let mut topics: Vec<&Topic> = self.slots.iter().flatten().collect();
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         topics
     }
 
-    /// In no useful order.
+    /// Iterates over the topics in unspecified order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Topic> {
         self.slots.iter().flatten()
     }
 
-    /// In no useful order.
+    /// Iterates mutably over the topics in unspecified order.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Topic> {
         self.slots.iter_mut().flatten()
     }
 }
 
-/// Who holds a queue's lock.
+/// A queue lock of an orderly consumer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lock {
-    /// One command may take a hundred thousand locks: they share the name.
+    /// Client id of the holder. It is shared because one command may take 100,000 locks.
     #[serde(serialize_with = "write_name", deserialize_with = "read_name")]
     pub client: Arc<str>,
-    /// By the state's clock, at the last grant or renewal.
+    /// Log time of the last grant or renewal.
     pub renewed_ms: i64,
 }
 
@@ -160,74 +163,78 @@ fn read_name<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<str>, D::Error> {
     String::deserialize(from).map(Arc::from)
 }
 
-/// The part of the state that is a plain value: goes into checkpoints as it is.
+/// The part of the state that is serialized directly into checkpoints.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Metadata {
     pub groups: BTreeMap<String, SubscriptionGroupConfig>,
     pub nodes: BTreeMap<u64, NodeInfo>,
-    /// Group, topic, queue: next offset to consume.
+    /// The next offset to consume, by group, topic and queue.
     pub offsets: BTreeMap<String, BTreeMap<String, BTreeMap<i32, i64>>>,
-    /// Group, then queue: offsets that were reset and that no consumer has followed yet; whether one was told.
+    /// Offset resets that no consumer has reached yet, by group and queue. The value is whether a
+    /// consumer has been notified.
     pub resets: BTreeMap<String, BTreeMap<QueueId, bool>>,
-    /// Group, then queue.
+    /// Queue locks by group and queue.
     pub locks: BTreeMap<String, BTreeMap<QueueId, Lock>>,
-    /// Delay level: next queue offset to deliver.
+    /// The next queue offset to deliver, by delay level.
     pub delay_progress: BTreeMap<u32, i64>,
     pub timers: WaitingTimers,
     pub halves: OpenTransactions,
     /// Total record length of all pending messages. The state does not keep the length of each
     /// message, so the entry that ends a pending message carries that length.
     pub pending_bytes: u64,
-    /// Topic, group, queue: only while something is not acknowledged.
+    /// POP state by topic, group and queue. Present only while a message is unacknowledged.
     pub popped: BTreeMap<String, BTreeMap<String, BTreeMap<i32, Popped>>>,
-    /// Topic, then group.
+    /// Request modes by topic and group.
     pub request_modes: BTreeMap<String, BTreeMap<String, RequestMode>>,
-    /// The state's clock, ms since the epoch: the latest time that an entry told. Never runs backwards.
+    /// Log time: the highest timestamp of any applied entry, in Unix milliseconds.
     pub now_ms: i64,
-    /// How long the group has been running: that clock without its jumps. Retention goes by it.
+    /// The group's running time, which is log time with each step capped at [`RUNNING_STEP_MS`].
+    /// Retention measures age with it.
     pub running_ms: i64,
-    /// The messages before this position are forgotten.
+    /// The position before which all messages have been deleted.
     pub trimmed: Position,
-    /// When the expired locks of all groups went last.
+    /// Log time of the last sweep of expired locks.
     pub locks_swept_ms: i64,
     pub sessions: Sessions,
     pub settings: Settings,
-    /// Changes of settings that decide what may be lost, oldest first, at most [`SETTING_CHANGES_MAX`].
+    /// Audit lines of setting changes, oldest first, at most [`SETTING_CHANGES_MAX`].
     pub setting_changes: VecDeque<String>,
     pub next_incarnation: u64,
     /// See [`quorumlog_raft::epoch_of`].
     pub epoch: u64,
-    /// No queue gives a message an offset below.
+    /// First offset of the current epoch. No new message gets a lower offset.
     pub first_offset: i64,
-    /// Oldest first, at most [`TOMBSTONES_MAX`].
+    /// Tombstones of deleted topics, oldest first, at most [`TOMBSTONES_MAX`].
     pub ended_topics: VecDeque<TopicTombstone>,
 }
 
-/// In each epoch queue offsets begin at a multiple of this: beyond all that the master before can have given out unseen.
+/// Each epoch starts its queue offsets at a multiple of this value, above any offset that the
+/// previous master can have assigned without replicating it.
 pub(crate) const EPOCH_OFFSETS: i64 = 1 << 40;
 
-/// The most that the time between two entries counts for retention, be it a jump of the clock or an outage.
+/// Maximum time between two entries that counts toward a message's age for retention. The cap keeps
+/// a clock jump or an outage from expiring messages.
 pub const RUNNING_STEP_MS: i64 = 15 * 60_000;
 
 impl Metadata {
-    /// The running time when the state's clock shows `now_ms`.
+    /// Returns the running time at log time `now_ms`.
     pub(crate) fn running_ms_at(&self, now_ms: i64) -> i64 {
         self.running_ms + now_ms.saturating_sub(self.now_ms).clamp(0, RUNNING_STEP_MS)
     }
 }
 
-/// Where the queues of a deleted topic ended: one that is made again under its name goes on there. Its consumers may run on,
-/// and nothing that they ask tells the one topic from the other.
+/// The end offsets of a deleted topic's queues. A new topic of the same name continues from them,
+/// because running consumers cannot distinguish the two topics and would otherwise skip messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TopicTombstone {
     pub name: String,
-    /// Queue, next queue offset.
+    /// Queue id and next queue offset.
     pub ends: Vec<(i32, i64)>,
 }
 
-/// Changes of settings that are remembered.
+/// Maximum number of audit lines of setting changes.
 pub(crate) const SETTING_CHANGES_MAX: usize = 32;
-/// Deleted topics that are remembered.
+/// Maximum number of topic tombstones.
 pub(crate) const TOMBSTONES_MAX: usize = 10_000;
 
 #[derive(Default)]
@@ -236,29 +243,30 @@ pub(crate) struct State {
     pub metadata: Metadata,
     pub window: Window,
     pub keys: Keys,
-    /// Of the active segment.
+    /// The timers in the active segment, sorted by due time.
     pub timers: BTreeSet<TimerItem>,
-    /// The segments with messages that are not forgotten, oldest first. Shared with readers: there may be thousands.
+    /// The retained sealed segments, oldest first. Readers share the list, which may have thousands
+    /// of elements.
     pub sealed: Arc<Vec<Arc<Sealed>>>,
-    /// How far the state has come.
+    /// The last applied entry, or `None` before the first entry.
     pub mark: Option<AppliedMark>,
-    /// First position of the active segment: where the active items of all queues are.
+    /// Start position of the active segment.
     pub segment: Position,
-    /// What the tables have not been told yet.
+    /// Rows that have not been written to the route cache yet.
     pub changes: Changes,
-    /// Whether the entry being applied is counted, here and in its topics.
+    /// Whether the current entry counts in this node's statistics.
     pub counts: bool,
     pub timers_ended: u64,
     pub stored: Stored,
 }
 
 impl State {
-    /// Position after the last applied entry.
+    /// Returns the position after the last applied entry.
     pub(crate) fn applied_end(&self) -> Position {
         self.mark.as_ref().map_or(0, |mark| mark.end)
     }
 
-    /// Queue offset of the next message to be delivered of a delay level.
+    /// Returns the queue offset of the next message to deliver in a delay level.
     pub(crate) fn next_delivery(&self, level: u32) -> i64 {
         let delivered = self.metadata.delay_progress.get(&level).copied();
         let queue = self.queue(SCHEDULE_TOPIC, level as i32 - 1);
@@ -267,7 +275,7 @@ impl State {
         queue.map_or(next, |queue| queue.skip_gap(next))
     }
 
-    /// Whether the message was neither delivered nor discarded.
+    /// Returns whether the message has been neither delivered nor discarded.
     pub(crate) fn is_waiting(&self, waiting: PendingMessage) -> bool {
         match waiting {
             PendingMessage::Delayed { level, offset } => offset >= self.next_delivery(level),
@@ -307,7 +315,7 @@ impl State {
         Some(((topic.incarnation, queue), topic.queues.get(&queue)?))
     }
 
-    /// Closes the active segment, of which everything up to `end` has been applied.
+    /// Seals the active segment. All entries before `end` must have been applied.
     pub(crate) fn seal(&mut self, end: Position) -> Sealed {
         let mut queues = Vec::new();
         for topic in self.topics.iter_mut() {

@@ -1,50 +1,53 @@
-//! The messages of one queue that a group has popped and not acknowledged, and what the next pop may get. Decisions only.
+//! POP state of one consumer group in one queue: the unacknowledged messages, and the rules for the
+//! next pop. This module does no I/O.
 //!
-//! A message that becomes visible again is given out from where it is: nothing is copied to a retry topic.
+//! A message whose invisible time has ended is redelivered from its original queue. It is not
+//! copied to a retry topic.
 
 use crate::store::format::pop::{Pop, PopSelection};
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// A group gets no new messages of a queue while so many are not acknowledged.
+/// A queue delivers no new messages to a group that has this many unacknowledged messages in it.
 pub const UNACKNOWLEDGED_MAX: usize = 10_000;
-/// Messages of one pop.
+/// Maximum number of messages per pop.
 pub const POP_MESSAGES_MAX: usize = 32;
 
-/// What a pop may get of one queue.
+/// The messages of one queue that are available to a pop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Available {
-    /// Messages that were popped before, by rising offset.
+    /// Previously popped messages are due for redelivery. The offsets are ascending.
     Again(Vec<i64>),
-    /// At most `count` new ones.
+    /// Messages that were never popped are available.
     New { from: i64, count: usize },
-    /// Nothing before this time, unless a message comes or is acknowledged.
+    /// Nothing is available before this log time, unless a message arrives or is acknowledged.
     NotBefore(i64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Unacknowledged {
-    /// Older receipts are of an earlier delivery.
+    /// Time of the latest delivery. A receipt with an older time belongs to an earlier delivery.
     pop_ms: i64,
     invisible_until_ms: i64,
-    /// Deliveries before this one that count.
+    /// Number of earlier deliveries that count as retries.
     retries: i32,
-    /// This delivery does not count.
+    /// If set, the current delivery does not count toward `retries`.
     suspended: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Popped {
-    /// The first offset that no pop has looked at.
+    /// The first offset that no pop has examined.
     pub next: i64,
     messages: BTreeMap<i64, Unacknowledged>,
-    /// The same by the end of their invisible time.
+    /// The end of the invisible time and the offset of each entry in `messages`.
     by_time: BTreeSet<(i64, i64)>,
-    /// Of the last pop.
+    /// Whether the last pop was orderly. `attempt` is the attempt id of that pop.
     orderly: bool,
     attempt: Option<String>,
-    /// New and repeated messages take turns, so that one that always fails holds up no others.
+    /// Whether the last pop was a redelivery. New messages and redeliveries alternate, so that a
+    /// message that always fails does not block the queue.
     gave_again: bool,
 }
 
@@ -64,12 +67,12 @@ impl Popped {
         self.messages.is_empty()
     }
 
-    /// The group's offset: all before it is acknowledged.
+    /// Returns the group's committed offset. All messages before it are acknowledged.
     pub(crate) fn committed(&self) -> i64 {
         self.messages.keys().next().copied().unwrap_or(self.next)
     }
 
-    /// `end`: the queue's.
+    /// Returns the messages available to `pop`. `end` is the queue's next offset.
     pub(crate) fn available(&self, pop: &Pop, end: i64) -> Available {
         if let Some(&(last_ms, _)) = self.by_time.last().filter(|_| pop.orderly) {
             return if last_ms < pop.pop_ms || self.is_repeated(pop) {
@@ -109,7 +112,8 @@ impl Popped {
         pop.orderly && pop.attempt.is_some() && pop.attempt == self.attempt
     }
 
-    /// Makes what was read invisible, as far as it is still available. For each offset, how often it was tried before.
+    /// Makes the selected messages invisible. Returns the retry count of each message, or `None`
+    /// for a message that is no longer available.
     pub(crate) fn take(&mut self, pop: &Pop, take: &PopSelection) -> Vec<Option<i32>> {
         let is_repeated = self.is_repeated(pop);
         let is_stale = match take.new {
@@ -148,8 +152,11 @@ impl Popped {
         take.offsets.iter().map(give).collect()
     }
 
-    /// A late acknowledgement counts, too. `false`: it was never popped, or this one would let the next message of an orderly queue
-    /// overtake the delivery that is under way.
+    /// Acknowledges a message, even after its invisible time has ended.
+    ///
+    /// Returns `false` if the message was never popped. In an orderly queue, a receipt of an
+    /// earlier delivery also returns `false`, because the next message would overtake the current
+    /// delivery.
     pub(crate) fn acknowledge(&mut self, offset: i64, pop_ms: i64) -> bool {
         let message = self.messages.get(&offset);
         if offset >= self.next
@@ -161,7 +168,8 @@ impl Popped {
         true
     }
 
-    /// `false`: the message was acknowledged, or popped again.
+    /// Changes the end of a message's invisible time. Returns `false` if the message was
+    /// acknowledged or popped again.
     pub(crate) fn hide_until(
         &mut self,
         offset: i64,
@@ -187,7 +195,7 @@ impl Popped {
         true
     }
 
-    /// Retention has taken the messages below `min`.
+    /// Drops the messages below `min`, which retention has deleted.
     pub(crate) fn trim(&mut self, min: i64) {
         self.next = self.next.max(min);
         while self.committed() < min {

@@ -1,5 +1,5 @@
-//! One queue: its offsets, and where its messages of the active segment are. Its size does not depend on the length of the log:
-//! messages of sealed segments are found by `locate`.
+//! The state of one queue: its offset range and the index entries in the active segment. Its size
+//! does not depend on the length of the log, because sealed segments have index files.
 
 use std::ops::Range;
 
@@ -10,25 +10,28 @@ use crate::store::index::queue_item::IndexEntry;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Queue {
-    /// Queue offset of the first message that it ever held: not 0 where a topic of the same name was deleted before.
+    /// Offset of the first message that the queue ever held. It is above 0 in a later epoch, or
+    /// after a topic of the same name was deleted.
     pub begin: i64,
-    /// First queue offset still there.
+    /// First retained offset.
     pub min: i64,
     next: i64,
-    /// Offsets that no message has, before the first of each epoch. Oldest first, and no two touch.
+    /// Offset ranges that were skipped at the start of an epoch. Ascending, and never adjacent.
     gaps: Vec<Range<i64>>,
-    /// Where its first message is at the earliest, and where its last one is.
+    /// A lower bound on the position of the first retained message, and the position of the last
+    /// message.
     positions: (Position, Position),
-    /// Items of the active segment. Checkpoints are taken where there are none.
+    /// Index entries in the active segment. Empty whenever a checkpoint is taken.
     #[serde(skip)]
     pub active: Vec<IndexEntry>,
-    /// Last entry that made the queue grow, and its place in that entry's list of arrivals.
+    /// Payload position of the last entry that added a message, and the queue's index in that
+    /// entry's list of grown queues.
     #[serde(skip)]
     pub grown_by: (u64, usize),
 }
 
 impl Queue {
-    /// A queue without messages, whose first one gets the offset `begin`.
+    /// Creates an empty queue whose first message gets the offset `begin`.
     pub(crate) fn beginning_at(begin: i64) -> Queue {
         Queue {
             begin,
@@ -38,12 +41,12 @@ impl Queue {
         }
     }
 
-    /// The next queue offset to be assigned.
+    /// Returns the offset that the next message will get.
     pub(crate) fn next(&self) -> i64 {
         self.next
     }
 
-    /// Queue offset of the first active item.
+    /// Returns the offset of the first message in the active segment.
     pub(crate) fn active_first(&self) -> i64 {
         self.next - self.active.len() as i64
     }
@@ -61,12 +64,12 @@ impl Queue {
         self.gaps.iter().find(|gap| gap.contains(&offset))
     }
 
-    /// The first offset from `from` on that a message has, or the next one gets: none has one in a gap.
+    /// Returns `from`, or the end of the gap if `from` is in a gap.
     pub(crate) fn skip_gap(&self, from: i64) -> i64 {
         self.gap_at(from).map_or(from, |gap| gap.end)
     }
 
-    /// Messages from an offset on; gaps do not count.
+    /// Returns the number of retained messages at or after `from`.
     pub(crate) fn count_from(&self, from: i64) -> i64 {
         let from = from.clamp(self.min, self.next);
         let gaps = self
@@ -76,18 +79,22 @@ impl Queue {
         self.next - from - gaps.sum::<i64>()
     }
 
-    /// The last offset before this one that a message has.
+    /// Returns the offset of the last retained message before `offset`.
     pub(crate) fn last_before(&self, offset: i64) -> Option<i64> {
         let last = self.gap_at(offset - 1).map_or(offset, |gap| gap.start) - 1;
         (last >= self.min).then_some(last)
     }
 
-    /// Offsets behind the last message that the next one will not get.
+    /// Returns the gap after the last message, or an empty range if there is none.
     pub(crate) fn last_gap(&self) -> Range<i64> {
         self.gap_at(self.next - 1).cloned().unwrap_or_default()
     }
 
-    /// Its next message gets an offset of a later epoch. Nothing may be in the active segment.
+    /// Continues the queue at offset `first` of a new epoch.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the queue has a message in the active segment.
     pub(crate) fn go_on_at(&mut self, first: i64) {
         assert!(self.active.is_empty(), "an epoch begins within a segment");
         let touching = self.gaps.pop_if(|gap| gap.end == self.next);
@@ -96,14 +103,15 @@ impl Queue {
         self.next = first;
     }
 
-    /// Forgets the messages below `min`, which are those before `position`.
+    /// Drops the messages below offset `min`, which are the messages before `position`.
     pub(crate) fn trim(&mut self, min: i64, position: Position) {
         self.min = min.clamp(self.min, self.next);
         self.positions.0 = self.positions.0.max(position);
         self.gaps.retain(|gap| gap.end > self.min);
     }
 
-    /// The position of the message at `offset`; of one in a sealed segment as if the queue had grown evenly.
+    /// Returns the position of the message at `offset`. For a sealed segment the position is
+    /// interpolated, assuming that the queue grew at a constant rate.
     pub(crate) fn estimated_position(&self, offset: i64) -> Option<Position> {
         let offset = self.skip_gap(offset);
         if offset < self.min || offset >= self.next {

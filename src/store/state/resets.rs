@@ -1,4 +1,5 @@
-//! Offsets that an operator has set, until the group's consumer has followed: what it commits before is of its old place.
+//! Offset resets by an operator. A reset stays pending until the group's consumer has reached the
+//! new offset. Commits are ignored meanwhile, because they refer to the consumer's old offset.
 
 use super::State;
 use crate::store::format::command::{CommandOutcome, QueueId};
@@ -29,7 +30,8 @@ impl State {
         CommandOutcome::Done
     }
 
-    /// Does nothing if another reset has taken the place of the one to `offset`.
+    /// Records that a consumer was notified of a reset, or has `arrived` at its offset. Has no
+    /// effect if another reset has replaced the reset to `offset`.
     pub(crate) fn follow_reset(
         &mut self,
         group: &str,

@@ -1,7 +1,20 @@
-//! The outcomes of numbered sends, so that one that is written twice is stored once.
+//! Send sessions, which store a send at most once although nodes retry it across leader changes.
 //!
-//! Each node has one session at a time, in which it numbers the sends of its clients. Of each session the outcomes are kept from
-//! the lowest number on that still waits for its own.
+//! 1. Each process opens a session for its node with an `OpenSession` command.
+//! 2. The node gives each client send a [`SendId`]: the session, a sequence number, the lowest
+//!    sequence number still awaiting an outcome, and a deadline in log time.
+//! 3. If the leader is lost before the outcome is known, the node proposes the send again under the
+//!    same sequence number. The log may then contain several copies.
+//! 4. Apply stores the first copy and records its outcome. Later copies get the recorded outcome.
+//! 5. Apply drops the outcomes below the lowest awaited number, which bounds the state.
+//!
+//! A copy is stored only if its session is open, its number is at least the lowest awaited number,
+//! and no outcome is recorded. An outcome is dropped only when the lowest awaited number passes it
+//! or the session is replaced, and either event rejects all later copies. So no send is stored
+//! twice. Log time never decreases, so after a copy is rejected for its deadline, no later copy can
+//! be stored, and the refusal is definite. Sessions are part of the replicated state and of
+//! checkpoints, so every replica decides alike. The scheme assumes that session ids are never
+//! reused.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,10 +25,10 @@ use serde::{Deserialize, Serialize};
 use crate::store::format::entry::WriteOutcome;
 use crate::store::format::send_id::SendId;
 
-/// Numbers of a session that may wait for their outcome at a time.
+/// Maximum distance between a session's lowest awaited sequence number and its next number.
 pub const OPEN_NUMBERS_MAX: u64 = 65_536;
 
-/// An outcome as it is kept.
+/// The recorded outcome of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Kept {
     Stored {
@@ -31,7 +44,7 @@ enum Kept {
 struct Session {
     id: u64,
     lowest: u64,
-    /// From `lowest` on.
+    /// Outcomes by sequence number, starting at `lowest`.
     outcomes: VecDeque<Option<Kept>>,
 }
 
@@ -44,7 +57,8 @@ impl Sessions {
         self.0.get(&node).map(|session| session.id)
     }
 
-    /// Opens a session in place of the one that the node names. One that comes late, after another, opens nothing.
+    /// Opens a session if `replaces` is the node's current session. A delayed or repeated command
+    /// therefore cannot replace a newer session.
     pub(crate) fn open(&mut self, node: NodeId, id: u64, replaces: Option<u64>) {
         if self.open_of(node) == replaces {
             let session = Session {
@@ -59,7 +73,8 @@ impl Sessions {
         self.0.values_mut().find(|session| session.id == id)
     }
 
-    /// What is known of a send before it is stored; `None`: it may be.
+    /// Drops the outcomes that `send` marks as no longer awaited. Then returns the outcome of
+    /// `send` if it must not be stored, or `None` if apply should store it.
     pub(crate) fn outcome_of(&mut self, send: &SendId, now_ms: i64) -> Option<WriteOutcome> {
         let Some(session) = self.find(send.session) else {
             return Some(WriteOutcome::Settled);
@@ -80,7 +95,7 @@ impl Sessions {
         is_late.then_some(WriteOutcome::TooLate)
     }
 
-    /// Keeps the outcome of a send that [`Sessions::outcome_of`] knew nothing of.
+    /// Records the outcome of a send for which [`Sessions::outcome_of`] returned `None`.
     pub(crate) fn keep(&mut self, send: &SendId, outcome: &WriteOutcome) {
         let session = self.find(send.session).expect("it was looked up before");
         let at = (send.number - session.lowest) as usize;
@@ -166,20 +181,20 @@ mod tests {
             })
         };
         let table = [
-            // The second copy of 1 gets the first one's place, a later number does not hide it.
+            // The second copy of number 1 gets the first copy's offset, also after a later number.
             (send(10, 1, 0), 500, stored(0, false)),
             (send(10, 3, 1), 500, stored(1, false)),
             (send(10, 1, 0), 900, stored(0, true)),
             (send(20, 1, 0), 500, stored(3, false)),
-            // Nobody waits for what is below the lowest number, or of another session.
+            // Numbers below the lowest awaited number, and unknown sessions, are settled.
             (send(10, 70_000, 2), 500, WriteOutcome::TooLate),
             (send(10, 1, 0), 500, WriteOutcome::Settled),
             (send(30, 1, 0), 500, WriteOutcome::Settled),
-            // What came too late was not stored, and will not be.
+            // A send after its deadline is not stored, but a recorded outcome is still returned.
             (send(10, 2, 2), 1_001, WriteOutcome::TooLate),
             (send(10, 3, 2), 1_001, stored(1, true)),
             (send(10, 2, 2), 1_000, stored(9, false)),
-            // All numbers before have ended.
+            // All earlier numbers have ended.
             (send(10, 90_000, 90_000), 1_000, stored(10, false)),
         ];
         for (number, (send, now_ms, outcome)) in table.into_iter().enumerate() {

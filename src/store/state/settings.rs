@@ -1,14 +1,15 @@
-//! What operators have set through requests: keys of the configuration, and the name server's key-value table.
+//! Replicated settings that operators change through requests.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+/// Configuration overrides and the name server's key-value table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// These count in place of what the nodes' files say.
+    /// Values that override the nodes' configuration files.
     pub config: BTreeMap<String, String>,
-    /// Namespace, then key.
+    /// The name server's values, by namespace and key.
     pub key_values: BTreeMap<String, BTreeMap<String, String>>,
 }
 

@@ -1,7 +1,8 @@
-//! Messages that are stored and that consumers must not get yet: delayed ones, timer messages, half messages.
+//! Tracks which timer messages and half messages are pending.
 //!
-//! Each kind lies in a system topic. Here is which of them still wait, so that each is delivered or discarded once, whoever
-//! proposes it. When that is to happen is decided by the broker.
+//! Apply consults this state, so each message is delivered or discarded once, even if several
+//! leaders propose it. The broker decides when a message is due. Delayed messages are delivered in
+//! order and need only an offset per level.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::message::{Record, property};
 
-/// The queue offsets of the timer messages that wait: a bit each.
+/// Bitmap of the queue offsets of pending timer messages.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct WaitingTimers(RoaringTreemap);
 
@@ -36,17 +37,18 @@ impl WaitingTimers {
     }
 }
 
-/// A half message whose transaction has no outcome yet.
+/// An open transaction: a half message that is neither committed nor rolled back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Half {
-    /// The producer group that knows the outcome.
+    /// The producer group that is asked for the outcome.
     pub group: String,
-    /// When it was stored, or checked last.
+    /// Log time at which the message was stored or last checked.
     pub since_ms: i64,
-    /// Its own time until the first check.
+    /// Seconds before the first check, if the message sets `CHECK_IMMUNITY_TIME_IN_SECONDS`.
     pub immunity_s: Option<u32>,
+    /// Number of checks so far.
     pub checks: u32,
-    /// The node that was to ask a producer last.
+    /// The node to which the last check was assigned.
     pub checked_by: u64,
 }
 
@@ -89,7 +91,8 @@ impl OpenTransactions {
         };
     }
 
-    /// Gives the check that follows `checks` earlier ones to `node`, unless another node has got it.
+    /// Assigns the next check to `node`, provided that the transaction has had exactly `checks`
+    /// checks. Of several nodes that propose the same check, only the first gets it.
     pub(crate) fn check(&mut self, offset: i64, checks: u32, node: u64, now_ms: i64) {
         if let Some(half) = self.by_offset.get_mut(&offset)
             && half.checks == checks

@@ -46,7 +46,7 @@ fn after(first: &Pop) -> Popped {
 #[test]
 fn a_pop_gets_what_the_table_says() {
     let table = [
-        // the pop, the queue's end
+        // The pop, the end of the queue, and the expected result.
         (pop(100), 2, NotBefore(101)),
         (pop(100), 5, New { from: 2, count: 3 }),
         (
