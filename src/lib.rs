@@ -13,6 +13,7 @@
 //! (raft)      the replicated log, a crate of its own
 //! ```
 
+pub mod api;
 pub mod broker;
 pub mod client;
 pub mod cluster;

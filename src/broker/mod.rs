@@ -28,6 +28,7 @@ use crate::store::Store;
 pub fn endpoints() -> Endpoints<Node> {
     let broker = [
         produce::send::ENDPOINTS,
+        produce::reply::ENDPOINTS,
         consume::pull::ENDPOINTS,
         consume::offsets::ENDPOINTS,
         consume::heartbeat::ENDPOINTS,
@@ -38,7 +39,7 @@ pub fn endpoints() -> Endpoints<Node> {
         produce::send_back::ENDPOINTS,
         scheduled::transactions::ENDPOINTS,
         scheduled::timers::ENDPOINTS,
-        scheduled::retention::ENDPOINTS,
+        status::report::ENDPOINTS,
         consume::assignment::ENDPOINTS,
         consume::pop::ENDPOINTS,
         consume::pop_acks::ENDPOINTS,

@@ -17,9 +17,9 @@ use tokio::task::JoinSet;
 
 use super::node::{self, StartArgs};
 use super::{CliError, CliResult, logging, runtime};
+use quorumlog::api::Listener;
 use quorumlog::broker::context::node::Node;
 use quorumlog::broker::naming::BrokerName;
-use quorumlog::cluster::request::Listener;
 use quorumlog::cluster::router::Router;
 use quorumlog::config::{CONTROLLERS_FILE, Config};
 use quorumlog::server::listener::{self, BoundPort};

@@ -12,10 +12,8 @@ use parking_lot::Mutex;
 use quorumlog_raft::{EntryId, Group, InSync, NodeId, NodeName, Role};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::refusal::Refusal;
+use crate::api::{AckStatus, Refusal};
 use crate::config::{AckPolicy, Copies};
-use crate::protocol::codes::response;
-use crate::protocol::frame::Reply;
 
 /// For how long the replicas in sync count as they were last seen.
 const LOOK_AGAIN: Duration = Duration::from_millis(1);
@@ -32,29 +30,6 @@ pub enum RequiredAcks {
     AllInSync,
     /// Too few are in sync: nothing is written.
     Refuse,
-}
-
-/// How a committed message is acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Acknowledged {
-    Fully,
-    /// Replicas that are there did not confirm in time.
-    SlaveTimeout,
-    /// The replicas that the policy asks for are not there.
-    NoSlave,
-}
-
-impl Acknowledged {
-    /// The reply to a send that was stored, with the status that its program sees.
-    pub fn on(self, reply: Reply) -> Reply {
-        let code = match self {
-            _ if reply.code != response::SUCCESS => reply.code,
-            Acknowledged::Fully => response::SUCCESS,
-            Acknowledged::SlaveTimeout => response::FLUSH_SLAVE_TIMEOUT,
-            Acknowledged::NoSlave => response::SLAVE_NOT_AVAILABLE,
-        };
-        Reply { code, ..reply }
-    }
 }
 
 /// What must have a message that waits for replicas (`WAIT`), while so many are in sync, the leader included.
@@ -176,7 +151,7 @@ impl Acks {
     }
 
     /// Waits until as many replicas have an entry as the policy asks for, at most until `deadline`.
-    pub async fn confirm(&self, entry: EntryId, deadline: Instant) -> Acknowledged {
+    pub async fn confirm(&self, entry: EntryId, deadline: Instant) -> AckStatus {
         let mut copies = self.group.copies(entry);
         let mut have = BTreeSet::new();
         loop {
@@ -184,20 +159,20 @@ impl Acks {
             // Whoever has it counts, also when this node leads no more and knows nothing of the others.
             match self.required(in_sync.len().max(have.len())) {
                 RequiredAcks::Copies(copies) if copies <= have.len().max(self.majority()) => {
-                    return Acknowledged::Fully;
+                    return AckStatus::Replicated;
                 }
                 RequiredAcks::AllInSync if in_sync.is_subset(&have) && !in_sync.is_empty() => {
-                    return Acknowledged::Fully;
+                    return AckStatus::Replicated;
                 }
                 RequiredAcks::Copies(copies) if in_sync.len() >= copies => {}
                 RequiredAcks::AllInSync if !in_sync.is_empty() => {}
                 RequiredAcks::AllInSync | RequiredAcks::Copies(_) | RequiredAcks::Refuse => {
-                    return Acknowledged::NoSlave;
+                    return AckStatus::NoSlave;
                 }
             }
             let now = Instant::now();
             if now >= deadline {
-                return Acknowledged::SlaveTimeout;
+                return AckStatus::SlaveTimeout;
             }
             tokio::select! {
                 Some(node) = copies.next() => { have.insert(node); }

@@ -3,7 +3,7 @@
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::refusal::Refusal;
+use crate::api::Refusal;
 
 /// When the newest work was begun that has been done.
 #[derive(Default)]

@@ -1,83 +1,122 @@
-//! The table of routes: for each request code, what it needs of the node that serves it, and its handler.
+//! The endpoint table: for each kind of request, who may send it, which node serves it, and its
+//! handler.
+//!
+//! Handlers are generic over the node type `N`, so this module does not depend on the broker.
 
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use hashbrown::HashMap;
 use quorumlog_raft::WriteKind;
 
-use super::refusal::Refusal;
-use super::request::{Listener, REPLY_WITHIN, Request};
+use super::request::{REPLY_WITHIN, Request};
 use super::write::Write;
-use crate::config::Access;
+use crate::api::{Cause, ClientResponse, Listener, Outcome, Principal, Refusal, RequestKind};
 use crate::protocol::frame::Reply;
-use crate::protocol::unsupported;
 use crate::store::{Command, WriteOutcome};
 
-/// Who sends a request.
+/// The callers that an endpoint is meant for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
-    /// Producers and consumers, from anywhere.
+    /// Producers and consumers. Open to every caller.
     Client,
-    /// Tools that only look, from anywhere.
+    /// Tools that only read. Open to every caller.
     Observer,
-    /// Tools that delete, reconfigure or reset: from this machine, or from `adminWhitelist`.
+    /// Tools that delete, reconfigure or reset. Requires [`Principal::Admin`].
     Admin,
+    /// The other nodes of the group. Requires [`Principal::Node`].
+    Node,
 }
 
-/// What a request needs of the node that serves it.
+impl Audience {
+    fn admit(self, principal: Principal) -> Result<(), Refusal> {
+        let message = match (self, principal) {
+            (Audience::Client | Audience::Observer, _)
+            | (Audience::Admin, Principal::Admin)
+            | (Audience::Node, Principal::Node) => return Ok(()),
+            (Audience::Admin, Principal::Anonymous(address)) => format!(
+                "{address} may not administer this server: send the request from the server's own machine, or add the address to adminWhitelist in its configuration"
+            ),
+            (Audience::Admin | Audience::Node, _) => "the caller may not use this request".into(),
+        };
+        Err(Cause::Forbidden.refusal(message))
+    }
+}
+
+/// The node that serves a request, and the consistency that the node must provide.
 #[derive(Clone, Copy, Debug)]
 pub enum Placement {
-    /// This node, in any condition.
+    /// The receiving node, in any state.
     ThisNode,
-    /// All nodes: each knows only its own clients. Their replies are merged.
+    /// All nodes, because each knows only its own clients. Their responses are merged.
     EachNode(Merge),
-    /// One node that a certain client is connected to: this one, else the first other that does not say `NotHere`.
+    /// A node to which a certain client is connected: the receiving node, or else the first peer
+    /// that does not return [`Refusal::NotHere`].
     NodeOfClient,
-    /// A node that has replayed its log and is not behind what it showed before.
+    /// Any node that has replayed its log and is not behind what it returned earlier.
     StaleRead,
-    /// As `StaleRead` where `slaveReadEnable` is set, else as `FreshRead`.
+    /// `StaleRead` if `slaveReadEnable` is set, otherwise `FreshRead`.
     SlaveRead,
-    /// The leader with a fresh lease.
+    /// The leader, while it holds the lease.
     FreshRead,
-    /// As `FreshRead`; without a majority what this node knew last, with a remark. For what `mqadmin` needs to tell a lag: it
-    /// prints 0 when any of that is refused.
+    /// `FreshRead`, but without a majority the receiving node returns its last known state with a
+    /// remark. `mqadmin` prints a lag of 0 if any request behind the lag is refused.
     FreshOrLastKnown,
-    /// The leader, for a request that waits and then writes by itself. Its reply holds without a lease.
+    /// The leader, for a handler that waits and then proposes by itself. The response needs no
+    /// lease, because it is based on a committed entry.
     Leader,
-    /// The leader.
+    /// The leader, which proposes the handler's write.
     Write(WriteKind),
 }
 
-/// Merges this node's reply, the first, with those of the others that answered.
-pub type Merge = fn(&Request, Vec<Reply>) -> Reply;
-
-/// Answers a read. May wait: it is dropped when its client is gone.
-pub type Read<N> = for<'a> fn(&'a N, &'a Request) -> BoxFuture<'a, Result<Reply, Refusal>>;
-/// Checks a request and makes the write.
+/// Merges the responses of the nodes that succeeded. The list is not empty.
+pub type Merge = fn(Vec<ClientResponse>) -> ClientResponse;
+/// Serves a read. The future is dropped when the client disconnects.
+pub type Read<N> = for<'a> fn(&'a N, &'a Request) -> BoxFuture<'a, Outcome>;
+/// Validates a request and builds its write.
 pub type Prepare<N> = fn(&N, &Request) -> Result<Prepared, Refusal>;
-/// As [`Prepare`], where messages must be read first.
+/// Like [`Prepare`], for a handler that must read messages first.
 pub type ReadAndPrepare<N> =
     for<'a> fn(&'a N, &'a Request) -> BoxFuture<'a, Result<Prepared, Refusal>>;
-/// Turns the outcome of a write into the reply.
-pub type Answer<N> = fn(&N, &Request, &Write, WriteOutcome) -> Result<Reply, Refusal>;
-/// Words a refusal for the client; `None`: it is better off without any reply.
-pub type Refuse<N> = fn(&N, &Request, Refusal) -> Option<Reply>;
+/// Converts the result of an applied write into the request's outcome.
+pub type Finish<N> = fn(&N, &Request, &Write, WriteOutcome) -> Outcome;
+/// Decides what the client receives for a refusal. `None` ends the request without a response.
+pub type Refuse<N> = fn(&N, &Request, Refusal) -> Option<Outcome>;
 
-/// What a request comes to before the log is asked.
+/// Adapts the future of an admin handler, which returns a remoting reply, to [`Read`].
+pub(crate) fn admin_read<'a>(
+    handler: impl Future<Output = Result<Reply, Refusal>> + Send + 'a,
+) -> BoxFuture<'a, Outcome> {
+    Box::pin(handler.map_ok(ClientResponse::from))
+}
+
+/// The [`Finish`] step of a write that has no result and cannot fail at apply.
+pub(crate) fn done<N>(_: &N, _: &Request, _: &Write, _: WriteOutcome) -> Outcome {
+    Ok(ClientResponse::Done)
+}
+
+/// The result of validating a write request.
 #[expect(
     clippy::large_enum_variant,
-    reason = "nearly always it is the large one"
+    reason = "almost every value is the large variant"
 )]
 pub enum Prepared {
+    /// The write to propose.
     Write(Write),
-    /// Nothing is to be written.
-    Reply(Box<Reply>),
+    /// The response to a request that needs no write.
+    Response(Box<ClientResponse>),
+}
+
+impl From<ClientResponse> for Prepared {
+    fn from(response: ClientResponse) -> Prepared {
+        Prepared::Response(Box::new(response))
+    }
 }
 
 impl From<Reply> for Prepared {
     fn from(reply: Reply) -> Prepared {
-        Prepared::Reply(Box::new(reply))
+        ClientResponse::from(reply).into()
     }
 }
 
@@ -87,127 +126,117 @@ impl From<Command> for Prepared {
     }
 }
 
+/// The functions that serve an endpoint.
 pub enum Handler<N> {
+    /// The router proposes nothing for this request.
     Read(Read<N>),
-    Write(Prepare<N>, Answer<N>),
-    ReadThenWrite(ReadAndPrepare<N>, Answer<N>),
+    /// A write that is prepared without waiting, so it keeps the order of its connection.
+    Write(Prepare<N>, Finish<N>),
+    /// A write that is prepared after a read of stored messages.
+    ReadThenWrite(ReadAndPrepare<N>, Finish<N>),
 }
 
-/// One row of the table.
+/// One row of the endpoint table.
 pub struct Endpoint<N> {
-    pub code: i32,
-    /// RocketMQ's name of the code.
-    pub name: &'static str,
+    /// The kind of request that the endpoint serves.
+    pub kind: RequestKind,
+    /// The node that serves the request.
     pub placement: Placement,
+    /// The callers that may send the request.
     pub audience: Audience,
-    /// How long the reply may take, without the time that the request is held.
+    /// The time until the response is due, not counting a long poll.
     pub time_limit: Duration,
+    /// The functions that serve the request.
     pub handler: Handler<N>,
-    /// How long the client lets the request be held until there is something to tell (long polling).
-    pub hold: fn(&Request) -> Duration,
+    /// The function that decides what the client receives for a refusal.
     pub refuse: Refuse<N>,
 }
 
 impl<N> Endpoint<N> {
-    const fn new(
-        code: i32,
-        name: &'static str,
-        placement: Placement,
-        audience: Audience,
-        handler: Handler<N>,
-        refuse: Refuse<N>,
-    ) -> Endpoint<N> {
-        Endpoint {
-            code,
-            name,
-            placement,
-            audience,
-            time_limit: REPLY_WITHIN,
-            handler,
-            hold: |_| Duration::ZERO,
-            refuse,
-        }
-    }
-
-    pub const fn read(
-        code: i32,
-        name: &'static str,
+    pub(crate) const fn read(
+        kind: RequestKind,
         placement: Placement,
         audience: Audience,
         read: Read<N>,
     ) -> Endpoint<N> {
-        let refuse: Refuse<N> = |_, _, refusal| Some(refusal.of_read());
-        Endpoint::new(code, name, placement, audience, Handler::Read(read), refuse)
+        Endpoint {
+            kind,
+            placement,
+            audience,
+            time_limit: REPLY_WITHIN,
+            handler: Handler::Read(read),
+            refuse: |_, _, refusal| Some(Err(refusal.for_read())),
+        }
     }
 
-    pub const fn write(
-        code: i32,
-        name: &'static str,
+    pub(crate) const fn write(
+        kind: RequestKind,
         write_kind: WriteKind,
         audience: Audience,
         prepare: Prepare<N>,
-        answer: Answer<N>,
+        finish: Finish<N>,
     ) -> Endpoint<N> {
-        let handler = Handler::Write(prepare, answer);
-        Endpoint::writing(code, name, write_kind, audience, handler)
+        Endpoint::writing(kind, write_kind, audience, Handler::Write(prepare, finish))
     }
 
-    pub const fn read_then_write(
-        code: i32,
-        name: &'static str,
+    pub(crate) const fn read_then_write(
+        kind: RequestKind,
         write_kind: WriteKind,
         audience: Audience,
         prepare: ReadAndPrepare<N>,
-        answer: Answer<N>,
+        finish: Finish<N>,
     ) -> Endpoint<N> {
-        let handler = Handler::ReadThenWrite(prepare, answer);
-        Endpoint::writing(code, name, write_kind, audience, handler)
+        let handler = Handler::ReadThenWrite(prepare, finish);
+        Endpoint::writing(kind, write_kind, audience, handler)
     }
 
     const fn writing(
-        code: i32,
-        name: &'static str,
+        kind: RequestKind,
         write_kind: WriteKind,
         audience: Audience,
         handler: Handler<N>,
     ) -> Endpoint<N> {
-        let refuse: Refuse<N> = |_, _, refusal| Some(refusal.of_write());
-        let placement = Placement::Write(write_kind);
-        Endpoint::new(code, name, placement, audience, handler, refuse)
-    }
-
-    pub const fn held(self, hold: fn(&Request) -> Duration, time_limit: Duration) -> Endpoint<N> {
         Endpoint {
-            hold,
-            time_limit,
-            ..self
+            kind,
+            placement: Placement::Write(write_kind),
+            audience,
+            time_limit: REPLY_WITHIN,
+            handler,
+            refuse: |_, _, refusal| Some(Err(refusal)),
         }
     }
 
-    pub const fn refusing(self, refuse: Refuse<N>) -> Endpoint<N> {
+    pub(crate) const fn within(self, time_limit: Duration) -> Endpoint<N> {
+        Endpoint { time_limit, ..self }
+    }
+
+    pub(crate) const fn refusing(self, refuse: Refuse<N>) -> Endpoint<N> {
         Endpoint { refuse, ..self }
     }
 }
 
-/// The routes of all request families, by listener and code.
+type Table<N> = HashMap<RequestKind, &'static Endpoint<N>, foldhash::fast::FixedState>;
+
+/// All endpoints of a server, by listener and kind of request.
 pub struct Endpoints<N: 'static> {
-    broker: HashMap<i32, &'static Endpoint<N>, foldhash::fast::FixedState>,
-    name_server: HashMap<i32, &'static Endpoint<N>, foldhash::fast::FixedState>,
+    broker: Table<N>,
+    name_server: Table<N>,
 }
 
 impl<N> Endpoints<N> {
-    /// `name_server`: the families that are answered at the name server's port, too.
+    /// Builds the table. The `name_server` endpoints are served on every port.
     ///
     /// # Panics
-    /// When two rows have one code.
+    ///
+    /// Panics if two endpoints serve the same kind of request.
     pub fn new(
         broker: &[&'static [Endpoint<N>]],
         name_server: &[&'static [Endpoint<N>]],
     ) -> Endpoints<N> {
         let table = |families: &[&'static [Endpoint<N>]]| {
             let rows = families.iter().copied().flatten();
-            let table: HashMap<_, _, _> = rows.clone().map(|row| (row.code, row)).collect();
-            assert_eq!(table.len(), rows.count(), "two routes for one request code");
+            let table: Table<N> = rows.clone().map(|row| (row.kind, row)).collect();
+            assert_eq!(table.len(), rows.count(), "two endpoints for one request");
             table
         };
         Endpoints {
@@ -216,30 +245,52 @@ impl<N> Endpoints<N> {
         }
     }
 
-    pub fn find(&self, listener: Listener, code: i32) -> Option<&'static Endpoint<N>> {
+    /// Returns the endpoint that serves `kind` on `listener`.
+    pub fn find(&self, listener: Listener, kind: RequestKind) -> Option<&'static Endpoint<N>> {
         let table = match listener {
             Listener::Broker | Listener::WriteFront => &self.broker,
             Listener::NameServer => &self.name_server,
         };
-        table.get(&code).copied()
+        table.get(&kind).copied()
     }
 
-    /// The route of a request, if there is one and its client may take it. What another node passes on was admitted there.
-    pub fn admit(&self, request: &Request, access: &Access) -> Result<&'static Endpoint<N>, Reply> {
-        let endpoint = self.find(request.listener, request.code());
-        let endpoint = endpoint.ok_or_else(|| unsupported::reply(request.code()))?;
-        match (endpoint.audience, &request.client) {
-            (Audience::Admin, Some(client)) => {
-                client.refusal_as_admin(access).map_or(Ok(endpoint), Err)
-            }
-            _ => Ok(endpoint),
+    /// Returns the endpoint of a request. Forwarded requests are checked again.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Cause::Unsupported`] if the listener has no such endpoint, and
+    /// [`Cause::Forbidden`] if the caller's principal is not in the endpoint's audience.
+    pub fn admit(&self, request: &Request) -> Result<&'static Endpoint<N>, Refusal> {
+        let endpoint = self.find(request.caller.listener, request.body.kind());
+        let unsupported = || Cause::Unsupported.refusal("this port does not serve the request");
+        let endpoint = endpoint.ok_or_else(unsupported)?;
+        endpoint.audience.admit(request.caller.principal)?;
+        Ok(endpoint)
+    }
+
+    /// Returns all endpoints, in no particular order.
+    pub fn all(&self) -> impl Iterator<Item = &'static Endpoint<N>> {
+        self.broker.values().copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_matching_principal_may_use_an_admin_or_node_endpoint() {
+        let anonymous = Principal::Anonymous([203, 0, 113, 9].into());
+        // Audience, then whether an anonymous client, an admin and a node are admitted.
+        for (audience, expected) in [
+            (Audience::Client, [true, true, true]),
+            (Audience::Observer, [true, true, true]),
+            (Audience::Admin, [false, true, false]),
+            (Audience::Node, [false, false, true]),
+        ] {
+            let principals = [anonymous, Principal::Admin, Principal::Node];
+            let admitted = principals.map(|principal| audience.admit(principal).is_ok());
+            assert_eq!(admitted, expected, "{audience:?}");
         }
-    }
-
-    /// All rows, sorted by code.
-    pub fn all(&self) -> Vec<&'static Endpoint<N>> {
-        let mut rows: Vec<_> = self.broker.values().copied().collect();
-        rows.sort_by_key(|row| row.code);
-        rows
     }
 }

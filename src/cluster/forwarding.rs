@@ -7,25 +7,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use quorumlog_raft::{CALL_BYTES_MAX, CALLS_PER_LINK, CallError, Group, NodeId, NodeName, View};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
-use self::wire::{PeerAnswer, PeerRequest, REQUEST_HEAD_BYTES_MAX};
+use self::wire::{Forwarded, PeerAnswer, PeerRequest};
 use super::clock::PeerTime;
-use super::refusal::Refusal;
-use super::request::{Listener, NO_CLIENT, Request};
-use crate::protocol::codes::response;
-use crate::protocol::frame::{FRAME_BYTES_MAX, Frame};
+use super::request::Request;
+use crate::api::{Cause, Outcome, Principal, Refusal};
 use crate::store::Command;
 
 /// Requests that one node has passed on at a time, or holds until there is a leader, and their bytes.
 const FORWARDED_MAX: usize = 10_000;
 const FORWARDED_BYTES_MAX: usize = 64 * 1024 * 1024;
-// Every frame of a client fits a call to another node.
-const _: () = assert!(FRAME_BYTES_MAX + REQUEST_HEAD_BYTES_MAX <= CALL_BYTES_MAX);
 /// Requests of this node's clients that are held at the leader, and the longest frame of one: half of what a link carries
 /// at a time, and a quarter of its bytes, so that writes always find room.
 const HELD_MAX: usize = CALLS_PER_LINK / 2;
@@ -75,7 +70,7 @@ impl Forwarding {
 
     /// Makes room for one request more, or says why there is none.
     pub fn admit(self: &Arc<Self>, request: &Request) -> Result<Permit, Refusal> {
-        let bytes = request.frame.raw.len();
+        let bytes = request.wire_bytes;
         let requests = self.requests.fetch_add(1, Ordering::Relaxed);
         let waiting = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         // Made first, so that a refusal gives back what was just counted.
@@ -92,7 +87,7 @@ impl Forwarding {
 
     /// A place for a request to be held at the leader, if one is free.
     pub fn hold(&self, request: &Request) -> Option<OwnedSemaphorePermit> {
-        let fits = request.frame.raw.len() <= HELD_FRAME_BYTES_MAX;
+        let fits = request.wire_bytes <= HELD_FRAME_BYTES_MAX;
         fits.then(|| self.held.clone().try_acquire_owned().ok())
             .flatten()
     }
@@ -104,22 +99,24 @@ impl Forwarding {
         node: NodeId,
         request: &Request,
         give_up: Instant,
-    ) -> Result<Option<(Bytes, u64)>, CallError> {
+    ) -> Result<Option<(Outcome, u64)>, CallError> {
         let left = give_up.saturating_duration_since(Instant::now());
         if left <= WAY_BACK {
             return Err(CallError::NotSent("no time was left".to_string()));
         }
-        let asked = PeerRequest::Client {
-            client: request.client_address,
-            write_front: request.listener == Listener::WriteFront,
+        let forwarded = Forwarded {
+            caller: request.caller,
             id: request.id,
             is_retry: request.is_retry,
             was_delayed: request.was_delayed,
             budget_ms: (left - WAY_BACK).as_millis() as u32,
         };
-        let asked = asked.encode(&request.frame.raw);
+        let asked = PeerRequest::Forward(&request.body, forwarded).encode();
+        if let Err(too_large) = check_size(&asked) {
+            return Ok(Some((Err(too_large), self.monotonic_read_index())));
+        }
         match PeerAnswer::decode(self.group.call(node, asked, left).await?) {
-            Ok(PeerAnswer::Frame { applied, frame }) => Ok(Some((frame, applied))),
+            Ok(PeerAnswer::Served { applied, outcome }) => Ok(Some((outcome, applied))),
             Ok(PeerAnswer::Lost) => {
                 let why = "it lost the leadership before the outcome was known";
                 Err(CallError::NoAnswer(why.to_string()))
@@ -136,7 +133,7 @@ impl Forwarding {
         leader: NodeId,
         request: &Request,
         give_up: Instant,
-    ) -> Result<Option<(Bytes, u64)>, CallError> {
+    ) -> Result<Option<(Outcome, u64)>, CallError> {
         tokio::select! {
             biased;
             answer = self.ask(leader, request, give_up) => answer,
@@ -160,9 +157,9 @@ impl Forwarding {
     }
 
     /// What the other nodes reply to the same request, each by itself; nothing of those that do not until `give_up`.
-    pub async fn ask_others(self: &Arc<Self>, request: &Request, give_up: Instant) -> Vec<Frame> {
+    pub async fn ask_others(self: &Arc<Self>, request: &Request, give_up: Instant) -> Vec<Outcome> {
         // A node that clients overload must not take the others for gone.
-        let permit = (request.client_address != NO_CLIENT).then(|| self.admit(request));
+        let permit = (request.caller.principal != Principal::Node).then(|| self.admit(request));
         let Ok(_ticket) = permit.transpose() else {
             return Vec::new();
         };
@@ -172,16 +169,14 @@ impl Forwarding {
         let asked = asked.filter(|node| !silent.contains(node));
         let asked = asked.map(|node| self.ask(node, request, give_up));
         let replies = join_all(asked).await.into_iter();
-        replies
-            .filter_map(|reply| Frame::decode_whole(reply.ok()??.0).ok())
-            .collect()
+        replies.filter_map(|reply| Some(reply.ok()??.0)).collect()
     }
 
     /// The reply of the first other node that serves the request. One at a time, so that it is carried out once.
     pub async fn ask_in_turn(
         self: &Arc<Self>,
         request: &Request,
-    ) -> Result<Option<Bytes>, Refusal> {
+    ) -> Result<Option<Outcome>, Refusal> {
         let _ticket = self.admit(request)?;
         let silent = self.group.unreachable_peers(SILENT_AFTER);
         for node in self
@@ -191,11 +186,11 @@ impl Forwarding {
             .filter(|node| !silent.contains(node))
         {
             match self.ask(node, request, request.deadline).await {
-                Ok(Some((frame, _))) => return Ok(Some(frame)),
+                Ok(Some((outcome, _))) => return Ok(Some(outcome)),
                 Ok(None) | Err(CallError::NotSent(_)) => {}
                 Err(CallError::NoAnswer(why)) => {
                     let remark = format!("node {} did not answer: {why}", NodeName(node));
-                    return Err((response::SYSTEM_ERROR, remark).into());
+                    return Err(Cause::Failed.refusal(remark));
                 }
             }
         }
@@ -204,7 +199,7 @@ impl Forwarding {
 
     /// What time it is for another node.
     pub async fn ask_time(&self, node: NodeId, within: Duration) -> Option<PeerTime> {
-        let asked = PeerRequest::Time.encode(&[]);
+        let asked = PeerRequest::Time.encode();
         let answer = self.group.call(node, asked, within).await.ok()?;
         match PeerAnswer::decode(answer) {
             Ok(PeerAnswer::Time(time)) => Some(time),
@@ -219,11 +214,8 @@ impl Forwarding {
         command: &Command,
         deadline: Instant,
     ) -> Result<u64, Refusal> {
-        let asked = PeerRequest::Write(command.clone()).encode(&[]);
-        if asked.len() > CALL_BYTES_MAX {
-            let (bytes, limit) = (asked.len() as u64, CALL_BYTES_MAX as u64);
-            return Err(Refusal::TooLarge { bytes, limit });
-        }
+        let asked = PeerRequest::Write(command).encode();
+        check_size(&asked)?;
         let left = deadline.saturating_duration_since(Instant::now());
         let answer = tokio::select! {
             biased;
@@ -260,4 +252,13 @@ impl Forwarding {
 
 fn replaced() -> CallError {
     CallError::NoAnswer("another node leads now".to_string())
+}
+
+/// Refuses a request that is larger than the peer link accepts.
+fn check_size(call: &[u8]) -> Result<(), Refusal> {
+    let (bytes, limit) = (call.len() as u64, CALL_BYTES_MAX as u64);
+    if bytes > limit {
+        return Err(Refusal::TooLarge { bytes, limit });
+    }
+    Ok(())
 }

@@ -5,13 +5,11 @@
 
 pub mod acks;
 mod barrier;
-pub mod client;
 mod clock;
 pub mod endpoint;
 mod forwarding;
 pub mod joining;
 pub mod proposer;
-pub mod refusal;
 pub mod request;
 pub mod router;
 mod session;
@@ -32,12 +30,11 @@ use self::barrier::Barrier;
 use self::clock::Clock;
 use self::forwarding::Forwarding;
 use self::proposer::Proposer;
-use self::refusal::Refusal;
 use self::request::Request;
 use self::session::{OpenNumber, Session};
 use self::stats::Stats;
-use crate::config::{Access, Config};
-use crate::protocol::frame::Frame;
+use crate::api::{Caller, ClientRequest, ClientResponse, Refusal};
+use crate::config::Config;
 use crate::store::{Command, Store};
 
 /// How often a node asks whether it may still answer reads, and while it may not be sure.
@@ -68,7 +65,6 @@ pub struct Cluster {
     slave_read: bool,
     /// With name servers apart (`namesrvAddr`).
     registers: bool,
-    access: Arc<Access>,
     lag: Arc<Lag>,
     barrier: Arc<Barrier>,
     /// True when held requests must be answered: this node may no longer know what is new.
@@ -105,7 +101,6 @@ impl Cluster {
             forwarding: Arc::new(Forwarding::new(group.clone())),
             slave_read: config.slave_read,
             registers: !config.name_servers.is_empty(),
-            access: Arc::new(config.access.clone()),
             lag: Arc::default(),
             barrier: Arc::default(),
             store,
@@ -191,15 +186,10 @@ impl Cluster {
     /// Writes an entry that changes nothing, and waits until this node has applied it: what was answered `[UNKNOWN]`
     /// before the call is in the state then, or never will be. Waits for a majority until `deadline`.
     pub async fn read_barrier(&self, deadline: Instant) -> Result<(), Refusal> {
-        let nothing = Command::Unlock {
-            group: String::new(),
-            client: String::new(),
-            queues: Vec::new(),
-        };
         let write = async {
             loop {
                 let left = || deadline.saturating_duration_since(Instant::now());
-                match self.write(&nothing, deadline).await {
+                match self.write(&Command::Noop, deadline).await {
                     // To write it twice does no harm.
                     Err(Refusal::Unknown(_)) if !left().is_zero() => {}
                     Err(refusal) => return Err(refusal),
@@ -217,10 +207,16 @@ impl Cluster {
         settled.unwrap_or_else(late)
     }
 
-    /// What the other nodes reply to a request, as far as they do so soon.
-    pub async fn ask_others(&self, request: &Request) -> Vec<Frame> {
-        self.forwarding
-            .ask_others(request, Instant::now() + OTHERS_WITHIN)
+    /// Sends a request to all reachable peers, and returns the responses that arrive within 500 ms.
+    /// Refusals are omitted.
+    pub async fn ask_others(&self, request: &Request) -> Vec<ClientResponse> {
+        let outcomes = (self.forwarding).ask_others(request, Instant::now() + OTHERS_WITHIN);
+        outcomes.await.into_iter().flatten().collect()
+    }
+
+    /// Like [`Cluster::ask_others`], for a request that this node sends on its own behalf.
+    pub async fn ask_peers(&self, body: ClientRequest) -> Vec<ClientResponse> {
+        self.ask_others(&Request::new(body, Caller::NODE, Instant::now()))
             .await
     }
 

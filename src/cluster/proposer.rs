@@ -16,9 +16,9 @@ use quorumlog_raft::{Done, Group, ProposeError, WriteKind};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::acks::{Acknowledged, Acks};
-use super::refusal::Refusal;
+use super::acks::Acks;
 use super::write::Write;
+use crate::api::{AckStatus, Refusal};
 use crate::store::format::entry::decode_outcomes;
 use crate::store::{Command, CommandOutcome, EntryBuilder, SendId, WriteOutcome};
 
@@ -58,7 +58,7 @@ type Tell = Box<dyn FnOnce(Result<Written, Refusal>) + Send>;
 /// What became of a write, and how it is acknowledged.
 pub struct Written {
     pub outcome: WriteOutcome,
-    pub acknowledged: Acknowledged,
+    pub acknowledged: AckStatus,
 }
 
 impl Log for Group {
@@ -472,7 +472,7 @@ async fn settle(shared: Arc<Shared>, mut outcome: Outcome, writes: Vec<Queued>, 
         commits.observe(begun.elapsed().as_secs_f64());
     }
     let Some(acks) = &shared.acks else {
-        return deliver(&done.result, writes, Acknowledged::Fully);
+        return deliver(&done.result, writes, AckStatus::Replicated);
     };
     let (mut waiting, others): (Vec<_>, Vec<_>) = writes
         .into_iter()
@@ -481,12 +481,12 @@ async fn settle(shared: Arc<Shared>, mut outcome: Outcome, writes: Vec<Queued>, 
             write => (None, write),
         })
         .unzip();
-    deliver(&done.result, others, Acknowledged::Fully);
+    deliver(&done.result, others, AckStatus::Replicated);
     let latest = Instant::now() + acks.wait();
     let until = |write: &Queued| write.deadline.min(latest);
     while let Some(next) = waiting.iter().flatten().map(until).min() {
         let acknowledged = acks.confirm(done.id, next).await;
-        let is_over = acknowledged != Acknowledged::SlaveTimeout;
+        let is_over = acknowledged != AckStatus::SlaveTimeout;
         let now = Instant::now();
         let ended = |write: &mut Queued| is_over || until(write) <= now;
         let told = waiting.iter_mut().map(|write| write.take_if(ended));
@@ -494,7 +494,7 @@ async fn settle(shared: Arc<Shared>, mut outcome: Outcome, writes: Vec<Queued>, 
     }
 }
 
-fn deliver(result: &Bytes, writes: Vec<Option<Queued>>, acknowledged: Acknowledged) {
+fn deliver(result: &Bytes, writes: Vec<Option<Queued>>, acknowledged: AckStatus) {
     let outcomes = match decode_outcomes(result) {
         Ok(outcomes) => outcomes,
         Err(error) => {

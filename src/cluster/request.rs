@@ -1,203 +1,135 @@
-//! A request on its way through the node, and where its reply goes.
+//! A request with its routing state, and the destination of its outcome.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
 use quorumlog_raft::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::client::Client;
-use crate::protocol::frame::{Frame, Reply};
+use crate::api::{Caller, ClientChannel, ClientRequest, Outcome, Payload, Responder};
+use crate::protocol::frame::Frame;
 use crate::store::SendId;
 
-/// Every reply leaves before this long after a request's arrival: below the clients' own 3 s.
+/// The default time from the arrival of a request to its response. It is below the clients'
+/// default timeout of 3 s.
 pub const REPLY_WITHIN: Duration = Duration::from_millis(2600);
-/// Longest time that a request is held, whatever it asks for: clients give up after 30 s.
-pub const HOLD_MAX: Duration = Duration::from_secs(30);
 
-/// The client's address of what nodes ask of one another for themselves.
-pub const NO_CLIENT: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
-
-/// The port that a request came in at.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Listener {
-    /// `listenPort`.
-    Broker,
-    /// `writeFrontPort`: its single queue stands for a fixed queue of the topic.
-    WriteFront,
-    /// `namesrvListenPort`.
-    NameServer,
-}
-
-/// One request, decoded. The client's language and version are in the frame's header.
+/// A decoded request on its way through the router and a handler.
 pub struct Request {
-    pub frame: Frame,
-    pub listener: Listener,
-    /// The client's address as stored in messages (IPv4-mapped; 0.0.0.0 for a v6 client).
-    pub client_address: SocketAddrV4,
-    /// The client, when it is connected here.
-    pub client: Option<Arc<Client>>,
-    /// Passed on by another node: must not be passed on again.
+    /// The operation and its arguments.
+    pub body: ClientRequest,
+    /// The original sender, also if a peer forwarded the request.
+    pub caller: Caller,
+    /// The client's connection, if the client is connected to this node.
+    pub channel: Option<Arc<dyn ClientChannel>>,
+    /// The size of the request as it was received, in bytes. Memory limits count this size.
+    pub wire_bytes: usize,
+    /// The peer that forwarded the request. A forwarded request is never forwarded again.
     pub forwarded_by: Option<NodeId>,
+    /// The time at which this node received the request.
     pub arrived: Instant,
-    /// When the reply must have left, if the request is not held.
+    /// The time by which the response is due, not counting a long poll.
     pub deadline: Instant,
-    /// How long it may be held at most: less than [`HOLD_MAX`] when another node waits for the answer.
-    pub hold_max: Duration,
-    /// It waited for a leader, a lease, or for this node to catch up. What its client sent after it may have been
-    /// answered since.
+    /// The longest permitted long poll. A forwarding peer may lower it.
+    pub long_poll_max: Duration,
+    /// Whether the request waited for a leader, a lease or a catch-up. Later requests of the same
+    /// client may have overtaken it.
     pub was_delayed: bool,
-    /// Of a send: tells its copies from other sends.
+    /// The idempotency key of a send. It is the same on every attempt.
     pub id: Option<SendId>,
-    /// A leader that was lost may have taken it already.
+    /// Whether a previous leader may already have proposed this write.
     pub is_retry: bool,
 }
 
 impl Request {
-    pub fn new(
-        frame: Frame,
-        listener: Listener,
-        client_address: SocketAddrV4,
-        arrived: Instant,
-    ) -> Request {
+    /// Creates a request that has no connection and has not been forwarded.
+    pub fn new(body: ClientRequest, caller: Caller, arrived: Instant) -> Request {
         Request {
-            frame,
-            listener,
-            client_address,
-            client: None,
+            body,
+            caller,
+            channel: None,
+            wire_bytes: 0,
             forwarded_by: None,
             arrived,
             deadline: arrived + REPLY_WITHIN,
-            hold_max: HOLD_MAX,
+            long_poll_max: ClientRequest::LONG_POLL_MAX,
             was_delayed: false,
             id: None,
             is_retry: false,
         }
     }
 
-    pub fn code(&self) -> i32 {
-        self.frame.header.code
+    /// Returns the typed content of the request.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the request is of another kind. The router selects the handler by the request's
+    /// kind, so only a wrong row in the endpoint table can cause this, and no input can.
+    pub fn payload<P: Payload>(&self) -> &P {
+        P::of(&self.body).expect("a handler receives only requests of its endpoint's kind")
+    }
+
+    /// Returns the frame of an admin request.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the request is a data-plane request. See [`Request::payload`].
+    pub fn frame(&self) -> &Frame {
+        self.payload()
+    }
+
+    /// Returns how long the handler may wait for a message.
+    pub fn long_poll(&self) -> Duration {
+        self.body.long_poll().min(self.long_poll_max)
+    }
+
+    /// Returns whether the client reads its responses more slowly than they are produced.
+    pub fn is_backlogged(&self) -> bool {
+        (self.channel.as_ref()).is_some_and(|channel| channel.is_backlogged())
+    }
+
+    /// Waits until the client's connection is no longer backlogged.
+    pub async fn wait_drained(&self) {
+        if let Some(channel) = self.channel.as_ref().filter(|it| it.is_backlogged()) {
+            channel.drained().await;
+        }
     }
 }
 
-/// What another node gets for a request that it passed on.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The result of a request that a peer forwarded to this node.
+#[derive(Debug, PartialEq)]
 pub enum PeerReply {
-    /// The encoded reply.
-    Frame(Bytes),
-    /// This node cannot serve it now, and has done nothing.
+    /// This node served the request.
+    Served(Outcome),
+    /// This node cannot serve the request now and has changed nothing.
     NotServed,
-    /// This node lost the leadership before it knew what became of it.
+    /// This node lost leadership before the outcome of the write was known.
     Lost,
 }
 
-/// Where a reply goes.
+/// The destination of a request's outcome. Dropping it ends the request without a response.
 pub enum ReplyTo {
-    Client(Arc<Client>),
-    /// To the node that passed the request on.
+    /// A client that is connected to this node.
+    Client(Box<dyn Responder>),
+    /// The peer that forwarded the request.
     Peer(oneshot::Sender<PeerReply>),
-    /// One-way: nobody waits.
-    Nobody(OneWay),
-}
-
-/// A one-way request under way. Until it is dropped it counts as one in flight, so that a client that wants no replies
-/// cannot have more under way than others.
-pub struct OneWay(Arc<Client>);
-
-impl OneWay {
-    /// A one-way request was read.
-    pub(crate) fn read(client: &Arc<Client>) -> OneWay {
-        client.request_read();
-        OneWay(client.clone())
-    }
-}
-
-impl Drop for OneWay {
-    fn drop(&mut self) {
-        self.0.ended_without_reply();
-    }
 }
 
 impl ReplyTo {
-    pub fn send(self, reply: Reply) {
+    pub(super) fn send(self, outcome: Outcome) {
         match self {
-            ReplyTo::Client(client) => client.send(reply),
-            ReplyTo::Peer(back) => {
-                let mut frame = BytesMut::new();
-                reply.encode(&mut frame);
-                // A peer that stopped waiting has answered its client already.
-                let _ = back.send(PeerReply::Frame(frame.freeze()));
-            }
-            ReplyTo::Nobody(_) => {}
+            ReplyTo::Client(responder) => responder.respond(outcome),
+            // A peer that stopped waiting has already answered its client.
+            ReplyTo::Peer(peer) => drop(peer.send(PeerReply::Served(outcome))),
         }
     }
 
-    /// Sends a reply that another node has encoded.
-    pub fn send_frame(self, frame: Bytes) {
+    /// Returns a forwarded request to its peer, which then looks for another leader.
+    pub(super) fn reject_forwarded(self, reason: PeerReply) {
         match self {
-            ReplyTo::Client(client) => client.send_reply_frame(frame),
-            ReplyTo::Peer(back) => {
-                let _ = back.send(PeerReply::Frame(frame));
-            }
-            ReplyTo::Nobody(_) => {}
+            ReplyTo::Peer(peer) => drop(peer.send(reason)),
+            ReplyTo::Client(_) => unreachable!("only forwarded requests are returned to a peer"),
         }
-    }
-
-    /// Tells the node that passed the request on that it must look for another leader.
-    pub(super) fn reject_forwarded(self, why: PeerReply) {
-        match self {
-            ReplyTo::Peer(back) => {
-                let _ = back.send(why);
-            }
-            ReplyTo::Client(_) | ReplyTo::Nobody(_) => {
-                unreachable!("only forwarded requests are handed back")
-            }
-        }
-    }
-
-    /// Sends nothing, on purpose: the client gives up by itself.
-    pub fn drop_without_reply(self) {
-        if let ReplyTo::Client(client) = self {
-            client.ended_without_reply();
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt;
-
-    use super::*;
-    use crate::cluster::client::{self, Outgoing};
-
-    #[test]
-    fn one_way_requests_count_as_in_flight_until_they_are_done() {
-        let client = Arc::new(Client::new(1, "127.0.0.1:4000".parse().unwrap()));
-        let mut under_way: Vec<ReplyTo> = (0..client::IN_FLIGHT_MAX)
-            .map(|_| ReplyTo::Nobody(OneWay::read(&client)))
-            .collect();
-        let mut paused = Box::pin(client.may_read());
-        assert!((&mut paused).now_or_never().is_none());
-        under_way.pop().unwrap().send(Reply::new(0).answering(1));
-        assert!(paused.now_or_never().is_some());
-        assert!(
-            matches!(client.take(), Outgoing::Nothing),
-            "nothing is sent"
-        );
-    }
-
-    #[test]
-    fn a_reply_for_a_peer_is_a_whole_frame() {
-        let (back, mut answered) = oneshot::channel();
-        ReplyTo::Peer(back).send(Reply::new(17).answering(9).with_body("body"));
-        let mut wanted = BytesMut::new();
-        Reply::new(17)
-            .answering(9)
-            .with_body("body")
-            .encode(&mut wanted);
-        assert_eq!(answered.try_recv(), Ok(PeerReply::Frame(wanted.freeze())));
     }
 }

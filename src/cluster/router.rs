@@ -11,7 +11,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{CallError, NodeId, NodeName, WriteKind, poll_once};
@@ -21,11 +20,10 @@ use self::decision::{Access, Decision, decide};
 use super::Cluster;
 use super::endpoint::{Endpoint, Endpoints, Handler, Placement};
 use super::forwarding::Permit;
-use super::refusal::Refusal;
 use super::request::{PeerReply, ReplyTo, Request};
 use super::session::OpenNumber;
-use crate::protocol::codes::response;
-use crate::protocol::frame::{Frame, Reply};
+use super::stats::Stats;
+use crate::api::{ClientResponse, Outcome, Refusal};
 
 /// How long a client waits to hear that nothing is there, when its request could not be held.
 const POLL_PAUSE: Duration = Duration::from_secs(1);
@@ -60,9 +58,9 @@ struct Pending<N: 'static> {
 
 /// What became of a request that may have been passed on.
 enum Served {
-    Here(Result<Reply, Refusal>),
-    /// The reply that another node has encoded.
-    Elsewhere(Bytes),
+    Here(Outcome),
+    /// The outcome that another node returned. It is final, and that node has counted it.
+    Elsewhere(Outcome),
     /// Another node passed it to this one, which cannot serve it.
     HandedBack,
     /// The client is gone.
@@ -97,15 +95,19 @@ impl<N: Send + Sync> Router<N> {
         })
     }
 
+    pub fn stats(&self) -> &Arc<Stats> {
+        &self.cluster.stats
+    }
+
     pub fn endpoints(&self) -> &Endpoints<N> {
         &self.endpoints
     }
 
     /// Takes care of one request. Does not wait: what one connection sends is begun in its order.
     pub fn handle(self: &Arc<Self>, mut request: Request, reply_to: ReplyTo) {
-        let endpoint = match self.endpoints.admit(&request, &self.cluster.access) {
+        let endpoint = match self.endpoints.admit(&request) {
             Ok(endpoint) => endpoint,
-            Err(reply) => return reply_to.send(reply.answering(request.frame.header.opaque)),
+            Err(refusal) => return reply_to.send(Err(refusal)),
         };
         if request.forwarded_by.is_none() {
             request.deadline = request.arrived + endpoint.time_limit;
@@ -166,7 +168,7 @@ fn begin(work: impl Future<Output = ()> + Send + 'static) {
 impl<N: Send + Sync> Pending<N> {
     /// For a request that may wait for long: a small frame would keep the whole receive buffer that it came in.
     fn detached(mut self: Box<Self>) -> Box<Self> {
-        self.request.frame = self.request.frame.detached();
+        self.request.body.detach();
         self
     }
 
@@ -223,7 +225,7 @@ impl<N: Send + Sync> Pending<N> {
                 return Forwarded::NotYet(no_leader());
             }
             Decision::Forward(leader) => match self.forward(leader).await {
-                Ok(frame) => Served::Elsewhere(frame),
+                Ok(outcome) => Served::Elsewhere(outcome),
                 Err(refusal @ Refusal::NoQuorum(_)) => return Forwarded::NotYet(refusal),
                 Err(refusal @ Refusal::Unknown(_)) if self.may_repeat() => {
                     self.request.is_retry = true;
@@ -236,11 +238,11 @@ impl<N: Send + Sync> Pending<N> {
     }
 
     /// One attempt to have the leader serve the request. `NoQuorum`: nothing was done, and another one may help.
-    async fn forward(&mut self, leader: NodeId) -> Result<Bytes, Refusal> {
+    async fn forward(&mut self, leader: NodeId) -> Result<Outcome, Refusal> {
         self.admit()?;
         let forwarding = &self.router.cluster.forwarding;
         let is_write = matches!(self.endpoint.placement, Placement::Write(_));
-        let wanted = (self.endpoint.hold)(&self.request);
+        let wanted = self.request.body.long_poll();
         let place = if wanted.is_zero() {
             None
         } else {
@@ -255,16 +257,20 @@ impl<N: Send + Sync> Pending<N> {
             Ok(Some((_, applied))) if !is_write && applied < shown => {
                 format!("{} is behind what this node has shown", NodeName(leader))
             }
-            Ok(Some((frame, applied))) => {
+            Ok(Some((outcome, applied))) => {
                 if !is_write {
                     // Before the reply leaves: its client's next read may be served here.
                     forwarding.showed(applied);
                 }
                 if hold < wanted {
                     self.permit = None;
-                    pause_if_nothing(&frame, wanted).await;
+                    // The long poll could not wait at the leader. The pause keeps the client from
+                    // polling in a tight loop.
+                    if outcome.as_ref().is_ok_and(ClientResponse::is_empty) {
+                        sleep(POLL_PAUSE.min(wanted)).await;
+                    }
                 }
-                return Ok(frame);
+                return Ok(outcome);
             }
             Ok(None) => format!("{} is not ready to lead", NodeName(leader)),
             Err(CallError::NotSent(why)) => format!("{}: {why}", NodeName(leader)),
@@ -278,7 +284,7 @@ impl<N: Send + Sync> Pending<N> {
     fn end(self: Box<Self>, served: Served) {
         match served {
             Served::Here(reply) => self.answer(reply),
-            Served::Elsewhere(frame) => self.reply_to.send_frame(frame),
+            Served::Elsewhere(outcome) => self.reply_to.send(outcome),
             Served::HandedBack => self.reply_to.reject_forwarded(if self.request.is_retry {
                 PeerReply::Lost
             } else {
@@ -288,64 +294,38 @@ impl<N: Send + Sync> Pending<N> {
         }
     }
 
-    fn answer(self: Box<Self>, reply: Result<Reply, Refusal>) {
-        let is_read = !matches!(self.endpoint.placement, Placement::Write(_));
-        let reply = reply.map_err(|refusal| match self.request.is_retry {
-            // The leader that was lost may have taken it, and the next one may find that it has.
-            true if refusal.is_definite() => Refusal::Unknown(refusal.to_string()),
-            _ => refusal,
-        });
-        let stats = &self.router.cluster.stats;
-        if let (Placement::Write(WriteKind::Messages), Err(refusal)) =
-            (self.endpoint.placement, &reply)
-        {
-            stats.refused(refusal);
+    /// Ends a request that this node served or refused.
+    fn answer(self: Box<Self>, outcome: Outcome) {
+        let (request, placement) = (&self.request, self.endpoint.placement);
+        let outcome = match outcome {
+            Err(Refusal::NotHere(last_resort)) => *last_resort,
+            // A previous leader may have proposed the write, and a later leader may commit it.
+            Err(refusal) if request.is_retry && refusal.is_definite() => {
+                Err(Refusal::Unknown(refusal.to_string()))
+            }
+            outcome => outcome,
+        };
+        if let Placement::Write(WriteKind::Messages) = placement {
+            (self.router.stats()).count_send(outcome.as_ref(), request.arrived.elapsed());
         }
-        let reply = match reply {
-            Ok(reply) => Some(reply),
-            // The node that the client talks to looks for the next leader, and words a refusal for this client.
-            Err(refusal)
-                if is_read && self.request.forwarded_by.is_some() && refusal.is_retryable() =>
-            {
+        let is_forwarded_read =
+            request.forwarded_by.is_some() && !matches!(placement, Placement::Write(_));
+        let outcome = match outcome {
+            Ok(response) => Some(Ok(response)),
+            // The forwarding node looks for the next leader, and refuses if it finds none.
+            Err(refusal) if is_forwarded_read && refusal.is_retryable() => {
                 return self.reply_to.reject_forwarded(PeerReply::NotServed);
             }
-            Err(refusal) => (self.endpoint.refuse)(&self.router.node, &self.request, refusal),
+            Err(refusal) => (self.endpoint.refuse)(&self.router.node, request, refusal),
         };
-        let took = self.request.arrived.elapsed();
-        if let (Placement::Write(WriteKind::Messages), Some(reply)) =
-            (self.endpoint.placement, &reply)
-        {
-            stats.replied(reply.code);
-            stats.send_times.add(took);
-        }
-        match reply {
-            Some(reply) => {
-                stats.answered(&self.request, self.endpoint.hold, reply.code, took);
-                let opaque = self.request.frame.header.opaque;
-                self.reply_to.send(reply.answering(opaque));
-            }
-            None => self.reply_to.drop_without_reply(),
+        if let Some(outcome) = outcome {
+            self.reply_to.send(outcome);
         }
     }
 }
 
 fn no_leader() -> Refusal {
     Refusal::NoQuorum("no leader was elected in time".to_string())
-}
-
-/// The client of a request that could not be held hears only a moment later that nothing is there, so that it does not ask
-/// without a pause.
-async fn pause_if_nothing(reply: &Bytes, wanted: Duration) {
-    let reply = Frame::decode_whole(reply.clone());
-    let is_nothing = |reply: Frame| {
-        matches!(
-            reply.header.code,
-            response::PULL_NOT_FOUND | response::POLLING_TIMEOUT
-        ) || reply.header.ext.text("hasMsg") == Some("false")
-    };
-    if reply.is_ok_and(is_nothing) {
-        sleep(POLL_PAUSE.min(wanted)).await;
-    }
 }
 
 /// What a write is told that went to the leader and got no answer.

@@ -1,7 +1,5 @@
 //! What a handler wants written into the log.
 
-use std::any::Any;
-
 use bytes::Bytes;
 use compact_str::CompactString;
 use smallvec::SmallVec;
@@ -17,8 +15,20 @@ pub struct Write {
     /// What must exist first. Each is a write of its own, and may be repeated.
     pub first: Vec<Command>,
     pub change: Change,
-    /// Dropped when the outcome is known.
-    pub until_done: Option<Box<dyn Any + Send>>,
+    /// A value whose destructor runs when the outcome of the write is known.
+    pub guard: Option<Box<dyn Send>>,
+    /// The transaction that the write ends. Metrics count it once the write is applied.
+    pub ends: Option<Box<TransactionEnd>>,
+}
+
+/// The labels of the metrics for a committed or rolled back transaction.
+pub struct TransactionEnd {
+    /// Whether the transaction is committed.
+    pub commits: bool,
+    /// The real topic of the half message.
+    pub topic: String,
+    /// The age of the half message, in ms.
+    pub age_ms: i64,
 }
 
 pub enum Change {
@@ -55,7 +65,8 @@ impl From<Change> for Write {
         Write {
             first: Vec::new(),
             change,
-            until_done: None,
+            guard: None,
+            ends: None,
         }
     }
 }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use read::{json as from_json, read_consumer_ids};
+pub use read::json as from_json;
 pub use write::{
     TopicSettings, cluster_info, consumer_ids, json, locked_queues, registration, runtime_info,
     topic_list, topic_route, topic_table, with_bare_ids,
@@ -28,7 +28,7 @@ pub const JSON_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const EXPRESSION_TAG: &str = "TAG";
 
 /// HEART_BEAT 34.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     pub client_id: String,
     pub producer_groups: Vec<String>,
@@ -39,7 +39,7 @@ pub struct Heartbeat {
     pub without_subscriptions: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConsumeType {
     Actively,
     #[default]
@@ -47,7 +47,7 @@ pub enum ConsumeType {
     Pop,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum MessageModel {
     Broadcasting,
@@ -55,7 +55,7 @@ pub enum MessageModel {
     Clustering,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerData {
     pub group: String,
     pub consume_type: ConsumeType,
@@ -65,7 +65,7 @@ pub struct ConsumerData {
     pub subscriptions: Vec<Subscription>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscription {
     pub topic: String,
     /// The expression as written; the tag codes are recomputed from it, never taken from the client.
@@ -85,7 +85,7 @@ pub struct MessageQueue {
 }
 
 /// LOCK_BATCH_MQ 41 and UNLOCK_BATCH_MQ 42.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockBatch {
     pub consumer_group: String,
     pub client_id: String,
@@ -93,7 +93,7 @@ pub struct LockBatch {
 }
 
 /// CHECK_CLIENT_CONFIG 46: the subscription to be checked, if there is one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckClientConfig {
     pub group: String,
     pub subscription: Option<Subscription>,

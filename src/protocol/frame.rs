@@ -3,6 +3,8 @@
 use std::fmt::Display;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::codes::response;
 use super::header::{FLAG_RESPONSE, Header, SentExt, read_binary, read_json, write_string};
@@ -17,9 +19,6 @@ pub const VERSION: i32 = 479;
 const REMARK_BYTES_MAX: usize = 4096;
 /// Longest header: its length has 24 bits.
 const HEADER_BYTES_MAX: usize = (1 << 24) - 1;
-
-/// Frames up to this length are copied when they are kept, bytes: a quarter of a receive buffer.
-const COPIED_BYTES_MAX: usize = 64 * 1024;
 
 const LENGTH_BYTES: usize = 4;
 /// Length word, and the word of serialize type and header length.
@@ -123,14 +122,18 @@ impl Frame {
         }
     }
 
-    /// The frame in a buffer of its own, for one that is kept: a small frame would keep the whole receive buffer
-    /// that it came in. Long ones are left where they are, they fill most of theirs.
-    pub fn detached(self) -> Frame {
-        if self.raw.len() > COPIED_BYTES_MAX {
-            return self;
+    /// The largest frame or body that is copied out of its receive buffer while it waits, in
+    /// bytes. A larger one fills at least a quarter of the buffer.
+    pub const DETACHED_BYTES_MAX: usize = 64 * 1024;
+
+    /// Copies a small frame into a buffer of its own, so that it does not keep the whole receive
+    /// buffer allocated.
+    pub(crate) fn detach(&mut self) {
+        if self.raw.len() <= Frame::DETACHED_BYTES_MAX
+            && let Ok(copy) = Frame::decode_whole(Bytes::copy_from_slice(&self.raw))
+        {
+            *self = copy;
         }
-        let copy = Bytes::copy_from_slice(&self.raw);
-        Frame::decode_whole(copy).expect("what was read once can be read again")
     }
 
     fn read(raw: Bytes, prefix: Prefix) -> Result<Frame, FrameError> {
@@ -149,12 +152,13 @@ impl Frame {
 }
 
 /// A reply being built. The code has no default on purpose.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
     pub code: i32,
     pub opaque: i32,
     pub remark: Option<String>,
     pub ext: SentExt,
+    #[serde(with = "byte_string")]
     pub body: Bytes,
 }
 
@@ -176,7 +180,7 @@ impl Reply {
     }
 
     pub fn with_remark(mut self, remark: impl Into<String>) -> Reply {
-        self.remark = Some(remark.into());
+        self.remark = Some(truncate_remark(remark.into()));
         self
     }
 
@@ -328,6 +332,39 @@ fn cut(text: &str, bytes_max: usize) -> &str {
         return text;
     }
     &text[..text.floor_char_boundary(bytes_max)]
+}
+
+/// Truncates a text to the longest remark that a reply carries.
+pub(crate) fn truncate_remark(mut remark: String) -> String {
+    remark.truncate(remark.floor_char_boundary(REMARK_BYTES_MAX));
+    remark
+}
+
+/// A frame is forwarded between nodes in its original encoding.
+impl Serialize for Frame {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        byte_string::serialize(&self.raw, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Frame {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Frame, D::Error> {
+        Frame::decode_whole(byte_string::deserialize(deserializer)?).map_err(D::Error::custom)
+    }
+}
+
+/// Serializes [`Bytes`] as one byte string.
+mod byte_string {
+    use bytes::Bytes;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(Bytes::copy_from_slice)
+    }
 }
 
 #[cfg(test)]

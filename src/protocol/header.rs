@@ -8,7 +8,7 @@ mod sent;
 
 use bytes::Bytes;
 
-pub(super) use ext::FieldValue;
+pub(crate) use ext::FieldValue;
 pub use ext::{Ext, FieldError};
 pub use sent::SentExt;
 

@@ -5,66 +5,6 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
 use super::body::{MessageModel, MessageQueue};
-use super::header::{Ext, FieldError};
-
-/// What POP_MESSAGE 200050, PEEK_MESSAGE 200052 and NOTIFICATION 200054 have in common.
-#[derive(Clone, Copy, Debug)]
-pub struct PopRequest<'a> {
-    pub group: &'a str,
-    pub topic: &'a str,
-    /// Negative: all.
-    pub queue: i32,
-    /// How long it may be held.
-    pub poll_ms: i64,
-    pub orderly: bool,
-    pub attempt: Option<&'a str>,
-}
-
-impl PopRequest<'_> {
-    pub fn read(ext: &Ext) -> Result<PopRequest<'_>, FieldError> {
-        const ATTEMPT_BYTES_MAX: usize = 128;
-        let attempt = ext.text("attemptId").filter(|id| !id.is_empty());
-        if let Some(long) = attempt.filter(|id| id.len() > ATTEMPT_BYTES_MAX) {
-            return Err(FieldError::unreadable(
-                "attemptId",
-                "text of 128 bytes at most",
-                long,
-            ));
-        }
-        Ok(PopRequest {
-            group: ext.required("consumerGroup")?,
-            topic: ext.required("topic")?,
-            queue: ext.required_i32("queueId")?,
-            poll_ms: ext.i64("pollTime")?.unwrap_or(0),
-            orderly: ext.bool("order")?.unwrap_or(false),
-            attempt,
-        })
-    }
-}
-
-/// `extraInfo` of ACK_MESSAGE 200051 and CHANGE_MESSAGE_INVISIBLETIME 200053, which a client puts together from a pop's reply:
-/// start offset, pop time, invisible time, revive queue, retry flag, broker name, queue, offset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ExtraInfo {
-    pub pop_ms: i64,
-    pub revive_queue: i32,
-}
-
-impl ExtraInfo {
-    pub fn read(ext: &Ext) -> Result<ExtraInfo, FieldError> {
-        let text = ext.required("extraInfo")?;
-        let word = |at| text.split(' ').nth(at);
-        let read = || {
-            word(5)?;
-            Some(ExtraInfo {
-                pop_ms: word(1)?.parse().ok()?,
-                revive_queue: word(3)?.parse().ok()?,
-            })
-        };
-        read()
-            .ok_or_else(|| FieldError::unreadable("extraInfo", "receipt of a popped message", text))
-    }
-}
 
 /// BATCH_ACK_MESSAGE 200151.
 #[derive(Debug, Default, Deserialize)]
@@ -132,7 +72,7 @@ pub struct SetRequestMode {
 }
 
 /// QUERY_ASSIGNMENT 400.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct QueryAssignment {
     pub topic: String,

@@ -2,9 +2,10 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
+use serde::{Deserialize, Serialize};
 
 /// RocketMQ's five words, which clients read, and a sixth that they pass over.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecallHandle {
     pub topic: String,
     pub broker_name: String,

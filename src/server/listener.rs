@@ -1,7 +1,7 @@
 //! Listeners: binding ports, what each allows, and their accept loops.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -15,13 +15,14 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::log_rate_limit::LogRateLimit;
+use super::remoting::client::{Client, ReplySlot};
 use super::remoting::connection::run_connection;
+use super::remoting::dispatch;
 use super::remoting::partial_frames::{PartialFrames, PartialFramesShare};
 use super::remoting::read::Handler;
+use crate::api::Listener;
 use crate::broker::connection_closed;
 use crate::broker::context::node::Node;
-use crate::cluster::client::Client;
-use crate::cluster::request::{Listener, ReplyTo, Request};
 use crate::cluster::router::Router;
 use crate::config::Access;
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame};
@@ -61,11 +62,11 @@ struct Routed {
 }
 
 impl Handler for Routed {
-    fn request(&self, client: &Arc<Client>, frame: Frame, arrived: Instant, reply: ReplyTo) {
-        let address = stored_address(client.peer);
-        let mut request = Request::new(frame, self.listener, address, arrived);
-        request.client = Some(client.clone());
-        self.router.handle(request, reply);
+    fn request(&self, client: &Arc<Client>, frame: Frame, arrived: Instant, slot: ReplySlot) {
+        let origin = client.origin(self.listener);
+        dispatch(&self.router, origin, frame, arrived, |reply| {
+            slot.send(reply)
+        });
     }
 
     fn closed(&self, client: &Arc<Client>) {
@@ -79,15 +80,6 @@ impl Handler for Routed {
     fn stopping(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.router.node.stopping())
     }
-}
-
-/// A client's address as messages hold it: IPv4, also when it came over a mapped v6 address.
-pub(super) fn stored_address(peer: SocketAddr) -> SocketAddrV4 {
-    let ip = match peer {
-        SocketAddr::V4(v4) => *v4.ip(),
-        SocketAddr::V6(v6) => v6.ip().to_ipv4_mapped().unwrap_or(Ipv4Addr::UNSPECIFIED),
-    };
-    SocketAddrV4::new(ip, peer.port())
 }
 
 /// Accepts connections until the process ends. Returns only when the socket is beyond repair.

@@ -10,7 +10,7 @@ mod log_rate_limit;
 pub mod name_server;
 mod proxy;
 pub mod registration;
-mod remoting;
+pub mod remoting;
 pub mod web;
 
 #[cfg(test)]

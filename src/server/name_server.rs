@@ -10,13 +10,14 @@ use futures_util::FutureExt;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use super::listener::{LIMITS, serve_with, stored_address};
+use super::listener::{LIMITS, serve_with};
+use super::remoting::client::{Client, ReplySlot};
 use super::remoting::read;
+use super::remoting::{Encoder, Origin};
+use crate::api::{Listener, Outcome};
 use crate::broker::naming::{NameServer, Standalone, common_endpoints, registration_endpoints};
-use crate::cluster::client::Client;
 use crate::cluster::endpoint::{Endpoints, Handler, Prepared};
-use crate::cluster::refusal::Refusal;
-use crate::cluster::request::{Listener, ReplyTo, Request};
+use crate::cluster::request::Request;
 use crate::config::Access;
 use crate::protocol::frame::{Frame, Reply};
 
@@ -55,32 +56,31 @@ impl Service {
         }
     }
 
-    fn answer(&self, request: &Request) -> Reply {
-        let endpoint = match self.endpoints.admit(request, &self.access) {
-            Ok(endpoint) => endpoint,
-            Err(reply) => return reply,
-        };
-        let reply = match endpoint.handler {
+    fn answer(&self, origin: Origin, frame: Frame, arrived: Instant) -> Reply {
+        if let Some(reply) = origin.unsupported(&self.endpoints, &frame) {
+            return reply;
+        }
+        let encoder = Encoder::of(&frame.header);
+        let request = origin.request(frame, arrived);
+        encoder.encode(request.and_then(|request| self.serve(&request)))
+    }
+
+    fn serve(&self, request: &Request) -> Outcome {
+        let outcome = match self.endpoints.admit(request)?.handler {
             Handler::Read(read) => read(&self.server, request).now_or_never(),
-            Handler::Write(prepare, _) => match prepare(&self.server, request) {
-                Ok(Prepared::Reply(reply)) => Some(Ok(*reply)),
-                Ok(Prepared::Write(_)) => None,
-                Err(refusal) => Some(Err(refusal)),
+            Handler::Write(prepare, _) => match prepare(&self.server, request)? {
+                Prepared::Response(response) => Some(Ok(*response)),
+                Prepared::Write(_) => None,
             },
             Handler::ReadThenWrite(..) => None,
         };
-        reply
-            .expect("without a local group, no handler waits or writes to a log")
-            .unwrap_or_else(Refusal::of_read)
+        outcome.expect("without a local group, no handler waits or writes to a log")
     }
 }
 
 impl read::Handler for Service {
-    fn request(&self, client: &Arc<Client>, frame: Frame, arrived: Instant, reply: ReplyTo) {
-        let address = stored_address(client.peer);
-        let mut request = Request::new(frame, Listener::NameServer, address, arrived);
-        request.client = Some(client.clone());
-        reply.send(self.answer(&request).answering(request.frame.header.opaque));
+    fn request(&self, client: &Arc<Client>, frame: Frame, arrived: Instant, slot: ReplySlot) {
+        slot.send(self.answer(client.origin(Listener::NameServer), frame, arrived));
     }
 
     fn access(&self) -> &Access {
@@ -103,6 +103,8 @@ mod tests {
     use crate::protocol::codes::{request as code, response};
     use crate::protocol::frame::encode_request;
     use crate::protocol::header::SentExt;
+    use crate::server::remoting::connection::identified;
+    use crate::server::remoting::kind_of;
 
     const REGISTRATION: &str = r#"{"topicConfigSerializeWrapper":{"topicConfigTable":{
         "t":{"topicName":"t","readQueueNums":4,"writeQueueNums":4,"perm":6},
@@ -122,26 +124,26 @@ mod tests {
         ext.push("topic", "t");
         encode_request(code, 0, 0, &ext, REGISTRATION.as_bytes(), &mut bytes);
         let frame = Frame::decode_whole(bytes.freeze()).unwrap();
-        let client = Client::new(1, peer.parse().unwrap());
-        let address = stored_address(client.peer);
-        let mut request = Request::new(frame, Listener::NameServer, address, Instant::now());
-        request.client = Some(Arc::new(client));
-        service.answer(&request)
+        let client = Arc::new(identified(1, peer.parse().unwrap(), None, &service.access));
+        service.answer(client.origin(Listener::NameServer), frame, Instant::now())
     }
 
     #[test]
     fn every_endpoint_is_answered_and_only_admin_requests_need_the_whitelist() {
         let mut admin_codes = Vec::new();
-        for endpoint in service().endpoints.all() {
+        for &(code, name) in code::ALL {
             let service = service();
+            let Some(endpoint) = service.endpoints.find(Listener::NameServer, kind_of(code)) else {
+                continue;
+            };
             let remote = |code| call(&service, "203.0.113.9:1", code).code;
             assert_eq!(remote(code::REGISTER_BROKER), response::SUCCESS);
             if endpoint.audience == Audience::Admin {
-                assert_eq!(remote(endpoint.code), response::NO_PERMISSION);
-                admin_codes.push(endpoint.code);
+                assert_eq!(remote(code), response::NO_PERMISSION);
+                admin_codes.push(code);
             }
-            let reply = call(&service, "127.0.0.1:1", endpoint.code);
-            assert_eq!(reply.code, response::SUCCESS, "{}", endpoint.name);
+            let reply = call(&service, "127.0.0.1:1", code);
+            assert_eq!(reply.code, response::SUCCESS, "{name}");
         }
         assert_eq!(admin_codes, [205, 216, 327]);
     }

@@ -6,14 +6,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use quorumlog::api::{Listener, Principal};
 use quorumlog::broker::context::long_poll::LongPolls;
 use quorumlog::broker::context::node::Node;
-use quorumlog::cluster::request::{Listener, PeerReply, ReplyTo, Request};
 use quorumlog::cluster::router::Router;
 use quorumlog::cluster::router::peer_slot::PeerSlot;
 pub use quorumlog::config::Config;
 use quorumlog::protocol::filter::Filter;
-use quorumlog::protocol::frame::Frame;
+use quorumlog::protocol::frame::{Frame, Reply};
+use quorumlog::server::remoting::{Origin, dispatch};
 use quorumlog::store::{Machine, ReadLimits, ReadOutcome, Store, StoreOptions, Wait};
 use quorumlog_raft::env::Env;
 use quorumlog_raft::{Group, LogReader, RaftConfig, StateMachine, Status};
@@ -140,7 +141,7 @@ async fn read_requests(
     mut read: OwnedReadHalf,
     from: SocketAddr,
     broker: Arc<Broker>,
-    replies: mpsc::UnboundedSender<oneshot::Receiver<PeerReply>>,
+    replies: mpsc::UnboundedSender<oneshot::Receiver<Reply>>,
 ) {
     let SocketAddr::V4(client) = from else { return };
     let mut buffer = BytesMut::new();
@@ -163,27 +164,31 @@ async fn read_requests(
     }
 }
 
-fn handle(
-    broker: &Arc<Broker>,
-    client: SocketAddrV4,
-    frame: Frame,
-) -> oneshot::Receiver<PeerReply> {
+fn handle(broker: &Arc<Broker>, client: SocketAddrV4, frame: Frame) -> oneshot::Receiver<Reply> {
     let (reply, replied) = oneshot::channel();
-    let request = Request::new(frame, Listener::Broker, client, Instant::now());
-    broker.handle(request, ReplyTo::Peer(reply));
+    let origin = Origin {
+        principal: Principal::Admin,
+        address: client.into(),
+        listener: Listener::Broker,
+        channel: None,
+    };
+    dispatch(broker, origin, frame, Instant::now(), |frame| {
+        drop(reply.send(frame))
+    });
     replied
 }
 
 /// Each client here has one request under way at a time: replies in the order of the requests are enough.
 async fn write_replies(
     mut write: OwnedWriteHalf,
-    mut queued: mpsc::UnboundedReceiver<oneshot::Receiver<PeerReply>>,
+    mut queued: mpsc::UnboundedReceiver<oneshot::Receiver<Reply>>,
 ) {
     while let Some(replied) = queued.recv().await {
         // A handler that dropped its request without a word leaves the client to its own time limit.
-        if let Ok(PeerReply::Frame(frame)) = replied.await
-            && write.write_all(&frame).await.is_err()
-        {
+        let Ok(reply) = replied.await else { continue };
+        let mut frame = BytesMut::new();
+        reply.encode(&mut frame);
+        if write.write_all(&frame).await.is_err() {
             return;
         }
     }

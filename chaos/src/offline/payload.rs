@@ -77,6 +77,7 @@ pub enum Command {
     DeleteGroup(String, bool),
     SetConfig(Vec<[String; 2]>),
     SetKeyValue([String; 2], Option<String>),
+    Noop,
 }
 
 type Group = (String, bool, bool, u64, i64, bool, [u64; 2], GroupExtras);

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::api::{ClientResponse, Refusal, RequestKind};
 use crate::broker::context::clients::Connected;
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read};
-use crate::cluster::refusal::Refusal;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read, admin_read};
 use crate::cluster::request::Request;
 use crate::protocol::body::connections::{self, Connection};
 use crate::protocol::codes::{request as code, response};
@@ -19,32 +19,23 @@ use crate::protocol::frame::Reply;
 use crate::protocol::header::language_name;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    route(
-        code::GET_CONSUMER_CONNECTION_LIST,
-        "GET_CONSUMER_CONNECTION_LIST",
-        |node, request| Box::pin(async { consumers(node, request) }),
-    ),
-    route(
-        code::GET_PRODUCER_CONNECTION_LIST,
-        "GET_PRODUCER_CONNECTION_LIST",
-        |node, request| Box::pin(async { producers(node, request) }),
-    ),
-    route(
-        code::GET_ALL_PRODUCER_INFO,
-        "GET_ALL_PRODUCER_INFO",
-        |node, _| Box::pin(async { Ok(all_producers(node)) }),
-    ),
-    route(
-        code::QUERY_TOPIC_CONSUME_BY_WHO,
-        "QUERY_TOPIC_CONSUME_BY_WHO",
-        |node, request| Box::pin(async { groups_of_topic(node, request) }),
-    ),
+    route(code::GET_CONSUMER_CONNECTION_LIST, |node, request| {
+        admin_read(async { consumers(node, request) })
+    }),
+    route(code::GET_PRODUCER_CONNECTION_LIST, |node, request| {
+        admin_read(async { producers(node, request) })
+    }),
+    route(code::GET_ALL_PRODUCER_INFO, |node, _| {
+        admin_read(async { Ok(all_producers(node)) })
+    }),
+    route(code::QUERY_TOPIC_CONSUME_BY_WHO, |node, request| {
+        admin_read(async { groups_of_topic(node, request) })
+    }),
 ];
 
-const fn route(code: i32, name: &'static str, read: Read<Node>) -> Endpoint<Node> {
+const fn route(code: i32, read: Read<Node>) -> Endpoint<Node> {
     Endpoint::read(
-        code,
-        name,
+        RequestKind::Admin(code),
         Placement::EachNode(merge),
         Audience::Observer,
         read,
@@ -57,15 +48,15 @@ fn reply(body: Value) -> Reply {
 
 fn connection(member: &Connected) -> Connection {
     Connection {
-        client_addr: member.channel.peer.to_string(),
+        client_addr: member.channel.address().to_string(),
         client_id: member.id.clone(),
-        language: language_name(member.version.language).to_string(),
+        language: language_name(member.version.language.0).to_string(),
         version: member.version.version,
     }
 }
 
 fn consumers(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let group = truncate_for_remark(request.frame.header.ext.required("consumerGroup")?);
+    let group = truncate_for_remark(request.frame().header.ext.required("consumerGroup")?);
     let Some(data) = node.clients.consumer(group) else {
         return Err((
             response::CONSUMER_NOT_ONLINE,
@@ -83,7 +74,7 @@ fn consumers(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 }
 
 fn producers(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let group = truncate_for_remark(request.frame.header.ext.required("producerGroup")?);
+    let group = truncate_for_remark(request.frame().header.ext.required("producerGroup")?);
     let members = Vec::from_iter(
         node.clients
             .connected_producers(group)
@@ -119,21 +110,21 @@ fn all_producers(node: &Node) -> Reply {
 }
 
 fn groups_of_topic(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let topic = request.frame.header.ext.required("topic")?;
+    let topic = request.frame().header.ext.required("topic")?;
     let mut groups = node.store.groups_in(topic);
     groups.extend(node.clients.subscribers(topic));
     Ok(reply(json!({"groupList": groups})))
 }
 
-fn merge(_: &Request, mut replies: Vec<Reply>) -> Reply {
-    let mut bodies = replies
-        .iter()
-        .filter_map(|reply| serde_json::from_slice(&reply.body).ok());
-    let Some(mut all) = bodies.next() else {
-        return replies.swap_remove(0);
-    };
-    bodies.for_each(|more| merge_json(&mut all, more));
-    reply(all)
+fn merge(responses: Vec<ClientResponse>) -> ClientResponse {
+    let mut all = Value::Null;
+    for reply in responses.into_iter().filter_map(ClientResponse::into_reply) {
+        merge_json(
+            &mut all,
+            serde_json::from_slice(&reply.body).unwrap_or_default(),
+        );
+    }
+    reply(all).into()
 }
 
 /// Merges the JSON value `more` into `all`. A client that is connected to several nodes is listed

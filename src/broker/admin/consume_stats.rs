@@ -9,12 +9,12 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 use super::rates::{own_rate, served_by_others};
+use crate::api::{Listener, Refusal, RequestKind};
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::{Node, read_queue};
 use crate::broker::context::traffic::RateKey;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read};
-use crate::cluster::refusal::Refusal;
-use crate::cluster::request::{Listener, Request};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read, admin_read};
+use crate::cluster::request::Request;
 use crate::protocol::body::stats::{self, ConsumeStats, Progress, QueueEnds};
 use crate::protocol::body::{MessageQueue, connections};
 use crate::protocol::codes::{request as code, response};
@@ -38,39 +38,28 @@ const INDEX_LIMITS: ReadLimits = ReadLimits {
 };
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    route(
-        code::GET_TOPIC_STATS_INFO,
-        "GET_TOPIC_STATS_INFO",
-        |node, request| Box::pin(topic_stats(node, request)),
-    ),
-    route(
-        code::GET_CONSUME_STATS,
-        "GET_CONSUME_STATS",
-        |node, request| Box::pin(one_group(node, request)),
-    ),
-    route(
-        code::GET_BROKER_CONSUME_STATS,
-        "GET_BROKER_CONSUME_STATS",
-        |node, request| Box::pin(all_groups(node, request)),
-    ),
-    route(
-        code::QUERY_CONSUME_QUEUE,
-        "QUERY_CONSUME_QUEUE",
-        |node, request| Box::pin(queue_index(node, request)),
-    ),
+    route(code::GET_TOPIC_STATS_INFO, |node, request| {
+        admin_read(topic_stats(node, request))
+    }),
+    route(code::GET_CONSUME_STATS, |node, request| {
+        admin_read(one_group(node, request))
+    }),
+    route(code::GET_BROKER_CONSUME_STATS, |node, request| {
+        admin_read(all_groups(node, request))
+    }),
+    route(code::QUERY_CONSUME_QUEUE, |node, request| {
+        admin_read(queue_index(node, request))
+    }),
 ];
 
-const fn route(code: i32, name: &'static str, read: Read<Node>) -> Endpoint<Node> {
-    Endpoint {
-        time_limit: TIME_LIMIT,
-        ..Endpoint::read(
-            code,
-            name,
-            Placement::FreshOrLastKnown,
-            Audience::Observer,
-            read,
-        )
-    }
+const fn route(code: i32, read: Read<Node>) -> Endpoint<Node> {
+    Endpoint::read(
+        RequestKind::Admin(code),
+        Placement::FreshOrLastKnown,
+        Audience::Observer,
+        read,
+    )
+    .within(TIME_LIMIT)
 }
 
 fn named(node: &Node, queue: &QueueLag) -> MessageQueue {
@@ -102,7 +91,7 @@ async fn times_before(
 }
 
 async fn topic_stats(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let topic = truncate_for_remark(request.frame.header.ext.required("topic")?);
+    let topic = truncate_for_remark(request.frame().header.ext.required("topic")?);
     if node.store.topic(topic).is_none() {
         return Err((
             response::TOPIC_NOT_EXIST,
@@ -123,7 +112,7 @@ async fn topic_stats(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         };
         (named(node, queue), ends)
     });
-    let rate = match request.listener {
+    let rate = match request.caller.listener {
         Listener::WriteFront => 0.0,
         _ => own_rate(node, RateKey::Topic(topic)),
     };
@@ -208,7 +197,7 @@ fn requested_stats<'a>(
     node: &Node,
     request: &'a Request,
 ) -> Result<(&'a str, ConsumeStats), Refusal> {
-    let ext = &request.frame.header.ext;
+    let ext = &request.frame().header.ext;
     let group = truncate_for_remark(ext.required("consumerGroup")?);
     let given = |name| ext.text(name).filter(|text| !text.trim().is_empty());
     let queues = match given("topicList").or_else(|| given("topic")) {
@@ -224,18 +213,18 @@ fn requested_stats<'a>(
 async fn one_group(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let (group, mut stats) = requested_stats(node, request)?;
     add_times(node, request, &mut stats).await?;
-    if request.listener == Listener::WriteFront {
+    if request.caller.listener == Listener::WriteFront {
         stats.per_second = 0.0;
     } else if node.config.slave_read {
         let topics = BTreeSet::from_iter(stats.queues.iter().map(|(queue, _)| &*queue.topic));
-        let rate = |topic| served_by_others(node, request, group, topic);
+        let rate = |topic| served_by_others(node, group, topic);
         stats.per_second += sum_of_rates(&Vec::from_iter(topics), rate).await;
     }
     Ok(Reply::new(response::SUCCESS).with_body(stats.encode()))
 }
 
 async fn all_groups(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let only_ordered = request.frame.header.ext.bool("isOrder")?.unwrap_or(false);
+    let only_ordered = request.frame().header.ext.bool("isOrder")?.unwrap_or(false);
     let (mut groups, mut count) = (Vec::new(), 0);
     for group in node.store.groups() {
         let mut queues = node.lag_of(&group.name);
@@ -256,7 +245,7 @@ async fn all_groups(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 }
 
 async fn queue_index(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let ext = &request.frame.header.ext;
+    let ext = &request.frame().header.ext;
     let (topic, queue) = (
         truncate_for_remark(ext.required("topic")?),
         ext.required_i32("queueId")?,

@@ -10,9 +10,9 @@ use quorumlog_raft::group::VoterError;
 use quorumlog_raft::{NodeId, NodeName};
 
 use super::ha::addresses;
+use crate::api::{Refusal, RequestKind};
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement};
-use crate::cluster::refusal::Refusal;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read};
 use crate::cluster::request::Request;
 use crate::config::node_id;
 use crate::protocol::body::json;
@@ -24,46 +24,40 @@ use crate::protocol::frame::Reply;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
-        code::SET_VOTER,
-        "SET_VOTER",
+        RequestKind::Admin(code::SET_VOTER),
         Placement::FreshRead,
         Audience::Admin,
-        |node, request| Box::pin(set_voter(node, request)),
+        |node, request| admin_read(set_voter(node, request)),
     ),
     Endpoint::read(
-        code::CONTROLLER_ELECT_MASTER,
-        "CONTROLLER_ELECT_MASTER",
+        RequestKind::Admin(code::CONTROLLER_ELECT_MASTER),
         Placement::FreshRead,
         Audience::Admin,
-        |node, request| Box::pin(elect(node, request)),
+        |node, request| admin_read(elect(node, request)),
     ),
     Endpoint::read(
-        code::CONTROLLER_GET_BROKER_EPOCH_CACHE,
-        "CONTROLLER_GET_BROKER_EPOCH_CACHE",
+        RequestKind::Admin(code::CONTROLLER_GET_BROKER_EPOCH_CACHE),
         Placement::ThisNode,
         Audience::Observer,
-        |node, _| Box::pin(epochs(node)),
+        |node, _| admin_read(epochs(node)),
     ),
     Endpoint::read(
-        code::CONTROLLER_CLEAN_BROKER_DATA,
-        "CONTROLLER_CLEAN_BROKER_DATA",
+        RequestKind::Admin(code::CONTROLLER_CLEAN_BROKER_DATA),
         Placement::FreshRead,
         Audience::Admin,
-        |node, request| Box::pin(remove_slaves(node, request)),
+        |node, request| admin_read(remove_slaves(node, request)),
     ),
     Endpoint::read(
-        code::CONTROLLER_GET_METADATA_INFO,
-        "CONTROLLER_GET_METADATA_INFO",
+        RequestKind::Admin(code::CONTROLLER_GET_METADATA_INFO),
         Placement::ThisNode,
         Audience::Observer,
-        |node, _| Box::pin(async { Ok(metadata(node)) }),
+        |node, _| admin_read(async { Ok(metadata(node)) }),
     ),
     Endpoint::read(
-        code::CONTROLLER_GET_SYNC_STATE_DATA,
-        "CONTROLLER_GET_SYNC_STATE_DATA",
+        RequestKind::Admin(code::CONTROLLER_GET_SYNC_STATE_DATA),
         Placement::FreshRead,
         Audience::Observer,
-        |node, request| Box::pin(async { sync_states(node, request) }),
+        |node, request| admin_read(async { sync_states(node, request) }),
     ),
 ];
 
@@ -84,7 +78,7 @@ fn node_of(node: &Node, broker_id: u64) -> Option<NodeId> {
 
 /// Transfers leadership to the broker that the request names (`mqadmin electMaster`).
 async fn elect(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let asked = request.frame.header.ext.required_i64("brokerId");
+    let asked = request.frame().header.ext.required_i64("brokerId");
     let asked = asked.map_err(|error| refuse(response::SYSTEM_ERROR, error.to_string()))?;
     let to = u64::try_from(asked).ok().and_then(|id| node_of(node, id));
     let failed = |why: String| {
@@ -115,7 +109,7 @@ async fn elect(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 /// Performs the next step of adding or removing a voter. `SYSTEM_BUSY` means that the change is
 /// still in progress and that the caller should repeat the request.
 async fn set_voter(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let ext = &request.frame.header.ext;
+    let ext = &request.frame().header.ext;
     let invalid = |why: &str| refuse(response::INVALID_PARAMETER, why);
     let (Some(id), Ok(Some(votes))) = (ext.text("node").and_then(node_id), ext.bool("votes"))
     else {
@@ -167,7 +161,7 @@ async fn epochs(node: &Node) -> Result<Reply, Refusal> {
 /// Removes permanently lost slaves from the group (`mqadmin cleanBrokerMetadata`). A starting
 /// master otherwise waits for a response from each of them.
 async fn remove_slaves(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let ext = &request.frame.header.ext;
+    let ext = &request.frame().header.ext;
     let invalid = |why: String| refuse(response::CONTROLLER_INVALID_CLEAN_BROKER_METADATA, why);
     let ids = ext.text("brokerControllerIdsToClean").unwrap_or_default();
     let living = matches!(ext.bool("isCleanLivingBroker"), Ok(Some(true)));
@@ -214,7 +208,7 @@ fn metadata(node: &Node) -> Reply {
 }
 
 fn sync_states(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let asked: Vec<String> = serde_json::from_slice(&request.frame.body).map_err(|error| {
+    let asked: Vec<String> = serde_json::from_slice(&request.frame().body).map_err(|error| {
         let remark = format!("the body is not a list of broker names: {error}");
         (response::SYSTEM_ERROR, remark)
     })?;

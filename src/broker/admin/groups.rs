@@ -7,17 +7,20 @@ use std::collections::BTreeMap;
 use quorumlog_raft::WriteKind;
 
 use super::topics::requested_page;
+use crate::api::{Refusal, RequestKind};
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::QUEUES_MAX;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared};
-use crate::cluster::refusal::Refusal;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done};
 use crate::cluster::request::Request;
+use crate::cluster::write::Write;
+use crate::protocol::body::from_json;
 use crate::protocol::body::groups::{GroupSettings, group_table};
 use crate::protocol::body::json;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::names;
+use crate::protocol::pop::{RequestMode, SetRequestMode};
 use crate::store::{Command, SubscriptionGroupConfig};
 
 /// Maximum size of a group's settings as JSON. Every pull copies them.
@@ -26,42 +29,45 @@ const DEFAULT_RETRY_POLICY: &str = r#"{"type":"CUSTOMIZED"}"#;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::write(
-        code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP,
-        "UPDATE_AND_CREATE_SUBSCRIPTIONGROUP",
+        RequestKind::Admin(code::SET_MESSAGE_REQUEST_MODE),
+        WriteKind::State,
+        Audience::Admin,
+        set_request_mode,
+        done,
+    ),
+    Endpoint::write(
+        RequestKind::Admin(code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP),
         WriteKind::State,
         Audience::Admin,
         update,
-        |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
+        done,
     ),
     Endpoint::write(
-        code::DELETE_SUBSCRIPTIONGROUP,
-        "DELETE_SUBSCRIPTIONGROUP",
+        RequestKind::Admin(code::DELETE_SUBSCRIPTIONGROUP),
         WriteKind::State,
         Audience::Admin,
         delete,
-        |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
+        done,
     ),
     Endpoint::read(
-        code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG,
-        "GET_ALL_SUBSCRIPTIONGROUP_CONFIG",
+        RequestKind::Admin(code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG),
         Placement::StaleRead,
         Audience::Observer,
-        |node, request| Box::pin(async { all_groups(node, request) }),
+        |node, request| admin_read(async { all_groups(node, request) }),
     ),
     Endpoint::read(
-        code::GET_SUBSCRIPTIONGROUP_CONFIG,
-        "GET_SUBSCRIPTIONGROUP_CONFIG",
+        RequestKind::Admin(code::GET_SUBSCRIPTIONGROUP_CONFIG),
         Placement::FreshRead,
         Audience::Client,
-        |node, request| Box::pin(async { one_group(node, request) }),
+        |node, request| admin_read(async { one_group(node, request) }),
     ),
 ];
 
 fn update(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    if request.frame.body.is_empty() {
+    if request.frame().body.is_empty() {
         return Ok(Reply::new(response::SUCCESS).into());
     }
-    let asked = GroupSettings::parse(&request.frame.body)
+    let asked = GroupSettings::parse(&request.frame().body)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let before = asked
         .group_name
@@ -74,7 +80,7 @@ fn update(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
 }
 
 fn delete(_: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let ext = &request.frame.header.ext;
+    let ext = &request.frame().header.ext;
     let name = ext.required("groupName")?.to_string();
     names::check_group(&name)
         .map_err(|problem| (response::INVALID_PARAMETER, problem.to_string()))?;
@@ -87,7 +93,7 @@ fn delete(_: &Node, request: &Request) -> Result<Prepared, Refusal> {
 }
 
 fn one_group(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let name = request.frame.header.ext.required("group");
+    let name = request.frame().header.ext.required("group");
     let name = name.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let group = node.group_or_new(name)?;
     Ok(Reply::new(response::SUCCESS).with_body(json(&settings(group))))
@@ -182,4 +188,35 @@ fn settings(group: SubscriptionGroupConfig) -> GroupSettings {
         retry_queue_nums: Some(group.retry_queues.into()),
         which_broker_when_consume_slowly: group.broker_id_when_slow.try_into().ok(),
     }
+}
+
+fn set_request_mode(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    let SetRequestMode {
+        topic,
+        consumer_group: group,
+        mode,
+        pop_share_queue_num,
+    } = from_json("a request mode", &request.frame().body)?;
+    let mode = RequestMode {
+        mode: mode.unwrap_or_default(),
+        share: pop_share_queue_num.unwrap_or(0),
+    };
+    if names::is_retry_topic(&topic) {
+        return Err((
+            response::NO_PERMISSION,
+            "retry topic is not allowed to set mode".to_string(),
+        )
+            .into());
+    }
+    if node.store.topic(&topic).is_none() {
+        return Err((
+            response::TOPIC_NOT_EXIST,
+            format!("topic[{}] not exist", truncate_for_remark(&topic)),
+        )
+            .into());
+    }
+    Ok(Prepared::Write(Write {
+        first: vec![Command::EnsureGroup(node.group_or_new(&group)?)],
+        ..Command::SetRequestMode { group, topic, mode }.into()
+    }))
 }

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use quorumlog_raft::{NodeId, NodeName, Role};
 
+use crate::api::{Refusal, RequestKind};
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement};
-use crate::cluster::refusal::Refusal;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read};
 use crate::cluster::request::Request;
 use crate::config::{BrokerRole, check_address};
 use crate::protocol::body::json;
@@ -19,18 +19,16 @@ use crate::protocol::frame::Reply;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
-        code::EXCHANGE_BROKER_HA_INFO,
-        "EXCHANGE_BROKER_HA_INFO",
+        RequestKind::Admin(code::EXCHANGE_BROKER_HA_INFO),
         Placement::FreshRead,
         Audience::Admin,
-        |node, request| Box::pin(add_slave(node, request)),
+        |node, request| admin_read(add_slave(node, request)),
     ),
     Endpoint::read(
-        code::GET_BROKER_HA_STATUS,
-        "GET_BROKER_HA_STATUS",
+        RequestKind::Admin(code::GET_BROKER_HA_STATUS),
         Placement::ThisNode,
         Audience::Observer,
-        |node, _| Box::pin(ha_status(node)),
+        |node, _| admin_read(ha_status(node)),
     ),
 ];
 
@@ -59,7 +57,7 @@ fn check_mode(node: &Node, controllers: Option<&str>) -> Result<(), String> {
 /// belongs to another Raft group is rejected.
 async fn add_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let refuse = |remark: String| (response::SYSTEM_ERROR, remark);
-    let ext = &request.frame.header.ext;
+    let ext = &request.frame().header.ext;
     let own = &node.config.group;
     check_mode(node, ext.text("controllerAddr")).map_err(refuse)?;
     let name = ext

@@ -9,11 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use crate::api::{Listener, Outcome, Refusal, RequestKind};
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement};
-use crate::cluster::refusal::Refusal;
-use crate::cluster::request::{Listener, Request};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read};
+use crate::cluster::request::Request;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::message::Record;
@@ -35,34 +35,28 @@ const SAME_ID_MAX: usize = 32;
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint {
-        time_limit: QUERY_TIMEOUT,
-        ..Endpoint::read(
-            code::QUERY_MESSAGE,
-            "QUERY_MESSAGE",
-            Placement::ThisNode,
-            Audience::Client,
-            |node, request| Box::pin(query(node, request)),
-        )
-        .refusing(|_, _, refusal| Some(undecided(refusal)))
-    },
-    Endpoint {
-        time_limit: VIEW_TIMEOUT,
-        ..Endpoint::read(
-            code::VIEW_MESSAGE_BY_ID,
-            "VIEW_MESSAGE_BY_ID",
-            Placement::ThisNode,
-            Audience::Client,
-            |node, request| Box::pin(view(node, request)),
-        )
-        .refusing(|_, _, refusal| Some(undecided(refusal)))
-    },
+    Endpoint::read(
+        RequestKind::Admin(code::QUERY_MESSAGE),
+        Placement::ThisNode,
+        Audience::Client,
+        |node, request| admin_read(query(node, request)),
+    )
+    .refusing(|_, _, refusal| Some(undecided(refusal)))
+    .within(QUERY_TIMEOUT),
+    Endpoint::read(
+        RequestKind::Admin(code::VIEW_MESSAGE_BY_ID),
+        Placement::ThisNode,
+        Audience::Client,
+        |node, request| admin_read(view(node, request)),
+    )
+    .refusing(|_, _, refusal| Some(undecided(refusal)))
+    .within(VIEW_TIMEOUT),
 ];
 
 /// Returns the messages with a given key. A write front returns no messages, because the Java
 /// client queries every broker name of a route and concatenates the results.
 async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let asked = QueryMessage::read(&request.frame.header.ext)
+    let asked = QueryMessage::read(&request.frame().header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let messages_max = if asked.unique {
         SAME_ID_MAX
@@ -83,7 +77,7 @@ async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
             bytes_max: BYTES_MAX,
         },
     };
-    let nothing = request.listener == Listener::WriteFront || messages_max == 0;
+    let nothing = request.caller.listener == Listener::WriteFront || messages_max == 0;
     let found = if nothing {
         Vec::new()
     } else {
@@ -110,7 +104,7 @@ async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 
 /// Replies with the message at a log position.
 async fn view(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let offset = request.frame.header.ext.required_i64("offset")?;
+    let offset = request.frame().header.ext.required_i64("offset")?;
     Ok(Reply::new(response::SUCCESS).with_body(message_at(node, request, offset).await?))
 }
 
@@ -176,13 +170,11 @@ fn with_destination_topic(message: Bytes) -> Bytes {
     }
 }
 
-/// Reports a failed query as `[UNKNOWN]`, so that it is not mistaken for "not found". An invalid
-/// request keeps its own error.
-fn undecided(refusal: Refusal) -> Reply {
-    match refusal {
-        Refusal::Invalid { .. } => refusal.of_read(),
-        _ => Reply::new(response::SYSTEM_BUSY).with_remark(format!(
-            "[UNKNOWN] whether the message is stored: {refusal}"
-        )),
+/// Reports any failure except an invalid request as unknown: the message may well be stored.
+fn undecided(refusal: Refusal) -> Outcome {
+    if refusal.cause().is_some() {
+        return Err(refusal);
     }
+    let remark = format!("[UNKNOWN] whether the message is stored: {refusal}");
+    Err((response::SYSTEM_BUSY, remark).into())
 }

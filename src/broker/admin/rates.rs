@@ -3,29 +3,38 @@
 
 use std::time::Duration;
 
+use crate::api::{
+    ClientRequest, ClientResponse, DeliveryRateRequest, Listener, Outcome, Refusal, RequestKind,
+};
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::broker::context::traffic::RateKey;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement};
-use crate::cluster::refusal::Refusal;
-use crate::cluster::request::{Listener, Request};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read};
+use crate::cluster::request::Request;
 use crate::protocol::body::json;
 use crate::protocol::body::stats::{Rate, Rates};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
-    code::VIEW_BROKER_STATS_DATA,
-    "VIEW_BROKER_STATS_DATA",
-    Placement::EachNode(merge),
-    Audience::Observer,
-    |node, request| Box::pin(async { rates(node, request) }),
-)];
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint::read(
+        RequestKind::DeliveryRate,
+        Placement::ThisNode,
+        Audience::Node,
+        |node, request| Box::pin(delivery_rate(node, request.payload())),
+    ),
+    Endpoint::read(
+        RequestKind::Admin(code::VIEW_BROKER_STATS_DATA),
+        Placement::EachNode(merge),
+        Audience::Observer,
+        |node, request| admin_read(async { rates(node, request) }),
+    ),
+];
 
 pub const MINUTE: Duration = Duration::from_secs(60);
 
 fn rates(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let ext = &request.frame.header.ext;
+    let ext = &request.frame().header.ext;
     let (name, key) = (
         truncate_for_remark(ext.required("statsName")?),
         truncate_for_remark(ext.required("statsKey")?),
@@ -59,7 +68,7 @@ fn rates(node: &Node, request: &Request) -> Result<Reply, Refusal> {
             tps: per_second(sum, time),
         }
     };
-    Ok(reply(match request.listener {
+    Ok(reply(match request.caller.listener {
         // Tools query every broker name of a route and sum the results.
         Listener::WriteFront => Rates::default(),
         _ => Rates {
@@ -81,25 +90,34 @@ pub fn own_rate(node: &Node, of: RateKey<'_>) -> f64 {
     per_second(count.messages, time)
 }
 
-/// Returns the messages per second that the other nodes delivered to a consumer group from a topic
-/// over the last minute.
-pub async fn served_by_others(node: &Node, request: &Request, group: &str, topic: &str) -> f64 {
-    let fields = [
-        ("statsName", "GROUP_GET_NUMS"),
-        ("statsKey", &format!("{topic}@{group}")),
-    ];
-    let replies = node
-        .ask_others(request, code::VIEW_BROKER_STATS_DATA, &fields)
-        .await;
-    total(&replies).unwrap_or_default().stats_minute.tps
+/// Returns the messages per second that the other nodes delivered to a group in the last minute.
+pub async fn served_by_others(node: &Node, group: &str, topic: &str) -> f64 {
+    let (group, topic) = (group.to_string(), topic.to_string());
+    let request = ClientRequest::DeliveryRate(DeliveryRateRequest { group, topic });
+    let responses = node.cluster.ask_peers(request).await.into_iter();
+    responses.fold(0.0, |sum, response| match response {
+        ClientResponse::DeliveryRate(rate) => sum + rate,
+        _ => sum,
+    })
+}
+
+async fn delivery_rate(
+    node: &Node,
+    DeliveryRateRequest { group, topic }: &DeliveryRateRequest,
+) -> Outcome {
+    Ok(ClientResponse::DeliveryRate(own_rate(
+        node,
+        RateKey::Group(group, topic),
+    )))
 }
 
 fn reply(rates: Rates) -> Reply {
     Reply::new(response::SUCCESS).with_body(json(&rates))
 }
 
-fn merge(_: &Request, mut replies: Vec<Reply>) -> Reply {
-    total(&replies).map_or_else(|| replies.swap_remove(0), reply)
+fn merge(responses: Vec<ClientResponse>) -> ClientResponse {
+    let replies = Vec::from_iter(responses.into_iter().filter_map(ClientResponse::into_reply));
+    reply(total(&replies).unwrap_or_default()).into()
 }
 
 fn total(replies: &[Reply]) -> Option<Rates> {

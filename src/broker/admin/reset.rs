@@ -5,22 +5,21 @@
 
 use quorumlog_raft::WriteKind;
 
+use crate::api::{Language, Listener, Outcome, Refusal, RequestKind, ServerCommand};
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
-use crate::cluster::refusal::Refusal;
-use crate::cluster::request::{Listener, Request};
+use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Write};
 use crate::protocol::body::{MessageQueue, offsets};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
-use crate::protocol::header::{LANGUAGE_CPP, SentExt};
+use crate::protocol::header::SentExt;
 use crate::protocol::request::ResetOffset;
 use crate::store::{Command, CommandOutcome, StoreError, WriteOutcome};
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
-    code::INVOKE_BROKER_TO_RESET_OFFSET,
-    "INVOKE_BROKER_TO_RESET_OFFSET",
+    RequestKind::Admin(code::INVOKE_BROKER_TO_RESET_OFFSET),
     WriteKind::State,
     Audience::Admin,
     |node, request| Box::pin(prepare(node, request)),
@@ -28,9 +27,9 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
 )];
 
 async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let asked = ResetOffset::read(&request.frame.header.ext)?;
+    let asked = ResetOffset::read(&request.frame().header.ext)?;
     // Tools send the request to every broker name of a route, and the reset must happen only once.
-    if request.listener == Listener::WriteFront {
+    if request.caller.listener == Listener::WriteFront {
         return Ok(reply(&[]).into());
     }
     let queues = queues(node, &asked)?;
@@ -109,12 +108,7 @@ async fn offsets_by_time(
     found.await?.map_err(unreadable)
 }
 
-fn answer(
-    node: &Node,
-    request: &Request,
-    write: &Write,
-    outcome: WriteOutcome,
-) -> Result<Reply, Refusal> {
+fn answer(node: &Node, request: &Request, write: &Write, outcome: WriteOutcome) -> Outcome {
     let Change::Command(Command::ResetOffsets {
         topic,
         offsets,
@@ -142,9 +136,13 @@ fn answer(
         ));
     }
     if !by_pull {
-        notify_members(node, &ResetOffset::read(&request.frame.header.ext)?, &table);
+        notify_members(
+            node,
+            &ResetOffset::read(&request.frame().header.ext)?,
+            &table,
+        );
     }
-    Ok(reply(&table))
+    Ok(reply(&table).into())
 }
 
 fn reply(table: &[(MessageQueue, i64)]) -> Reply {
@@ -160,12 +158,16 @@ fn notify_members(node: &Node, asked: &ResetOffset<'_>, table: &[(MessageQueue, 
     let (map, list) = (offsets::of_reset(table), offsets::of_reset_as_list(table));
     for id in node.clients.members(asked.group) {
         if let Some((member, version)) = node.clients.member(asked.group, &id) {
-            let body = if version.language == LANGUAGE_CPP {
+            let body = if version.language == Language::CPP {
                 &list
             } else {
                 &map
             };
-            member.notify(code::RESET_CONSUMER_CLIENT_OFFSET, &ext, body.as_bytes());
+            member.push(ServerCommand::Admin {
+                code: code::RESET_CONSUMER_CLIENT_OFFSET,
+                ext: ext.clone(),
+                body: body.clone().into(),
+            });
         }
     }
 }

@@ -5,9 +5,9 @@
 use quorumlog_raft::WriteKind;
 use serde_json::json;
 
+use crate::api::{Refusal, RequestKind};
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared};
-use crate::cluster::refusal::Refusal;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done};
 use crate::cluster::request::Request;
 use crate::config::live::{as_properties, read_changes};
 use crate::protocol::codes::{request as code, response};
@@ -16,24 +16,22 @@ use crate::store::Command;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::write(
-        code::UPDATE_BROKER_CONFIG,
-        "UPDATE_BROKER_CONFIG",
+        RequestKind::Admin(code::UPDATE_BROKER_CONFIG),
         WriteKind::State,
         Audience::Admin,
         update_config,
-        |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
+        done,
     ),
     Endpoint::read(
-        code::GET_BROKER_CONFIG,
-        "GET_BROKER_CONFIG",
+        RequestKind::Admin(code::GET_BROKER_CONFIG),
         Placement::ThisNode,
         Audience::Observer,
-        |node, _| Box::pin(async { Ok(config(node)) }),
+        |node, _| admin_read(async { Ok(config(node)) }),
     ),
 ];
 
 fn update_config(_: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let changes = read_changes(&String::from_utf8_lossy(&request.frame.body));
+    let changes = read_changes(&String::from_utf8_lossy(&request.frame().body));
     Ok(Command::SetConfig(changes.map_err(|why| (response::NO_PERMISSION, why))?).into())
 }
 

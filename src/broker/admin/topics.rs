@@ -5,21 +5,20 @@
 use quorumlog_raft::WriteKind;
 use serde::Deserialize;
 
+use crate::api::{Cause, Refusal, RequestKind};
 use crate::broker::context::attributes;
-use crate::broker::context::errors::Refused;
 use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::{QUEUES_MAX, settings};
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared};
-use crate::cluster::refusal::Refusal;
+use crate::broker::scheduled::retention::delete_expired;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done};
 use crate::cluster::request::Request;
-use crate::cluster::write::Write;
 use crate::config::Config;
 use crate::protocol::body::{TopicSettings, from_json, json, topic_list, topic_table};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::names;
 use crate::protocol::request::CreateTopic;
-use crate::store::{Command, TopicConfig, WriteOutcome};
+use crate::store::{Command, TopicConfig};
 
 /// All permission bits: read 4, write 2, inherit 1.
 const PERM_BITS: u32 = 7;
@@ -27,25 +26,29 @@ const PERM_BITS: u32 = 7;
 const ATTRIBUTES_BYTES_MAX: usize = 4 * 1024;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint::read_then_write(
+        RequestKind::Admin(code::DELETE_EXPIRED_COMMITLOG),
+        WriteKind::State,
+        Audience::Admin,
+        |node, _| Box::pin(delete_expired(node)),
+        done,
+    ),
     Endpoint::write(
-        code::UPDATE_AND_CREATE_TOPIC,
-        "UPDATE_AND_CREATE_TOPIC",
+        RequestKind::Admin(code::UPDATE_AND_CREATE_TOPIC),
         WriteKind::State,
         Audience::Admin,
         create,
         done,
     ),
     Endpoint::write(
-        code::DELETE_TOPIC_IN_BROKER,
-        "DELETE_TOPIC_IN_BROKER",
+        RequestKind::Admin(code::DELETE_TOPIC_IN_BROKER),
         WriteKind::State,
         Audience::Admin,
         delete,
         done,
     ),
     Endpoint::write(
-        code::UPDATE_AND_CREATE_TOPIC_LIST,
-        "UPDATE_AND_CREATE_TOPIC_LIST",
+        RequestKind::Admin(code::UPDATE_AND_CREATE_TOPIC_LIST),
         WriteKind::State,
         Audience::Admin,
         create_all,
@@ -53,37 +56,33 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     ),
     // This is a no-op: queues are deleted with their topic, so there are never unused queues.
     Endpoint::read(
-        code::CLEAN_UNUSED_TOPIC,
-        "CLEAN_UNUSED_TOPIC",
+        RequestKind::Admin(code::CLEAN_UNUSED_TOPIC),
         Placement::ThisNode,
         Audience::Admin,
-        |_, _| Box::pin(async { Ok(Reply::new(response::SUCCESS)) }),
+        |_, _| admin_read(async { Ok(Reply::new(response::SUCCESS)) }),
     ),
     Endpoint::read(
-        code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER,
-        "GET_SYSTEM_TOPIC_LIST_FROM_BROKER",
+        RequestKind::Admin(code::GET_SYSTEM_TOPIC_LIST_FROM_BROKER),
         Placement::StaleRead,
         Audience::Observer,
-        |node, _| Box::pin(async { Ok(system_topics(node)) }),
+        |node, _| admin_read(async { Ok(system_topics(node)) }),
     ),
     Endpoint::read(
-        code::GET_ALL_TOPIC_CONFIG,
-        "GET_ALL_TOPIC_CONFIG",
+        RequestKind::Admin(code::GET_ALL_TOPIC_CONFIG),
         Placement::StaleRead,
         Audience::Observer,
-        |node, request| Box::pin(async { all_topics(node, request) }),
+        |node, request| admin_read(async { all_topics(node, request) }),
     ),
     Endpoint::read(
-        code::GET_TOPIC_CONFIG,
-        "GET_TOPIC_CONFIG",
+        RequestKind::Admin(code::GET_TOPIC_CONFIG),
         Placement::FreshOrLastKnown,
         Audience::Client,
-        |node, request| Box::pin(async { one_topic(node, request) }),
+        |node, request| admin_read(async { one_topic(node, request) }),
     ),
 ];
 
 fn create(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let asked = CreateTopic::read(&request.frame.header.ext)
+    let asked = CreateTopic::read(&request.frame().header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let topic = requested_topic(&asked, node.store.topic(asked.topic), &node.config)?;
     Ok(Command::PutTopic(topic).into())
@@ -96,7 +95,7 @@ fn create_all(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     struct List {
         topic_config_list: Vec<TopicSettings>,
     }
-    let list: List = from_json("a list of topics", &request.frame.body)?;
+    let list: List = from_json("a list of topics", &request.frame().body)?;
     let topics = list.topic_config_list.iter().map(|topic| {
         let attributes = topic.attributes.iter().map(|(key, value)| {
             if value.is_empty() {
@@ -127,19 +126,15 @@ fn system_topics(node: &Node) -> Reply {
 }
 
 fn delete(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let name = request.frame.header.ext.text("topic").unwrap_or_default();
+    let name = request.frame().header.ext.text("topic").unwrap_or_default();
     deletable(name, &node.config)?;
     let name = name.to_string();
     Ok(Command::DeleteTopic { name }.into())
 }
 
-fn done(_: &Node, _: &Request, _: &Write, _: WriteOutcome) -> Result<Reply, Refusal> {
-    Ok(Reply::new(response::SUCCESS))
-}
-
 /// Returns one topic's configuration. RocketMQ's proxy reads the topic's message type from it.
 fn one_topic(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let name = request.frame.header.ext.required("topic");
+    let name = request.frame().header.ext.required("topic");
     let name = name.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let topic = node.store.topic(name).ok_or_else(|| {
         let remark = format!("No topic in this broker. topic: {name}");
@@ -166,11 +161,11 @@ pub(crate) fn requested_page(
     request: &Request,
     known: &'static str,
     most: &'static str,
-) -> Result<(usize, usize), Refused> {
+) -> Result<(usize, usize), Refusal> {
     let count = |field| {
-        let asked = request.frame.header.ext.i32(field);
+        let asked = request.frame().header.ext.i32(field);
         let asked = asked.map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
-        Ok::<_, Refused>(asked.and_then(|count| usize::try_from(count).ok()))
+        Ok::<_, Refusal>(asked.and_then(|count| usize::try_from(count).ok()))
     };
     Ok((
         count(known)?.unwrap_or(0),
@@ -191,8 +186,8 @@ fn requested_topic(
     asked: &CreateTopic<'_>,
     before: Option<TopicConfig>,
     config: &Config,
-) -> Result<TopicConfig, Refused> {
-    let invalid = |remark: String| (response::INVALID_PARAMETER, remark);
+) -> Result<TopicConfig, Refusal> {
+    let invalid = |remark: String| Cause::InvalidParameter.refusal(remark);
     names::check_topic(asked.topic).map_err(|problem| invalid(problem.to_string()))?;
     if is_system_topic(asked.topic, config) {
         return Err(invalid(names::system_topic_remark(asked.topic)));
@@ -223,25 +218,25 @@ fn requested_topic(
     })
 }
 
-fn changed_attributes(before: Option<TopicConfig>, attributes: &str) -> Result<String, Refused> {
+fn changed_attributes(before: Option<TopicConfig>, attributes: &str) -> Result<String, Refusal> {
     if attributes.len() > ATTRIBUTES_BYTES_MAX {
         let remark = format!(
             "attributes may have at most {ATTRIBUTES_BYTES_MAX} bytes, but have {}",
             attributes.len()
         );
-        return Err((response::INVALID_PARAMETER, remark));
+        return Err(Cause::InvalidParameter.refusal(remark));
     }
     let before = before.map(|topic| topic.attributes);
-    attributes::changed(before.as_deref(), attributes).map_err(|why| (response::SYSTEM_ERROR, why))
+    attributes::changed(before.as_deref(), attributes).map_err(|why| Cause::Malformed.refusal(why))
 }
 
-fn deletable(topic: &str, config: &Config) -> Result<(), Refused> {
+fn deletable(topic: &str, config: &Config) -> Result<(), Refusal> {
     // No topic can have an invalid name, and an oversized name should not be written to the log.
     names::check_topic(topic)
         .map_err(|problem| (response::INVALID_PARAMETER, problem.to_string()))?;
     if is_system_topic(topic, config) {
         let remark = names::system_topic_remark(topic);
-        return Err((response::INVALID_PARAMETER, remark));
+        return Err(Cause::InvalidParameter.refusal(remark));
     }
     Ok(())
 }

@@ -2,77 +2,25 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_raft::WriteKind;
-
 use super::consumer_list::all_members;
-use crate::broker::context::errors::truncate_for_remark;
+use crate::api::{AssignmentResponse, ClientResponse, Outcome, RequestKind};
 use crate::broker::context::long_poll::ANY_QUEUE;
 use crate::broker::context::node::Node;
 use crate::broker::naming::read_queues;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared};
-use crate::cluster::refusal::Refusal;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::request::Request;
-use crate::cluster::write::Write;
-use crate::protocol::body::{MessageModel, MessageQueue, from_json, json};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
+use crate::protocol::body::{MessageModel, MessageQueue};
 use crate::protocol::names;
-use crate::protocol::pop::{
-    Assignment, Assignments, Mode, QueryAssignment, RequestMode, SetRequestMode,
-};
-use crate::store::Command;
+use crate::protocol::pop::{Mode, QueryAssignment, RequestMode};
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    Endpoint::read(
-        code::QUERY_ASSIGNMENT,
-        "QUERY_ASSIGNMENT",
-        Placement::FreshRead,
-        Audience::Client,
-        |node, request| Box::pin(query(node, request)),
-    ),
-    Endpoint::write(
-        code::SET_MESSAGE_REQUEST_MODE,
-        "SET_MESSAGE_REQUEST_MODE",
-        WriteKind::State,
-        Audience::Admin,
-        set_mode,
-        |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
-    ),
-];
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+    RequestKind::QueryAssignment,
+    Placement::FreshRead,
+    Audience::Client,
+    |node, request| Box::pin(query(node, request, request.payload())),
+)];
 
-fn set_mode(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let SetRequestMode {
-        topic,
-        consumer_group: group,
-        mode,
-        pop_share_queue_num,
-    } = from_json("a request mode", &request.frame.body)?;
-    let mode = RequestMode {
-        mode: mode.unwrap_or_default(),
-        share: pop_share_queue_num.unwrap_or(0),
-    };
-    if names::is_retry_topic(&topic) {
-        return Err((
-            response::NO_PERMISSION,
-            "retry topic is not allowed to set mode".to_string(),
-        )
-            .into());
-    }
-    if node.store.topic(&topic).is_none() {
-        return Err((
-            response::TOPIC_NOT_EXIST,
-            format!("topic[{}] not exist", truncate_for_remark(&topic)),
-        )
-            .into());
-    }
-    Ok(Prepared::Write(Write {
-        first: vec![Command::EnsureGroup(node.group_or_new(&group)?)],
-        ..Command::SetRequestMode { group, topic, mode }.into()
-    }))
-}
-
-async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let asked: QueryAssignment = from_json("a query for queues", &request.frame.body)?;
+async fn query(node: &Node, request: &Request, asked: &QueryAssignment) -> Outcome {
     let mode = if names::is_retry_topic(&asked.topic) {
         RequestMode::default()
     } else {
@@ -80,22 +28,11 @@ async fn query(node: &Node, request: &Request) -> Result<Reply, Refusal> {
             .request_mode(&asked.consumer_group, &asked.topic)
             .unwrap_or(node.live().request_mode)
     };
-    let assigned = |message_queue| Assignment {
-        message_queue,
+    let queues = queues_of(node, request, asked, mode).await;
+    Ok(ClientResponse::Assignment(AssignmentResponse {
         mode: mode.mode,
-    };
-    let (remark, queues) = match queues_of(node, request, &asked, mode).await {
-        Ok(queues) => ("", Some(queues.into_iter().map(assigned).collect())),
-        Err(why) => (why, None),
-    };
-    let reply = Reply::new(response::SUCCESS).with_body(json(&Assignments {
-        message_queue_assignments: queues,
-    }));
-    Ok(if remark.is_empty() {
-        reply
-    } else {
-        reply.with_remark(remark)
-    })
+        queues: queues.map(Vec::from_iter).map_err(str::to_string),
+    }))
 }
 
 /// The error says why the client is to keep what it has.

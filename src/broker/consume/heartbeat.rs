@@ -5,42 +5,37 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
-use crate::broker::context::clients::{ClientVersion, ClientsError};
+use crate::api::{
+    Cause, ClientChannel, ClientResponse, HeartbeatResponse, Language, Outcome, Refusal,
+    RequestKind, Sdk, ServerCommand, UnregisterRequest,
+};
+use crate::broker::context::clients::ClientsError;
 use crate::broker::context::node::Node;
 use crate::broker::context::subscription::compile;
-use crate::cluster::client::Client;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
-use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::protocol::body::{CheckClientConfig, EXPRESSION_TAG, Heartbeat, MessageModel};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
-use crate::protocol::header::{LANGUAGE_CPP, SentExt};
 use crate::protocol::names;
-use crate::protocol::request::Unregister;
 use crate::store::Command;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
-        code::HEART_BEAT,
-        "HEART_BEAT",
+        RequestKind::Heartbeat,
         Placement::ThisNode,
         Audience::Client,
-        |node, request| Box::pin(heartbeat(node, request)),
+        |node, request| Box::pin(heartbeat(node, request, request.payload())),
     ),
     Endpoint::read(
-        code::UNREGISTER_CLIENT,
-        "UNREGISTER_CLIENT",
+        RequestKind::Unregister,
         Placement::ThisNode,
         Audience::Client,
-        |node, request| Box::pin(async { unregister(node, request) }),
+        |node, request| Box::pin(async { unregister(node, request, request.payload()) }),
     ),
     Endpoint::read(
-        code::CHECK_CLIENT_CONFIG,
-        "CHECK_CLIENT_CONFIG",
+        RequestKind::CheckSubscription,
         Placement::ThisNode,
         Audience::Client,
-        |node, request| Box::pin(async { check_client_config(node, request) }),
+        |node, request| Box::pin(async { check_client_config(node, request.payload()) }),
     ),
 ];
 
@@ -50,25 +45,20 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 const NOTIFY_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Registers the client, tells the groups that changed, and makes the groups that are new.
-async fn heartbeat(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let header = &request.frame.header;
-    let mut heartbeat = Heartbeat::parse(&request.frame.body)
-        .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
+async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Outcome {
+    let mut heartbeat = heartbeat.clone();
     heartbeat
         .consumers
         .retain(|data| may_consume(node, &data.group));
     let needs_subscriptions = node.clients.needs_subscriptions(&heartbeat);
-    if let Some(client) = &request.client
+    if let Some(client) = &request.channel
         && !heartbeat.client_id.is_empty()
     {
-        let version = ClientVersion {
-            language: header.language,
-            version: header.version,
-        };
+        let version = request.caller.sdk;
         let registered = node.clients.heartbeat(client, version, &heartbeat);
         let changed = registered.map_err(|error| match error {
             ClientsError::Full => Refusal::Busy(error.to_string()),
-            _ => (response::SYSTEM_ERROR, error.to_string()).into(),
+            _ => Cause::Malformed.refusal(error.to_string()),
         })?;
         // Before the reply, as RocketMQ does.
         notify_members_changed(node, &changed);
@@ -80,9 +70,9 @@ async fn heartbeat(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         // The client is registered, and its next heartbeat tries again.
         tracing::debug!(%error, ?missing, "consumer groups not made yet");
     }
-    Ok(Reply::new(response::SUCCESS)
-        .with("IS_SUPPORT_HEART_BEAT_V2", true)
-        .with("IS_SUB_CHANGE", needs_subscriptions))
+    Ok(ClientResponse::Heartbeat(HeartbeatResponse {
+        needs_subscriptions,
+    }))
 }
 
 /// A consumer group is known, or will be.
@@ -104,7 +94,7 @@ fn notify_members_changed(node: &Node, groups: &[String]) {
         let (clients, group) = (node.clients.clone(), group.clone());
         let notify_all = move || {
             for client in clients.connections(&group) {
-                notify(&client, &group);
+                notify(&*client, &group);
             }
         };
         if due <= Instant::now() {
@@ -123,18 +113,18 @@ fn notify_members_changed(node: &Node, groups: &[String]) {
 /// would consume nothing for 10 s.
 fn notify_again(
     node: &Node,
-    joined: &Arc<Client>,
-    version: ClientVersion,
+    joined: &Arc<dyn ClientChannel>,
+    version: Sdk,
     mut groups: Vec<String>,
 ) {
     groups.retain(|group| wants_notifications(node, group));
-    if version.language != LANGUAGE_CPP || groups.is_empty() {
+    if version.language != Language::CPP || groups.is_empty() {
         return;
     }
     let joined = joined.clone();
     tokio::spawn(async move {
         sleep(NOTIFY_AGAIN_AFTER).await;
-        groups.iter().for_each(|group| notify(&joined, group));
+        groups.iter().for_each(|group| notify(&*joined, group));
     });
 }
 
@@ -146,34 +136,28 @@ fn wants_notifications(node: &Node, group: &str) -> bool {
     shares && config.is_none_or(|config| config.notify_changes)
 }
 
-fn notify(client: &Client, group: &str) {
-    let mut ext = SentExt::new();
-    ext.push("consumerGroup", group);
-    client.notify(code::NOTIFY_CONSUMER_IDS_CHANGED, &ext, &[]);
+fn notify(client: &dyn ClientChannel, group: &str) {
+    let group = group.to_string();
+    client.push(ServerCommand::ConsumersChanged { group });
 }
 
-fn unregister(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let success = Ok(Reply::new(response::SUCCESS));
-    let (Some(client), Ok(leaving)) =
-        (&request.client, Unregister::read(&request.frame.header.ext))
-    else {
-        return success;
+fn unregister(node: &Node, request: &Request, leaving: &UnregisterRequest) -> Outcome {
+    let Some(channel) = &request.channel else {
+        return Ok(ClientResponse::Done);
     };
-    let leave = |group: Option<&str>, consumer| {
-        group.is_some_and(|group| {
-            let clients = &node.clients;
-            clients.unregister(client.id, leaving.client_id, group, consumer)
-        })
+    let leave = |group, is_consumer| {
+        (node.clients).unregister(channel.id(), &leaving.client_id, group, is_consumer)
     };
-    leave(leaving.producer_group, false);
-    if let Some(group) = leaving.consumer_group {
-        unlock_all(node, group, leaving.client_id);
+    if let Some(group) = &leaving.producer_group {
+        leave(group, false);
     }
-    if leave(leaving.consumer_group, true) {
-        let group = leaving.consumer_group.unwrap_or_default();
-        notify_members_changed(node, &[group.to_string()]);
+    if let Some(group) = &leaving.consumer_group {
+        unlock_all(node, group, &leaving.client_id);
+        if leave(group, true) {
+            notify_members_changed(node, std::slice::from_ref(group));
+        }
     }
-    success
+    Ok(ClientResponse::Done)
 }
 
 /// The queues that a consumer has locked are free for the others as soon as it has said goodbye.
@@ -202,17 +186,14 @@ pub fn connection_closed(node: &Node, connection_id: u64) {
     notify_members_changed(node, &changed);
 }
 
-fn check_client_config(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let asked = CheckClientConfig::parse(&request.frame.body)
-        .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
-    if let Some(data) = asked.subscription
+fn check_client_config(node: &Node, asked: &CheckClientConfig) -> Outcome {
+    if let Some(data) = &asked.subscription
         && data.expression_type != EXPRESSION_TAG
     {
         let sql = node.live().property_filter;
-        compile(&data.expression_type, &data.expression, sql)
-            .map_err(|refusal| (refusal.code, refusal.remark))?;
+        compile(&data.expression_type, &data.expression, sql)?;
     }
-    Ok(Reply::new(response::SUCCESS))
+    Ok(ClientResponse::Done)
 }
 
 /// Drops clients without heartbeats, until the process ends.

@@ -4,80 +4,75 @@ use std::collections::BTreeSet;
 
 use quorumlog_raft::WriteKind;
 
+use crate::api::{
+    Cause, ClientResponse, LockRequest, Outcome, Refusal, RequestKind, UnlockRequest,
+};
 use crate::broker::context::clients::check_name;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
-use crate::cluster::refusal::Refusal;
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared, done};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
-use crate::protocol::body::{LockBatch, MessageQueue, locked_queues};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
+use crate::protocol::body::{LockBatch, MessageQueue};
 use crate::store::format::command::QueueId;
 use crate::store::{Command, CommandOutcome, WriteOutcome};
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::write(
-        code::LOCK_BATCH_MQ,
-        "LOCK_BATCH_MQ",
+        RequestKind::Lock,
         WriteKind::State,
         Audience::Client,
-        lock,
+        |node, request| lock(node, request.payload()),
         locked,
     ),
     Endpoint::write(
-        code::UNLOCK_BATCH_MQ,
-        "UNLOCK_BATCH_MQ",
+        RequestKind::Unlock,
         WriteKind::State,
         Audience::Client,
-        unlock,
-        |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
+        |node, request| unlock(node, request.payload()),
+        done,
     ),
 ];
 
-fn lock(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let batch = batch(request)?;
-    let queues = lockable(node, &batch);
+fn lock(node: &Node, LockRequest(batch): &LockRequest) -> Result<Prepared, Refusal> {
+    check_client_id(batch)?;
+    let queues = lockable(node, batch);
     if queues.is_empty() {
-        return Ok(granted_reply(&[]).into());
+        return Ok(ClientResponse::Locked(Vec::new()).into());
     }
     let command = Command::Lock {
-        group: batch.consumer_group,
-        client: batch.client_id,
+        group: batch.consumer_group.clone(),
+        client: batch.client_id.clone(),
         queues: queues.into_iter().collect(),
     };
     Ok(command.into())
 }
 
-fn locked(_: &Node, request: &Request, _: &Write, outcome: WriteOutcome) -> Result<Reply, Refusal> {
+fn locked(_: &Node, request: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
     let WriteOutcome::Command(CommandOutcome::Locked(granted)) = outcome else {
         unreachable!("a lock command ended as {outcome:?}");
     };
-    let granted = granted_of(batch(request)?.queues, &granted.into_iter().collect());
-    Ok(granted_reply(&granted))
+    let LockRequest(batch) = request.payload();
+    let granted = granted_of(batch.queues.clone(), &granted.into_iter().collect());
+    Ok(ClientResponse::Locked(granted))
 }
 
-fn unlock(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let batch = batch(request)?;
-    let queues = lockable(node, &batch);
+fn unlock(node: &Node, UnlockRequest(batch): &UnlockRequest) -> Result<Prepared, Refusal> {
+    check_client_id(batch)?;
+    let queues = lockable(node, batch);
     if queues.is_empty() {
-        return Ok(Reply::new(response::SUCCESS).into());
+        return Ok(ClientResponse::Done.into());
     }
     let command = Command::Unlock {
-        group: batch.consumer_group,
-        client: batch.client_id,
+        group: batch.consumer_group.clone(),
+        client: batch.client_id.clone(),
         queues: queues.into_iter().collect(),
     };
     Ok(command.into())
 }
 
-fn batch(request: &Request) -> Result<LockBatch, Refusal> {
-    let invalid = |remark: String| Refusal::from((response::SYSTEM_ERROR, remark));
-    let batch =
-        LockBatch::parse(&request.frame.body).map_err(|error| invalid(error.to_string()))?;
-    // The name stands in the lock of every queue, on every node.
-    check_name(&batch.client_id).map_err(|error| invalid(error.to_string()))?;
-    Ok(batch)
+/// Bounds the client id, which every node stores in the lock of every queue.
+fn check_client_id(batch: &LockBatch) -> Result<(), Refusal> {
+    check_name(&batch.client_id).map_err(|error| Cause::Malformed.refusal(error.to_string()))
 }
 
 /// The queues that there are, for a group that there is: locks of others would fill the state with what a
@@ -109,10 +104,6 @@ fn granted_of(asked: Vec<MessageQueue>, granted: &BTreeSet<QueueId>) -> Vec<Mess
         })
     };
     asked.into_iter().filter(is_granted).collect()
-}
-
-fn granted_reply(queues: &[MessageQueue]) -> Reply {
-    Reply::new(response::SUCCESS).with_body(locked_queues(queues))
 }
 
 #[cfg(test)]

@@ -14,85 +14,66 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::pop_rules::{self as rules, PoppedMessage};
 use super::pull::{HELD_FRAME_BYTES_MAX, TIME_LIMIT};
 use super::pull_rules::{check_access, check_queue};
+use crate::api::{
+    Cause, ClientRequest, ClientResponse, NotificationRequest, NotificationResponse, Outcome,
+    PeekRequest, PeekResponse, PopRequest, PopSource, Refusal, RequestKind,
+};
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::long_poll::{ANY_QUEUE, LongPoll};
 use crate::broker::context::node::{Node, read_queue};
 use crate::broker::context::pop_claims::{Claim, WaitQueue};
 use crate::broker::context::subscription::compile;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
-use crate::cluster::refusal::Refusal;
-use crate::cluster::request::{HOLD_MAX, REPLY_WITHIN, Request};
-use crate::protocol::codes::{request as code, response};
+use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::protocol::filter::Filter;
-use crate::protocol::frame::Reply;
 use crate::protocol::message::split_records;
-use crate::protocol::pop::PopRequest;
 use crate::store::format::pop::{Pop, PopSelection};
 use crate::store::state::popped::Available;
 use crate::store::{Command, CommandOutcome, ReadLimits, ReadOutcome, Wait};
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
-        code::POP_MESSAGE,
-        "POP_MESSAGE",
+        RequestKind::Pop,
         Placement::Leader,
         Audience::Client,
-        |node, request| Box::pin(pop(node, request)),
+        |node, request| Box::pin(pop(node, request, request.payload())),
     )
-    .held(hold_wanted, TIME_LIMIT)
-    .refusing(|_, _, refusal| Some(rules::without_pop(refusal.of_read(), 0))),
+    .within(TIME_LIMIT),
     Endpoint::read(
-        code::PEEK_MESSAGE,
-        "PEEK_MESSAGE",
+        RequestKind::Peek,
         Placement::FreshRead,
         Audience::Client,
-        |node, request| Box::pin(peek(node, request)),
-    )
-    .refusing(|_, _, refusal| Some(rules::without_pop(refusal.of_read(), 0))),
+        |node, request| Box::pin(peek(node, request, request.payload())),
+    ),
     Endpoint::read(
-        code::NOTIFICATION,
-        "NOTIFICATION",
+        RequestKind::Notification,
         Placement::Leader,
         Audience::Client,
-        |node, request| Box::pin(notification(node, request)),
+        |node, request| Box::pin(notification(node, request, request.payload())),
     )
-    .held(hold_wanted, TIME_LIMIT),
+    .within(TIME_LIMIT),
 ];
-
-/// `initMode` of a group that begins with the first message.
-const FROM_FIRST: i32 = 0;
-
-fn hold_wanted(request: &Request) -> Duration {
-    let poll_ms = PopRequest::read(&request.frame.header.ext).map_or(0, |asked| asked.poll_ms);
-    Duration::from_millis(poll_ms.max(0) as u64).min(HOLD_MAX)
-}
 
 /// A request whose group, topic and queue passed their checks.
 struct Plan<'a> {
     node: &'a Node,
     request: &'a Request,
-    asked: PopRequest<'a>,
+    asked: &'a PopSource,
     queues: Range<i32>,
     /// The end of the time that it may be held.
     until: Instant,
 }
 
-async fn pop(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let ext = &request.frame.header.ext;
-    let limits = rules::limits(ext)?;
-    let plan = Plan::check(node, request).await?;
-    let invisible_ms = rules::invisible_ms(ext)?;
-    let filter = filter_of(node, request)?;
-    plan.ensure_offsets(ext.i32("initMode")?.unwrap_or(FROM_FIRST))
-        .await?;
+async fn pop(node: &Node, request: &Request, asked: &PopRequest) -> Outcome {
+    let limits = rules::limits(asked.max_messages)?;
+    let plan = Plan::check(node, request, &asked.source).await?;
+    let invisible_ms = rules::invisible_ms(asked.invisible_ms)?;
+    let filter = filter_of(node, asked)?;
+    plan.ensure_offsets(asked.start_at_first).await?;
     let Some(held) = plan.hold() else {
-        return Err((
-            response::POLLING_FULL,
-            "too many requests wait for messages".to_string(),
-        )
-            .into());
+        return Err(Cause::TooManyPolls.refusal("too many requests wait for messages"));
     };
-    let mut turn = node.pop_claims.enter(&node.long_polls, &plan.asked);
+    let mut turn = node.pop_claims.enter(&node.long_polls, plan.asked);
     while let Some(claims) = plan.claim(&mut turn, &held, limits.messages_max).await {
         // Others wait for the queues that it has claimed.
         let Ok(read) = timeout(REPLY_WITHIN, plan.read(claims, limits, &filter)).await else {
@@ -113,23 +94,25 @@ async fn pop(node: &Node, request: &Request) -> Result<Reply, Refusal> {
                 .count(&pop.group, &pop.topic, given.len(), bytes, None);
         }
         if !given.is_empty() || Instant::now() >= plan.until {
-            return Ok(rules::reply(&pop, &given, plan.rest()));
+            return Ok(rules::response(&pop, &given, plan.rest()));
         }
     }
-    Ok(rules::reply(&plan.pop_now(invisible_ms), &[], plan.rest()))
+    Ok(rules::response(
+        &plan.pop_now(invisible_ms),
+        &[],
+        plan.rest(),
+    ))
 }
 
-fn filter_of(node: &Node, request: &Request) -> Result<Filter, Refusal> {
-    let ext = &request.frame.header.ext;
-    let Some(expression) = ext.text("exp").filter(|text| !text.is_empty()) else {
+fn filter_of(node: &Node, asked: &PopRequest) -> Result<Filter, Refusal> {
+    if asked.expression.is_empty() {
         return Ok(Filter::All);
-    };
-    let filter = compile(
-        ext.text("expType").unwrap_or_default(),
-        expression,
+    }
+    compile(
+        &asked.expression_type,
+        &asked.expression,
         node.live().property_filter,
-    );
-    filter.map_err(|refusal| (refusal.code, refusal.remark).into())
+    )
 }
 
 /// Writes the pop into the log; the messages that it has got.
@@ -165,9 +148,9 @@ async fn take(
 }
 
 /// The messages that no pop has taken yet. Changes nothing.
-async fn peek(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let limits = rules::limits(&request.frame.header.ext)?;
-    let plan = Plan::check(node, request).await?;
+async fn peek(node: &Node, request: &Request, asked: &PeekRequest) -> Outcome {
+    let limits = rules::limits(asked.max_messages)?;
+    let plan = Plan::check(node, request, &asked.source).await?;
     let new = |queue| {
         (
             queue,
@@ -180,20 +163,16 @@ async fn peek(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let (_, messages) = plan
         .read(plan.queues.clone().map(new).collect(), limits, &Filter::All)
         .await?;
-    let reply = if messages.is_empty() {
-        Reply::new(response::PULL_NOT_FOUND).with_remark("NO_MESSAGE_IN_QUEUE")
-    } else {
-        Reply::new(response::SUCCESS)
-            .with_remark("FOUND")
-            .with_body(messages.concat())
-    };
-    Ok(rules::without_pop(reply, plan.rest()))
+    Ok(ClientResponse::Peek(PeekResponse {
+        remaining: plan.rest(),
+        records: messages.concat().into(),
+    }))
 }
 
 /// Waits until a pop would get something.
-async fn notification(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let plan = Plan::check(node, request).await?;
-    let PopRequest { group, topic, .. } = plan.asked;
+async fn notification(node: &Node, request: &Request, asked: &NotificationRequest) -> Outcome {
+    let plan = Plan::check(node, request, &asked.0).await?;
+    let PopSource { group, topic, .. } = plan.asked;
     let look = || {
         let is_new = |queue: &i32| node.store.pop_offset(group, topic, *queue).is_none();
         if plan
@@ -213,29 +192,29 @@ async fn notification(node: &Node, request: &Request) -> Result<Reply, Refusal> 
         }
         Err(visible_ms)
     };
-    let turn = node.pop_claims.enter(&node.long_polls, &plan.asked);
+    let turn = node.pop_claims.enter(&node.long_polls, plan.asked);
     let held = plan.hold();
     let has_message = match &held {
         Some(held) => plan.wait_for(&turn.line, held, look).await.is_some(),
         None => look().is_ok(),
     };
-    Ok(Reply::new(response::SUCCESS)
-        .with("hasMsg", has_message)
-        .with("pollingFull", held.is_none()))
+    Ok(ClientResponse::Notification(NotificationResponse {
+        has_message,
+        polling_full: held.is_none(),
+    }))
 }
 
 /// The queues that a request means, if its group may consume them.
-fn queues_of(
-    node: &Node,
-    request: &Request,
-    asked: &PopRequest<'_>,
-) -> Result<Range<i32>, Refusal> {
-    let (group, topic) = (node.store.group(asked.group), node.store.topic(asked.topic));
-    let (_, topic) = check_access(asked.group, asked.topic, group, topic)?;
+fn queues_of(node: &Node, request: &Request, asked: &PopSource) -> Result<Range<i32>, Refusal> {
+    let (group, topic) = (
+        node.store.group(&asked.group),
+        node.store.topic(&asked.topic),
+    );
+    let (_, topic) = check_access(&asked.group, &asked.topic, group, topic)?;
     let queues = match asked.queue {
         ..0 => 0..topic.read_queues as i32,
         queue => {
-            check_queue(queue, &topic, &request.client_address)?;
+            check_queue(queue, &topic, request.caller.address)?;
             queue..queue + 1
         }
     };
@@ -243,12 +222,15 @@ fn queues_of(
 }
 
 impl<'a> Plan<'a> {
-    async fn check(node: &'a Node, request: &'a Request) -> Result<Plan<'a>, Refusal> {
-        let asked = PopRequest::read(&request.frame.header.ext)?;
-        node.ensure_group(asked.group, request).await?;
-        let queues = queues_of(node, request, &asked)?;
-        let hold = if request.frame.raw.len() <= HELD_FRAME_BYTES_MAX {
-            hold_wanted(request).min(request.hold_max)
+    async fn check(
+        node: &'a Node,
+        request: &'a Request,
+        asked: &'a PopSource,
+    ) -> Result<Plan<'a>, Refusal> {
+        node.ensure_group(&asked.group, request).await?;
+        let queues = queues_of(node, request, asked)?;
+        let hold = if request.wire_bytes <= HELD_FRAME_BYTES_MAX {
+            request.long_poll()
         } else {
             Duration::ZERO
         };
@@ -262,9 +244,10 @@ impl<'a> Plan<'a> {
     }
 
     fn hold(&self) -> Option<LongPoll> {
-        self.node
-            .long_polls
-            .hold(&self.asked.topic.into(), self.asked.queue.max(ANY_QUEUE))
+        self.node.long_polls.hold(
+            &self.asked.topic.as_str().into(),
+            self.asked.queue.max(ANY_QUEUE),
+        )
     }
 
     fn pop_now(&self, invisible_ms: i64) -> Pop {
@@ -274,7 +257,7 @@ impl<'a> Plan<'a> {
             pop_ms: self.node.now_ms(),
             invisible_ms,
             orderly: self.asked.orderly,
-            attempt: self.asked.attempt.map(str::to_string),
+            attempt: self.asked.attempt.clone(),
         }
     }
 
@@ -289,7 +272,7 @@ impl<'a> Plan<'a> {
 
     /// The first message of a queue that no pop of the group has taken.
     fn offset(&self, queue: i32) -> i64 {
-        let (store, PopRequest { group, topic, .. }) = (&self.node.store, self.asked);
+        let (store, PopSource { group, topic, .. }) = (&self.node.store, self.asked);
         let first = || store.queue_bounds(topic, queue).map_or(0, |(min, _)| min);
         store.pop_offset(group, topic, queue).unwrap_or_else(first)
     }
@@ -299,14 +282,14 @@ impl<'a> Plan<'a> {
         let of = |queue| {
             self.node
                 .store
-                .messages_from(self.asked.topic, queue, self.offset(queue))
+                .messages_from(&self.asked.topic, queue, self.offset(queue))
         };
         self.queues.clone().map(of).sum()
     }
 
     /// A new group begins at the first message, if it asks for that or the queue is young; else at the last (RocketMQ).
-    async fn ensure_offsets(&self, init_mode: i32) -> Result<(), Refusal> {
-        let (store, PopRequest { group, topic, .. }) = (&self.node.store, self.asked);
+    async fn ensure_offsets(&self, start_at_first: bool) -> Result<(), Refusal> {
+        let (store, PopSource { group, topic, .. }) = (&self.node.store, self.asked);
         let new = self.queues.clone().filter(|&queue| {
             let end = || store.queue_bounds(topic, queue).map_or(0, |(_, end)| end);
             store
@@ -319,7 +302,7 @@ impl<'a> Plan<'a> {
             let is_young = store.is_untrimmed(topic, queue) && behind <= self.node.recent_bytes();
             (
                 queue,
-                if init_mode == FROM_FIRST || is_young {
+                if start_at_first || is_young {
                     min
                 } else {
                     min.max(end - 1)
@@ -355,7 +338,7 @@ impl<'a> Plan<'a> {
             let has_offset = self.queues.clone().take(1).all(|queue| {
                 self.node
                     .store
-                    .pop_offset(self.asked.group, self.asked.topic, queue)
+                    .pop_offset(&self.asked.group, &self.asked.topic, queue)
                     .is_some()
             });
             if has_offset {
@@ -369,12 +352,8 @@ impl<'a> Plan<'a> {
 
     /// Whether the checks would come to the same now, and the client reads: what it does not would be invisible to the others.
     fn is_current(&self) -> bool {
-        queues_of(self.node, self.request, &self.asked).is_ok_and(|queues| queues == self.queues)
-            && !self
-                .request
-                .client
-                .as_ref()
-                .is_some_and(|client| client.is_backlogged())
+        queues_of(self.node, self.request, self.asked).is_ok_and(|queues| queues == self.queues)
+            && !self.request.is_backlogged()
     }
 
     /// Looks once. As the first in its line it looks again whenever a queue has changed, and at the time that `look` has named.
@@ -385,9 +364,7 @@ impl<'a> Plan<'a> {
         mut look: impl FnMut() -> Result<T, i64>,
     ) -> Option<T> {
         let waiting = async {
-            if let Some(client) = &self.request.client {
-                client.wait_drained().await;
-            }
+            self.request.wait_drained().await;
             if let Ok(found) = look() {
                 return Some(found);
             }
@@ -400,7 +377,7 @@ impl<'a> Plan<'a> {
                 };
                 tokio::select! {
                     () = changed => {}
-                    () = sleep(Duration::from_millis(wait_ms as u64).min(HOLD_MAX)) => {}
+                    () = sleep(Duration::from_millis(wait_ms as u64).min(ClientRequest::LONG_POLL_MAX)) => {}
                 }
             }
             None
@@ -490,7 +467,7 @@ impl<'a> Plan<'a> {
         filter: &Filter,
     ) -> Result<(Vec<Bytes>, i64), Refusal> {
         let (store, host, filter) = (self.node.store.clone(), self.node.address(), filter.clone());
-        let topic: Arc<str> = self.asked.topic.into();
+        let topic: Arc<str> = self.asked.topic.as_str().into();
         let read = move |wait: Wait| store.read(&topic, queue, from, limits, &filter, host, wait);
         Ok(match read_queue(self.node, self.request, read).await? {
             ReadOutcome::Found { records, next, .. } => (split_records(records).collect(), next),

@@ -4,126 +4,100 @@ use quorumlog_raft::WriteKind;
 
 use super::pop_rules::invisible_ms;
 use super::pull_rules::check_queue;
+use crate::api::{
+    AckRequest, BatchAckRequest, Cause, ChangeInvisibleRequest, ChangeInvisibleResponse,
+    ClientResponse, MessageReceipt, Outcome, Refusal, RequestKind,
+};
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepare, Prepared};
-use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Write};
-use crate::protocol::body::from_json;
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
-use crate::protocol::pop::{BatchAcks, ExtraInfo};
 use crate::store::format::pop::Receipt;
-use crate::store::state::popped::UNACKNOWLEDGED_MAX;
 use crate::store::{Command, CommandOutcome, WriteOutcome};
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    route(code::ACK_MESSAGE, "ACK_MESSAGE", acknowledge),
-    route(
-        code::BATCH_ACK_MESSAGE,
-        "BATCH_ACK_MESSAGE",
-        acknowledge_batch,
-    ),
-    route(
-        code::CHANGE_MESSAGE_INVISIBLETIME,
-        "CHANGE_MESSAGE_INVISIBLETIME",
-        change_invisible_time,
-    ),
+    endpoint(RequestKind::Ack, |node, request| {
+        acknowledge(node, request, request.payload())
+    }),
+    endpoint(RequestKind::BatchAck, |node, request| {
+        acknowledge_batch(node, request, request.payload())
+    }),
+    endpoint(RequestKind::ChangeInvisible, |node, request| {
+        change_invisible_time(node, request, request.payload())
+    }),
 ];
 
-const fn route(code: i32, name: &'static str, prepare: Prepare<Node>) -> Endpoint<Node> {
-    Endpoint::write(
-        code,
-        name,
-        WriteKind::State,
-        Audience::Client,
-        prepare,
-        answer,
-    )
+const fn endpoint(kind: RequestKind, prepare: Prepare<Node>) -> Endpoint<Node> {
+    Endpoint::write(kind, WriteKind::State, Audience::Client, prepare, finish)
 }
 
-fn acknowledge(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    Ok(Command::Acknowledge(vec![receipt_of(node, request)?]).into())
+fn acknowledge(node: &Node, request: &Request, ack: &AckRequest) -> Result<Prepared, Refusal> {
+    Ok(Command::Acknowledge(vec![receipt_of(node, request, ack)?]).into())
 }
 
-fn acknowledge_batch(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let batch: BatchAcks = if request.frame.body.is_empty() {
-        BatchAcks::default()
-    } else {
-        from_json("a batch of acknowledgements", &request.frame.body)?
-    };
-    let (mut receipts, mut count) = (Vec::new(), 0);
-    for ack in batch.acks.unwrap_or_default() {
-        let offsets = ack.offsets().ok_or_else(|| {
-            (
-                response::SYSTEM_ERROR,
-                "the field b is no Base64".to_string(),
-            )
-        })?;
-        let offsets: Vec<i64> = offsets.take(UNACKNOWLEDGED_MAX + 1).collect();
-        count += offsets.len().max(1);
-        if count > UNACKNOWLEDGED_MAX {
-            let remark =
-                format!("acks names more than {UNACKNOWLEDGED_MAX} messages: send smaller batches");
-            return Err((response::INVALID_PARAMETER, remark).into());
-        }
-        let receipt = Receipt {
-            group: ack.group,
-            topic: ack.topic,
-            queue: ack.queue,
-            offsets,
-            pop_ms: ack.pop_ms,
-        };
-        receipts.push(receipt);
-    }
-    // One that is wrong does not undo the others.
-    let mut refusal = Refusal::from((response::NO_MESSAGE, "acks is empty".to_string()));
+/// Proposes the batch if at least one receipt is valid. Apply ignores the invalid receipts.
+fn acknowledge_batch(
+    node: &Node,
+    request: &Request,
+    batch: &BatchAckRequest,
+) -> Result<Prepared, Refusal> {
+    let receipts = batch.0.iter().cloned().map(|ack| Receipt {
+        group: ack.group,
+        topic: ack.topic,
+        queue: ack.queue,
+        offsets: ack.offsets,
+        pop_ms: ack.pop_ms,
+    });
+    let receipts: Vec<Receipt> = receipts.collect();
+    let mut refusal = Cause::InvalidReceipt.refusal("acks is empty");
     for receipt in &receipts {
         match check(node, request, receipt) {
             Ok(()) => return Ok(Command::Acknowledge(receipts).into()),
-            Err(wrong) => refusal = wrong,
+            Err(invalid) => refusal = invalid,
         }
     }
     Err(refusal)
 }
 
-fn change_invisible_time(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let ext = &request.frame.header.ext;
+fn change_invisible_time(
+    node: &Node,
+    request: &Request,
+    change: &ChangeInvisibleRequest,
+) -> Result<Prepared, Refusal> {
     let command = Command::ChangeInvisibleTime {
-        receipt: receipt_of(node, request)?,
-        until_ms: node.now_ms() + invisible_ms(ext)?,
-        suspend: ext.bool("suspend")?.unwrap_or(false),
+        receipt: receipt_of(node, request, &change.message)?,
+        until_ms: node.now_ms() + invisible_ms(change.invisible_ms)?,
+        suspend: change.suspend,
     };
     Ok(command.into())
 }
 
-fn receipt_of(node: &Node, request: &Request) -> Result<Receipt, Refusal> {
-    let ext = &request.frame.header.ext;
+fn receipt_of(node: &Node, request: &Request, ack: &AckRequest) -> Result<Receipt, Refusal> {
     let mut receipt = Receipt {
-        group: ext.required("consumerGroup")?.to_string(),
-        topic: ext.required("topic")?.to_string(),
-        queue: ext.required_i32("queueId")?,
-        offsets: vec![ext.required_i64("offset")?],
+        group: ack.group.clone(),
+        topic: ack.topic.clone(),
+        queue: ack.queue,
+        offsets: vec![ack.offset],
         pop_ms: 0,
     };
-    // RocketMQ reads `extraInfo` last.
     check(node, request, &receipt)?;
-    receipt.pop_ms = ExtraInfo::read(ext)?.pop_ms;
+    receipt.pop_ms = decoded_receipt(ack)?.pop_ms;
     Ok(receipt)
+}
+
+fn decoded_receipt(ack: &AckRequest) -> Result<MessageReceipt, Refusal> {
+    (ack.receipt.clone()).map_err(|reason| Cause::Malformed.refusal(reason))
 }
 
 fn check(node: &Node, request: &Request, receipt: &Receipt) -> Result<(), Refusal> {
     let (name, queue) = (truncate_for_remark(&receipt.topic), receipt.queue);
     let Some(topic) = node.store.topic(&receipt.topic) else {
-        return Err((
-            response::TOPIC_NOT_EXIST,
-            format!("topic[{name}] not exist, apply first please!"),
-        )
-            .into());
+        return Err(
+            Cause::TopicNotFound.refusal(format!("topic[{name}] not exist, apply first please!"))
+        );
     };
-    check_queue(queue, &topic, &request.client_address)
-        .map_err(|refusal| (response::MESSAGE_ILLEGAL, refusal.remark))?;
+    check_queue(queue, &topic, request.caller.address)?;
     let (min, end) = node.store.queue_bounds(name, queue).unwrap_or((0, 0));
     let popped = node.store.pop_offset(&receipt.group, name, queue);
     let remark = match receipt
@@ -140,15 +114,10 @@ fn check(node: &Node, request: &Request, receipt: &Receipt) -> Result<(), Refusa
             truncate_for_remark(&receipt.group)
         ),
     };
-    Err((response::NO_MESSAGE, remark).into())
+    Err(Cause::InvalidReceipt.refusal(remark))
 }
 
-fn answer(
-    node: &Node,
-    request: &Request,
-    write: &Write,
-    outcome: WriteOutcome,
-) -> Result<Reply, Refusal> {
+fn finish(node: &Node, request: &Request, write: &Write, outcome: WriteOutcome) -> Outcome {
     let receipts = match &write.change {
         Change::Command(Command::Acknowledge(receipts)) => receipts,
         Change::Command(Command::ChangeInvisibleTime { receipt, .. }) => {
@@ -163,20 +132,21 @@ fn answer(
     if outcome != WriteOutcome::Command(CommandOutcome::Done) {
         let remark =
             "a receipt does not count: its message was acknowledged, popped again, or never popped";
-        return Err((response::NO_MESSAGE, remark.to_string()).into());
+        return Err(Cause::InvalidReceipt.refusal(remark));
     }
-    let reply = Reply::new(response::SUCCESS);
+
     let Change::Command(Command::ChangeInvisibleTime {
         receipt, until_ms, ..
     }) = &write.change
     else {
-        return Ok(reply);
+        return Ok(ClientResponse::Done);
     };
-    // The client makes its next receipt of these.
-    let ext = &request.frame.header.ext;
-    let invisible_ms = invisible_ms(ext)?;
-    Ok(reply
-        .with("popTime", receipt.pop_ms.max(until_ms - invisible_ms))
-        .with("invisibleTime", invisible_ms)
-        .with("reviveQid", ExtraInfo::read(ext)?.revive_queue))
+    let change: &ChangeInvisibleRequest = request.payload();
+    Ok(ClientResponse::ChangeInvisible(ChangeInvisibleResponse {
+        receipt: MessageReceipt {
+            pop_ms: receipt.pop_ms.max(until_ms - change.invisible_ms),
+            ..decoded_receipt(&change.message)?
+        },
+        invisible_ms: change.invisible_ms,
+    }))
 }

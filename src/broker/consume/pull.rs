@@ -1,25 +1,23 @@
 //! Pulls: reading a queue for a consumer, and waiting for what is not there yet. Whose subscription counts is
 //! `subscription`'s; the decisions are `pull_rules`.
 
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::time::{Instant, sleep_until};
 
-use super::pull_rules::{PullAnswer, PullRefusal, answer, check, hold_time, limits};
+use super::pull_rules::{check, limits, response as to_response};
+use crate::api::{
+    ClientResponse, Outcome, PullRequest, PullResponse, PullStatus, Refusal, RequestKind,
+};
 use crate::broker::context::node::{Node, read_queue};
 use crate::broker::context::offset_commits::OffsetKey;
 use crate::broker::context::subscription::{filter_of, is_late};
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
-use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{REPLY_WITHIN, Request};
-use crate::protocol::codes::{request as code, response};
 use crate::protocol::filter::Filter;
-use crate::protocol::frame::Reply;
-use crate::protocol::request::{PULL_COMMIT_OFFSET, Pull};
 use crate::store::format::command::QueueId;
 use crate::store::{Command, ReadLimits, ReadOutcome, SubscriptionGroupConfig};
 
@@ -31,28 +29,13 @@ pub const HELD_FRAME_BYTES_MAX: usize = 128 * 1024;
 /// majority is on its way.
 const CERTAIN_WITHIN: Duration = Duration::from_millis(300);
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    route(code::PULL_MESSAGE, "PULL_MESSAGE"),
-    route(code::LITE_PULL_MESSAGE, "LITE_PULL_MESSAGE"),
-];
-
-const fn route(code: i32, name: &'static str) -> Endpoint<Node> {
-    Endpoint::read(
-        code,
-        name,
-        Placement::SlaveRead,
-        Audience::Client,
-        |node, request| Box::pin(pull(node, request)),
-    )
-    .held(hold_wanted, TIME_LIMIT)
-}
-
-fn hold_wanted(request: &Request) -> Duration {
-    let pull = Pull::read(&request.frame.header.ext);
-    pull.ok()
-        .and_then(|pull| hold_time(&pull))
-        .unwrap_or_default()
-}
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+    RequestKind::Pull,
+    Placement::SlaveRead,
+    Audience::Client,
+    |node, request| Box::pin(pull(node, request, request.payload())),
+)
+.within(TIME_LIMIT)];
 
 /// A pull that passed its checks.
 struct Plan {
@@ -64,76 +47,77 @@ struct Plan {
     topic_sys_flag: i32,
 }
 
-async fn pull(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let pull = Pull::read(&request.frame.header.ext)
-        .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
-    let group = pull.consumer_group;
-    node.ensure_group(group, request).await?;
-    let plan = plan(node, &pull, request)
-        .map_err(|refusal| Refusal::NotHere(Box::new(refusal.reply())))?;
-    if let Some(moved) = follow_reset(node, &pull, &plan).await? {
+async fn pull(node: &Node, request: &Request, pull: &PullRequest) -> Outcome {
+    node.ensure_group(&pull.group, request).await?;
+    let plan = plan(node, pull, request).map_err(Refusal::not_here)?;
+    if let Some(moved) = follow_reset(node, pull, &plan).await? {
         return Ok(moved);
     }
-    // How far the group is, for a client that asks for an offset below 0.
-    let progress = if pull.queue_offset < 0 {
-        node.store.consumer_offset(group, pull.topic, pull.queue_id)
-    } else {
-        None
-    };
-    let found = read(node, request, &plan, pull.queue_offset).await?;
-    let found = found.where_group_is(progress);
-    match found.code {
-        response::PULL_OFFSET_MOVED => {
-            let reply = found.reply(plan.topic_sys_flag, node.suggested_broker());
-            Err(Refusal::NotHere(Box::new(reply)))
-        }
-        response::PULL_NOT_FOUND => hold(node, request, &pull, &plan, found).await,
-        _ => Ok(reply(node, &plan, found)),
+    let mut found = read(node, request, &plan, pull.offset).await?;
+    if found.status.is_caught_up() {
+        return long_poll(node, request, pull, &plan, found.next).await;
     }
+    if !found.status.is_offset_moved() {
+        return Ok(respond(node, &plan, found));
+    }
+    // Java's orderly consumers before 4.9 pull from -1 if their offset query failed, and adopt the
+    // returned offset. RocketMQ returns the first offset, so they would consume everything again.
+    if pull.offset < 0
+        && let Some(offset) = node
+            .store
+            .consumer_offset(&pull.group, &pull.topic, pull.queue)
+    {
+        found.next = offset.clamp(found.min, found.max.max(found.min));
+    }
+    Err(Refusal::NotHere(Box::new(Ok(redirect(node, &plan, found)))))
 }
 
-/// What was found, and where to pull next.
-fn reply(node: &Node, plan: &Plan, found: PullAnswer) -> Reply {
-    let next = node.broker_for(&plan.group, &plan.topic, plan.queue, found.next);
-    found.reply(plan.topic_sys_flag, next)
+/// Completes a response, suggesting the replica that should serve the next offset.
+fn respond(node: &Node, plan: &Plan, found: PullResponse) -> ClientResponse {
+    ClientResponse::Pull(PullResponse {
+        topic_sys_flag: plan.topic_sys_flag,
+        suggested_broker: node.broker_for(&plan.group, &plan.topic, plan.queue, found.next),
+        ..found
+    })
+}
+
+/// Completes a response that sends the consumer's next pull to the leader.
+fn redirect(node: &Node, plan: &Plan, found: PullResponse) -> ClientResponse {
+    ClientResponse::Pull(PullResponse {
+        topic_sys_flag: plan.topic_sys_flag,
+        suggested_broker: node.suggested_broker(),
+        ..found
+    })
 }
 
 /// All checks in RocketMQ's order, then the filter; stores the offset that the pull commits.
-fn plan(node: &Node, pull: &Pull<'_>, request: &Request) -> Result<Plan, PullRefusal> {
-    let group = node.store.group(pull.consumer_group);
-    let topic = node.store.topic(pull.topic);
-    let peer: &dyn Display = match &request.client {
-        Some(client) => &client.peer,
-        None => &request.client_address,
-    };
-    let (group, topic) = check(pull, group, topic, peer)?;
-    let registered = node.clients.registered(pull.consumer_group, pull.topic);
+fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refusal> {
+    let group = node.store.group(&pull.group);
+    let topic = node.store.topic(&pull.topic);
+    let (group, topic) = check(pull, group, topic, request.caller.address)?;
+    let registered = node.clients.registered(&pull.group, &pull.topic);
     let sql = node.live().property_filter;
     let filter = filter_of(pull, &registered, group.broadcast_enable, sql).or_else(|refusal| {
-        let language = request.frame.header.language;
+        let language = request.caller.sdk.language;
         let may_be_unheard = registered.awaits_subscriptions || !node.knows_all_clients();
         if is_late(&refusal, pull, language) && may_be_unheard {
             Ok(Filter::All)
         } else {
-            Err(PullRefusal {
-                code: refusal.code,
-                remark: refusal.remark,
-                forbidden: (refusal.code == response::NO_PERMISSION).then_some(4),
-            })
+            Err(refusal)
         }
     })?;
-    if pull.sys_flag & PULL_COMMIT_OFFSET != 0 && !request.was_delayed {
+    if let Some(offset) = pull.commit_offset.filter(|_| !request.was_delayed) {
         let key = OffsetKey {
-            group: pull.consumer_group.to_string(),
+            group: pull.group.to_string(),
             topic: pull.topic.to_string(),
-            queue: pull.queue_id,
+            queue: pull.queue,
         };
-        node.offset_commits.commit_by_pull(&key, pull.commit_offset);
+        node.offset_commits.commit_by_pull(&key, offset);
     }
     Ok(Plan {
         group,
-        topic: Arc::from(pull.topic),
-        queue: pull.queue_id,
+        topic: Arc::from(pull.topic.as_str()),
+        queue: pull.queue,
         limits: limits(pull, request.forwarded_by.is_some()),
         filter,
         topic_sys_flag: topic.sys_flag,
@@ -142,8 +126,12 @@ fn plan(node: &Node, pull: &Pull<'_>, request: &Request) -> Result<Plan, PullRef
 
 /// After a reset of the group's offset, sends its consumer there: once in any case, so that it drops what it holds, and again
 /// until it comes, since a reply may be lost.
-async fn follow_reset(node: &Node, pull: &Pull<'_>, plan: &Plan) -> Result<Option<Reply>, Refusal> {
-    let (group, topic, queue) = (pull.consumer_group, pull.topic, pull.queue_id);
+async fn follow_reset(
+    node: &Node,
+    pull: &PullRequest,
+    plan: &Plan,
+) -> Result<Option<ClientResponse>, Refusal> {
+    let (group, topic, queue) = (&pull.group, &pull.topic, pull.queue);
     if node.store.pending_reset(group, topic, queue).is_none() {
         return Ok(None);
     }
@@ -153,7 +141,7 @@ async fn follow_reset(node: &Node, pull: &Pull<'_>, plan: &Plan) -> Result<Optio
     let Some((offset, told)) = node.store.pending_reset(group, topic, queue) else {
         return Ok(None);
     };
-    let arrived = told && pull.queue_offset == offset;
+    let arrived = told && pull.offset == offset;
     let (min, max) = node.store.queue_bounds(topic, queue).unwrap_or((0, 0));
     let (group, topic) = (group.to_string(), topic.to_string());
     let command = Command::FollowReset {
@@ -163,12 +151,12 @@ async fn follow_reset(node: &Node, pull: &Pull<'_>, plan: &Plan) -> Result<Optio
         arrived,
     };
     Box::pin(node.cluster.write(&command, deadline)).await?;
-    let moved = PullAnswer {
-        remark: "OFFSET_RESET",
+    let moved = PullResponse {
+        status: PullStatus::OffsetReset,
         next: offset,
-        ..answer(ReadOutcome::OutOfRange { min, max }, offset)
+        ..to_response(ReadOutcome::OutOfRange { min, max }, offset)
     };
-    Ok((!arrived).then(|| moved.reply(plan.topic_sys_flag, node.suggested_broker())))
+    Ok((!arrived).then(|| redirect(node, plan, moved)))
 }
 
 async fn read(
@@ -176,7 +164,7 @@ async fn read(
     request: &Request,
     plan: &Plan,
     from: i64,
-) -> Result<PullAnswer, Refusal> {
+) -> Result<PullResponse, Refusal> {
     let (topic, queue, limits) = (plan.topic.clone(), plan.queue, plan.limits);
     let (store, filter, host) = (node.store.clone(), plan.filter.clone(), node.address());
     let read = move |wait| store.read(&topic, queue, from, limits, &filter, host, wait);
@@ -198,49 +186,43 @@ async fn read(
     } else {
         node.traffic.count_miss();
     }
-    Ok(answer(outcome, from))
+    Ok(to_response(outcome, from))
 }
 
 /// Waits for a message, as long as the client lets it: for its queue to grow, for its time to be up, or for this node to
 /// lose the right to say that there is nothing.
-async fn hold(
+async fn long_poll(
     node: &Node,
     request: &Request,
-    pull: &Pull<'_>,
+    pull: &PullRequest,
     plan: &Plan,
-    found: PullAnswer,
-) -> Result<Reply, Refusal> {
-    let until = request.arrived + hold_wanted(request).min(request.hold_max);
-    let held = if Instant::now() < until && request.frame.raw.len() <= HELD_FRAME_BYTES_MAX {
+    mut from: i64,
+) -> Outcome {
+    let until = request.arrived + request.long_poll();
+    let held = if Instant::now() < until && request.wire_bytes <= HELD_FRAME_BYTES_MAX {
         node.long_polls.hold(&plan.topic, plan.queue)
     } else {
         None
     };
     let Some(held) = held else {
-        return nothing_new(node, request, plan, found.next).await;
+        return nothing_new(node, request, plan, from).await;
     };
-    let mut from = found.next;
+
     // One that comes so late is held as long as its connection is open.
     let stopping = node.stopping().now_or_never().is_some();
     while Instant::now() < until {
         let grown = held.grown();
         // A client may hold thousands of pulls: one large message would be copied for each of them at once, whether it
         // reads its replies or not.
-        if let Some(client) = request
-            .client
-            .as_ref()
-            .filter(|client| client.is_backlogged())
-        {
-            client.wait_drained().await;
-        }
+        request.wait_drained().await;
         if let Some(moved) = follow_reset(node, pull, plan).await? {
             return Ok(moved);
         }
         let end = node.store.queue_bounds(&plan.topic, plan.queue);
         if end.is_some_and(|(_, end)| end != from) {
             let found = read(node, request, plan, from).await?;
-            if !is_nothing(&found) {
-                return Ok(reply(node, plan, found));
+            if found.status == PullStatus::Found || found.status.is_offset_moved() {
+                return Ok(respond(node, plan, found));
             }
             from = found.next;
             tokio::task::yield_now().await;
@@ -253,7 +235,7 @@ async fn hold(
             () = node.cluster.becomes_outdated() => {
                 return match node.cluster.freshness() {
                     // The next pull is passed on.
-                    Freshness::NotServing if request.client.is_some() => Ok(ask_again(node, plan, from)),
+                    Freshness::NotServing if request.channel.is_some() => Ok(ask_again(node, plan, from)),
                     _ => Err(outdated()),
                 };
             }
@@ -263,23 +245,18 @@ async fn hold(
 }
 
 /// Committed messages are right whoever serves them; that there is nothing new can only be said by a node that would know.
-async fn nothing_new(
-    node: &Node,
-    request: &Request,
-    plan: &Plan,
-    from: i64,
-) -> Result<Reply, Refusal> {
+async fn nothing_new(node: &Node, request: &Request, plan: &Plan, from: i64) -> Outcome {
     let certain = node.cluster.becomes_current(CERTAIN_WITHIN).await;
     let found = read(node, request, plan, from).await?;
-    if found.code == response::SUCCESS || certain {
-        Ok(reply(node, plan, found))
+    if found.status == PullStatus::Found || certain {
+        Ok(respond(node, plan, found))
     } else {
         Err(outdated())
     }
 }
 
 /// Has the client pull again at once, maybe elsewhere; after an error it would wait for 3 s.
-fn ask_again(node: &Node, plan: &Plan, from: i64) -> Reply {
+fn ask_again(node: &Node, plan: &Plan, from: i64) -> ClientResponse {
     let (min, max) = node
         .store
         .queue_bounds(&plan.topic, plan.queue)
@@ -289,14 +266,7 @@ fn ask_again(node: &Node, plan: &Plan, from: i64) -> Reply {
         min,
         max,
     };
-    answer(nothing, from).reply(plan.topic_sys_flag, node.suggested_broker())
-}
-
-fn is_nothing(found: &PullAnswer) -> bool {
-    matches!(
-        found.code,
-        response::PULL_NOT_FOUND | response::PULL_RETRY_IMMEDIATELY
-    )
+    redirect(node, plan, to_response(nothing, from))
 }
 
 fn outdated() -> Refusal {

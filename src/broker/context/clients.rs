@@ -12,28 +12,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use self::bounds::check_bounds;
 pub use self::bounds::{
     ClientsError, GROUPS_PER_CLIENT_MAX, NAME_BYTES_MAX, REGISTRATIONS_MAX, TOPICS_PER_GROUP_MAX,
     check_name,
 };
-pub use self::group::{Channel, ClientVersion};
+pub use self::group::Channel;
 use self::group::{Member, MemberConnection};
 use self::state::{Kind, Registration, State, registrations_of};
 use super::subscription::Registered;
-use crate::cluster::client::Client;
+use crate::api::{ClientChannel, Outcome, Sdk, ServerCommand};
 use crate::protocol::body::{ConsumerData, Heartbeat, MessageModel, Subscription};
 
 /// A client that sent no heartbeat for this long is forgotten (RocketMQ: `CHANNEL_EXPIRED_TIMEOUT`).
 pub const EXPIRE_AFTER: Duration = Duration::from_secs(120);
 
 /// A member of a group, on the connection that it renewed last.
-pub struct Connected<C = Arc<Client>> {
+pub struct Connected<C = Arc<dyn ClientChannel>> {
     pub id: String,
     pub channel: C,
-    pub version: ClientVersion,
+    pub version: Sdk,
     pub renewed: Instant,
 }
 
@@ -51,7 +51,7 @@ fn connected<C: Channel>(members: Option<&BTreeMap<String, Member<C>>>) -> Vec<C
 }
 
 /// The connected clients of this node.
-pub struct Clients<C = Arc<Client>> {
+pub struct Clients<C = Arc<dyn ClientChannel>> {
     state: RwLock<State<C>>,
 }
 
@@ -84,7 +84,7 @@ impl<C: Channel> Clients<C> {
     pub fn heartbeat(
         &self,
         channel: &C,
-        version: ClientVersion,
+        version: Sdk,
         heartbeat: &Heartbeat,
     ) -> Result<Vec<String>, ClientsError> {
         check_bounds(heartbeat)?;
@@ -294,7 +294,7 @@ impl<C: Channel> Clients<C> {
     }
 
     /// The connection of one member of a consumer group, with its language.
-    pub fn member(&self, group: &str, client_id: &str) -> Option<(C, ClientVersion)> {
+    pub fn member(&self, group: &str, client_id: &str) -> Option<(C, Sdk)> {
         let state = self.read();
         let connection = state
             .consumers
@@ -304,6 +304,17 @@ impl<C: Channel> Clients<C> {
             .newest()?;
         Some((connection.channel.clone(), connection.version))
     }
+}
+
+/// Sends a command to a client and returns the answer, or `None` if there is none by `deadline`.
+/// A backlogged connection must drain first, so commands cannot grow its send buffer.
+pub(crate) async fn call(
+    client: &dyn ClientChannel,
+    command: ServerCommand,
+    deadline: Instant,
+) -> Option<Outcome> {
+    timeout_at(deadline, client.drained()).await.ok()?;
+    timeout_at(deadline, client.call(command)).await.ok()?
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use quorumlog_raft::NodeId;
 use quorumlog_raft::env::WriterMode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::cluster::refusal::Refusal;
+use crate::api::Refusal;
 use crate::cluster::request::Request;
 
 /// Reads that wait for the disk at one time, and those of one requester. First come, first served among requesters: nobody
@@ -63,12 +63,10 @@ impl DiskReads {
         let share = self.share_of(request);
         let place = share.places.clone().acquire_owned().await;
         // With its turn: what was read before has been queued by now.
-        if let Some(client) = &request.client {
-            client.wait_drained().await;
-        }
+        request.wait_drained().await;
         let running = self.wait_for_thread().await?;
         if request
-            .client
+            .channel
             .as_ref()
             .is_some_and(|client| client.is_closed())
         {
@@ -97,8 +95,8 @@ impl DiskReads {
     }
 
     fn share_of(&self, request: &Request) -> Share<'_> {
-        let requester = match &request.client {
-            Some(client) => Requester::Client(client.id),
+        let requester = match &request.channel {
+            Some(client) => Requester::Client(client.id()),
             None => Requester::Node(request.forwarded_by.unwrap_or_default()),
         };
         let mut shares = self.lock();
@@ -144,29 +142,25 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::cluster::client::{Client, Outgoing};
-    use crate::cluster::request::Listener;
-    use crate::protocol::frame::{Frame, Reply, encode_request};
-    use crate::protocol::header::SentExt;
+    use crate::api::{Caller, ClientChannel, ClientRequest, Principal, PullRequest};
+    use crate::protocol::frame::Reply;
+    use crate::server::remoting::client::{Client, Outgoing, ReplySlot};
 
     fn request(client: &Arc<Client>) -> Request {
-        let mut frame = bytes::BytesMut::new();
-        encode_request(11, 1, 0, &SentExt::new(), b"", &mut frame);
-        let frame = Frame::decode_whole(frame.freeze()).unwrap();
-        let request = Request::new(
-            frame,
-            Listener::Broker,
-            "127.0.0.1:4000".parse().unwrap(),
-            tokio::time::Instant::now(),
-        );
+        let pull = ClientRequest::Pull(PullRequest::default());
+        let request = Request::new(pull, Caller::NODE, tokio::time::Instant::now());
         Request {
-            client: Some(client.clone()),
+            channel: Some(client.clone()),
             ..request
         }
     }
 
     fn client(id: u64) -> Arc<Client> {
-        Arc::new(Client::new(id, "127.0.0.1:4000".parse().unwrap()))
+        Arc::new(Client::new(
+            id,
+            "127.0.0.1:4000".parse().unwrap(),
+            Principal::Admin,
+        ))
     }
 
     #[tokio::test]
@@ -208,7 +202,7 @@ mod tests {
                 tokio::select! {
                     biased;
                     _ = read => {}
-                    () = client.wait_closed() => {}
+                    () = client.closed() => {}
                 }
             }));
         }
@@ -230,8 +224,7 @@ mod tests {
         let client = client(1);
         let body = Bytes::from(vec![0_u8; 1024 * 1024]);
         for _ in 0..READS {
-            client.request_read();
-            let (reads, to, body) = (reads.clone(), client.clone(), body.clone());
+            let (reads, to, body) = (reads.clone(), ReplySlot::new(&client, false), body.clone());
             let request = request(&client);
             tokio::spawn(async move {
                 let body = reads.run(&request, move || body).await.unwrap();

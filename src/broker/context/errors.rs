@@ -1,7 +1,6 @@
 //! Error helpers that handlers share.
 
-use crate::cluster::refusal::Refusal;
-use crate::protocol::codes::response;
+use crate::api::{Cause, Refusal};
 use crate::store::StoreError;
 
 /// Longest part of a name that a remark quotes, bytes.
@@ -13,11 +12,8 @@ pub fn truncate_for_remark(name: &str) -> &str {
     &name[..end]
 }
 
-/// Why a message is not stored: a response code and its remark.
-pub type Refused = (i32, String);
-
 /// Bytes that could not be read. An operator must know; the client comes again.
 pub fn unreadable(error: StoreError) -> Refusal {
     tracing::error!(%error, "a queue cannot be read");
-    (response::SYSTEM_ERROR, error.to_string()).into()
+    Cause::Failed.refusal(error.to_string())
 }

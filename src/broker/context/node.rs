@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use bytes::BytesMut;
 use futures_util::future::try_join_all;
 use parking_lot::RwLock;
 use quorumlog_raft::NodeId;
@@ -14,20 +13,16 @@ use tokio::time::Instant;
 
 use super::clients::Clients;
 use super::disk_reads::DiskReads;
-use super::errors::Refused;
 use super::errors::unreadable;
 use super::long_poll::LongPolls;
 use super::offset_commits::OffsetCommits;
 use super::pop_claims::PopClaims;
 use super::traffic::Traffic;
+use crate::api::{Cause, Refusal};
 use crate::cluster::Cluster;
-use crate::cluster::refusal::Refusal;
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::config::Config;
 use crate::config::live::Values;
-use crate::protocol::codes::response;
-use crate::protocol::frame::{Frame, Reply, encode_request};
-use crate::protocol::header::SentExt;
 use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
 use crate::store::{
@@ -107,29 +102,6 @@ impl Node {
         config
     }
 
-    /// What the other nodes reply to a question that the handler of `request` has.
-    pub async fn ask_others(
-        &self,
-        request: &Request,
-        code: i32,
-        fields: &[(&str, &str)],
-    ) -> Vec<Reply> {
-        let (mut ext, mut frame) = (SentExt::new(), BytesMut::new());
-        for (name, value) in fields {
-            ext.push(name, value);
-        }
-        encode_request(code, 0, 0, &ext, &[], &mut frame);
-        let frame = Frame::decode_whole(frame.freeze()).expect("it was just encoded");
-        let asked = Request::new(
-            frame,
-            request.listener,
-            request.client_address,
-            request.arrived,
-        );
-        let replies = self.cluster.ask_others(&asked).await;
-        replies.into_iter().map(Reply::from).collect()
-    }
-
     /// Has held pulls answered and connections closed, and takes no new ones.
     pub fn stop_serving(&self) {
         self.stops.send_replace(true);
@@ -202,16 +174,16 @@ impl Node {
     }
 
     /// A consumer group's settings; the defaults for a new one, where groups may be made.
-    pub fn group_or_new(&self, name: &str) -> Result<SubscriptionGroupConfig, Refused> {
+    pub fn group_or_new(&self, name: &str) -> Result<SubscriptionGroupConfig, Refusal> {
         if let Some(group) = self.store.group(name) {
             return Ok(group);
         }
         if let Err(problem) = names::check_group(name) {
-            return Err((response::INVALID_PARAMETER, problem.to_string()));
+            return Err(Cause::InvalidParameter.refusal(problem.to_string()));
         }
         if !self.may_create_group(name) {
             let remark = format!("subscription group not exist, {name}");
-            return Err((response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));
+            return Err(Cause::GroupNotFound.refusal(remark));
         }
         Ok(SubscriptionGroupConfig::new(name))
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::long_poll::{ANY_QUEUE, LongPolls};
-use crate::protocol::pop::PopRequest;
+use crate::api::PopSource;
 use crate::store::state::popped::Available;
 
 /// Group and topic.
@@ -41,7 +41,7 @@ impl PopClaims {
         self.0.lock()
     }
 
-    pub fn enter<'a>(&'a self, held: &'a LongPolls, asked: &PopRequest<'_>) -> Claim<'a> {
+    pub fn enter<'a>(&'a self, held: &'a LongPolls, asked: &PopSource) -> Claim<'a> {
         let key = (asked.group.to_string(), asked.topic.to_string());
         let mut all = self.lock();
         let pops = all.entry(key.clone()).or_default();
@@ -127,13 +127,11 @@ mod tests {
     #[test]
     fn two_pops_get_different_queues_and_nothing_is_kept_of_them() {
         let (turns, held) = (PopClaims::default(), LongPolls::default());
-        let asked = PopRequest {
-            group: "g",
-            topic: "t",
+        let asked = PopSource {
+            group: "g".into(),
+            topic: "t".into(),
             queue: ANY_QUEUE,
-            poll_ms: 0,
-            orderly: false,
-            attempt: None,
+            ..PopSource::default()
         };
         let new = || Available::New { from: 0, count: 5 };
         let available = || vec![(0, new()), (1, Available::NotBefore(7)), (2, new())];

@@ -3,31 +3,13 @@
 
 use std::sync::{Arc, OnceLock};
 
+use crate::api::{Cause, Language, PullRequest, Refusal};
 use crate::protocol::body::Subscription;
-use crate::protocol::codes::response;
 use crate::protocol::filter::Filter;
-use crate::protocol::header::LANGUAGE_JAVA;
-use crate::protocol::request::{PULL_SUBSCRIPTION, Pull};
 use crate::protocol::sql::Sql;
 
 /// Longest expression, bytes: it is kept as long as a group is connected or a pull is held.
 pub const EXPRESSION_BYTES_MAX: usize = 64 * 1024;
-
-/// Why a pull gets no filter: code and remark as RocketMQ gives them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FilterRefusal {
-    pub code: i32,
-    pub remark: String,
-}
-
-impl FilterRefusal {
-    fn new(code: i32, remark: impl Into<String>) -> FilterRefusal {
-        FilterRefusal {
-            code,
-            remark: remark.into(),
-        }
-    }
-}
 
 /// What this node knows of a group's subscription to a topic.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -46,7 +28,7 @@ pub struct Registered {
 pub struct SubscriptionData {
     pub data: Subscription,
     /// Compiled at the first pull that needs it; the pulls share it, however many wait.
-    filter: OnceLock<Result<Filter, FilterRefusal>>,
+    filter: OnceLock<Result<Filter, Refusal>>,
     /// Set by a pull with a newer version, which a heartbeat without subscriptions would never tell.
     outdated: OnceLock<()>,
 }
@@ -64,14 +46,14 @@ impl SubscriptionData {
         self.outdated.get().is_some()
     }
 
-    pub fn filter(&self, sql: bool) -> Result<Filter, FilterRefusal> {
+    pub fn filter(&self, sql: bool) -> Result<Filter, Refusal> {
         let compile = || compile(&self.data.expression_type, &self.data.expression, sql);
         self.filter.get_or_init(compile).clone()
     }
 }
 
 /// The filter that an expression stands for. An empty type is TAG; `sql` is `enablePropertyFilter`.
-pub fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, FilterRefusal> {
+pub fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, Refusal> {
     let compiled = match expression_type {
         _ if text.len() > EXPRESSION_BYTES_MAX => Err(format!(
             "an expression may have {EXPRESSION_BYTES_MAX} bytes at most, but has {}",
@@ -82,7 +64,7 @@ pub fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, F
             let remark = format!(
                 "The broker does not support consumer to filter message by {expression_type}: SQL92 needs enablePropertyFilter=true"
             );
-            return Err(FilterRefusal::new(response::SYSTEM_ERROR, remark));
+            return Err(Cause::Disabled.refusal(remark));
         }
         "SQL92" => match Sql::parse(text) {
             Ok(sql) => Ok(Filter::Sql(Arc::new(sql))),
@@ -94,7 +76,7 @@ pub fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, F
     };
     compiled.map_err(|why| {
         let remark = format!("parse the consumer's subscription failed: {why}");
-        FilterRefusal::new(response::SUBSCRIPTION_PARSE_FAILED, remark)
+        Cause::InvalidFilter.refusal(remark)
     })
 }
 
@@ -105,14 +87,17 @@ pub fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, F
 /// raises its version at a rebalance and may skip the heartbeat that would have told us. A text that is
 /// empty says nothing (the Go client sends one with every pull).
 pub fn filter_of(
-    pull: &Pull<'_>,
+    pull: &PullRequest,
     registered: &Registered,
     broadcast_enable: bool,
     sql: bool,
-) -> Result<Filter, FilterRefusal> {
-    let own_filter = |text| compile(pull.expression_type.unwrap_or_default(), text, sql);
-    let text = pull.subscription.filter(|text| !text.trim().is_empty());
-    if pull.sys_flag & PULL_SUBSCRIPTION != 0 {
+) -> Result<Filter, Refusal> {
+    let own_filter = |text| compile(&pull.expression_type, text, sql);
+    let text = pull
+        .expression
+        .as_deref()
+        .filter(|text| !text.trim().is_empty());
+    if pull.overrides_subscription {
         return match (text, &registered.subscription) {
             (Some(text), _) => own_filter(text),
             (None, Some(known)) => known.filter(sql),
@@ -121,48 +106,37 @@ pub fn filter_of(
         };
     }
     if !registered.group {
-        return Err(FilterRefusal::new(
-            response::SUBSCRIPTION_NOT_EXIST,
-            "the consumer's group info not exist",
-        ));
+        return Err(Cause::SubscriptionNotFound.refusal("the consumer's group info not exist"));
     }
     if registered.broadcasting && !broadcast_enable {
         let remark = format!(
             "the consumer group[{}] can not consume by broadcast way",
-            pull.consumer_group
+            pull.group
         );
-        return Err(FilterRefusal::new(response::NO_PERMISSION, remark));
+        return Err(Cause::BroadcastForbidden.refusal(remark));
     }
     let Some(known) = &registered.subscription else {
-        return Err(FilterRefusal::new(
-            response::SUBSCRIPTION_NOT_EXIST,
-            "the consumer's subscription not exist",
-        ));
+        return Err(Cause::SubscriptionNotFound.refusal("the consumer's subscription not exist"));
     };
-    if known.data.version >= pull.sub_version {
+    if known.data.version >= pull.subscription_version {
         return known.filter(sql);
     }
     known.outdated.get_or_init(|| ());
     match text {
         Some(text) => own_filter(text),
-        None => Err(FilterRefusal::new(
-            response::SUBSCRIPTION_NOT_LATEST,
-            "the consumer's subscription not latest",
-        )),
+        None => Err(Cause::SubscriptionOutdated.refusal("the consumer's subscription not latest")),
     }
 }
 
 /// May a pull be refused only because its client's heartbeat has not come yet? A new leader that was restarted shortly
 /// before would refuse whole groups until then. Java's clients look at the tags again themselves, the others not always.
-pub fn is_late(refusal: &FilterRefusal, pull: &Pull<'_>, language: u8) -> bool {
-    let unknown = [
-        response::SUBSCRIPTION_NOT_EXIST,
-        response::SUBSCRIPTION_NOT_LATEST,
-    ];
-    let by_tag = pull
-        .expression_type
-        .is_none_or(|kind| kind.is_empty() || kind == "TAG");
-    unknown.contains(&refusal.code) && by_tag && language == LANGUAGE_JAVA
+pub fn is_late(refusal: &Refusal, pull: &PullRequest, language: Language) -> bool {
+    let is_unknown = matches!(
+        refusal.cause(),
+        Some(Cause::SubscriptionNotFound | Cause::SubscriptionOutdated)
+    );
+    let by_tag = matches!(pull.expression_type.as_str(), "" | "TAG");
+    is_unknown && by_tag && language == Language::JAVA
 }
 
 #[cfg(test)]

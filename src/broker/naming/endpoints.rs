@@ -9,11 +9,11 @@ use tokio::time::Instant;
 use super::registry::Registrant;
 use super::server::NameServer;
 use super::{key_values, local_group};
+use crate::api::{Cause, ClientResponse, Listener, Outcome, Refusal, RequestKind, RouteRequest};
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared};
-use crate::cluster::refusal::Refusal;
-use crate::cluster::request::{Listener, Request};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read};
+use crate::cluster::request::Request;
 use crate::config::live::Values;
 use crate::protocol::body::{RegisteredTopics, cluster_info, topic_list, with_bare_ids};
 use crate::protocol::codes::{request as code, response};
@@ -31,11 +31,10 @@ pub(crate) const WANTS_HEARTBEATS: &str = "wantsHeartbeats";
 macro_rules! read {
     ($code:ident, $need:ident, $audience:ident, $handler:path) => {
         Endpoint::read(
-            code::$code,
-            stringify!($code),
+            RequestKind::Admin(code::$code),
             Placement::$need,
             Audience::$audience,
-            |server, request| Box::pin(async move { $handler(server, request) }),
+            |server, request| admin_read(async move { $handler(server, request) }),
         )
     };
 }
@@ -44,12 +43,11 @@ macro_rules! read {
 macro_rules! change {
     ($code:ident, $prepare:path, $reply:expr) => {
         Endpoint::write(
-            code::$code,
-            stringify!($code),
+            RequestKind::Admin(code::$code),
             WriteKind::State,
             Audience::Admin,
             $prepare,
-            |server, request, _, _| Ok($reply(server, request)),
+            |server, request, _, _| Ok($reply(server, request).into()),
         )
     };
 }
@@ -58,7 +56,10 @@ macro_rules! change {
 #[rustfmt::skip]
 pub(crate) fn common_endpoints<N: NameServer>() -> &'static [Endpoint<N>] {
     const { &[
-        read!(GET_ROUTEINFO_BY_TOPIC, ThisNode, Client, topic_route).refusing(fail_over),
+        Endpoint::read(RequestKind::QueryRoute, Placement::ThisNode, Audience::Client, |server, request| {
+            Box::pin(async move { topic_route(server, request.payload()) })
+        })
+        .refusing(fail_over),
         read!(GET_BROKER_CLUSTER_INFO, ThisNode, Client, cluster_table).refusing(fail_over),
         read!(GET_ALL_TOPIC_LIST_FROM_NAMESERVER, FreshOrLastKnown, Observer, all_topics)
             .refusing(fail_over),
@@ -101,34 +102,34 @@ fn final_if(is_final: bool, reply: Reply) -> Result<Reply, Refusal> {
     if is_final {
         Ok(reply)
     } else {
-        Err(Refusal::NotHere(Box::new(reply)))
+        Err(Refusal::NotHere(Box::new(Ok(reply.into()))))
     }
 }
 
 /// Closes the connection instead of returning a retryable error. Clients move to the next name
 /// server when a connection closes, but ask the same name server again after an error.
-fn fail_over<N>(_: &N, request: &Request, refusal: Refusal) -> Option<Reply> {
-    match &request.client {
-        Some(client) if refusal.is_retryable() && request.listener == Listener::NameServer => {
+fn fail_over<N>(_: &N, request: &Request, refusal: Refusal) -> Option<Outcome> {
+    match &request.channel {
+        Some(client)
+            if refusal.is_retryable() && request.caller.listener == Listener::NameServer =>
+        {
             client.close();
             None
         }
-        _ => Some(refusal.of_read()),
+        _ => Some(Err(refusal.for_read())),
     }
 }
 
 /// A missing route is never final, because this node may lag behind the leader. A client that gets
 /// `TOPIC_NOT_EXIST` waits 30 s before it asks again, and its queues are not consumed until then.
-fn topic_route(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
-    let header = &request.frame.header;
-    let topic = header.ext.text("topic");
+fn topic_route(server: &impl NameServer, request: &RouteRequest) -> Outcome {
+    let topic = request.topic.as_deref();
     if let Some(route) = topic.and_then(|topic| server.find_route(topic)) {
-        return Ok(success().with_body(route.encode_for(header)));
+        return Ok(ClientResponse::Route(route));
     }
     let topic = truncate_for_remark(topic.unwrap_or("null"));
     let remark = format!("No topic route info in name server for the topic: {topic}");
-    let reply = Reply::new(response::TOPIC_NOT_EXIST).with_remark(remark);
-    final_if(false, reply)
+    Err(Cause::TopicNotFound.refusal(remark).not_here())
 }
 
 fn cluster_table(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
@@ -148,7 +149,7 @@ fn all_topics(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
 }
 
 fn topics_of_cluster(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    if request.frame.header.ext.required("cluster")? == node.config.cluster {
+    if request.frame().header.ext.required("cluster")? == node.config.cluster {
         return all_topics(node, request);
     }
     Ok(success().with_body(topic_list(&[])))
@@ -169,7 +170,7 @@ fn config(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
 
 /// Only remote brokers are affected. The local group's route is removed with the topic itself.
 fn delete_topic(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
-    let topic = request.frame.header.ext.text("topic").unwrap_or_default();
+    let topic = request.frame().header.ext.text("topic").unwrap_or_default();
     server.with_registry(|registry| registry.delete_topic(topic));
     Ok(success())
 }
@@ -177,8 +178,8 @@ fn delete_topic(server: &impl NameServer, request: &Request) -> Result<Reply, Re
 /// Removes or restores a broker's write permission. The local group stores the change in its log
 /// as `brokerPermission`. For a remote broker, only this name server's routes change.
 fn set_permission(server: &impl NameServer, request: &Request) -> Result<Prepared, Refusal> {
-    let name = request.frame.header.ext.required("brokerName")?;
-    let read_only = request.code() == code::WIPE_WRITE_PERM_OF_BROKER;
+    let name = request.frame().header.ext.required("brokerName")?;
+    let read_only = request.frame().header.code == code::WIPE_WRITE_PERM_OF_BROKER;
     let local = server.local_group();
     let Some(node) = local.filter(|node| node.config.broker_name == name) else {
         let topics = server.with_registry(|registry| registry.set_read_only(name, read_only));
@@ -202,7 +203,7 @@ fn local_permission_set(server: &impl NameServer, request: &Request) -> Reply {
 }
 
 fn permission_set(request: &Request, topic_count: usize) -> Reply {
-    let field = match request.code() {
+    let field = match request.frame().header.code {
         code::WIPE_WRITE_PERM_OF_BROKER => "wipeTopicCount",
         _ => "addTopicCount",
     };
@@ -211,7 +212,7 @@ fn permission_set(request: &Request, topic_count: usize) -> Reply {
 
 fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
     let reject = |why: String| Refusal::from((response::SYSTEM_ERROR, why));
-    let ext = &request.frame.header.ext;
+    let ext = &request.frame().header.ext;
     let text = |name| ext.required(name).map(str::to_string);
     let (cluster, name) = (text("clusterName")?, text("brokerName")?);
     let id = ext.required_i64("brokerId")?;
@@ -232,12 +233,12 @@ fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusa
     if id < 0 {
         return Ok(success());
     }
-    let topics = RegisteredTopics::parse(&request.frame.body)?;
-    let (Some(mut registry), Some(client)) = (server.registry(), &request.client) else {
-        return Ok(unsupported::reply(request.code()));
+    let topics = RegisteredTopics::parse(&request.frame().body)?;
+    let (Some(mut registry), Some(client)) = (server.registry(), &request.channel) else {
+        return Ok(unsupported::reply(request.frame().header.code));
     };
     let label = format!("{} (brokerId {id}) at {}", broker.name, broker.address);
-    match registry.register(broker, topics, client.id, Instant::now()) {
+    match registry.register(broker, topics, client.id(), Instant::now()) {
         Ok(None) => Ok(success().with(WANTS_HEARTBEATS, true)),
         Ok(Some((address, ha_address))) => Ok(success()
             .with("masterAddr", address)
@@ -250,14 +251,14 @@ fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusa
 }
 
 fn unregister(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
-    let text = |name| request.frame.header.ext.text(name).unwrap_or_default();
+    let text = |name| request.frame().header.ext.text(name).unwrap_or_default();
     server.with_registry(|registry| registry.unregister(text("brokerName"), text("brokerAddr")));
     Ok(success())
 }
 
 fn heartbeat(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
-    if let Some(client) = &request.client {
-        server.with_registry(|registry| registry.heartbeat(client.id, Instant::now()));
+    if let Some(client) = &request.channel {
+        server.with_registry(|registry| registry.heartbeat(client.id(), Instant::now()));
     }
     Ok(success())
 }

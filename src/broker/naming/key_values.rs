@@ -4,10 +4,10 @@
 
 use serde_json::json;
 
+use crate::api::Refusal;
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::Prepared;
-use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
@@ -20,9 +20,16 @@ const KEY_VALUES_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Prepares the write that stores an entry (`PUT_KV_CONFIG`) or deletes it (`DELETE_KV_CONFIG`).
 pub(super) fn set(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let text = |name| request.frame.header.ext.required(name).map(str::to_string);
+    let text = |name| {
+        request
+            .frame()
+            .header
+            .ext
+            .required(name)
+            .map(str::to_string)
+    };
     let (namespace, key) = (text("namespace")?, text("key")?);
-    let value = (request.code() == code::PUT_KV_CONFIG)
+    let value = (request.frame().header.code == code::PUT_KV_CONFIG)
         .then(|| text("value"))
         .transpose()?;
     let bytes = namespace.len() + key.len() + value.as_ref().map_or(0, String::len);
@@ -52,7 +59,7 @@ pub(super) fn set(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
 
 /// Returns the value of one key.
 pub(super) fn get(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let ext = &request.frame.header.ext;
+    let ext = &request.frame().header.ext;
     let (namespace, key) = (ext.required("namespace")?, ext.required("key")?);
     let value = node
         .store
@@ -72,7 +79,7 @@ pub(super) fn get(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 
 /// Returns all entries of a namespace.
 pub(super) fn list(node: &Node, request: &Request) -> Result<Reply, Refusal> {
-    let namespace = request.frame.header.ext.required("namespace")?;
+    let namespace = request.frame().header.ext.required("namespace")?;
     let table = node
         .store
         .settings(|settings| settings.key_values.get(namespace).cloned());

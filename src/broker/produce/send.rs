@@ -9,48 +9,35 @@ use quorumlog_raft::{NodeId, WriteKind};
 use smallvec::SmallVec;
 
 use super::send_rules::{self as rules, Destination, Hold, QueueChoice};
-use crate::broker::context::errors::Refused;
+use crate::api::{
+    AckStatus, Cause, ClientResponse, Listener, Outcome, Refusal, RequestKind, SendRequest,
+    SendResponse,
+};
 use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::template;
 use crate::broker::naming::front_node;
 use crate::broker::naming::system_topics::delay_topic;
 use crate::broker::scheduled::retention::check_room_to_wait;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
-use crate::cluster::refusal::Refusal;
-use crate::cluster::request::{Listener, REPLY_WITHIN, Request};
+use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::write::{Change, Message, Messages, Write};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
 use crate::protocol::message::{
-    NewRecord, Properties, SYS_FLAG_TRANSACTION_MASK, new_unique_key, offset_message_id, property,
-    split_batch, unique_key_of,
+    NewRecord, Properties, SYS_FLAG_TRANSACTION_MASK, new_unique_key, property, split_batch,
+    unique_key_of,
 };
 use crate::protocol::names;
-use crate::protocol::names::REGION;
 use crate::protocol::permission::PERM_READ_WRITE;
 use crate::protocol::recall::RecallHandle;
-use crate::protocol::request::Send;
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
 use crate::store::{Command, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
-    route(code::SEND_MESSAGE, "SEND_MESSAGE"),
-    route(code::SEND_MESSAGE_V2, "SEND_MESSAGE_V2"),
-    route(code::SEND_BATCH_MESSAGE, "SEND_BATCH_MESSAGE"),
-];
-
-const fn route(code: i32, name: &'static str) -> Endpoint<Node> {
-    let write_kind = WriteKind::Messages;
-    Endpoint::write(code, name, write_kind, Audience::Client, prepare, answer)
-        .refusing(|_, _, refusal| Some(with_region(refusal.of_write())))
-}
-
-/// Adds what clients expect in every reply to a send, errors included.
-pub fn with_region(reply: Reply) -> Reply {
-    reply
-        .with(property::MSG_REGION, REGION)
-        .with(property::TRACE_ON, "true")
-}
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::write(
+    RequestKind::Send,
+    WriteKind::Messages,
+    Audience::Client,
+    |node, request| prepare(node, request, request.payload()),
+    finish,
+)];
 
 /// Where the messages of a send go.
 struct Target<'a> {
@@ -72,14 +59,12 @@ pub fn ensure_waiting_topic(node: &Node, messages: &Messages, ensure: &mut Vec<C
     }
 }
 
-fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let send = Send::read(&request.frame.header)
-        .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
-    let mut target = target(node, &send, request)?;
+fn prepare(node: &Node, request: &Request, send: &SendRequest) -> Result<Prepared, Refusal> {
+    let mut target = target(node, send, request)?;
     let messages = if send.batch {
-        batch(node, &send, request, &target)?
+        batch(node, send, request, &target)?
     } else {
-        one(node, &send, request, &target)?
+        one(node, send, request, &target)?
     };
     ensure_waiting_topic(node, &messages, &mut target.ensure);
     Ok(Prepared::Write(Write {
@@ -89,19 +74,23 @@ fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
 }
 
 /// Finds topic and queue, in RocketMQ's order of checks.
-fn target<'a>(node: &Node, send: &Send<'a>, request: &Request) -> Result<Target<'a>, Refused> {
-    rules::check_topic(send.topic)?;
+fn target<'a>(
+    node: &Node,
+    send: &'a SendRequest,
+    request: &Request,
+) -> Result<Target<'a>, Refusal> {
+    rules::check_topic(&send.topic)?;
     let mut ensure = Vec::new();
     let group = group_of_retry(node, send, &mut ensure)?;
-    let topic = match node.store.topic(send.topic) {
+    let topic = match node.store.topic(&send.topic) {
         Some(topic) => topic,
         None => {
             let auto = node.live().auto_create_topic;
             let template = node
                 .store
-                .topic(send.default_topic)
+                .topic(&send.default_topic)
                 // The first send may be earlier than the new leader's housekeeping.
-                .or_else(|| template(send.default_topic, &node.live()));
+                .or_else(|| template(&send.default_topic, &node.live()));
             let made = rules::topic_to_make(send, template.as_ref(), group.as_ref(), auto)?;
             ensure.push(Command::EnsureTopic(made.clone()));
             made
@@ -119,13 +108,13 @@ fn target<'a>(node: &Node, send: &Send<'a>, request: &Request) -> Result<Target<
                 "topic[{}] has no write queues: sending to it is forbidden",
                 topic.name
             );
-            return Err((response::NO_PERMISSION, remark));
+            return Err(Cause::Forbidden.refusal(remark));
         }
         QueueChoice::Illegal => return Err(illegal_queue(send.queue_id, &topic, request)),
     };
     if let Some(group) = group
         // An orderly consumer sends only what it has given up.
-&& (node.store.holds_locks(&group.name, node.now_ms()) || rules::is_exhausted(send, request.frame.header.version, &group))
+&& (node.store.holds_locks(&group.name, node.now_ms()) || rules::is_exhausted(send, request.caller.sdk.version, &group))
     {
         return Ok(Target {
             topic: Cow::Owned(ensure_dlq(node, &group, &mut ensure)),
@@ -135,7 +124,7 @@ fn target<'a>(node: &Node, send: &Send<'a>, request: &Request) -> Result<Target<
         });
     }
     Ok(Target {
-        topic: Cow::Borrowed(send.topic),
+        topic: Cow::Borrowed(&send.topic),
         queue,
         given_up: false,
         ensure,
@@ -143,22 +132,22 @@ fn target<'a>(node: &Node, send: &Send<'a>, request: &Request) -> Result<Target<
 }
 
 /// The node whose write front the client means: this one may stand in for it. Not every client names it.
-fn front(node: &Node, send: &Send<'_>, request: &Request) -> Option<NodeId> {
-    let named = || front_node(&node.config, send.broker_name?);
+fn front(node: &Node, send: &SendRequest, request: &Request) -> Option<NodeId> {
+    let named = || front_node(&node.config, send.broker_name.as_deref()?);
     let here = || request.forwarded_by.unwrap_or(node.id());
-    (request.listener == Listener::WriteFront).then(|| named().unwrap_or_else(here))
+    (request.caller.listener == Listener::WriteFront).then(|| named().unwrap_or_else(here))
 }
 
 /// The consumer group whose retry topic is sent to; made when it is new.
 fn group_of_retry(
     node: &Node,
-    send: &Send<'_>,
+    send: &SendRequest,
     ensure: &mut Vec<Command>,
-) -> Result<Option<SubscriptionGroupConfig>, Refused> {
-    if !names::is_retry_topic(send.topic) {
+) -> Result<Option<SubscriptionGroupConfig>, Refusal> {
+    if !names::is_retry_topic(&send.topic) {
         return Ok(None);
     }
-    let name = names::group_of(send.topic).unwrap_or_default();
+    let name = names::group_of(&send.topic).unwrap_or_default();
     let group = node.group_or_new(name)?;
     if node.store.group(name).is_none() {
         ensure.push(Command::EnsureGroup(group.clone()));
@@ -180,29 +169,36 @@ pub fn ensure_dlq(
     dlq
 }
 
-fn illegal_queue(asked: i32, topic: &TopicConfig, request: &Request) -> Refused {
+fn illegal_queue(asked: i32, topic: &TopicConfig, request: &Request) -> Refusal {
     let remark = format!(
         "request queueId[{asked}] is illegal, TopicConfig [topicName={}, readQueueNums={}, writeQueueNums={}, perm={}] Producer: {}",
-        topic.name, topic.read_queues, topic.write_queues, topic.perm, request.client_address
+        topic.name,
+        topic.read_queues,
+        topic.write_queues,
+        topic.perm,
+        request.caller.born_host()
     );
-    (response::INVALID_PARAMETER, remark)
+    Cause::IllegalQueue.refusal(remark)
 }
 
 fn one(
     node: &Node,
-    send: &Send<'_>,
+    send: &SendRequest,
     request: &Request,
     target: &Target<'_>,
 ) -> Result<Messages, Refusal> {
-    let body = &request.frame.body;
+    let body = &send.body;
     let found = rules::scan(send.properties.as_bytes());
     let mut common = common(node, send, request);
     let unique_key = match (found.unique_key, request.id) {
         (Some(key), _) => key.to_string(),
         // The same for each copy.
-        (None, Some(id)) => {
-            unique_key_of(request.client_address, send.born_ms, id.session, id.number)
-        }
+        (None, Some(id)) => unique_key_of(
+            request.caller.born_host(),
+            send.born_ms,
+            id.session,
+            id.number,
+        ),
         (None, None) => new_unique_key(node.address(), common.store_ms),
     };
     let now_ms = common.store_ms;
@@ -226,7 +222,7 @@ fn one(
         hold,
     };
     let properties = rules::stored_properties(
-        send.properties,
+        &send.properties,
         &unique_key,
         &node.config.cluster,
         &destination,
@@ -255,11 +251,11 @@ fn one(
 
 fn batch(
     node: &Node,
-    send: &Send<'_>,
+    send: &SendRequest,
     request: &Request,
     target: &Target<'_>,
-) -> Result<Messages, Refused> {
-    let body = &request.frame.body;
+) -> Result<Messages, Refusal> {
+    let body = &send.body;
     let max = node.config.message_bytes_max;
     let found = rules::scan(send.properties.as_bytes());
     rules::check_not_held(&found, send.sys_flag)?;
@@ -267,9 +263,9 @@ fn batch(
     rules::check_body(body, max)?;
     let items = split_batch(body).map_err(|error| {
         let remark = format!("the batch is illegal: {error}");
-        (response::MESSAGE_ILLEGAL, remark)
+        Cause::IllegalMessage.refusal(remark)
     })?;
-    let pulled = rules::check_batch(send.topic, &items, max, &node.config.delay_levels)?;
+    let pulled = rules::check_batch(&send.topic, &items, max, &node.config.delay_levels)?;
     let destination = Destination {
         topic: &target.topic,
         queue: target.queue,
@@ -298,14 +294,14 @@ fn batch(
 }
 
 /// What all messages of a send share.
-fn common(node: &Node, send: &Send<'_>, request: &Request) -> NewRecord<'static> {
+fn common(node: &Node, send: &SendRequest, request: &Request) -> NewRecord<'static> {
     NewRecord {
         topic: "",
         queue_id: 0,
         flag: 0,
         sys_flag: send.sys_flag,
         born_ms: send.born_ms,
-        born_host: request.client_address,
+        born_host: request.caller.born_host(),
         store_ms: node.now_ms(),
         store_host: node.address(),
         reconsume_times: send.reconsume_times,
@@ -315,12 +311,7 @@ fn common(node: &Node, send: &Send<'_>, request: &Request) -> NewRecord<'static>
     }
 }
 
-fn answer(
-    node: &Node,
-    _: &Request,
-    write: &Write,
-    outcome: WriteOutcome,
-) -> Result<Reply, Refusal> {
+fn finish(node: &Node, _: &Request, write: &Write, outcome: WriteOutcome) -> Outcome {
     let Change::Messages(messages) = &write.change else {
         unreachable!("a send is made of messages");
     };
@@ -338,29 +329,26 @@ fn answer(
             } else {
                 queue
             };
-            let reply = Reply::new(response::SUCCESS)
-                .with("msgId", message_ids(node, messages, position))
-                .with("queueId", queue)
-                .with("queueOffset", queue_offset);
-            let reply = match recall_handle(node, messages, queue_offset) {
-                Some(handle) => reply.with("recallHandle", handle.encode()),
-                None => reply,
-            };
-            Ok(with_region(match &messages.transaction_id {
-                Some(id) => reply.with("transactionId", id),
-                None => reply,
+            Ok(ClientResponse::Send(SendResponse {
+                status: AckStatus::Replicated,
+                store_host: node.address(),
+                positions: positions(messages, position),
+                queue,
+                queue_offset,
+                recall_handle: recall_handle(node, messages, queue_offset).map(Box::new),
+                unique_key: messages.transaction_id.clone(),
             }))
         }
         WriteOutcome::NoSuchTopic => {
             let remark = format!("topic[{}] not exist, apply first please!", messages.topic);
-            Err((response::TOPIC_NOT_EXIST, remark).into())
+            Err(Cause::TopicNotFound.refusal(remark))
         }
         WriteOutcome::NoSuchQueue => {
             let remark = format!(
                 "request queueId[{}] is illegal: topic {} has fewer queues now",
                 messages.queue, messages.topic
             );
-            Err((response::INVALID_PARAMETER, remark).into())
+            Err(Cause::IllegalQueue.refusal(remark))
         }
         other => unreachable!("a send had the outcome of something else: {other:?}"),
     }
@@ -382,17 +370,13 @@ fn recall_handle(node: &Node, messages: &Messages, offset: i64) -> Option<Recall
     })
 }
 
-/// The ids of stored messages, by the places of their records.
-fn message_ids(node: &Node, messages: &Messages, first: u64) -> String {
-    let host = node.address();
-    let mut ids = offset_message_id(host, first);
-    if messages.each.len() > 1 {
-        let mut at = first;
-        for record in messages.records().take(messages.each.len() - 1) {
-            at += (record.encoded_len() + RECORD_PREFIX_BYTES) as u64;
-            ids.push(',');
-            ids.push_str(&offset_message_id(host, at));
-        }
-    }
-    ids
+/// Returns the log position of each message. The records of one send are contiguous.
+fn positions(messages: &Messages, first: u64) -> Vec<u64> {
+    let mut next = first;
+    let position = |record: NewRecord<'_>| {
+        let at = next;
+        next += (record.encoded_len() + RECORD_PREFIX_BYTES) as u64;
+        at
+    };
+    messages.records().map(position).collect()
 }

@@ -5,26 +5,22 @@ use quorumlog_raft::WriteKind;
 
 use super::send::{ensure_dlq, ensure_waiting_topic};
 use super::send_rules::{self as rules, Destination, Hold};
+use crate::api::{Cause, ClientResponse, Outcome, Refusal, RequestKind, SendBackRequest};
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
-use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Messages, Write};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
 use crate::protocol::message::{Properties, Record, offset_message_id, property, push_property};
 use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
-use crate::protocol::request::SendBack;
 use crate::store::{Command, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
-    code::CONSUMER_SEND_MSG_BACK,
-    "CONSUMER_SEND_MSG_BACK",
+    RequestKind::SendBack,
     WriteKind::Messages,
     Audience::Client,
-    |node, request| Box::pin(prepare(node, request)),
-    answer,
+    |node, request| Box::pin(prepare(node, request, request.payload())),
+    finish,
 )];
 
 /// The level of a first retry when the client leaves it to the broker; each further one is a level higher.
@@ -51,19 +47,20 @@ fn decide(tried: i32, max: i32, asked_level: i32, levels: usize) -> RetryDecisio
     }
 }
 
-async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let header = &request.frame.header;
-    let back =
-        SendBack::read(&header.ext).map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
-    let group = node.group_or_new(back.group)?;
+async fn prepare(
+    node: &Node,
+    request: &Request,
+    back: &SendBackRequest,
+) -> Result<Prepared, Refusal> {
+    let group = node.group_or_new(&back.group)?;
     if group.retry_queues == 0 {
         // A group without retries: the message counts as consumed.
-        return Ok(Reply::new(response::SUCCESS).into());
+        return Ok(ClientResponse::Done.into());
     }
-    let message = look_up(node, back.offset).await?;
+    let message = look_up(node, back.position).await?;
     let record =
-        Record::parse(&message).map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
-    let max = rules::tries_max(back.max_reconsume_times, header.version, &group);
+        Record::parse(&message).map_err(|error| Cause::Failed.refusal(error.to_string()))?;
+    let max = rules::tries_max(back.max_reconsume_times, request.caller.sdk.version, &group);
     let levels = node.config.delay_levels.len();
     let decision = decide(record.reconsume_times(), max, back.delay_level, levels);
     let mut ensure = Vec::new();
@@ -73,7 +70,7 @@ async fn prepare(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         queue,
         hold: level.map(Hold::Level),
     };
-    let origin_id = offset_message_id(node.address(), back.offset as u64);
+    let origin_id = offset_message_id(node.address(), back.position as u64);
     let properties = given_back_properties(&record, &origin_id, &destination);
     rules::check_properties(&properties)?;
     let (stored_topic, queue_id) = destination.stored_at();
@@ -99,7 +96,7 @@ async fn look_up(node: &Node, offset: i64) -> Result<Bytes, Refusal> {
         None => format!("look message by offset failed, {offset}"),
         Some(Err(error)) => format!("look message by offset failed, {offset}: {error}"),
     };
-    Err((response::SYSTEM_ERROR, why).into())
+    Err(Cause::MessageNotFound.refusal(why))
 }
 
 fn destination_of(
@@ -126,12 +123,12 @@ fn destination_of(
     }
 }
 
-fn answer(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Result<Reply, Refusal> {
+fn finish(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
     match outcome {
-        WriteOutcome::Stored { .. } => Ok(Reply::new(response::SUCCESS)),
+        WriteOutcome::Stored { .. } => Ok(ClientResponse::Done),
         _ => {
             let remark = "the retry topic was deleted meanwhile".to_string();
-            Err((response::SYSTEM_ERROR, remark).into())
+            Err(Cause::Failed.refusal(remark))
         }
     }
 }

@@ -5,11 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorumlog_raft::NodeId;
 
-use crate::broker::context::errors::Refused;
+use crate::api::{Cause, Refusal, SendRequest};
 use crate::cluster::proposer::WRITE_BYTES_MAX;
-use crate::cluster::refusal::Refusal;
 use crate::config::{Config, TimerConfig};
-use crate::protocol::codes::response;
 use crate::protocol::message::{
     BatchItem, NewRecord, PROPERTIES_BYTES_MAX, Properties, SYS_FLAG_PREPARED, SYS_FLAG_ROLLBACK,
     SYS_FLAG_TRANSACTION_MASK, property, push_property,
@@ -17,7 +15,6 @@ use crate::protocol::message::{
 use crate::protocol::names;
 use crate::protocol::names::REGION;
 use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
-use crate::protocol::request::Send;
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
 use crate::store::{SubscriptionGroupConfig, TopicConfig};
 
@@ -32,12 +29,12 @@ const VERSION_WITH_MAX_RECONSUME: i32 = 121;
 const QUEUES_MAX: u32 = 1024;
 
 /// Checks the topic's name and kind.
-pub fn check_topic(topic: &str) -> Result<(), Refused> {
+pub fn check_topic(topic: &str) -> Result<(), Refusal> {
     if let Err(problem) = names::check_topic(topic) {
-        return Err((response::INVALID_PARAMETER, problem.to_string()));
+        return Err(Cause::InvalidParameter.refusal(problem.to_string()));
     }
     if names::is_not_sendable(topic) {
-        return Err((response::NO_PERMISSION, names::forbidden_remark(topic)));
+        return Err(Cause::Forbidden.refusal(names::forbidden_remark(topic)));
     }
     Ok(())
 }
@@ -45,19 +42,19 @@ pub fn check_topic(topic: &str) -> Result<(), Refused> {
 /// The topic that a first send makes (remoting-protocol 6.1), or why it does not. `template` is the request's
 /// default topic, as it is here; `group` the consumer group that a retry topic belongs to.
 pub fn topic_to_make(
-    send: &Send<'_>,
+    send: &SendRequest,
     template: Option<&TopicConfig>,
     group: Option<&SubscriptionGroupConfig>,
     auto_create: bool,
-) -> Result<TopicConfig, Refused> {
-    let (queues, perm) = if names::is_retry_topic(send.topic) {
+) -> Result<TopicConfig, Refusal> {
+    let (queues, perm) = if names::is_retry_topic(&send.topic) {
         (group.map_or(1, |group| group.retry_queues), PERM_READ_WRITE)
     } else {
         let template = template
             .filter(|template| auto_create && template.perm & PERM_INHERIT != 0)
             .ok_or_else(|| {
                 let remark = format!("topic[{}] not exist, apply first please!", send.topic);
-                (response::TOPIC_NOT_EXIST, remark)
+                Cause::TopicNotFound.refusal(remark)
             })?;
         let asked = u32::try_from(send.default_topic_queue_nums).unwrap_or(0);
         (
@@ -66,7 +63,7 @@ pub fn topic_to_make(
         )
     };
     Ok(TopicConfig::plain(
-        send.topic,
+        &send.topic,
         queues.clamp(1, QUEUES_MAX),
         perm,
     ))
@@ -104,7 +101,11 @@ pub fn choose_queue(asked: i32, front: Option<NodeId>, topic: &TopicConfig) -> Q
 
 /// Whether a message sent to a retry topic has been tried too often and goes to the dead-letter topic.
 /// Strictly more than the limit: RocketMQ compares so here, and with `>=` when a consumer sends back.
-pub fn is_exhausted(send: &Send<'_>, client_version: i32, group: &SubscriptionGroupConfig) -> bool {
+pub fn is_exhausted(
+    send: &SendRequest,
+    client_version: i32,
+    group: &SubscriptionGroupConfig,
+) -> bool {
     send.reconsume_times > tries_max(send.max_reconsume_times, client_version, group)
 }
 
@@ -155,11 +156,11 @@ pub fn scan(properties: &[u8]) -> Scanned<'_> {
 }
 
 /// The delay level that a DELAY property asks for: `None` for none, else 1 to the highest there is.
-pub fn delay_level(delay: Option<&str>, levels: &[Duration]) -> Result<Option<u32>, Refused> {
+pub fn delay_level(delay: Option<&str>, levels: &[Duration]) -> Result<Option<u32>, Refusal> {
     let Some(text) = delay else { return Ok(None) };
     let level: i64 = text.trim().parse().map_err(|_| {
         let remark = format!("the property DELAY must be a number, but is {text:?}");
-        (response::MESSAGE_ILLEGAL, remark)
+        Cause::IllegalMessage.refusal(remark)
     })?;
     let highest = levels.len() as i64;
     Ok((level > 0 && highest > 0).then(|| level.min(highest) as u32))
@@ -180,13 +181,13 @@ pub enum Hold<'a> {
 
 /// What a single message is to wait for. `came_ms`: a time before which it cannot have come, the same for each copy of the send.
 pub fn hold<'a>(
-    send: &Send<'a>,
+    send: &'a SendRequest,
     found: &Scanned<'_>,
     config: &Config,
     came_ms: i64,
     now_ms: i64,
-) -> Result<Option<Hold<'a>>, Refused> {
-    let illegal = |remark: &str| Err((response::MESSAGE_ILLEGAL, remark.to_string()));
+) -> Result<Option<Hold<'a>>, Refusal> {
+    let illegal = |remark: &str| Err(Cause::IllegalMessage.refusal(remark));
     let properties = Properties(send.properties.as_bytes());
     if send.sys_flag & SYS_FLAG_TRANSACTION_MASK == SYS_FLAG_ROLLBACK {
         return illegal("sysFlag says that the message is rolled back: no consumer would get it");
@@ -198,13 +199,13 @@ pub fn hold<'a>(
     };
     // A committed message keeps its property when a consumer sends it again.
     let is_given_back =
-        names::is_retry_topic(send.topic) || (send.reconsume_times > 0 && delay.is_some());
+        names::is_retry_topic(&send.topic) || (send.reconsume_times > 0 && delay.is_some());
     if is_given_back || !is_half(found, send.sys_flag) {
         return Ok(delay);
     }
     if config.transactions.reject {
         let remark = "sending transaction message is forbidden (rejectTransactionMessage)";
-        return Err((response::NO_PERMISSION, remark.to_string()));
+        return Err(Cause::Forbidden.refusal(remark));
     }
     if delay.is_some() {
         return illegal(
@@ -213,7 +214,7 @@ pub fn hold<'a>(
     }
     let group = properties
         .value(property::PGROUP)
-        .unwrap_or(send.producer_group);
+        .unwrap_or(&send.producer_group);
     if group.is_empty()
         || group.contains(char::is_control)
         || group.len() > names::RETRY_TOPIC_CHARS_MAX
@@ -235,7 +236,7 @@ fn timer(
     keys: &TimerConfig,
     came_ms: i64,
     now_ms: i64,
-) -> Result<Option<Hold<'static>>, Refused> {
+) -> Result<Option<Hold<'static>>, Refusal> {
     let names = [
         property::TIMER_DELAY_SEC,
         property::TIMER_DELAY_MS,
@@ -249,14 +250,10 @@ fn timer(
     };
     if !keys.enabled {
         let remark = "timer messages are turned off (timerWheelEnable=false)";
-        return Err((response::SYSTEM_ERROR, remark.to_string()));
+        return Err(Cause::Disabled.refusal(remark));
     }
-    let illegal = |why: &str| {
-        (
-            response::MESSAGE_ILLEGAL,
-            format!("timer message illegal, {name} {why}"),
-        )
-    };
+    let illegal =
+        |why: &str| Cause::IllegalMessage.refusal(format!("timer message illegal, {name} {why}"));
     let number: i64 = properties
         .number(name)
         .ok_or_else(|| illegal("must be a whole number"))?;
@@ -285,7 +282,7 @@ pub fn check_half(properties: &[u8], (of_group, of_all): (usize, usize)) -> Resu
             "the message is illegal: the properties of a half message have {}B, limit {limit}B",
             properties.len()
         );
-        return Err((response::MESSAGE_ILLEGAL, remark).into());
+        return Err(Cause::IllegalMessage.refusal(remark));
     }
     if of_group >= OPEN_OF_GROUP_MAX || of_all >= OPEN_MAX {
         return Err(Refusal::Busy(format!(
@@ -296,16 +293,16 @@ pub fn check_half(properties: &[u8], (of_group, of_all): (usize, usize)) -> Resu
 }
 
 /// A batch is stored at once: to take what is meant to wait would show it too early.
-pub fn check_not_held(found: &Scanned<'_>, sys_flag: i32) -> Result<(), Refused> {
+pub fn check_not_held(found: &Scanned<'_>, sys_flag: i32) -> Result<(), Refusal> {
     if !is_half(found, sys_flag) && !found.timer {
         return Ok(());
     }
     let remark = "a batch cannot have transactional messages (TRAN_MSG) or timer messages (TIMER_*): send them one by one";
-    Err((response::MESSAGE_ILLEGAL, remark.to_string()))
+    Err(Cause::IllegalMessage.refusal(remark))
 }
 
 /// Checks a body against `max` bytes (`maxMessageSize`).
-pub fn check_body(body: &[u8], max: usize) -> Result<(), Refused> {
+pub fn check_body(body: &[u8], max: usize) -> Result<(), Refusal> {
     let remark = match body.len() {
         0 => "the message is illegal: its body is empty".to_string(),
         len if len > max => {
@@ -313,11 +310,11 @@ pub fn check_body(body: &[u8], max: usize) -> Result<(), Refused> {
         }
         _ => return Ok(()),
     };
-    Err((response::MESSAGE_ILLEGAL, remark))
+    Err(Cause::IllegalMessage.refusal(remark))
 }
 
 /// Checks a properties text, of a client or as it would be stored.
-pub fn check_properties(properties: &[u8]) -> Result<(), Refused> {
+pub fn check_properties(properties: &[u8]) -> Result<(), Refusal> {
     if properties.len() <= PROPERTIES_BYTES_MAX {
         return Ok(());
     }
@@ -325,7 +322,7 @@ pub fn check_properties(properties: &[u8]) -> Result<(), Refused> {
         "the message is illegal: msg properties length limit {PROPERTIES_BYTES_MAX}B, but they have {}B",
         properties.len()
     );
-    Err((response::MESSAGE_ILLEGAL, remark))
+    Err(Cause::IllegalMessage.refusal(remark))
 }
 
 /// Checks the messages of a batch, which is split already. Each is stored where the batch was sent, at once: one
@@ -335,17 +332,17 @@ pub fn check_batch(
     items: &[BatchItem<'_>],
     max: usize,
     levels: &[Duration],
-) -> Result<bool, Refused> {
+) -> Result<bool, Refusal> {
     if names::is_retry_topic(topic) {
         let remark = format!("batch request does not support retry group {topic}");
-        return Err((response::MESSAGE_ILLEGAL, remark));
+        return Err(Cause::IllegalMessage.refusal(remark));
     }
     if topic.len() > names::TOPIC_CHARS_MAX {
         let remark = format!(
             "batch request does not support a topic of {} bytes",
             topic.len()
         );
-        return Err((response::MESSAGE_ILLEGAL, remark));
+        return Err(Cause::IllegalMessage.refusal(remark));
     }
     let mut pulled = false;
     for item in items {
@@ -360,18 +357,18 @@ pub fn check_batch(
 }
 
 /// For a batch, and for each of its messages.
-pub fn check_not_delayed(found: &Scanned<'_>, levels: &[Duration]) -> Result<(), Refused> {
+pub fn check_not_delayed(found: &Scanned<'_>, levels: &[Duration]) -> Result<(), Refusal> {
     if delay_level(found.delay, levels)?.is_none() {
         return Ok(());
     }
     let remark = "the messages of a batch cannot be delayed (DELAY): send them one by one";
-    Err((response::MESSAGE_ILLEGAL, remark.to_string()))
+    Err(Cause::IllegalMessage.refusal(remark))
 }
 
 /// Checks what the messages of a batch take in the log: many small ones take far more than their bodies.
 pub fn check_stored_bytes<'a>(
     records: impl ExactSizeIterator<Item = NewRecord<'a>>,
-) -> Result<(), Refused> {
+) -> Result<(), Refusal> {
     let count = records.len();
     let of = |record: NewRecord<'_>| record.encoded_len() + RECORD_PREFIX_BYTES;
     let bytes: usize = records.map(of).sum();
@@ -381,7 +378,7 @@ pub fn check_stored_bytes<'a>(
     let remark = format!(
         "the batch is illegal: its {count} messages take {bytes}B in the log, limit {WRITE_BYTES_MAX}B"
     );
-    Err((response::MESSAGE_ILLEGAL, remark))
+    Err(Cause::IllegalMessage.refusal(remark))
 }
 
 /// Where a message is stored, if that is not where it was sent.

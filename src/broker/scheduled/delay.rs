@@ -11,9 +11,9 @@ use quorumlog_raft::WriteKind;
 use tokio::time::sleep;
 
 use super::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
+use crate::api::Refusal;
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::Node;
-use crate::cluster::refusal::Refusal;
 use crate::cluster::wait_for_change;
 use crate::protocol::filter::Filter;
 use crate::protocol::message::{Record, split_records};

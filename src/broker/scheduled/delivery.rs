@@ -11,9 +11,9 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::api::Refusal;
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::Node;
-use crate::cluster::refusal::Refusal;
 use crate::cluster::request::REPLY_WITHIN;
 use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::message::{Record, property, push_property};

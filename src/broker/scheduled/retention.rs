@@ -12,25 +12,14 @@ use quorumlog_raft::{Position, WriteKind};
 use tokio::time::{Instant, sleep};
 
 use super::delivery::{self, PIPELINE};
+use crate::api::Refusal;
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
-use crate::cluster::refusal::Refusal;
+use crate::cluster::endpoint::Prepared;
 use crate::cluster::request::REPLY_WITHIN;
 use crate::config::RetentionConfig;
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
 use crate::protocol::message::Record;
 use crate::store::{Command, RUNNING_STEP_MS, Store};
-
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
-    code::DELETE_EXPIRED_COMMITLOG,
-    "DELETE_EXPIRED_COMMITLOG",
-    WriteKind::State,
-    Audience::Admin,
-    |node, _| Box::pin(delete_expired(node)),
-    |_, _, _, _| Ok(Reply::new(response::SUCCESS)),
-)];
 
 /// Maximum number of segments whose pending messages one round copies to the end of the log. The
 /// copies need disk space before the old segments are freed.
@@ -176,7 +165,7 @@ async fn trim(node: &Node, forced: Position, expired: bool) -> Result<Option<Com
     command.await?.map_err(unreadable)
 }
 
-async fn delete_expired(node: &Node) -> Result<Prepared, Refusal> {
+pub(crate) async fn delete_expired(node: &Node) -> Result<Prepared, Refusal> {
     Ok(trim(node, 0, true).await?.unwrap_or(NO_TRIM).into())
 }
 

@@ -9,29 +9,26 @@ use quorumlog_raft::WriteKind;
 use tokio::time::sleep;
 
 use super::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
+use crate::api::{
+    AckStatus, Cause, ClientResponse, Outcome, RecallRequest, RecallResponse, Refusal, RequestKind,
+};
 use crate::broker::context::errors::{truncate_for_remark, unreadable};
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
-use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
 use crate::protocol::message::{Record, property};
-use crate::protocol::names::REGION;
 use crate::protocol::names::TIMER_TOPIC;
 use crate::protocol::recall::RecallHandle;
 use crate::store::{Command, CommandOutcome, KeyKind, KeyQuery, PendingMessage, WriteOutcome};
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
-    code::RECALL_MESSAGE,
-    "RECALL_MESSAGE",
+    RequestKind::Recall,
     WriteKind::State,
     Audience::Client,
-    |node, request| Box::pin(recall(node, request)),
+    |node, request| Box::pin(recall(node, request.payload())),
     recalled,
-)
-.refusing(|_, _, refusal| Some(refusal.of_write().with(property::MSG_REGION, REGION)))];
+)];
 
 /// Upper bound on the difference between two leaders' estimates of the replicated clock.
 const CLOCK_SKEW_MAX_MS: i64 = 3_000;
@@ -73,13 +70,13 @@ async fn deliver_due(node: &Node) -> Result<bool, Refusal> {
     Ok(count == limit || messages.len() < count)
 }
 
-fn failed(code: i32, why: &str) -> Refusal {
-    (code, format!("recall failed, {why}")).into()
+fn failed(cause: Cause, why: &str) -> Refusal {
+    cause.refusal(format!("recall failed, {why}"))
 }
 
 fn too_late() -> Refusal {
     failed(
-        response::ILLEGAL_OPERATION,
+        Cause::IllegalOperation,
         "the message has already been delivered or recalled",
     )
 }
@@ -90,21 +87,21 @@ fn concurrent_change() -> Refusal {
     )
 }
 
-fn handle_of(request: &Request) -> Result<RecallHandle, Refusal> {
-    let handle = RecallHandle::decode(request.frame.header.ext.required("recallHandle")?);
-    handle.ok_or_else(|| failed(response::ILLEGAL_OPERATION, "recallHandle is invalid"))
+fn handle_of(request: &RecallRequest) -> Result<RecallHandle, Refusal> {
+    let handle = RecallHandle::decode(&request.handle);
+    handle.ok_or_else(|| failed(Cause::IllegalOperation, "recallHandle is invalid"))
 }
 
 /// Validates a recall, and prepares its log entry if the message is still pending.
-async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+async fn recall(node: &Node, request: &RecallRequest) -> Result<Prepared, Refusal> {
     if !node.live().timers.recall {
         let why = "operation is forbidden: set recallMessageEnable=true on all nodes";
-        return Err(failed(response::NO_PERMISSION, why));
+        return Err(failed(Cause::Forbidden, why));
     }
-    let topic = request.frame.header.ext.required("topic")?;
+    let topic = request.topic.as_str();
     if node.store.topic(topic).is_none() {
         let why = format!("the topic[{}] not exist", truncate_for_remark(topic));
-        return Err(failed(response::TOPIC_NOT_EXIST, &why));
+        return Err(failed(Cause::TopicNotFound, &why));
     }
     let handle = handle_of(request)?;
     let waited = node.store.is_waiting(PendingMessage::Timer(handle.offset));
@@ -129,7 +126,7 @@ async fn recall(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         });
     let Some(record) = record else {
         let why = "recallHandle does not refer to a timer message of this topic and broker";
-        return Err(failed(response::ILLEGAL_OPERATION, why));
+        return Err(failed(Cause::IllegalOperation, why));
     };
     if was_waiting {
         return Ok(Command::Recall(offset, record.len() as u32).into());
@@ -163,20 +160,16 @@ async fn moved_to(node: &Node, handle: &RecallHandle) -> Result<Option<i64>, Ref
     Ok(moved.map(|record| record.queue_offset()))
 }
 
-fn recalled(
-    _: &Node,
-    request: &Request,
-    _: &Write,
-    outcome: WriteOutcome,
-) -> Result<Reply, Refusal> {
+fn recalled(_: &Node, request: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
     if outcome != WriteOutcome::Command(CommandOutcome::Done) {
         return Err(concurrent_change());
     }
-    Ok(success(&handle_of(request)?))
+    Ok(success(&handle_of(request.payload())?))
 }
 
-fn success(handle: &RecallHandle) -> Reply {
-    Reply::new(response::SUCCESS)
-        .with("msgId", &handle.unique_key)
-        .with(property::MSG_REGION, REGION)
+fn success(handle: &RecallHandle) -> ClientResponse {
+    ClientResponse::Recall(RecallResponse {
+        status: AckStatus::Replicated,
+        unique_key: handle.unique_key.clone(),
+    })
 }

@@ -12,29 +12,24 @@ use quorumlog_raft::WriteKind;
 use tokio::time::{Instant, sleep};
 
 use super::delivery::{self, Delivery, PIPELINE};
-use crate::broker::context::node::Node;
-use crate::cluster::client::Client;
-use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
-use crate::cluster::refusal::Refusal;
-use crate::cluster::request::{REPLY_WITHIN, Request};
-use crate::cluster::stats::metrics::Event;
-use crate::cluster::write::Write;
-use crate::config::TransactionConfig;
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::Reply;
-use crate::protocol::header::SentExt;
-use crate::protocol::message::{
-    Record, SYS_FLAG_COMMIT, SYS_FLAG_ROLLBACK, offset_message_id, property, push_property,
+use crate::api::{
+    Cause, ClientChannel, ClientResponse, EndTransactionRequest, HalfMessageRef, Outcome, Refusal,
+    RequestKind, ServerCommand,
 };
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
+use crate::cluster::request::{REPLY_WITHIN, Request};
+use crate::cluster::write::{TransactionEnd, Write};
+use crate::config::TransactionConfig;
+use crate::protocol::message::{Record, SYS_FLAG_COMMIT, property, push_property};
 use crate::protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_HALF_TOPIC};
 use crate::store::{Command, CommandOutcome, Half, WriteOutcome};
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
-    code::END_TRANSACTION,
-    "END_TRANSACTION",
+    RequestKind::EndTransaction,
     WriteKind::Messages,
     Audience::Client,
-    |node, request| Box::pin(end(node, request)),
+    |node, request| Box::pin(end(node, request.payload())),
     ended,
 )];
 
@@ -50,94 +45,61 @@ const PRODUCER_RECONNECT_GRACE: Duration = Duration::from_secs(600);
 /// Upper limit for a message's `CHECK_IMMUNITY_TIME_IN_SECONDS`.
 const IMMUNITY_MAX: Duration = Duration::from_millis(UNCHECKED_MAX_MS as u64);
 
-/// The metric to record once a transaction's outcome has been applied.
-struct Ending {
-    event: Event,
-    topic: String,
-    begun_ms: i64,
-}
-
-async fn end(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
-    let ext = &request.frame.header.ext;
-    let commits = match ext.required_i32("commitOrRollback")? {
-        0 => return Ok(Reply::new(response::SUCCESS).into()),
-        SYS_FLAG_COMMIT => true,
-        SYS_FLAG_ROLLBACK => false,
-        other => {
-            let remark = format!(
-                "commitOrRollback must be 0 (unknown), 8 (commit) or 12 (rollback), but is {other}"
-            );
-            return Err((response::SYSTEM_ERROR, remark).into());
-        }
+async fn end(node: &Node, request: &EndTransactionRequest) -> Result<Prepared, Refusal> {
+    let (commits, half) = match request {
+        EndTransactionRequest::Commit(half) => (true, half),
+        EndTransactionRequest::Rollback(half) => (false, half),
+        EndTransactionRequest::Unknown => return Ok(ClientResponse::Done.into()),
     };
-    let message = half_message(node, request).await?;
+    let message = half_message(node, half).await?;
     let record = Record::stored(&message);
     let half = node
         .store
         .half(record.queue_offset())
         .ok_or_else(has_ended)?;
-    let ending = |event, write| {
-        let ending = Ending {
-            event,
+    let ending = |write| {
+        let end = TransactionEnd {
+            commits,
             topic: record.real_topic().to_string(),
-            begun_ms: record.store_ms(),
+            age_ms: node.now_ms() - record.store_ms(),
         };
         Ok(Prepared::Write(Write {
-            until_done: Some(Box::new(ending)),
+            ends: Some(Box::new(end)),
             ..write
         }))
     };
     if !commits {
-        return ending(
-            Event::Rollback,
-            Command::RollBack(record.queue_offset(), record.len() as u32).into(),
-        );
+        return ending(Command::RollBack(record.queue_offset(), record.len() as u32).into());
     }
     let mut delivery = Delivery::of(&record);
     delivery.sys_flag |= SYS_FLAG_COMMIT;
     delivery.prepared_transaction_offset = record.physical_offset();
     push_checks(&mut delivery.properties, half.checks);
-    ending(Event::Commit, delivery.write(node, &message))
+    ending(delivery.write(node, &message))
 }
 
 /// Reads the half message that the request refers to, and verifies its position and producer group.
-async fn half_message(node: &Node, request: &Request) -> Result<Bytes, Refusal> {
-    let ext = &request.frame.header.ext;
-    let group = ext.required("producerGroup")?;
-    let offset = ext.required_i64("tranStateTableOffset")?;
-    let position = ext.required_i64("commitLogOffset")?;
+async fn half_message(node: &Node, half: &HalfMessageRef) -> Result<Bytes, Refusal> {
     let wrong = |field: &str| {
         let remark = format!("Find prepared transaction message failed: {field} is wrong");
-        Refusal::from((response::SYSTEM_ERROR, remark))
+        Cause::MessageNotFound.refusal(remark)
     };
-    let mut found = delivery::read(node, TRANSACTION_HALF_TOPIC, vec![offset]).await?;
+    let mut found = delivery::read(node, TRANSACTION_HALF_TOPIC, vec![half.offset]).await?;
     let message = found.pop().ok_or_else(|| wrong("tranStateTableOffset"))?;
     let record = Record::stored(&message);
-    if record.physical_offset() != position {
+    if record.physical_offset() != half.position {
         return Err(wrong("commitLogOffset or tranStateTableOffset"));
     }
-    if record.properties().value(property::PGROUP) != Some(group) {
+    if record.properties().value(property::PGROUP) != Some(&half.producer_group) {
         return Err(wrong("producerGroup"));
     }
     Ok(message)
 }
 
-fn ended(node: &Node, _: &Request, write: &Write, outcome: WriteOutcome) -> Result<Reply, Refusal> {
+fn ended(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
     match outcome {
         WriteOutcome::Stored { .. } | WriteOutcome::Command(CommandOutcome::Done) => {
-            let ending = write
-                .until_done
-                .as_ref()
-                .and_then(|kept| kept.downcast_ref::<Ending>());
-            if let Some((metrics, ending)) = node.cluster.stats.metrics.get().zip(ending) {
-                metrics.count(
-                    ending.event,
-                    &ending.topic,
-                    "",
-                    node.now_ms() - ending.begun_ms,
-                );
-            }
-            Ok(Reply::new(response::SUCCESS))
+            Ok(ClientResponse::Done)
         }
         WriteOutcome::NoSuchTopic | WriteOutcome::NoSuchQueue => Err(Refusal::Busy(
             "the message's topic changed concurrently, so the transaction stays open".to_string(),
@@ -148,7 +110,7 @@ fn ended(node: &Node, _: &Request, write: &Write, outcome: WriteOutcome) -> Resu
 
 fn has_ended() -> Refusal {
     let remark = "the transaction has already ended, and its first outcome is final";
-    (response::ILLEGAL_OPERATION, remark.to_string()).into()
+    Cause::IllegalOperation.refusal(remark)
 }
 
 fn push_checks(properties: &mut Vec<u8>, checks: u32) {
@@ -233,7 +195,7 @@ async fn process_open(node: &Node, halves: &[(i64, Half)]) -> Result<(), Refusal
 
 /// Selects a connected producer of the transaction's group. Successive checks rotate through the
 /// producers, skipping any with a send backlog.
-fn producer_for(node: &Node, offset: i64, half: &Half) -> Option<Arc<Client>> {
+fn producer_for(node: &Node, offset: i64, half: &Half) -> Option<Arc<dyn ClientChannel>> {
     let mut producers = node.clients.producers(&half.group);
     producers.retain(|producer| !producer.is_backlogged());
     let turn = (offset as usize + half.checks as usize).checked_rem(producers.len())?;
@@ -287,33 +249,19 @@ async fn check(node: &Node, mut halves: Vec<(i64, u32)>) -> Result<(), Refusal> 
         }
     }
     for (producer, message, checks) in asking {
-        send_check(node, &producer, &Record::stored(message), checks);
+        send_check(node, &*producer, &Record::stored(message), checks);
     }
     Ok(())
 }
 
 /// Sends a one-way status check. The producer responds with a separate `END_TRANSACTION` request.
-fn send_check(node: &Node, producer: &Client, record: &Record<'_>, checks: u32) {
-    let (offset, position) = (record.queue_offset(), record.physical_offset());
-    let id = record.properties().hot().unique_key.unwrap_or_default();
-    let mut ext = SentExt::new();
-    ext.push("topic", TRANSACTION_HALF_TOPIC);
-    ext.push("bname", &node.config.broker_name);
-    ext.push("tranStateTableOffset", offset);
-    ext.push("commitLogOffset", position);
-    ext.push("msgId", id);
-    ext.push("transactionId", id);
-    ext.push(
-        "offsetMsgId",
-        offset_message_id(node.address(), position as u64),
-    );
+fn send_check(node: &Node, producer: &dyn ClientChannel, record: &Record<'_>, checks: u32) {
     let mut properties = record.properties().0.to_vec();
     push_checks(&mut properties, checks);
-    producer.notify(
-        code::CHECK_TRANSACTION_STATE,
-        &ext,
-        &record.in_real_topic(offset, &properties),
-    );
+    producer.push(ServerCommand::CheckTransaction {
+        broker_name: node.config.broker_name.clone(),
+        record: record.in_real_topic(record.queue_offset(), &properties),
+    });
 }
 
 #[cfg(test)]

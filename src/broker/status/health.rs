@@ -5,9 +5,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
-
 use crate::cluster::stats::Refused;
+use serde::{Deserialize, Serialize};
 
 /// The status that one node reports about itself. Positions are byte offsets in the log.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -4,20 +4,31 @@
 
 use std::collections::BTreeSet;
 
-use bytes::BytesMut;
 use quorumlog_raft::{NodeId, NodeName, ReplicaStatus, Role};
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 
 use super::health::{self, GroupReport, Member, NodeReport, Replica};
+use crate::api::{ClientRequest, ClientResponse, NodeReportRequest, Refusal, RequestKind};
 use crate::broker::context::node::Node;
 use crate::cluster::Freshness;
-use crate::cluster::refusal::Refusal;
-use crate::cluster::request::{Listener, NO_CLIENT, Request};
-use crate::protocol::codes::{request as code, response};
-use crate::protocol::frame::{Frame, Reply, encode_request};
-use crate::protocol::header::SentExt;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement};
+use crate::protocol::codes::response;
+use crate::protocol::frame::Reply;
 use crate::protocol::permission::PERM_READ_WRITE;
+
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+    RequestKind::NodeReport,
+    Placement::ThisNode,
+    Audience::Node,
+    |node, _| {
+        Box::pin(async {
+            let json = serde_json::to_string(&of_node(node).await);
+            Ok(ClientResponse::NodeReport(
+                json.expect("a report is valid JSON"),
+            ))
+        })
+    },
+)];
 
 /// The extension field that requests a report. Its value is `node` or `group`.
 pub const FIELD: &str = "report";
@@ -135,10 +146,12 @@ fn refusal(node: &Node) -> Option<String> {
 
 /// Collects the reports of all members. Waits at most 500 ms for the other nodes.
 pub(crate) async fn of_group(node: &Node) -> GroupReport {
-    let replies = node.cluster.ask_others(&node_report_request()).await;
-    let others = replies
-        .iter()
-        .filter_map(|reply| serde_json::from_slice(&reply.body).ok());
+    let request = ClientRequest::NodeReport(NodeReportRequest);
+    let responses = node.cluster.ask_peers(request).await.into_iter();
+    let others = responses.filter_map(|response| match response {
+        ClientResponse::NodeReport(json) => serde_json::from_str(&json).ok(),
+        _ => None,
+    });
     let mut reports: Vec<NodeReport> = others.collect();
     reports.push(of_node(node).await);
     let group = &node.cluster.group;
@@ -179,12 +192,4 @@ pub(crate) async fn of_group(node: &Node) -> GroupReport {
         leader: health::leader(&members).map(|leader| leader.name.clone()),
         members,
     }
-}
-
-fn node_report_request() -> Request {
-    let (mut ext, mut frame) = (SentExt::new(), BytesMut::new());
-    ext.push(FIELD, "node");
-    encode_request(code::GET_BROKER_RUNTIME_INFO, 0, 0, &ext, &[], &mut frame);
-    let frame = Frame::decode_whole(frame.freeze()).expect("the frame was just encoded");
-    Request::new(frame, Listener::Broker, NO_CLIENT, Instant::now())
 }

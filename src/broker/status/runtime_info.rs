@@ -10,9 +10,9 @@ use quorumlog_raft::{NodeName, ReplicaStatus, Role, Status, WriteKind};
 
 use super::report;
 use super::runtime_keys;
+use crate::api::{Refusal, RequestKind};
 use crate::broker::context::node::Node;
-use crate::cluster::endpoint::{Audience, Endpoint, Placement};
-use crate::cluster::refusal::Refusal;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, admin_read};
 use crate::cluster::request::Request;
 use crate::protocol::body::runtime_info;
 use crate::protocol::codes::{request as code, response};
@@ -20,13 +20,12 @@ use crate::protocol::frame::Reply;
 use crate::protocol::names::SCHEDULE_TOPIC;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
-    code::GET_BROKER_RUNTIME_INFO,
-    "GET_BROKER_RUNTIME_INFO",
+    RequestKind::Admin(code::GET_BROKER_RUNTIME_INFO),
     Placement::ThisNode,
     Audience::Observer,
-    |node, request| match request.frame.header.ext.text(report::FIELD) {
-        Some(of) => Box::pin(report::answer(node, of)),
-        None => Box::pin(runtime_info_of(node, request)),
+    |node, request| match request.frame().header.ext.text(report::FIELD) {
+        Some(of) => admin_read(report::answer(node, of)),
+        None => admin_read(runtime_info_of(node, request)),
     },
 )];
 
@@ -35,7 +34,7 @@ async fn runtime_info_of(node: &Node, request: &Request) -> Result<Reply, Refusa
     let mut table = raft_table(&status);
     add_node_keys(node, &mut table);
     // Drills poll twenty times per second and record every reply, so they request a brief table.
-    if request.frame.header.ext.bool("brief")? != Some(true) {
+    if request.frame().header.ext.bool("brief")? != Some(true) {
         table.extend(runtime_keys::of(node, &status).await);
     }
     Ok(Reply::new(response::SUCCESS).with_body(runtime_info(&table)))

@@ -174,9 +174,17 @@ fn hex(number: u64, place: &mut [u8]) {
 mod tests {
     use super::*;
     use bytes::Bytes;
+    use quorumlog::api::{ClientRequest, SendRequest};
     use quorumlog::protocol::frame::Frame;
     use quorumlog::protocol::message::{Properties, split_batch};
-    use quorumlog::protocol::request::Send;
+    use quorumlog::server::remoting::decode;
+
+    fn send_in(frame: &Frame) -> SendRequest {
+        match decode(frame.clone()) {
+            Ok(ClientRequest::Send(send)) => send,
+            other => panic!("not a send: {other:?}"),
+        }
+    }
 
     fn shape(batch: usize) -> Shape<'static> {
         Shape {
@@ -208,8 +216,8 @@ mod tests {
             assert_eq!(frame.header.code, request::SEND_MESSAGE_V2);
             assert_eq!(frame.header.opaque, OPAQUE_BASE + n as i32);
             assert_eq!(frame.body.len(), 100);
-            let send = Send::read(&frame.header).unwrap();
-            assert_eq!((send.topic, send.queue_id, send.batch), ("T", 3, false));
+            let send = send_in(frame);
+            assert_eq!((&*send.topic, send.queue_id, send.batch), ("T", 3, false));
             assert_eq!(send.born_ms, 1_700_000_000_000);
             assert_eq!(
                 Properties(send.properties.as_bytes()).value("UNIQ_KEY"),
@@ -224,7 +232,7 @@ mod tests {
         let mut seen = std::collections::BTreeSet::new();
         for frame in &frames {
             assert_eq!(frame.header.code, request::SEND_BATCH_MESSAGE);
-            assert!(Send::read(&frame.header).unwrap().batch);
+            assert!(send_in(frame).batch);
             let items = split_batch(&frame.body).unwrap();
             assert_eq!(items.len(), 3);
             for item in items {

@@ -164,6 +164,7 @@ fn units_text(units: &[Described<'_>]) -> String {
 
 fn command_text(command: &Command) -> String {
     match command {
+        Command::Noop => "read barrier".to_string(),
         Command::PutTopic(topic) => format!("put topic {}", topic.name),
         Command::EnsureTopic(topic) => format!("ensure topic {}", topic.name),
         Command::DeleteTopic { name } => format!("delete topic {name}"),

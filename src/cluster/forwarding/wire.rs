@@ -1,170 +1,143 @@
-//! What nodes ask of one another, and the answers, as bytes: a version, a bincode header, and the client's frame as
-//! it came.
-
-use std::net::SocketAddrV4;
+//! The encoding of calls between nodes.
+//!
+//! A request or response consists of a version byte, a bincode header and a payload. The payload
+//! holds the message body of a send or the records of a pull, so the receiver does not copy them.
 
 use bincode::Options;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 
+use crate::api::{Caller, ClientRequest, ClientResponse, Outcome};
 use crate::cluster::clock::PeerTime;
 use crate::store::{Command, SendId};
 
-const VERSION: u8 = 6;
-/// Length of the version byte and the header length (`u64`) that start a request.
+const VERSION: u8 = 7;
+/// The length of the version byte and of the header's length (`u64`).
 const PREFIX_BYTES: usize = 9;
+/// The initial buffer space for a header. The header of a typical send fits.
+const HEADER_BYTES_TYPICAL: usize = 512;
 
-/// Upper bound on the bytes that precede a client's frame. Their fields have fixed sizes.
-pub const REQUEST_HEAD_BYTES_MAX: usize = 128;
-
-/// What is asked.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PeerRequest {
-    /// Handle the frame that follows as if its client had come to you.
-    Client {
-        client: SocketAddrV4,
-        /// It came in at the node's write front.
-        write_front: bool,
-        /// Of a send.
-        id: Option<SendId>,
-        /// A leader may have taken it already.
-        is_retry: bool,
-        /// It waited for a leader. What its client sent after it may have been answered since.
-        was_delayed: bool,
-        budget_ms: u32,
-    },
-    /// Write this into the log.
-    Write(Command),
-    /// What time it is.
+/// A request from one node to another. The sender encodes references, and the receiver decodes
+/// owned values.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum PeerRequest<R = ClientRequest, C = Command> {
+    /// Serve a request as if its caller had sent it to the receiving node.
+    Forward(R, Forwarded),
+    /// Propose a command.
+    Write(C),
+    /// Return the receiving node's clocks.
     Time,
 }
 
-/// What came of it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The routing state of a forwarded request. The fields mirror those of `Request`.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Forwarded {
+    pub caller: Caller,
+    pub id: Option<SendId>,
+    pub is_retry: bool,
+    pub was_delayed: bool,
+    /// The time that the receiver has for its response, long poll included, in ms.
+    pub budget_ms: u32,
+}
+
+/// The response to a [`PeerRequest`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PeerAnswer {
-    /// The reply to the client, encoded, its opaque intact, and the index of the last entry that the asked node
-    /// had applied when it replied: the reply shows nothing newer.
-    Frame {
+    /// The request was served. The outcome reflects no entry after log index `applied`.
+    Served {
         applied: u64,
-        frame: Bytes,
+        outcome: Outcome,
     },
-    /// The asked node cannot serve it now, and has done nothing.
+    /// The receiver cannot serve the request now and has changed nothing.
     NotServed,
-    /// The command is written; `applied` as in a frame.
+    /// The command was applied at or before log index `applied`.
     Written {
         applied: u64,
     },
-    /// The asked node may have stored it, or not: leadership was lost before that was known.
+    /// The receiver lost leadership before the outcome of the write was known.
     Lost,
     Time(PeerTime),
 }
 
-/// Why bytes from a peer cannot be read: the nodes run different versions.
+/// A peer's message cannot be decoded, usually because the nodes run different versions.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    #[error("{0} bytes are too few")]
+    #[error("the peer's message is truncated after {0} bytes")]
     Short(usize),
-    #[error("format version {0}; this node speaks {VERSION}")]
+    #[error("the peer uses forwarding format {0}, but this node uses format {VERSION}")]
     Version(u8),
-    #[error("unreadable: {0}")]
+    #[error("the header of the peer's message cannot be decoded: {0}")]
     Header(String),
-    #[error("answer of kind {0}")]
-    Kind(u8),
 }
 
-fn codec() -> impl Options {
+/// Encodes a message of any size. The caller checks the result against the limit of a call.
+fn encode(header: &impl Serialize, payload: &[u8]) -> Bytes {
+    let mut out = Vec::with_capacity(HEADER_BYTES_TYPICAL + payload.len());
+    out.resize(PREFIX_BYTES, VERSION);
     bincode::DefaultOptions::new()
+        .serialize_into(&mut out, header)
+        .expect("encoding into memory without a size limit cannot fail");
+    let header_bytes = (out.len() - PREFIX_BYTES) as u64;
+    out[1..PREFIX_BYTES].copy_from_slice(&header_bytes.to_be_bytes());
+    out.extend_from_slice(payload);
+    out.into()
+}
+
+/// Returns the header and the payload.
+fn decode<T: for<'de> Deserialize<'de>>(mut bytes: Bytes) -> Result<(T, Bytes), WireError> {
+    let short = WireError::Short(bytes.len());
+    let version = bytes.try_get_u8().map_err(|_| short.clone())?;
+    if version != VERSION {
+        return Err(WireError::Version(version));
+    }
+    let len = bytes.try_get_u64().ok().and_then(|len| len.try_into().ok());
+    let header = bytes.split_to(len.filter(|len| *len <= bytes.len()).ok_or(short)?);
+    let header = bincode::DefaultOptions::new().deserialize(&header);
+    let header = header.map_err(|error| WireError::Header(error.to_string()))?;
+    Ok((header, bytes))
+}
+
+impl PeerRequest<&ClientRequest, &Command> {
+    pub fn encode(&self) -> Bytes {
+        match self {
+            PeerRequest::Forward(request, _) => encode(self, request.body()),
+            PeerRequest::Write(_) | PeerRequest::Time => encode(self, &[]),
+        }
+    }
 }
 
 impl PeerRequest {
-    /// Encodes a request of any size. The caller checks the result against the limit of a call.
-    pub fn encode(&self, frame: &[u8]) -> Bytes {
-        let header = codec()
-            .serialize(self)
-            .expect("encoding into memory without a size limit cannot fail");
-        let mut out = BytesMut::with_capacity(PREFIX_BYTES + header.len() + frame.len());
-        out.put_u8(VERSION);
-        out.put_u64(header.len() as u64);
-        out.put_slice(&header);
-        out.put_slice(frame);
-        out.freeze()
-    }
-
-    /// The question, and the frame behind it.
-    pub fn decode(mut bytes: Bytes) -> Result<(PeerRequest, Bytes), WireError> {
-        if bytes.len() < PREFIX_BYTES {
-            return Err(WireError::Short(bytes.len()));
+    pub fn decode(bytes: Bytes) -> Result<PeerRequest, WireError> {
+        let (mut decoded, payload) = decode(bytes)?;
+        if let PeerRequest::<ClientRequest>::Forward(request, _) = &mut decoded
+            && let Some(body) = request.body_mut()
+        {
+            *body = payload;
         }
-        let version = bytes.get_u8();
-        if version != VERSION {
-            return Err(WireError::Version(version));
-        }
-        let len = usize::try_from(bytes.get_u64()).unwrap_or(usize::MAX);
-        if bytes.len() < len {
-            return Err(WireError::Short(bytes.len()));
-        }
-        let header = bytes.split_to(len);
-        let ask = codec()
-            .deserialize(&header)
-            .map_err(|error| WireError::Header(error.to_string()))?;
-        Ok((ask, bytes))
+        Ok(decoded)
     }
 }
 
-const KIND_FRAME: u8 = 0;
-const KIND_NOT_SERVED: u8 = 1;
-const KIND_WRITTEN: u8 = 2;
-const KIND_TIME: u8 = 3;
-const KIND_LOST: u8 = 4;
-
 impl PeerAnswer {
-    pub fn encode(&self) -> Bytes {
-        let time;
-        let (kind, applied, frame): (u8, Option<u64>, &[u8]) = match self {
-            PeerAnswer::Frame { applied, frame } => (KIND_FRAME, Some(*applied), frame),
-            PeerAnswer::NotServed => (KIND_NOT_SERVED, None, &[]),
-            PeerAnswer::Written { applied } => (KIND_WRITTEN, Some(*applied), &[]),
-            PeerAnswer::Lost => (KIND_LOST, None, &[]),
-            PeerAnswer::Time(told) => {
-                time = codec()
-                    .serialize(told)
-                    .expect("encoding into memory without a size limit cannot fail");
-                (KIND_TIME, None, &time)
-            }
-        };
-        let mut out = BytesMut::with_capacity(10 + frame.len());
-        out.put_u8(VERSION);
-        out.put_u8(kind);
-        if let Some(applied) = applied {
-            out.put_u64(applied);
-        }
-        out.put_slice(frame);
-        out.freeze()
+    pub fn encode(mut self) -> Bytes {
+        let payload = self.records_mut().map(std::mem::take).unwrap_or_default();
+        encode(&self, &payload)
     }
 
-    pub fn decode(mut bytes: Bytes) -> Result<PeerAnswer, WireError> {
-        if bytes.len() < 2 {
-            return Err(WireError::Short(bytes.len()));
+    pub fn decode(bytes: Bytes) -> Result<PeerAnswer, WireError> {
+        let (mut decoded, payload): (PeerAnswer, _) = decode(bytes)?;
+        if let Some(records) = decoded.records_mut() {
+            *records = payload;
         }
-        let version = bytes.get_u8();
-        if version != VERSION {
-            return Err(WireError::Version(version));
-        }
-        match bytes.get_u8() {
-            KIND_FRAME if bytes.len() > 8 => Ok(PeerAnswer::Frame {
-                applied: bytes.get_u64(),
-                frame: bytes,
-            }),
-            KIND_NOT_SERVED => Ok(PeerAnswer::NotServed),
-            KIND_WRITTEN if bytes.len() == 8 => Ok(PeerAnswer::Written {
-                applied: bytes.get_u64(),
-            }),
-            KIND_LOST => Ok(PeerAnswer::Lost),
-            KIND_TIME => codec()
-                .deserialize(&bytes)
-                .map(PeerAnswer::Time)
-                .map_err(|error| WireError::Header(error.to_string())),
-            kind => Err(WireError::Kind(kind)),
+        Ok(decoded)
+    }
+
+    fn records_mut(&mut self) -> Option<&mut Bytes> {
+        match self {
+            PeerAnswer::Served { outcome, .. } => {
+                outcome.as_mut().ok().and_then(ClientResponse::records_mut)
+            }
+            _ => None,
         }
     }
 }
@@ -172,70 +145,81 @@ impl PeerAnswer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::{Cause, PeekResponse, Refusal, SendRequest};
+    use crate::protocol::frame::Reply;
 
-    fn requests() -> Vec<PeerRequest> {
-        vec![
-            PeerRequest::Client {
-                client: "10.0.0.9:4000".parse().unwrap(),
-                write_front: true,
-                id: None,
-                is_retry: true,
-                was_delayed: true,
-                budget_ms: 1500,
-            },
-            PeerRequest::Write(Command::DeleteTopic { name: "t".into() }),
-            PeerRequest::Write(Command::Trim {
-                position: 1,
-                mins: (0..100_000).map(|topic| ((topic, 0), 1 << 40)).collect(),
-            }),
-        ]
+    const FORWARDED: Forwarded = Forwarded {
+        caller: Caller::NODE,
+        id: None,
+        is_retry: true,
+        was_delayed: true,
+        budget_ms: 1500,
+    };
+
+    fn send() -> SendRequest {
+        SendRequest {
+            topic: "t".into(),
+            body: Bytes::from_static(b"body"),
+            ..SendRequest::default()
+        }
     }
 
     #[test]
-    fn questions_and_answers_come_out_as_they_went_in() {
-        for request in requests() {
-            let bytes = request.encode(b"frame");
-            assert_eq!(
-                PeerRequest::decode(bytes).unwrap(),
-                (request, Bytes::from_static(b"frame"))
-            );
-        }
-        for answer in [
-            PeerAnswer::Frame {
-                applied: u64::MAX - 1,
-                frame: Bytes::from_static(b"reply"),
-            },
+    fn a_forwarded_send_keeps_its_fields_and_its_body_is_not_copied() {
+        let bytes = PeerRequest::Forward(&ClientRequest::Send(send()), FORWARDED).encode();
+        let Ok(PeerRequest::Forward(ClientRequest::Send(decoded), forwarded)) =
+            PeerRequest::decode(bytes.clone())
+        else {
+            panic!("not a forwarded send");
+        };
+        assert!(bytes.as_ptr_range().contains(&decoded.body.as_ptr()));
+        assert_eq!((decoded, forwarded), (send(), FORWARDED));
+    }
+
+    #[test]
+    fn a_command_of_any_size_survives_a_round_trip() {
+        let command = Command::Trim {
+            position: 1,
+            mins: (0..100_000).map(|topic| ((topic, 0), 1 << 40)).collect(),
+        };
+        let decoded = PeerRequest::decode(PeerRequest::Write(&command).encode());
+        assert!(matches!(decoded, Ok(PeerRequest::Write(decoded)) if decoded == command));
+    }
+
+    #[test]
+    fn answers_survive_a_round_trip() {
+        let outcomes = [
+            Ok(ClientResponse::Peek(PeekResponse {
+                remaining: 3,
+                records: Bytes::from_static(b"records"),
+            })),
+            Ok(Reply::new(17).with("name", 1).with_body("body").into()),
+            Err(Cause::TopicNotFound.refusal("no such topic")),
+            Err(Refusal::Unknown("no majority".into())),
+        ];
+        let applied = u64::MAX - 1;
+        let served = outcomes.map(|outcome| PeerAnswer::Served { applied, outcome });
+        let others = [
             PeerAnswer::NotServed,
-            PeerAnswer::Written { applied: 7 },
+            PeerAnswer::Written { applied },
             PeerAnswer::Lost,
-        ] {
-            assert_eq!(PeerAnswer::decode(answer.encode()).unwrap(), answer);
+        ];
+        for answer in served.into_iter().chain(others) {
+            assert_eq!(PeerAnswer::decode(answer.clone().encode()), Ok(answer));
         }
     }
 
     #[test]
-    fn what_is_cut_short_or_of_another_version_is_an_error() {
-        let whole = requests()[0].encode(b"");
+    fn a_truncated_header_or_another_version_is_an_error() {
+        let request = ClientRequest::Send(SendRequest::default());
+        let whole = PeerRequest::Forward(&request, FORWARDED).encode();
         for end in 0..whole.len() {
-            assert!(
-                PeerRequest::decode(whole.slice(..end)).is_err(),
-                "cut at {end}"
-            );
+            let decoded = PeerRequest::decode(whole.slice(..end));
+            assert_eq!(decoded.err(), Some(WireError::Short(end)));
         }
         let mut other = whole.to_vec();
         other[0] = 9;
-        assert_eq!(
-            PeerRequest::decode(other.into()),
-            Err(WireError::Version(9))
-        );
-        assert_eq!(
-            PeerAnswer::decode(Bytes::from_static(&[VERSION, 0, 0, 0, 0, 0, 0, 0, 0, 7])),
-            Err(WireError::Kind(0)),
-            "a frame is never empty"
-        );
-        assert_eq!(
-            PeerAnswer::decode(Bytes::from_static(&[VERSION])),
-            Err(WireError::Short(1))
-        );
+        let decoded = PeerRequest::decode(other.into());
+        assert_eq!(decoded.err(), Some(WireError::Version(9)));
     }
 }

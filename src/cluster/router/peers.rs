@@ -1,103 +1,71 @@
-//! What other nodes pass to this one. From here on it takes the way of any request.
+//! Serves the calls of other nodes. A forwarded request then takes the same path as a local one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use quorumlog_raft::{NodeId, NodeName, WriteKind};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Router;
+use crate::api::Refusal;
 use crate::cluster::forwarding::WAY_BACK;
 use crate::cluster::forwarding::wire::{PeerAnswer, PeerRequest};
-use crate::cluster::refusal::Refusal;
-use crate::cluster::request::{Listener, PeerReply, REPLY_WITHIN, ReplyTo, Request};
-use crate::protocol::frame::Frame;
+use crate::cluster::request::{PeerReply, REPLY_WITHIN, ReplyTo, Request};
 use crate::store::Command;
 
 impl<N: Send + Sync> Router<N> {
-    /// Serves what another node asks for.
+    /// Decodes and serves one call of the peer `from`.
     pub(in crate::cluster) async fn serve_peer(
         self: Arc<Self>,
         from: NodeId,
-        asked: Bytes,
+        call: Bytes,
     ) -> PeerAnswer {
-        let (asked, frame) = match PeerRequest::decode(asked) {
-            Ok(asked) => asked,
+        let wire_bytes = call.len();
+        let (body, forwarded) = match PeerRequest::decode(call) {
+            Ok(PeerRequest::Forward(body, forwarded)) => (body, forwarded),
+            Ok(PeerRequest::Write(command)) => return self.write_for_peer(from, command).await,
+            Ok(PeerRequest::Time) => return PeerAnswer::Time(self.cluster.clock.peer_time()),
             Err(error) => {
                 tracing::warn!(from = %NodeName(from), %error, "malformed forwarded request");
                 return PeerAnswer::NotServed;
             }
         };
-        match asked {
-            PeerRequest::Write(command) => self.write_for_peer(from, command).await,
-            PeerRequest::Time => PeerAnswer::Time(self.cluster.clock.peer_time()),
-            PeerRequest::Client {
-                client,
-                write_front,
-                id,
-                is_retry,
-                was_delayed,
-                budget_ms,
-            } => {
-                let listener = if write_front {
-                    Listener::WriteFront
-                } else {
-                    Listener::Broker
-                };
-                let frame = match Frame::decode_whole(frame) {
-                    Ok(frame) => frame,
-                    Err(error) => {
-                        tracing::warn!(from = %NodeName(from), %error, "malformed forwarded frame");
-                        return PeerAnswer::NotServed;
-                    }
-                };
-                let budget = Duration::from_millis(u64::from(budget_ms));
-                let endpoint = self.endpoints.find(listener, frame.header.code);
-                let time_limit = endpoint.map_or(REPLY_WITHIN, |endpoint| endpoint.time_limit);
-                let request = Request::new(frame, listener, client, Instant::now());
-                let request = Request {
-                    forwarded_by: Some(from),
-                    deadline: request.arrived + budget.min(time_limit),
-                    hold_max: budget.saturating_sub(time_limit),
-                    was_delayed,
-                    id,
-                    is_retry,
-                    ..request
-                };
-                self.serve_forwarded(request).await
-            }
-        }
-    }
-
-    async fn serve_forwarded(self: Arc<Self>, request: Request) -> PeerAnswer {
-        let opaque = request.frame.header.opaque;
-        let (back, replied) = oneshot::channel();
-        self.handle(request, ReplyTo::Peer(back));
-        let frame = match replied.await {
+        let budget = Duration::from_millis(forwarded.budget_ms.into());
+        let endpoint = self.endpoints.find(forwarded.caller.listener, body.kind());
+        let time_limit = endpoint.map_or(REPLY_WITHIN, |endpoint| endpoint.time_limit);
+        let arrived = Instant::now();
+        let request = Request {
+            wire_bytes,
+            forwarded_by: Some(from),
+            deadline: arrived + budget.min(time_limit),
+            long_poll_max: budget.saturating_sub(time_limit),
+            was_delayed: forwarded.was_delayed,
+            id: forwarded.id,
+            is_retry: forwarded.is_retry,
+            ..Request::new(body, forwarded.caller, arrived)
+        };
+        let (peer, replied) = oneshot::channel();
+        self.handle(request, ReplyTo::Peer(peer));
+        let outcome = match replied.await {
             Ok(PeerReply::NotServed) => return PeerAnswer::NotServed,
             Ok(PeerReply::Lost) => return PeerAnswer::Lost,
-            Ok(PeerReply::Frame(frame)) => frame,
-            // Dropped without a word: what was done is not known.
-            Err(_) => {
-                let refusal = Refusal::Unknown("the leader did not answer".to_string());
-                let mut frame = BytesMut::new();
-                refusal.of_write().answering(opaque).encode(&mut frame);
-                frame.freeze()
-            }
+            Ok(PeerReply::Served(outcome)) => outcome,
+            // The request was dropped without a response, so its effect is unknown.
+            Err(_) => Err(Refusal::Unknown("the leader did not answer".to_string())),
         };
-        // Read after the reply was made, and from the state that made it, so that the reply shows nothing newer: the
-        // log tells only after some more entries that they are applied.
+        // The index is read after the outcome was produced, and from the store that produced it,
+        // so the outcome reflects no later entry. Raft's own applied index can lag the store's.
         let applied = self.cluster.store.applied_index();
-        PeerAnswer::Frame { applied, frame }
+        PeerAnswer::Served { applied, outcome }
     }
 
     async fn write_for_peer(&self, from: NodeId, command: Command) -> PeerAnswer {
         if let Command::AnnounceNode(info) = &command
             && info.node != from
         {
-            tracing::warn!(from = %NodeName(from), says = %NodeName(info.node), "a node announced another one");
+            tracing::warn!(from = %NodeName(from), announced = %NodeName(info.node), "rejected a peer's announcement of another node's address");
             return PeerAnswer::NotServed;
         }
         if !self.cluster.accepts(WriteKind::State) {

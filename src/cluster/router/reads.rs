@@ -6,16 +6,13 @@ use tokio::time::Instant;
 
 use super::decision::Decision;
 use super::{Forwarded, Pending, Served, no_leader};
+use crate::api::{ClientResponse, Outcome, Refusal};
 use crate::cluster::endpoint::{Handler, Merge, Placement};
-use crate::cluster::refusal::Refusal;
 use crate::cluster::request::Request;
 use crate::cluster::{OTHERS_WITHIN, wait_for_change};
-use crate::protocol::codes::response;
-use crate::protocol::frame::Reply;
 
 /// How long a request that waits for a leader waits before it looks again, if it is not told of a change before.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-const UNCONFIRMED: &str = "no majority confirmed these figures: they may be old";
 
 impl<N: Send + Sync> Pending<N> {
     pub(super) async fn serve_read(mut self: Box<Self>) {
@@ -25,7 +22,7 @@ impl<N: Send + Sync> Pending<N> {
 
     async fn read(&mut self) -> Served {
         let Handler::Read(read) = self.endpoint.handler else {
-            unreachable!("{} is no read", self.endpoint.name);
+            unreachable!("{:?} is not a read", self.endpoint.kind);
         };
         let router = self.router.clone();
         let forwarded = self.request.forwarded_by.is_some();
@@ -39,12 +36,9 @@ impl<N: Send + Sync> Pending<N> {
             if !served_here {
                 match self.try_forward().await {
                     Some(Served::Here(Err(refusal))) if self.tells_last_known(&refusal) => {
-                        let reply = read(&router.node, &self.request).await;
-                        let known = reply.ok().filter(|reply| reply.code == response::SUCCESS);
+                        let known = read(&router.node, &self.request).await.ok();
                         return Served::Here(
-                            known
-                                .map(|reply| reply.with_remark(UNCONFIRMED))
-                                .ok_or(refusal),
+                            known.and_then(ClientResponse::unconfirmed).ok_or(refusal),
                         );
                     }
                     Some(served) => return served,
@@ -75,7 +69,7 @@ impl<N: Send + Sync> Pending<N> {
                 }
                 (Placement::NodeOfClient, Err(nowhere @ Refusal::NotHere(_))) => {
                     return match router.cluster.forwarding.ask_in_turn(&self.request).await {
-                        Ok(Some(frame)) => Served::Elsewhere(frame),
+                        Ok(Some(outcome)) => Served::Elsewhere(outcome),
                         other => Served::Here(Err(other.err().unwrap_or(nowhere))),
                     };
                 }
@@ -116,11 +110,15 @@ impl<N: Send + Sync> Pending<N> {
         cluster.catches_up().await
     }
 
-    async fn merge(&self, merge: Merge, own: Result<Reply, Refusal>) -> Served {
-        let others = self.router.cluster.ask_others(&self.request).await;
-        let mut replies = vec![own.unwrap_or_else(Refusal::of_read)];
-        replies.extend(others.into_iter().map(Reply::from));
-        Served::Here(Ok(merge(&self.request, replies)))
+    /// Merges the responses of all nodes. If every node refuses, returns this node's refusal.
+    async fn merge(&self, merge: Merge, own: Outcome) -> Served {
+        let mut responses = self.router.cluster.ask_others(&self.request).await;
+        match own {
+            Ok(response) => responses.insert(0, response),
+            Err(refusal) if responses.is_empty() => return Served::Here(Err(refusal)),
+            Err(_) => {}
+        }
+        Served::Here(Ok(merge(responses)))
     }
 
     /// What this node does not know, any other may. That it is nowhere can only be said by the leader. `None`: this
@@ -133,13 +131,13 @@ impl<N: Send + Sync> Pending<N> {
             let give_up = Instant::now() + OTHERS_WITHIN;
             if let Some(leader) = leader.filter(|leader| *leader != cluster.node()) {
                 let asked = cluster.forwarding.ask(leader, &self.request, give_up);
-                if let Ok(Some((frame, _))) = asked.await {
-                    return Some(Served::Elsewhere(frame));
+                if let Ok(Some((outcome, _))) = asked.await {
+                    return Some(Served::Elsewhere(outcome));
                 }
             }
             let others = cluster.forwarding.ask_others(&self.request, give_up).await;
-            if let Some(reply) = others.into_iter().next() {
-                return Some(Served::Here(Ok(reply.into())));
+            if let Some(outcome) = others.into_iter().next() {
+                return Some(Served::Elsewhere(outcome));
             }
             if Instant::now() >= self.request.deadline || cluster.has_lost_majority() {
                 return Some(Served::Here(Err(no_leader())));
@@ -175,8 +173,8 @@ impl<N: Send + Sync> Pending<N> {
 }
 
 async fn client_gone(request: &Request) {
-    match &request.client {
-        Some(client) => client.wait_closed().await,
+    match &request.channel {
+        Some(channel) => channel.closed().await,
         None => std::future::pending().await,
     }
 }

@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use super::decision::Decision;
 use super::{Forwarded, Pending, Router, begin, no_leader};
+use crate::api::Refusal;
 use crate::cluster::endpoint::{Handler, Prepared};
 use crate::cluster::proposer::Written;
-use crate::cluster::refusal::Refusal;
 use crate::cluster::request::PeerReply;
 use crate::cluster::wait_for_change;
 use crate::cluster::write::Write;
@@ -64,7 +64,7 @@ impl<N: Send + Sync> Pending<N> {
         let prepared = match &self.endpoint.handler {
             Handler::Write(prepare, _) => prepare(node, &self.request),
             Handler::ReadThenWrite(prepare, _) => prepare(node, &self.request).await,
-            Handler::Read(_) => unreachable!("{} is no write", self.endpoint.name),
+            Handler::Read(_) => unreachable!("{:?} is not a write", self.endpoint.kind),
         };
         self.propose(prepared);
     }
@@ -105,7 +105,7 @@ impl<N: Send + Sync> Pending<N> {
     pub(super) fn propose(self: Box<Self>, prepared: Result<Prepared, Refusal>) {
         let write = match prepared {
             Ok(Prepared::Write(write)) => write,
-            Ok(Prepared::Reply(reply)) => return self.answer(Ok(*reply)),
+            Ok(Prepared::Response(response)) => return self.answer(Ok(*response)),
             Err(refusal) => return self.answer(Err(refusal)),
         };
         let cluster = &self.router.cluster;
@@ -128,10 +128,10 @@ impl<N: Send + Sync> Pending<N> {
     }
 
     fn written(mut self: Box<Self>, write: &Write, written: Result<Written, Refusal>) {
-        let (Handler::Write(_, answer) | Handler::ReadThenWrite(_, answer)) =
+        let (Handler::Write(_, finish) | Handler::ReadThenWrite(_, finish)) =
             &self.endpoint.handler
         else {
-            unreachable!("{} is no write", self.endpoint.name);
+            unreachable!("{:?} is not a write", self.endpoint.kind);
         };
         match written {
             Ok(Written {
@@ -146,9 +146,9 @@ impl<N: Send + Sync> Pending<N> {
                 let reply = match outcome {
                     WriteOutcome::TooLate => Err(no_leader()),
                     WriteOutcome::Settled => Err(Refusal::Unknown("its session has ended".into())),
-                    outcome => answer(&self.router.node, &self.request, write, outcome),
+                    outcome => finish(&self.router.node, &self.request, write, outcome),
                 };
-                self.answer(reply.map(|reply| acknowledged.on(reply)));
+                self.answer(reply.map(|response| response.with_status(acknowledged)));
             }
             Err(refusal @ Refusal::Unknown(_)) if self.may_repeat() => {
                 self.request.is_retry = true;

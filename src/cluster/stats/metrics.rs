@@ -15,7 +15,7 @@ use crate::cluster::write::{Change, Write};
 use crate::protocol::codes::{request, response};
 use crate::protocol::message::{Properties, property};
 use crate::protocol::names;
-use crate::store::WriteOutcome;
+use crate::store::{CommandOutcome, WriteOutcome};
 
 /// Stands for the topics and groups that have no series of their own. No name can be like it.
 pub const OTHER: &str = "(other)";
@@ -117,7 +117,7 @@ impl Metrics {
 
     /// Not inlined, so that a profile shows what it costs.
     #[inline(never)]
-    pub(in crate::cluster) fn answered(&self, call: Call, took: Duration) {
+    pub fn answered(&self, call: Call, took: Duration) {
         let ms = took.as_secs_f64() * 1000.0;
         self.calls.observe(&call, CALL_MS, ms);
         if let request::UPDATE_AND_CREATE_TOPIC | request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP =
@@ -131,9 +131,22 @@ impl Metrics {
         }
     }
 
-    /// Counts timer messages and dead letters.
+    /// Counts ended transactions, timer messages and dead letters.
     #[inline(never)]
     pub(in crate::cluster) fn written(&self, write: &Write, outcome: &WriteOutcome) {
+        if let Some(end) = &write.ends
+            && matches!(
+                outcome,
+                WriteOutcome::Stored { .. } | WriteOutcome::Command(CommandOutcome::Done)
+            )
+        {
+            let event = if end.commits {
+                Event::Commit
+            } else {
+                Event::Rollback
+            };
+            self.count(event, &end.topic, "", end.age_ms);
+        }
         let (
             Change::Messages(messages),
             WriteOutcome::Stored {

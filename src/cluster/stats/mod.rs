@@ -14,21 +14,20 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, sleep};
 
-use self::metrics::{Call, Metrics};
+use self::metrics::Metrics;
 use self::send_times::SendTimes;
-use super::refusal::Refusal;
-use super::request::{NO_CLIENT, Request};
-use crate::protocol::codes::response;
+use crate::api::{AckStatus, ClientResponse, Refusal};
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Codes that are counted by themselves; all others are one.
-const CODES: [i32; 5] = [
-    response::SUCCESS,
-    response::FLUSH_SLAVE_TIMEOUT,
-    response::SLAVE_NOT_AVAILABLE,
-    response::SYSTEM_ERROR,
-    response::RPC_TIME_OUT,
+/// The names of the send results, in the order of their counters.
+const RESULTS: [&str; 6] = [
+    "SEND_OK",
+    "FLUSH_SLAVE_TIMEOUT",
+    "SLAVE_NOT_AVAILABLE",
+    "REFUSED",
+    "UNKNOWN",
+    "OTHER",
 ];
 
 /// The one reason that is no refusal: such a send may appear.
@@ -57,7 +56,7 @@ pub struct Refused {
 pub struct Stats {
     pub send_times: SendTimes,
     unwritable_ms: AtomicU64,
-    results: [AtomicU64; CODES.len() + 1],
+    results: [AtomicU64; RESULTS.len()],
     refused: [AtomicU64; REASONS.len()],
     last_refused: [Mutex<Option<(Instant, String)>>; REASONS.len()],
     leader_changes: AtomicU64,
@@ -66,41 +65,26 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// A sender was told this code by this node, its leader.
-    pub(super) fn replied(&self, code: i32) {
-        let at = CODES.iter().position(|known| *known == code);
-        let count = &self.results[at.unwrap_or(CODES.len())];
-        count.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// This node has served a request. `hold`: how long its client lets it be held.
-    pub(super) fn answered(
-        &self,
-        request: &Request,
-        hold: fn(&Request) -> Duration,
-        code: i32,
-        took: Duration,
-    ) {
-        if let Some(metrics) = self.metrics.get()
-            && request.client_address != NO_CLIENT
-        {
-            let header = &request.frame.header;
-            let call = Call {
-                request: header.code,
-                response: code,
-                long_polling: !hold(request).is_zero(),
-                one_way: header.is_oneway(),
-            };
-            metrics.answered(call, took);
-        }
+    /// Counts a request that stores messages and that this node has served or refused.
+    pub fn count_send(&self, outcome: Result<&ClientResponse, &Refusal>, took: Duration) {
+        let result = match outcome.inspect_err(|refusal| self.refused(refusal)) {
+            Ok(ClientResponse::Send(sent)) if sent.status == AckStatus::SlaveTimeout => 1,
+            Ok(ClientResponse::Send(sent)) if sent.status == AckStatus::NoSlave => 2,
+            Ok(_) => 0,
+            Err(Refusal::NoQuorum(_) | Refusal::NotLeader { .. }) => 3,
+            Err(Refusal::Unknown(_)) => 4,
+            Err(_) => 5,
+        };
+        self.results[result].fetch_add(1, Ordering::Relaxed);
+        self.send_times.add(took);
     }
 
     /// A send has failed at this node.
-    pub(super) fn refused(&self, refusal: &Refusal) {
+    fn refused(&self, refusal: &Refusal) {
         let at = match refusal {
             Refusal::NoQuorum(_) | Refusal::NotLeader { .. } => 0,
             Refusal::DiskFull { .. } | Refusal::ReplicasFull => 1,
-            Refusal::Busy(_) => 2,
+            Refusal::Busy(_) | Refusal::Unavailable(_) => 2,
             Refusal::Invalid { .. } | Refusal::NotHere(_) | Refusal::TooLarge { .. } => 3,
             Refusal::Unknown(_) => 4,
         };
@@ -139,19 +123,11 @@ impl Stats {
 
     /// How many sends got which status.
     pub fn results(&self) -> BTreeMap<&'static str, u64> {
-        let names = [
-            "SEND_OK",
-            "FLUSH_SLAVE_TIMEOUT",
-            "SLAVE_NOT_AVAILABLE",
-            "REFUSED",
-            "UNKNOWN",
-            "OTHER",
-        ];
         let counts = self
             .results
             .iter()
             .map(|count| count.load(Ordering::Relaxed));
-        names.into_iter().zip(counts).collect()
+        RESULTS.into_iter().zip(counts).collect()
     }
 }
 

@@ -41,12 +41,6 @@ struct WireHeartbeat {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct WireConsumerIds {
-    consumer_id_list: List<Scalar>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
 struct WireProducer {
     group_name: Scalar,
 }
@@ -200,13 +194,6 @@ impl LockBatch {
                 .map_err(|why| BodyError { what: WHAT, why })?,
         })
     }
-}
-
-/// The body of a reply to 38, of another node.
-pub fn read_consumer_ids(body: &[u8]) -> Result<Vec<String>, BodyError> {
-    let wire: WireConsumerIds = json("a list of consumers", body)?;
-    let ids = wire.consumer_id_list.0.into_iter();
-    Ok(ids.map(Scalar::into_text).collect())
 }
 
 impl CheckClientConfig {

@@ -6,10 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{MessageQueue, RouteBroker, TopicRoute};
-use crate::protocol::header::Header;
-
-/// The first client version that accepts quoted broker ids in a route (RocketMQ's `V4_9_4`).
-const VERSION_WITH_QUOTED_IDS: i32 = 401;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -149,16 +145,10 @@ pub fn consumer_ids(ids: &[String]) -> Vec<u8> {
 }
 
 impl TopicRoute {
-    /// Encodes the reply body for the client that sent `request`.
-    ///
-    /// As in RocketMQ, broker ids are quoted only for clients that accept standard JSON. Some older
-    /// clients (Go before 2.1.2) cannot parse a quoted id, and then use the last address as the
-    /// master's.
-    pub fn encode_for(&self, request: &Header) -> Vec<u8> {
+    /// Encodes the body of a route reply. Some older clients cannot parse quoted broker ids.
+    pub fn encode(&self, quoted_ids: bool) -> Vec<u8> {
         let body = topic_route(&self.brokers);
-        if request.version >= VERSION_WITH_QUOTED_IDS
-            || matches!(request.ext.bool("acceptStandardJsonOnly"), Ok(Some(true)))
-        {
+        if quoted_ids {
             return body;
         }
         with_bare_ids(body, &self.brokers)

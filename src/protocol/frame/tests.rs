@@ -183,7 +183,8 @@ fn a_small_frame_that_is_kept_frees_its_receive_buffer() {
     let mut stream = framed(0, br#"{"code":10,"extFields":{"topic":"t"}}"#, b"body");
     let (start, len) = (stream.as_ptr() as usize, stream.len());
     let frame = Frame::decode(&mut stream).unwrap().unwrap();
-    let kept = frame.clone().detached();
+    let mut kept = frame.clone();
+    kept.detach();
     assert_eq!((&kept.raw, &kept.body), (&frame.raw, &frame.body));
     let of_buffer = |text: &str| (start..start + len).contains(&(text.as_ptr() as usize));
     assert!(of_buffer(frame.header.ext.text("topic").unwrap()));

@@ -59,11 +59,7 @@ pub enum FieldError {
 const QUOTED_CHARS_MAX: usize = 64;
 
 impl FieldError {
-    pub(in crate::protocol) fn unreadable(
-        field: &'static str,
-        wanted: &'static str,
-        found: &str,
-    ) -> FieldError {
+    pub(crate) fn unreadable(field: &'static str, wanted: &'static str, found: &str) -> FieldError {
         FieldError::Unreadable {
             field,
             wanted,
@@ -115,7 +111,7 @@ impl Ext {
 
     /// As [`Ext::iter`], with the names as bytes: comparing them needs no check of their UTF-8. The
     /// values are checked when they are asked for.
-    pub(in crate::protocol) fn raw_fields(&self) -> impl Iterator<Item = (&[u8], FieldValue<'_>)> {
+    pub(crate) fn raw_fields(&self) -> impl Iterator<Item = (&[u8], FieldValue<'_>)> {
         self.fields.iter().map(|field| {
             let value = FieldValue {
                 ext: self,
@@ -185,30 +181,30 @@ impl Ext {
 
 /// A value not looked at yet.
 #[derive(Clone, Copy)]
-pub(in crate::protocol) struct FieldValue<'a> {
+pub(crate) struct FieldValue<'a> {
     ext: &'a Ext,
     span: Span,
 }
 
 impl<'a> FieldValue<'a> {
-    pub(in crate::protocol) fn text(self) -> &'a str {
+    pub(crate) fn text(self) -> &'a str {
         self.ext.str_of(self.span)
     }
 
-    pub(in crate::protocol) fn i32(self, field: &'static str) -> Result<i32, FieldError> {
+    pub(crate) fn i32(self, field: &'static str) -> Result<i32, FieldError> {
         plain_number(self.ext.bytes_of(self.span))
             .and_then(|number| i32::try_from(number).ok())
             .or_else(|| self.text().parse().ok())
             .ok_or_else(|| FieldError::unreadable(field, "number of 32 bits", self.text()))
     }
 
-    pub(in crate::protocol) fn i64(self, field: &'static str) -> Result<i64, FieldError> {
+    pub(crate) fn i64(self, field: &'static str) -> Result<i64, FieldError> {
         plain_number(self.ext.bytes_of(self.span))
             .or_else(|| self.text().parse().ok())
             .ok_or_else(|| FieldError::unreadable(field, "number of 64 bits", self.text()))
     }
 
-    pub(in crate::protocol) fn bool(self, field: &'static str) -> Result<bool, FieldError> {
+    pub(crate) fn bool(self, field: &'static str) -> Result<bool, FieldError> {
         let text = self.text();
         if text == "1" || text.eq_ignore_ascii_case("true") {
             Ok(true)

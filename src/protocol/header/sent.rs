@@ -3,12 +3,13 @@
 use std::fmt::{self, Display, Write};
 
 use bytes::BufMut;
+use serde::{Deserialize, Serialize};
 
 /// Room for the fields of a reply to a send.
 const FIELDS_BYTES: usize = 256;
 
 /// Ext fields as JSON: `"name":"value"`, separated by commas. Values are JSON strings, always.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SentExt(Vec<u8>);
 
 impl SentExt {

@@ -17,7 +17,7 @@ struct Echo {
     access: Access,
     seen: AtomicUsize,
     closed: AtomicUsize,
-    kept: Mutex<Vec<(i32, ReplyTo)>>,
+    kept: Mutex<Vec<(i32, ReplySlot)>>,
 }
 
 impl Handler for Echo {
@@ -25,7 +25,7 @@ impl Handler for Echo {
         &self.access
     }
 
-    fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplyTo) {
+    fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplySlot) {
         self.seen.fetch_add(1, Ordering::SeqCst);
         let mut kept = self.kept.lock();
         if frame.header.code == 777 {
@@ -346,22 +346,6 @@ async fn a_client_that_does_not_read_stops_being_read() {
     }
 }
 
-#[test]
-fn client_addresses_are_stored_as_ipv4() {
-    let cases = [
-        ("10.0.0.9:4000", "10.0.0.9:4000"),
-        ("[::ffff:10.0.0.9]:4000", "10.0.0.9:4000"),
-        ("[2001:db8::1]:4000", "0.0.0.0:4000"),
-    ];
-    for (peer, stored) in cases {
-        assert_eq!(
-            stored_address(peer.parse().unwrap()),
-            stored.parse().unwrap(),
-            "{peer}"
-        );
-    }
-}
-
 #[tokio::test]
 async fn a_taken_port_is_named_with_its_key() {
     let taken = bind("127.0.0.1:0".parse().unwrap(), "listenPort").unwrap();
@@ -400,7 +384,7 @@ impl Handler for Costly {
         NONE
     }
 
-    fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplyTo) {
+    fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplySlot) {
         std::thread::sleep(Duration::from_millis(2));
         self.0.fetch_add(1, Ordering::SeqCst);
         reply.send(Reply::new(0).answering(frame.header.opaque));

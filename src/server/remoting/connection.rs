@@ -10,10 +10,11 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::activity::Activity;
+use super::client::Client;
 use super::partial_frames::PartialFramesShare;
 use super::read::{Handler, read_requests};
 use super::write::write_replies;
-use crate::cluster::client::Client;
+use crate::api::{ClientChannel, Principal};
 use crate::config::Access;
 use crate::server::log_rate_limit::LogRateLimit;
 use crate::server::proxy::read_header;
@@ -54,16 +55,16 @@ async fn identify(stream: &mut TcpStream, peer: SocketAddr, access: &Access) -> 
     match read_header(stream).await {
         // A balancer that does not say for whom it speaks lends nobody its own rights.
         Ok(None) if access.is_proxy(peer.ip()) && !peer.ip().is_loopback() => {
-            Some(Client::behind(id, peer, ([0, 0, 0, 0], 0).into(), access))
+            Some(identified(id, peer, Some(([0, 0, 0, 0], 0).into()), access))
         }
-        Ok(None) => Some(Client::new(id, peer)),
+        Ok(None) => Some(identified(id, peer, None, access)),
         Ok(Some(told)) => {
             if !access.is_proxy(peer.ip())
                 && let Some(more) = LINES.line()
             {
                 tracing::warn!(%peer, %told, more, "a PROXY header does not name the client: its sender is not in proxyProtocolFrom");
             }
-            Some(Client::behind(id, peer, told, access))
+            Some(identified(id, peer, Some(told), access))
         }
         Err(error) => {
             if error.kind() == ErrorKind::InvalidData
@@ -74,6 +75,32 @@ async fn identify(stream: &mut TcpStream, peer: SocketAddr, access: &Access) -> 
             None
         }
     }
+}
+
+/// Establishes the address and the principal of a new connection.
+///
+/// Anyone can send a PROXY header, so its address (`claimed`) replaces the socket's address only if
+/// the sender is a trusted load balancer. Admin rights require both addresses to have them.
+pub(crate) fn identified(
+    id: u64,
+    socket: SocketAddr,
+    claimed: Option<SocketAddr>,
+    access: &Access,
+) -> Client {
+    let trusted = claimed.filter(|it| access.is_proxy(socket.ip()) && !it.ip().is_unspecified());
+    let address = trusted.unwrap_or(socket);
+    let other = if trusted.is_some() {
+        Some(socket)
+    } else {
+        claimed
+    };
+    let mut ips = std::iter::once(address).chain(other).map(|it| it.ip());
+    let untrusted = ips.find(|ip| !access.is_admin(*ip));
+    Client::new(
+        id,
+        address,
+        untrusted.map_or(Principal::Admin, Principal::Anonymous),
+    )
 }
 
 #[cfg(test)]
@@ -110,8 +137,12 @@ mod tests {
             let (mut ours, _) = listener.accept().await.unwrap();
             let peer = SocketAddr::new(from.parse().unwrap(), 4000);
             let client = identify(&mut ours, peer, &access).await.unwrap();
-            let refusal = client.refusal_as_admin(&access);
-            assert_eq!(refusal.is_none(), is_admin, "{first:?} from {from}");
+
+            assert_eq!(
+                client.principal == Principal::Admin,
+                is_admin,
+                "{first:?} from {from}"
+            );
         }
     }
 }

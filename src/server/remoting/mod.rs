@@ -1,7 +1,17 @@
 //! Connections that use RocketMQ's remoting protocol.
 
 pub(super) mod activity;
+pub(crate) mod client;
 pub(super) mod connection;
+mod decode;
+mod dispatch;
+mod encode;
 pub(super) mod partial_frames;
 pub(super) mod read;
 pub(super) mod write;
+
+pub use self::decode::{decode, kind_of};
+pub use self::dispatch::{Origin, dispatch};
+pub(super) use self::encode::Encoder;
+#[cfg(test)]
+pub(crate) use self::encode::response_code;

@@ -14,9 +14,9 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::activity::Activity;
+use super::client::{Client, ReplySlot};
 use super::partial_frames::PartialFramesShare;
-use crate::cluster::client::Client;
-use crate::cluster::request::{OneWay, ReplyTo};
+use crate::api::ClientChannel;
 use crate::config::Access;
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
 use crate::server::log_rate_limit::LogRateLimit;
@@ -36,7 +36,7 @@ static FRAME_LINES: LogRateLimit = LogRateLimit::new();
 /// What becomes of the frames of a port.
 pub(in crate::server) trait Handler: Send + Sync + 'static {
     /// One request. `reply` must be used exactly once.
-    fn request(&self, client: &Arc<Client>, frame: Frame, arrived: Instant, reply: ReplyTo);
+    fn request(&self, client: &Arc<Client>, frame: Frame, arrived: Instant, reply: ReplySlot);
     /// The connection is gone; nothing more comes from it.
     fn closed(&self, client: &Arc<Client>);
     fn access(&self) -> &Access;
@@ -170,13 +170,8 @@ async fn dispatch_frames(
         match Frame::decode(buffer) {
             Ok(None) => return Ok(frames),
             Ok(Some(frame)) if frame.header.is_response() => connection.answered(frame),
-            Ok(Some(frame)) if frame.header.is_oneway() => {
-                let nobody = ReplyTo::Nobody(OneWay::read(connection));
-                handler.request(connection, frame, now, nobody);
-            }
             Ok(Some(frame)) => {
-                connection.request_read();
-                let reply = ReplyTo::Client(connection.clone());
+                let reply = ReplySlot::new(connection, frame.header.is_oneway());
                 handler.request(connection, frame, now, reply);
             }
             Err(error) => return Err((error, first[..shown].to_vec())),

@@ -10,7 +10,8 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::time::timeout;
 
 use super::activity::Activity;
-use crate::cluster::client::{Client, Outgoing};
+use super::client::{Client, Outgoing};
+use crate::api::ClientChannel;
 
 /// Pieces handed to one vectored write.
 const SLICES_MAX: usize = 64;

@@ -28,7 +28,7 @@ async fn walk(connect: impl AsyncFn(&Server, Listener) -> Client) {
     .await;
     let (applied, topics, groups) = (store.applied_index(), store.topics(), store.groups());
     let routes = server.router.endpoints();
-    let all = routes.all().into_iter().map(|route| route.code);
+    let all = code::ALL.iter().map(|(code, _)| *code);
     let others = Vec::from_iter(
         (0..1100)
             .chain(all)
@@ -39,10 +39,13 @@ async fn walk(connect: impl AsyncFn(&Server, Listener) -> Client) {
         for &code in &others {
             let (fields, body) = valid(code).unwrap_or_default();
             let header = stranger.call(code, &fields, &body).await.header;
-            match routes.find(listener, code).map(|route| route.audience) {
+            match routes
+                .find(listener, kind_of(code))
+                .map(|route| route.audience)
+            {
                 None => assert_eq!(header.code, 3, "{code}"),
                 Some(Audience::Observer) => assert_ne!(header.code, 16, "{code}"),
-                Some(Audience::Client) => panic!("{code} is open to anybody"),
+                Some(Audience::Client | Audience::Node) => panic!("{code} is open to anybody"),
                 Some(Audience::Admin) => {
                     assert_eq!(header.code, 16, "{code}");
                     assert!(header.remark.unwrap().as_str().contains("adminWhitelist"));
@@ -157,7 +160,7 @@ async fn a_proxy_header_names_the_client_only_when_a_known_balancer_sends_it() {
                 .member("g", "c1")
                 .unwrap()
                 .0
-                .peer
+                .address()
                 .to_string();
             assert!(
                 peer.starts_with(if from == "127.0.0.1" {

@@ -15,12 +15,13 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
 use super::listener::serve;
+use crate::api::{ClientResponse, Listener, Principal, RequestKind};
 use crate::broker;
 use crate::broker::context::long_poll::LongPolls;
 use crate::broker::context::node::Node;
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Audience, Endpoint, Endpoints, Placement};
-use crate::cluster::request::{Listener, PeerReply, ReplyTo, Request};
+use crate::cluster::request::{PeerReply, ReplyTo, Request};
 use crate::cluster::router::Router;
 use crate::cluster::router::peer_slot::PeerSlot;
 use crate::config::{BrokerRole, Config, MembershipConfig};
@@ -28,6 +29,7 @@ use crate::protocol::codes::request as code;
 use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::SentExt;
 use crate::protocol::message::records;
+use crate::server::remoting::{Encoder, Origin, kind_of};
 use crate::store::{Store, StoreOptions};
 
 /// Longest wait for what must come.
@@ -107,6 +109,17 @@ impl Server {
         server
     }
 
+    /// Decodes a frame as if an admin had sent it to the broker port.
+    fn request(&self, frame: Frame) -> Request {
+        let origin = Origin {
+            principal: Principal::Admin,
+            address: self.node.address().into(),
+            listener: Listener::Broker,
+            channel: None,
+        };
+        origin.request(frame, Instant::now()).unwrap()
+    }
+
     async fn client(&self) -> Client {
         Client::connect(self.listener).await
     }
@@ -114,15 +127,19 @@ impl Server {
     /// Has a request handled that waited before, and returns its reply.
     async fn delayed(&self, frame: BytesMut) -> Frame {
         let frame = Frame::decode_whole(frame.freeze()).unwrap();
-        let request = Request::new(frame, Listener::Broker, self.node.address(), Instant::now());
+        let encoder = Encoder::of(&frame.header);
         let request = Request {
             was_delayed: true,
-            ..request
+            ..self.request(frame)
         };
         let (back, replied) = oneshot::channel();
         self.router.handle(request, ReplyTo::Peer(back));
         match replied.await.unwrap() {
-            PeerReply::Frame(frame) => Frame::decode_whole(frame).unwrap(),
+            PeerReply::Served(outcome) => {
+                let mut reply = BytesMut::new();
+                encoder.encode(outcome).encode(&mut reply);
+                Frame::decode_whole(reply.freeze()).unwrap()
+            }
             other => panic!("it leads: {other:?}"),
         }
     }
@@ -580,15 +597,14 @@ async fn queue_ends_times_and_routes_are_told() {
 static READ_WAITS: Notify = Notify::const_new();
 static READ_GOES_ON: Notify = Notify::const_new();
 static SLOW_READ: [Endpoint<Node>; 1] = [Endpoint::read(
-    code::SEARCH_OFFSET_BY_TIMESTAMP,
-    "SEARCH_OFFSET_BY_TIMESTAMP",
+    RequestKind::Admin(code::GET_TOPIC_CONFIG),
     Placement::FreshRead,
     Audience::Client,
     |_, _| {
         Box::pin(async {
             READ_WAITS.notify_one();
             READ_GOES_ON.notified().await;
-            Ok(Reply::new(0))
+            Ok(ClientResponse::Done)
         })
     },
 )];
@@ -601,7 +617,7 @@ async fn a_read_that_waited_is_answered_only_by_a_node_that_still_leads() {
     let routes = Endpoints::new(&[&SLOW_READ], &[]);
     let router = Router::new(server.node.clone(), cluster, routes, Duration::ZERO);
     let mut client = Client::connect(open_port(&router, Listener::Broker).await).await;
-    let asked = client.ask(code::SEARCH_OFFSET_BY_TIMESTAMP, &[], "").await;
+    let asked = client.ask(code::GET_TOPIC_CONFIG, &[], "").await;
     READ_WAITS.notified().await;
     server.node.cluster.group.shutdown().await;
     READ_GOES_ON.notify_one();

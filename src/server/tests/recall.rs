@@ -5,8 +5,8 @@ use tokio::runtime::Builder;
 
 use super::routes::{message_named_by, valid};
 use super::*;
+use crate::api::Refusal;
 use crate::cluster::endpoint::{Handler, Prepared};
-use crate::cluster::refusal::Refusal;
 use crate::protocol::names::TIMER_TOPIC;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -21,8 +21,11 @@ async fn a_recall_that_a_move_overtakes_is_told_to_ask_again_and_then_succeeds()
     let fields = [("topic", "t"), (name, &handle)];
 
     let frame = Frame::decode_whole(encoded(RECALL, 0, &fields, "").freeze()).unwrap();
-    let request = Request::new(frame, Listener::Broker, node.address(), Instant::now());
-    let route = server.router.endpoints().find(Listener::Broker, RECALL);
+    let request = server.request(frame);
+    let route = server
+        .router
+        .endpoints()
+        .find(Listener::Broker, kind_of(RECALL));
     let Handler::ReadThenWrite(prepare, answer) = route.unwrap().handler else {
         panic!("a recall reads first");
     };

@@ -215,16 +215,27 @@ pub(super) async fn message_named_by(
     })
 }
 
-fn all(server: &Server) -> Vec<&'static Endpoint<Node>> {
-    server.router.endpoints().all()
+/// Returns each request code that the broker port serves, with its name and endpoint.
+fn all() -> Vec<(i32, &'static str, &'static Endpoint<Node>)> {
+    let endpoints = broker::endpoints();
+    let served =
+        |&(code, name)| Some((code, name, endpoints.find(Listener::Broker, kind_of(code))?));
+    let mut rows: Vec<_> = code::ALL.iter().filter_map(served).collect();
+    rows.sort_by_key(|(code, ..)| *code);
+    for endpoint in endpoints.all().filter(|it| it.audience != Audience::Node) {
+        let has_code = rows
+            .iter()
+            .any(|(code, ..)| kind_of(*code) == endpoint.kind);
+        assert!(has_code, "{:?} has no request code", endpoint.kind);
+    }
+    rows
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_write_finds_the_next_leader_when_leadership_moves_between_gate_and_log() {
     let (server, mut client) = prepared().await;
     let mut writes = 0;
-    for route in all(&server) {
-        let Endpoint { code, name, .. } = *route;
+    for (code, name, route) in all() {
         let (mut fields, body) =
             valid(code).unwrap_or_else(|| panic!("no valid request for {code} {name}"));
         let told = message_named_by(code, &mut client).await;
@@ -273,8 +284,7 @@ async fn every_request_gets_a_reply_whatever_is_in_it() {
         "\u{0}\u{1}\u{2}",
     ];
     let long = "x".repeat(70_000);
-    for route in all(&server) {
-        let Endpoint { code, name, .. } = *route;
+    for (code, name, _) in all() {
         let (fields, body) = valid(code).expect("see the other walk");
         let mut requests = vec![
             (Vec::new(), String::new()),
@@ -310,7 +320,6 @@ async fn every_request_gets_a_reply_whatever_is_in_it() {
 
 #[test]
 fn every_route_is_documented_and_serves_whom_it_says() {
-    let routes = broker::endpoints();
     let text = include_str!("../../../docs/protocol.md");
     let rows = text.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| ")?.split(" | ");
@@ -318,8 +327,8 @@ fn every_route_is_documented_and_serves_whom_it_says() {
     });
     let listed = |cell: &str, wanted: &str| cell.split(", ").any(|listed| listed == wanted);
     let rows: Vec<_> = rows.collect();
-    for route in routes.all() {
-        let (code, name) = (route.code.to_string(), route.name);
+    for (code, name, route) in all() {
+        let code = code.to_string();
         let documented = rows
             .iter()
             .any(|(codes, names)| listed(codes, &code) && listed(names, name));

@@ -59,11 +59,11 @@ fn consumed<'a>(group: &'a str, topic: &'a str) -> [(&'static str, &'a str); 4] 
 
 impl Scraper {
     pub fn new(keys: &WebConfig) -> Scraper {
-        let routes = crate::broker::endpoints().all().into_iter();
+        let routes = request::ALL.iter();
         Scraper {
             keys: keys.clone(),
             requests: routes
-                .map(|route| (route.code, route.name.to_lowercase()))
+                .map(|(code, name)| (*code, name.to_lowercase()))
                 .collect(),
             stored: Bounded::new(keys.topics_max),
             served: Bounded::new(keys.topics_max),

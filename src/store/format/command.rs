@@ -290,6 +290,8 @@ pub enum Command {
         /// The new value. `None` removes the key.
         value: Option<String>,
     },
+    /// Changes nothing. Waiting until it is applied is a read barrier.
+    Noop,
 }
 
 /// The result of applying a [`Command`].

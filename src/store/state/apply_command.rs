@@ -73,6 +73,7 @@ impl State {
                 client,
                 queues,
             } => self.lock(group, client.into(), queues),
+            Command::Noop => CommandOutcome::Done,
             Command::Unlock {
                 group,
                 client,

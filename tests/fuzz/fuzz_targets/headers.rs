@@ -7,8 +7,10 @@ use std::fmt;
 
 use bytes::{BufMut, BytesMut};
 use libfuzzer_sys::fuzz_target;
+use quorumlog::protocol::codes::request;
 use quorumlog::protocol::frame::{Frame, Reply};
-use quorumlog::protocol::request::{CreateTopic, Pull, QueueRequest, Send, SendBack, Unregister};
+use quorumlog::protocol::request::CreateTopic;
+use quorumlog::server::remoting::decode;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 
@@ -55,14 +57,12 @@ fn serde_accepts(header: &[u8]) -> bool {
 }
 
 fn read_as_every_request(frame: &Frame) {
-    let ext = &frame.header.ext;
-    let _ = Send::read(&frame.header);
-    let _ = Pull::read(ext);
-    let _ = QueueRequest::read(ext, true);
-    let _ = QueueRequest::read(ext, false);
-    let _ = CreateTopic::read(ext);
-    let _ = SendBack::read(ext);
-    let _ = Unregister::read(ext);
+    let _ = CreateTopic::read(&frame.header.ext);
+    for (code, _) in request::ALL {
+        let mut frame = frame.clone();
+        frame.header.code = *code;
+        let _ = decode(frame);
+    }
 }
 
 fuzz_target!(|data: &[u8]| {

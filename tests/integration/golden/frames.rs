@@ -4,12 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
+use quorumlog::api::{ClientRequest, Refusal};
 use quorumlog::protocol::body::{CheckClientConfig, Heartbeat, LockBatch};
 use quorumlog::protocol::codes::request;
 use quorumlog::protocol::frame::{Frame, Reply};
 use quorumlog::protocol::header::language_number;
 use quorumlog::protocol::message::{Record, records, split_batch};
-use quorumlog::protocol::request::{CreateTopic, Pull, QueueRequest, Send, SendBack, Unregister};
+use quorumlog::protocol::request::CreateTopic;
+use quorumlog::server::remoting::decode;
 use serde_json::Value;
 
 use super::recorded::{base64, dir};
@@ -179,8 +181,8 @@ fn every_recorded_request_of_a_client_has_fields_that_we_can_read() {
         let (header, ext) = (&frame.header, &frame.header.ext);
         let error = match header.code {
             request::SEND_MESSAGE | request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE => {
-                match Send::read(header) {
-                    Ok(send) if send.batch => {
+                match decode(frame.clone()) {
+                    Ok(ClientRequest::Send(send)) if send.batch => {
                         let items = split_batch(&frame.body);
                         assert_eq!(items.map(|items| items.len()), Ok(3), "{place}");
                         None
@@ -188,17 +190,16 @@ fn every_recorded_request_of_a_client_has_fields_that_we_can_read() {
                     other => other.err(),
                 }
             }
-            request::PULL_MESSAGE => Pull::read(ext).err(),
-            request::QUERY_CONSUMER_OFFSET | request::UPDATE_CONSUMER_OFFSET => {
-                QueueRequest::read(ext, true).err()
-            }
-            request::SEARCH_OFFSET_BY_TIMESTAMP
+            request::PULL_MESSAGE
+            | request::QUERY_CONSUMER_OFFSET
+            | request::UPDATE_CONSUMER_OFFSET
+            | request::SEARCH_OFFSET_BY_TIMESTAMP
             | request::GET_MAX_OFFSET
             | request::GET_MIN_OFFSET
-            | request::GET_EARLIEST_MSG_STORETIME => QueueRequest::read(ext, false).err(),
-            request::UPDATE_AND_CREATE_TOPIC => CreateTopic::read(ext).err(),
-            request::CONSUMER_SEND_MSG_BACK => SendBack::read(ext).err(),
-            request::UNREGISTER_CLIENT => Unregister::read(ext).err(),
+            | request::GET_EARLIEST_MSG_STORETIME
+            | request::CONSUMER_SEND_MSG_BACK
+            | request::UNREGISTER_CLIENT => decode(frame.clone()).err(),
+            request::UPDATE_AND_CREATE_TOPIC => CreateTopic::read(ext).err().map(Refusal::from),
             request::HEART_BEAT => {
                 let heartbeat = Heartbeat::parse(&frame.body).unwrap();
                 assert!(!heartbeat.client_id.is_empty(), "{place}");

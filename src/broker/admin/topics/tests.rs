@@ -1,4 +1,5 @@
 use super::*;
+use crate::server::remoting::response_code;
 
 fn config() -> Config {
     Config::parse("brokerName=broker-a\nbrokerClusterName=Here\n", "test").unwrap()
@@ -17,8 +18,8 @@ fn asked<'a>(topic: &'a str) -> CreateTopic<'a> {
     }
 }
 
-fn code<T>(result: Result<T, Refused>) -> i32 {
-    result.map_or_else(|(code, _)| code, |_| 0)
+fn code<T>(result: Result<T, Refusal>) -> i32 {
+    result.map_or_else(|refusal| response_code(refusal.cause().unwrap()), |_| 0)
 }
 
 #[test]
@@ -106,12 +107,12 @@ fn system_topics_are_not_deleted() {
     let config = config();
     assert_eq!(deletable("t", &config), Ok(()));
     assert_eq!(
-        deletable("TBW102", &config).unwrap_err().1,
+        deletable("TBW102", &config).unwrap_err().to_string(),
         "The topic[TBW102] is conflict with system topic."
     );
     assert_eq!(code(deletable("Here", &config)), 29);
     assert_eq!(
-        deletable(" ", &config).unwrap_err().1,
+        deletable(" ", &config).unwrap_err().to_string(),
         "The specified topic is blank."
     );
     assert_eq!(code(deletable(&"t".repeat(128), &config)), 29);

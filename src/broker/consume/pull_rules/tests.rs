@@ -1,21 +1,17 @@
 //! What a read becomes as a reply, and the checks before it.
 
+use std::net::{IpAddr, Ipv4Addr};
+
 use super::*;
 
-fn pull<'a>() -> Pull<'a> {
-    Pull {
-        consumer_group: "g",
-        topic: "t",
-        queue_id: 0,
-        queue_offset: 0,
-        max_msg_nums: 32,
-        sys_flag: 0,
-        commit_offset: -1,
-        suspend_timeout_ms: 0,
-        sub_version: 0,
-        subscription: None,
-        expression_type: None,
-        max_msg_bytes: None,
+const PEER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(1, 2, 3, 4)), 5);
+
+fn pull() -> PullRequest {
+    PullRequest {
+        group: "g".into(),
+        topic: "t".into(),
+        max_messages: 32,
+        ..PullRequest::default()
     }
 }
 
@@ -44,9 +40,9 @@ fn found(next: i64) -> ReadOutcome {
 #[test]
 fn each_outcome_of_a_read_has_its_reply() {
     use ReadOutcome::{AtEnd, Empty, NoneMatched, OutOfRange};
-    // outcome, asked from, code, next, min, max, remark
+    // outcome, asked from, status, next, min, max
     let cases = [
-        (found(5), 4, (0, 5, 2, 9, "FOUND")),
+        (found(5), 4, (PullStatus::Found, 5, 2, 9)),
         (
             NoneMatched {
                 next: 7,
@@ -54,71 +50,38 @@ fn each_outcome_of_a_read_has_its_reply() {
                 max: 9,
             },
             4,
-            (20, 7, 2, 9, "NO_MATCHED_MESSAGE"),
+            (PullStatus::NoMatch, 7, 2, 9),
         ),
-        (
-            AtEnd { min: 2, max: 9 },
-            9,
-            (19, 9, 2, 9, "OFFSET_OVERFLOW_ONE"),
-        ),
+        (AtEnd { min: 2, max: 9 }, 9, (PullStatus::AtEnd, 9, 2, 9)),
         (
             AtEnd { min: 0, max: 0 },
             0,
-            (19, 0, 0, 0, "NO_MESSAGE_IN_QUEUE"),
+            (PullStatus::EmptyQueue, 0, 0, 0),
         ),
-        (
-            AtEnd { min: 9, max: 9 },
-            9,
-            (19, 9, 9, 9, "OFFSET_OVERFLOW_ONE"),
-        ),
-        (Empty, 0, (19, 0, 0, 0, "NO_MESSAGE_IN_QUEUE")),
-        (Empty, 5, (21, 0, 0, 0, "NO_MESSAGE_IN_QUEUE")),
-        (Empty, -1, (21, 0, 0, 0, "NO_MESSAGE_IN_QUEUE")),
+        (AtEnd { min: 9, max: 9 }, 9, (PullStatus::AtEnd, 9, 9, 9)),
+        (Empty, 0, (PullStatus::EmptyQueue, 0, 0, 0)),
+        (Empty, 5, (PullStatus::OffsetInEmptyQueue, 0, 0, 0)),
+        (Empty, -1, (PullStatus::OffsetInEmptyQueue, 0, 0, 0)),
         (
             OutOfRange { min: 2, max: 9 },
             1,
-            (21, 2, 2, 9, "OFFSET_TOO_SMALL"),
+            (PullStatus::OffsetTooSmall, 2, 2, 9),
         ),
         (
             OutOfRange { min: 0, max: 4 },
             -1,
-            (21, 0, 0, 4, "OFFSET_TOO_SMALL"),
+            (PullStatus::OffsetTooSmall, 0, 0, 4),
         ),
         (
             OutOfRange { min: 0, max: 4 },
             99,
-            (21, 4, 0, 4, "OFFSET_OVERFLOW_BADLY"),
+            (PullStatus::OffsetTooLarge, 4, 0, 4),
         ),
     ];
     for (outcome, from, wanted) in cases {
         let what = format!("{outcome:?} from {from}");
-        let got = answer(outcome, from);
-        assert_eq!(
-            (got.code, got.next, got.min, got.max, got.remark),
-            wanted,
-            "{what}"
-        );
-    }
-}
-
-#[test]
-fn every_answer_carries_all_offsets() {
-    for outcome in [found(5), ReadOutcome::Empty] {
-        let reply = answer(outcome, 0).reply(1, 0);
-        let ext = reply.ext.received();
-        let names: Vec<&str> = ext.iter().map(|(name, _)| name).collect();
-        assert_eq!(
-            names,
-            [
-                "suggestWhichBrokerId",
-                "nextBeginOffset",
-                "minOffset",
-                "maxOffset",
-                "topicSysFlag",
-                "groupSysFlag"
-            ]
-        );
-        assert_eq!(ext.text("topicSysFlag"), Some("1"));
+        let got = response(outcome, from);
+        assert_eq!((got.status, got.next, got.min, got.max), wanted, "{what}");
     }
 }
 
@@ -131,86 +94,75 @@ fn checks_come_in_rocketmqs_order_with_its_words() {
             ..SubscriptionGroupConfig::new("g")
         })
     };
-    let at = |queue_id| Pull { queue_id, ..pull() };
+    let at = |queue| PullRequest { queue, ..pull() };
     let illegal = "topic:[t] topicConfig.readQueueNums:[2] consumer:[/1.2.3.4:5]";
-    type Case<'a> = (
-        Pull<'a>,
-        Option<SubscriptionGroupConfig>,
-        Option<TopicConfig>,
-        (i32, String, Option<i32>),
-    );
-    let cases: Vec<Case<'_>> = vec![
+    let cases = [
         (
             pull(),
             None,
             None,
-            (26, "subscription group [g] does not exist".into(), None),
+            Cause::GroupNotFound.refusal("subscription group [g] does not exist"),
         ),
         (
             pull(),
             disabled(),
             None,
-            (16, "subscription group no permission, g".into(), Some(2)),
+            Cause::GroupForbidden.refusal("subscription group no permission, g"),
         ),
         (
             at(-1),
             group(),
             None,
-            (17, "topic[t] not exist, apply first please!".into(), None),
+            Cause::TopicNotFound.refusal("topic[t] not exist, apply first please!"),
         ),
         (
             at(-1),
             group(),
             Some(topic(2, 2)),
-            (
-                16,
-                "the topic[t] pulling message is forbidden".into(),
-                Some(3),
-            ),
+            Cause::TopicForbidden.refusal("the topic[t] pulling message is forbidden"),
         ),
         (
             at(-1),
             group(),
             Some(topic(2, 6)),
-            (29, format!("queueId[-1] is illegal, {illegal}"), None),
+            Cause::IllegalQueue.refusal(format!("queueId[-1] is illegal, {illegal}")),
         ),
         (
             at(2),
             group(),
             Some(topic(2, 6)),
-            (29, format!("queueId[2] is illegal, {illegal}"), None),
+            Cause::IllegalQueue.refusal(format!("queueId[2] is illegal, {illegal}")),
         ),
     ];
-    for (pull, group, topic, (code, remark, forbidden)) in cases {
-        let refusal = check(&pull, group, topic, &"1.2.3.4:5").unwrap_err();
-        assert_eq!(
-            refusal,
-            PullRefusal {
-                code,
-                remark,
-                forbidden
-            }
-        );
+    for (pull, group, topic, expected) in cases {
+        let refusal = check(&pull, group, topic, PEER).unwrap_err();
+        assert_eq!(refusal, expected);
     }
-    assert!(check(&at(1), group(), Some(topic(2, 4)), &"1.2.3.4:5").is_ok());
+    assert!(check(&at(1), group(), Some(topic(2, 4)), PEER).is_ok());
 }
 
 #[test]
 fn a_remark_never_quotes_a_name_of_any_length() {
     let long = "ü".repeat(100_000);
-    let pull = Pull {
-        consumer_group: &long,
+    let pull = PullRequest {
+        group: long,
         ..pull()
     };
-    assert!(check(&pull, None, None, &"").unwrap_err().remark.len() < 1_000);
+    assert!(
+        check(&pull, None, None, PEER)
+            .unwrap_err()
+            .to_string()
+            .len()
+            < 1_000
+    );
 }
 
 #[test]
 fn a_pull_gets_at_least_one_message_and_no_more_than_the_bounds() {
-    let passed_or_not = |max_msg_nums, max_msg_bytes, passed| {
-        let asked = Pull {
-            max_msg_nums,
-            max_msg_bytes,
+    let passed_or_not = |max_messages, max_bytes, passed| {
+        let asked = PullRequest {
+            max_messages,
+            max_bytes,
             ..pull()
         };
         let limits = limits(&asked, passed);
@@ -226,20 +178,4 @@ fn a_pull_gets_at_least_one_message_and_no_more_than_the_bounds() {
     assert_eq!(of(32, Some(1024 * 1024)), (32, 1024 * KIB));
     let passed = passed_or_not(32, Some(1024 * 1024), true);
     assert_eq!(passed, (32, 256 * KIB));
-}
-
-#[test]
-fn a_pull_is_held_only_as_long_as_it_asks_and_never_beyond_the_bound() {
-    let of = |sys_flag, suspend_timeout_ms| {
-        hold_time(&Pull {
-            sys_flag,
-            suspend_timeout_ms,
-            ..pull()
-        })
-    };
-    assert_eq!(of(PULL_SUSPEND, 15_000), Some(Duration::from_secs(15)));
-    assert_eq!(of(PULL_SUSPEND, i64::MAX), Some(HOLD_MAX));
-    assert_eq!(of(PULL_SUSPEND, 0), None);
-    assert_eq!(of(PULL_SUSPEND, -5), None);
-    assert_eq!(of(0, 15_000), None);
 }

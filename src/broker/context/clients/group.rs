@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::api::{ClientChannel, Sdk};
 use crate::broker::context::subscription::SubscriptionData;
-use crate::cluster::client::Client;
 use crate::protocol::body::{ConsumeType, MessageModel, Subscription};
 
 /// A group of so many members is told of each change at once, a larger one once in [`NOTIFY_INTERVAL`] at most.
@@ -21,21 +21,14 @@ pub trait Channel: Clone {
     fn is_closed(&self) -> bool;
 }
 
-impl Channel for Arc<Client> {
+impl Channel for Arc<dyn ClientChannel> {
     fn id(&self) -> u64 {
-        self.id
+        ClientChannel::id(&**self)
     }
 
     fn is_closed(&self) -> bool {
-        Client::is_closed(self)
+        ClientChannel::is_closed(&**self)
     }
-}
-
-/// What a heartbeat's frame says beside its body.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClientVersion {
-    pub language: u8,
-    pub version: i32,
 }
 
 /// A consumer group with at least one member.
@@ -69,7 +62,7 @@ pub(super) struct Member<C> {
 
 pub(super) struct MemberConnection<C> {
     pub channel: C,
-    pub version: ClientVersion,
+    pub version: Sdk,
     pub renewed: Instant,
 }
 

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use proptest::prelude::*;
 
 use super::*;
+use crate::api::Language;
 use crate::broker::context::subscription::EXPRESSION_BYTES_MAX;
 
 /// A connection that can be closed.
@@ -58,8 +59,8 @@ fn heartbeat(client: &str, consumers: Vec<ConsumerData>) -> Heartbeat {
     }
 }
 
-const JAVA: ClientVersion = ClientVersion {
-    language: 0,
+const JAVA: Sdk = Sdk {
+    language: Language::JAVA,
     version: 479,
 };
 

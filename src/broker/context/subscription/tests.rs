@@ -1,22 +1,22 @@
 //! Where the filter of a pull comes from: the rules of 24 and 25.
 
 use super::*;
+use crate::server::remoting::response_code;
 
-fn pull<'a>(sys_flag: i32, version: i64, text: Option<&'a str>) -> Pull<'a> {
-    Pull {
-        consumer_group: "g",
-        topic: "t",
-        queue_id: 0,
-        queue_offset: 0,
-        max_msg_nums: 32,
-        sys_flag,
-        commit_offset: 0,
-        suspend_timeout_ms: 0,
-        sub_version: version,
-        subscription: text,
-        expression_type: Some("TAG"),
-        max_msg_bytes: None,
+fn pull(overrides_subscription: bool, version: i64, text: Option<&str>) -> PullRequest {
+    PullRequest {
+        group: "g".into(),
+        topic: "t".into(),
+        overrides_subscription,
+        subscription_version: version,
+        expression: text.map(str::to_string),
+        expression_type: "TAG".into(),
+        ..PullRequest::default()
     }
+}
+
+fn code(refusal: &Refusal) -> i32 {
+    response_code(refusal.cause().unwrap())
 }
 
 fn known(expression: &str, version: i64) -> Registered {
@@ -44,11 +44,11 @@ fn the_filter_comes_from_where_the_rules_say() {
         group: true,
         ..Registered::default()
     };
-    let bit = PULL_SUBSCRIPTION;
+    let bit = true;
     let a = || Ok(tags("A"));
     let b = || Ok(tags("B"));
     let all = || Ok(Filter::All);
-    type Case<'a> = (&'a str, Pull<'a>, Registered, Result<Filter, i32>);
+    type Case<'a> = (&'a str, PullRequest, Registered, Result<Filter, i32>);
     let cases: Vec<Case<'_>> = vec![
         (
             "bit: own text",
@@ -82,88 +82,97 @@ fn the_filter_comes_from_where_the_rules_say() {
         ),
         (
             "no bit: unknown group",
-            pull(0, 0, None),
+            pull(false, 0, None),
             nobody.clone(),
             Err(24),
         ),
         (
             "no bit: unknown group, with text",
-            pull(0, 0, Some("A")),
+            pull(false, 0, Some("A")),
             nobody,
             Err(24),
         ),
-        ("no bit: unknown topic", pull(0, 0, None), no_topic, Err(24)),
-        ("no bit: same version", pull(0, 5, None), known("B", 5), b()),
+        (
+            "no bit: unknown topic",
+            pull(false, 0, None),
+            no_topic,
+            Err(24),
+        ),
+        (
+            "no bit: same version",
+            pull(false, 5, None),
+            known("B", 5),
+            b(),
+        ),
         (
             "no bit: newer here",
-            pull(0, 4, Some("A")),
+            pull(false, 4, Some("A")),
             known("B", 5),
             b(),
         ),
         (
             "no bit: newer there, no text",
-            pull(0, 6, None),
+            pull(false, 6, None),
             known("B", 5),
             Err(25),
         ),
         (
             "no bit: newer there, empty text",
-            pull(0, 6, Some("")),
+            pull(false, 6, Some("")),
             known("B", 5),
             Err(25),
         ),
         (
             "no bit: newer there, with text",
-            pull(0, 6, Some("A")),
+            pull(false, 6, Some("A")),
             known("B", 5),
             a(),
         ),
         (
             "Go: empty text, version 0",
-            pull(2, 0, Some("")),
+            pull(false, 0, Some("")),
             known("B", 5),
             b(),
         ),
         (
             "the known one says all",
-            pull(2, 0, Some("")),
+            pull(false, 0, Some("")),
             known("*", 5),
             all(),
         ),
     ];
     for (what, pull, registered, wanted) in cases {
-        let got = filter_of(&pull, &registered, true, false).map_err(|refusal| refusal.code);
+        let got = filter_of(&pull, &registered, true, false).map_err(|refusal| code(&refusal));
         assert_eq!(got, wanted, "{what}");
     }
 }
 
 #[test]
 fn only_java_pulls_by_tag_are_served_before_their_heartbeat() {
-    const GO: u8 = 9;
-    let late = |pull: &Pull<'_>, known: &Registered, language| {
+    let late = |pull: &PullRequest, known: &Registered, language| {
         let refusal = filter_of(pull, known, true, false).expect_err("refused");
         is_late(&refusal, pull, language)
     };
     let nobody = Registered::default();
-    let by_tag = pull(0, 5, None);
-    assert!(late(&by_tag, &nobody, LANGUAGE_JAVA));
-    assert!(late(&by_tag, &known("A", 4), LANGUAGE_JAVA));
-    assert!(!late(&by_tag, &nobody, GO));
-    let by_sql = Pull {
-        expression_type: Some("SQL92"),
-        ..pull(0, 5, None)
+    let by_tag = pull(false, 5, None);
+    assert!(late(&by_tag, &nobody, Language::JAVA));
+    assert!(late(&by_tag, &known("A", 4), Language::JAVA));
+    assert!(!late(&by_tag, &nobody, Language::GO));
+    let by_sql = PullRequest {
+        expression_type: "SQL92".into(),
+        ..pull(false, 5, None)
     };
-    assert!(!late(&by_sql, &nobody, LANGUAGE_JAVA));
+    assert!(!late(&by_sql, &nobody, Language::JAVA));
 }
 
 #[test]
 fn expression_types_other_than_tag_are_named_in_the_refusal() {
-    let mut sql = pull(PULL_SUBSCRIPTION, 0, Some("a > 1"));
-    sql.expression_type = Some("SQL92");
+    let mut sql = pull(true, 0, Some("a > 1"));
+    sql.expression_type = "SQL92".into();
     let refusal = filter_of(&sql, &Registered::default(), true, false).unwrap_err();
-    assert_eq!(refusal.code, 1);
+    assert_eq!(code(&refusal), 1);
     assert_eq!(
-        refusal.remark,
+        refusal.to_string(),
         "The broker does not support consumer to filter message by SQL92: SQL92 needs enablePropertyFilter=true"
     );
     let mut registered = known("a > 1", 1);
@@ -173,20 +182,20 @@ fn expression_types_other_than_tag_are_named_in_the_refusal() {
             ..known.data.clone()
         }))
     });
-    let refusal = filter_of(&pull(0, 0, None), &registered, true, false).unwrap_err();
+    let refusal = filter_of(&pull(false, 0, None), &registered, true, false).unwrap_err();
     assert_eq!(
-        refusal.remark,
+        refusal.to_string(),
         "The broker does not support consumer to filter message by XYZ: SQL92 needs enablePropertyFilter=true"
     );
-    sql.expression_type = Some("");
-    sql.subscription = Some("A");
+    sql.expression_type = "".into();
+    sql.expression = Some("A".into());
     assert!(filter_of(&sql, &Registered::default(), true, false).is_ok());
 }
 
 #[test]
 fn pulls_share_the_codes_of_an_announced_expression() {
     let registered = known(&"A||".repeat(20_000), 1);
-    let codes = || match filter_of(&pull(0, 1, None), &registered, true, false) {
+    let codes = || match filter_of(&pull(false, 1, None), &registered, true, false) {
         Ok(Filter::Codes(codes)) => codes,
         other => panic!("{other:?}"),
     };
@@ -199,20 +208,24 @@ fn pulls_share_the_codes_of_an_announced_expression() {
 fn an_expression_that_is_too_long_is_refused_by_its_limit() {
     let of_bytes = |bytes: usize| {
         let text = "a".repeat(bytes);
-        let pull = pull(PULL_SUBSCRIPTION, 0, Some(&text));
+        let pull = pull(true, 0, Some(&text));
         filter_of(&pull, &Registered::default(), true, false).map(|_| ())
     };
     assert_eq!(of_bytes(EXPRESSION_BYTES_MAX), Ok(()));
     let refusal = of_bytes(EXPRESSION_BYTES_MAX + 1).unwrap_err();
-    assert_eq!(refusal.code, 23);
-    assert!(refusal.remark.contains("65536"), "{}", refusal.remark);
+    assert_eq!(code(&refusal), 23);
+    assert!(
+        refusal.to_string().contains("65536"),
+        "{}",
+        refusal.to_string()
+    );
 }
 
 #[test]
 fn a_group_that_must_not_broadcast_is_refused() {
     let mut registered = known("*", 1);
     registered.broadcasting = true;
-    assert!(filter_of(&pull(0, 0, None), &registered, true, false).is_ok());
-    let refusal = filter_of(&pull(0, 0, None), &registered, false, false).unwrap_err();
-    assert_eq!(refusal.code, 16);
+    assert!(filter_of(&pull(false, 0, None), &registered, true, false).is_ok());
+    let refusal = filter_of(&pull(false, 0, None), &registered, false, false).unwrap_err();
+    assert_eq!(code(&refusal), 16);
 }

@@ -2,22 +2,16 @@ use std::time::Duration;
 
 use super::*;
 use crate::protocol::message::BODY_BYTES_MAX;
+use crate::server::remoting::response_code;
 
-fn send<'a>(topic: &'a str) -> Send<'a> {
-    Send {
-        producer_group: "pg",
-        topic,
-        default_topic: "TBW102",
+fn send(topic: &str) -> SendRequest {
+    SendRequest {
+        producer_group: "pg".into(),
+        topic: topic.into(),
+        default_topic: "TBW102".into(),
         default_topic_queue_nums: 4,
-        queue_id: 0,
-        sys_flag: 0,
         born_ms: 1,
-        flag: 0,
-        properties: "",
-        reconsume_times: 0,
-        max_reconsume_times: None,
-        batch: false,
-        broker_name: None,
+        ..SendRequest::default()
     }
 }
 
@@ -25,8 +19,13 @@ fn template(queues: u32, perm: u32) -> TopicConfig {
     TopicConfig::plain("TBW102", queues, perm)
 }
 
-fn code<T>(result: Result<T, Refused>) -> i32 {
-    result.map_or_else(|(code, _)| code, |_| 0)
+/// Returns the remoting response code and the remark of a failed check.
+fn reported(refusal: Refusal) -> (i32, String) {
+    (response_code(refusal.cause().unwrap()), refusal.to_string())
+}
+
+fn code<T>(result: Result<T, Refusal>) -> i32 {
+    result.map_or_else(|refusal| reported(refusal).0, |_| 0)
 }
 
 #[test]
@@ -70,7 +69,7 @@ fn no_topic_is_made_without_a_template_that_may_be_inherited() {
     ] {
         assert_eq!(
             topic_to_make(&send("t"), template, None, auto),
-            Err((17, "topic[t] not exist, apply first please!".to_string()))
+            Err(Cause::TopicNotFound.refusal("topic[t] not exist, apply first please!"))
         );
     }
 }
@@ -216,40 +215,48 @@ fn a_message_waits_for_what_the_table_says() {
     for (keys, text, sys_flag, reconsume_times, wanted) in table {
         let config = Config::parse(keys, "test").unwrap();
         let properties = &text.replace('=', "\u{1}").replace(' ', "\u{2}");
-        let send = Send {
-            properties,
+        let send = SendRequest {
+            properties: properties.clone(),
             sys_flag,
             reconsume_times,
             ..send("t")
         };
         let held = hold(&send, &scan(properties.as_bytes()), &config, 1_000, 1_000);
-        assert_eq!(held.map_err(|(code, _)| code), wanted, "{keys} {text}");
+        assert_eq!(
+            held.map_err(|refusal| reported(refusal).0),
+            wanted,
+            "{keys} {text}"
+        );
     }
 }
 
 #[test]
 fn open_transactions_are_bounded() {
-    let code = |bytes, open| {
-        check_half(&vec![0; bytes], open).map_or_else(|refusal| refusal.of_write().code, |()| 0)
-    };
-    assert_eq!(code(32_703, (49_999, 199_999)), 0);
-    assert_eq!(code(32_704, (0, 0)), 13);
-    assert_eq!([code(1, (50_000, 50_000)), code(1, (0, 200_000))], [2, 2]);
+    let check = |bytes, open| check_half(&vec![0; bytes], open);
+    assert_eq!(code(check(32_703, (49_999, 199_999))), 0);
+    assert_eq!(code(check(32_704, (0, 0))), 13);
+    for open in [(50_000, 50_000), (0, 200_000)] {
+        assert!(matches!(check(1, open), Err(Refusal::Busy(_))));
+    }
 }
 
 #[test]
 fn limits_are_exact_and_named_with_the_value() {
     let body = vec![0_u8; BODY_BYTES_MAX + 1];
     assert_eq!(check_body(&body[1..], BODY_BYTES_MAX), Ok(()));
-    let (code, remark) = check_body(&body, BODY_BYTES_MAX).unwrap_err();
+    let (code, remark) = check_body(&body, BODY_BYTES_MAX)
+        .map_err(reported)
+        .unwrap_err();
     assert_eq!(code, 13);
     assert!(
         remark.contains("16515072B") && remark.contains("16515073B"),
         "{remark}"
     );
-    assert_eq!(check_body(b"", 10).unwrap_err().0, 13);
+    assert_eq!(check_body(b"", 10).map_err(reported).unwrap_err().0, 13);
     assert_eq!(check_properties(&body[..32767]), Ok(()));
-    let (code, remark) = check_properties(&body[..32768]).unwrap_err();
+    let (code, remark) = check_properties(&body[..32768])
+        .map_err(reported)
+        .unwrap_err();
     assert_eq!(code, 13);
     assert!(
         remark.contains("32767B") && remark.contains("32768B"),
@@ -269,7 +276,10 @@ fn a_batch_is_checked_message_by_message() {
     assert_eq!(check("t", &[item(b"a"), item(b"b")]), Ok(false));
     assert_eq!(code(check("t", &[item(b"a"), item(b"")])), 13);
     assert_eq!(
-        check("%RETRY%g", &[item(b"a")]).unwrap_err().1,
+        check("%RETRY%g", &[item(b"a")])
+            .map_err(reported)
+            .unwrap_err()
+            .1,
         "batch request does not support retry group %RETRY%g"
     );
     let with = |properties| BatchItem {
@@ -277,7 +287,9 @@ fn a_batch_is_checked_message_by_message() {
         ..item(b"a")
     };
     assert_eq!(check("t", &[with(b"DELAY\x010\x02")]), Ok(false));
-    let (code, remark) = check("t", &[item(b"a"), with(b"DELAY\x013\x02")]).unwrap_err();
+    let (code, remark) = check("t", &[item(b"a"), with(b"DELAY\x013\x02")])
+        .map_err(reported)
+        .unwrap_err();
     assert!(code == 13 && remark.contains("one by one"), "{remark}");
     assert!(check("t", &[with(b"TRAN_MSG\x01true\x02")]).is_err());
     assert!(check("t", &[with(b"TIMER_DELAY_SEC\x015\x02")]).is_err());

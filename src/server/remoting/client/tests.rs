@@ -2,8 +2,12 @@ use futures_util::FutureExt;
 
 use super::*;
 
-fn connection() -> Client {
-    Client::new(1, "127.0.0.1:4000".parse().unwrap())
+fn connection() -> Arc<Client> {
+    Arc::new(Client::new(
+        1,
+        "127.0.0.1:4000".parse().unwrap(),
+        Principal::Admin,
+    ))
 }
 
 fn taken(connection: &Client) -> Vec<Bytes> {
@@ -19,8 +23,7 @@ fn replies_leave_in_order_and_a_large_body_is_not_copied() {
     let large = Bytes::from(vec![7_u8; COPIED_BODY_BYTES_MAX + 1]);
     let small = Bytes::from_static(b"small");
     for body in [&small, &large, &small] {
-        connection.request_read();
-        connection.send(Reply::new(0).answering(5).with_body(body.clone()));
+        ReplySlot::new(&connection, false).send(Reply::new(0).answering(5).with_body(body.clone()));
     }
     let chunks = taken(&connection);
     assert_eq!(
@@ -60,14 +63,12 @@ fn reading_pauses_while_replies_pile_up_and_goes_on_when_they_are_written() {
 #[test]
 fn reading_pauses_while_too_many_requests_wait_for_their_reply() {
     let connection = connection();
-    for _ in 0..IN_FLIGHT_MAX {
-        connection.request_read();
-    }
+    let mut slots = Vec::from_iter((0..IN_FLIGHT_MAX).map(|_| ReplySlot::new(&connection, false)));
     let mut paused = Box::pin(connection.may_read());
     assert!((&mut paused).now_or_never().is_none());
     connection.send_frame(Bytes::from_static(b"a push answers nothing"));
     assert!((&mut paused).now_or_never().is_none());
-    connection.send_reply_frame(Bytes::from_static(b"a reply"));
+    slots.pop().unwrap().send(Reply::new(0));
     assert!(paused.now_or_never().is_some());
 }
 
@@ -105,4 +106,15 @@ fn a_writer_is_woken_once_for_many_replies() {
         connection.something_queued().now_or_never().is_none(),
         "no wake-up is left over"
     );
+}
+
+#[test]
+fn one_way_requests_count_as_in_flight_until_they_are_done() {
+    let connection = connection();
+    let mut slots = Vec::from_iter((0..IN_FLIGHT_MAX).map(|_| ReplySlot::new(&connection, true)));
+    let mut paused = Box::pin(connection.may_read());
+    assert!((&mut paused).now_or_never().is_none());
+    slots.pop().unwrap().send(Reply::new(0));
+    assert!(paused.now_or_never().is_some());
+    assert!(matches!(connection.take(), Outgoing::Nothing));
 }

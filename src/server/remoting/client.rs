@@ -1,20 +1,26 @@
-//! A connected client as the rest of the program sees it: a handle that takes frames and returns the client's answers.
-//! Sockets are the server's, which writes what waits here.
+//! The state of one remoting connection: its send buffer, flow control and open calls.
+//!
+//! Any task may queue frames. The connection's writer task drains them, and its reader task pauses
+//! while too many bytes or requests are outstanding. Handlers see a [`ClientChannel`].
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::timeout;
 
-use crate::config::Access;
+use super::dispatch::Origin;
+use super::encode;
+use crate::api::{
+    Cause, ClientChannel, ClientResponse, Listener, Outcome, Principal, ServerCommand,
+};
 use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply, encode_request};
-use crate::protocol::header::{FLAG_ONEWAY, SentExt};
+use crate::protocol::header::FLAG_ONEWAY;
 
 /// Reading pauses while more bytes of replies than this wait to be written.
 pub const QUEUED_BYTES_PAUSE: usize = 1024 * 1024;
@@ -31,12 +37,11 @@ const REPLY_BYTES: usize = 512;
 const _: () = assert!(QUEUED_BYTES_PAUSE < QUEUED_BYTES_MAX);
 
 /// One connection of a client, shared by everything that may send on it.
-pub struct Client {
+pub(crate) struct Client {
     /// Unique in this process.
     pub id: u64,
     pub peer: SocketAddr,
-    /// Where a PROXY header came: of its address and the socket's, the one that is not `peer`.
-    other_address: Option<IpAddr>,
+    pub principal: Principal,
     buffer: Mutex<SendBuffer>,
     closed: AtomicBool,
     /// Wakes the writer: something is queued, or the connection is closed.
@@ -64,11 +69,6 @@ impl Drop for OpenCall<'_> {
     }
 }
 
-/// The client did not answer: it is gone, or took too long.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the client did not answer")]
-pub struct NoAnswer;
-
 /// What waits to be written, and who waits for it.
 #[derive(Default)]
 struct SendBuffer {
@@ -90,11 +90,11 @@ pub(crate) enum Outgoing {
 }
 
 impl Client {
-    pub(crate) fn new(id: u64, peer: SocketAddr) -> Client {
+    pub(crate) fn new(id: u64, peer: SocketAddr, principal: Principal) -> Client {
         Client {
             id,
             peer,
-            other_address: None,
+            principal,
             buffer: Mutex::new(SendBuffer::default()),
             closed: AtomicBool::new(false),
             writer: Notify::new(),
@@ -102,59 +102,6 @@ impl Client {
             drained: Notify::new(),
             calls: Calls::default(),
         }
-    }
-
-    /// One that a PROXY header has `told` of. Anybody can send such a header.
-    pub(crate) fn behind(id: u64, socket: SocketAddr, told: SocketAddr, access: &Access) -> Client {
-        let (peer, other) = if access.is_proxy(socket.ip()) && !told.ip().is_unspecified() {
-            (told, socket)
-        } else {
-            (socket, told)
-        };
-        Client {
-            other_address: Some(other.ip()),
-            ..Client::new(id, peer)
-        }
-    }
-
-    /// The refusal for a client that may not delete, reconfigure or reset.
-    pub fn refusal_as_admin(&self, access: &Access) -> Option<Reply> {
-        let mut addresses = std::iter::once(self.peer.ip()).chain(self.other_address);
-        let stranger = addresses.find(|ip| !access.is_admin(*ip))?;
-        let remark = format!(
-            "{stranger} may not administer this server: ask from its own machine, or add the address to adminWhitelist in its configuration"
-        );
-        Some(Reply::new(response::NO_PERMISSION).with_remark(remark))
-    }
-
-    /// Sends the client a request that it does not answer.
-    pub fn notify(&self, code: i32, ext: &SentExt, body: &[u8]) {
-        let opaque = self.calls.last_opaque.fetch_add(1, Ordering::Relaxed);
-        let mut frame = BytesMut::new();
-        encode_request(code, opaque, FLAG_ONEWAY, ext, body, &mut frame);
-        self.send_frame(frame.freeze());
-    }
-
-    /// Sends the client a request and waits for its answer.
-    pub async fn call(
-        &self,
-        code: i32,
-        ext: &SentExt,
-        body: &[u8],
-        within: Duration,
-    ) -> Result<Frame, NoAnswer> {
-        let opaque = self.calls.last_opaque.fetch_add(1, Ordering::Relaxed);
-        let (answer, answered) = oneshot::channel();
-        self.calls().insert(opaque, answer);
-        let _call = OpenCall(self, opaque);
-        let mut frame = BytesMut::new();
-        encode_request(code, opaque, 0, ext, body, &mut frame);
-        self.send_frame(frame.freeze());
-        let answer = tokio::select! {
-            answer = timeout(within, answered) => answer.ok().and_then(Result::ok),
-            () = self.wait_closed() => None,
-        };
-        answer.ok_or(NoAnswer)
     }
 
     /// The client answered a request of this node. An answer that nobody waits for is dropped.
@@ -170,20 +117,8 @@ impl Client {
         waiting.lock()
     }
 
-    /// Waits until the connection is closed, from whichever side.
-    pub async fn wait_closed(&self) {
-        loop {
-            // Before the look: a wake-up from then on is not missed.
-            let changed = self.drained.notified();
-            if self.is_closed() {
-                return;
-            }
-            changed.await;
-        }
-    }
-
     /// Queues the reply to one request. Never blocks; a connection whose queue is beyond its bound is closed.
-    pub fn send(&self, reply: Reply) {
+    fn send(&self, reply: Reply) {
         let mut buffer = self.lock();
         if buffer.tail.is_empty() {
             let replies = buffer.in_flight.clamp(1, REPLIES_TOGETHER);
@@ -204,64 +139,21 @@ impl Client {
         self.queued(buffer);
     }
 
-    /// Queues the reply to one request that another node has encoded.
-    pub(crate) fn send_reply_frame(&self, frame: Bytes) {
-        let mut buffer = self.lock();
-        push(&mut buffer, frame);
-        request_ended(&mut buffer);
-        self.queued(buffer);
+    fn send_request(&self, opaque: i32, flag: i32, command: ServerCommand) {
+        let (code, ext, body) = encode::command(command);
+        let mut frame = BytesMut::new();
+        encode_request(code, opaque, flag, &ext, &body, &mut frame);
+        self.send_frame(frame.freeze());
     }
 
-    pub fn is_closed(&self) -> bool {
-        self.closed.load(Ordering::Acquire)
-    }
-
-    /// Closes the connection: what is queued and not yet written is dropped.
-    pub fn close(&self) {
-        self.closed.store(true, Ordering::Release);
-        {
-            let mut buffer = self.lock();
-            buffer.chunks.clear();
-            buffer.tail = BytesMut::new();
-        }
-        self.writer.notify_one();
-        self.reader.notify_one();
-        self.drained.notify_waiters();
+    fn next_opaque(&self) -> i32 {
+        self.calls.last_opaque.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Whether all requests were answered, and all replies written.
     pub fn has_nothing_under_way(&self) -> bool {
         let buffer = self.lock();
         buffer.bytes == 0 && buffer.in_flight == 0
-    }
-
-    /// Whether so many replies wait that what can wait should not add to them.
-    pub fn is_backlogged(&self) -> bool {
-        !self.is_closed() && self.lock().bytes > QUEUED_BYTES_PAUSE
-    }
-
-    /// Waits until the client has taken enough of its replies, or the connection is closed.
-    pub async fn wait_drained(&self) {
-        loop {
-            // Before the look: a wake-up from then on is not missed.
-            let drained = self.drained.notified();
-            if !self.is_backlogged() {
-                return;
-            }
-            drained.await;
-        }
-    }
-
-    /// A request was read.
-    pub(crate) fn request_read(&self) {
-        self.lock().in_flight += 1;
-    }
-
-    /// A request has ended without a reply.
-    pub(super) fn ended_without_reply(&self) {
-        let mut buffer = self.lock();
-        request_ended(&mut buffer);
-        self.wake_reader(&mut buffer);
     }
 
     /// Waits until the reader may go on: few enough replies and requests wait. Returns at once when closed.
@@ -345,6 +237,27 @@ impl Client {
         }
     }
 
+    async fn wait_until(&self, condition: impl Fn() -> bool) {
+        loop {
+            // Registered before the check, so that no notification is missed.
+            let changed = self.drained.notified();
+            if condition() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Describes the connection for the requests that arrive on it.
+    pub(crate) fn origin(self: &Arc<Self>, listener: Listener) -> Origin {
+        Origin {
+            principal: self.principal,
+            address: self.peer,
+            listener,
+            channel: Some(self.clone()),
+        }
+    }
+
     fn wake_reader(&self, buffer: &mut SendBuffer) {
         if buffer.reader_waits
             && buffer.bytes <= QUEUED_BYTES_PAUSE
@@ -357,6 +270,101 @@ impl Client {
 
     fn lock(&self) -> MutexGuard<'_, SendBuffer> {
         self.buffer.lock()
+    }
+}
+
+impl ClientChannel for Client {
+    fn id(&self) -> u64 {
+        self.id
+    }
+
+    fn address(&self) -> SocketAddr {
+        self.peer
+    }
+
+    fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
+    fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+        {
+            let mut buffer = self.lock();
+            buffer.chunks.clear();
+            buffer.tail = BytesMut::new();
+        }
+        self.writer.notify_one();
+        self.reader.notify_one();
+        self.drained.notify_waiters();
+    }
+
+    fn is_backlogged(&self) -> bool {
+        !self.is_closed() && self.lock().bytes > QUEUED_BYTES_PAUSE
+    }
+
+    fn closed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.wait_until(|| self.is_closed()))
+    }
+
+    fn drained(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.wait_until(|| !self.is_backlogged()))
+    }
+
+    fn push(&self, command: ServerCommand) {
+        self.send_request(self.next_opaque(), FLAG_ONEWAY, command);
+    }
+
+    fn call(&self, command: ServerCommand) -> BoxFuture<'_, Option<Outcome>> {
+        Box::pin(async move {
+            let is_admin = matches!(command, ServerCommand::Admin { .. });
+            let opaque = self.next_opaque();
+            let (answer, answered) = oneshot::channel();
+            self.calls().insert(opaque, answer);
+            let _call = OpenCall(self, opaque);
+            self.send_request(opaque, 0, command);
+            let answer = tokio::select! {
+                answer = answered => answer.ok()?,
+                () = self.closed() => return None,
+            };
+            Some(match answer.header.code {
+                _ if is_admin => Ok(Reply::from(answer).into()),
+                response::SUCCESS => Ok(ClientResponse::Done),
+                code => Err(Cause::Failed.refusal(format!("the client answered with code {code}"))),
+            })
+        })
+    }
+}
+
+/// A request in flight on a connection. It counts against [`IN_FLIGHT_MAX`] until it is answered or
+/// dropped. One-way requests count too, so they cannot bypass flow control.
+pub(crate) struct ReplySlot {
+    /// `None` once the reply is queued.
+    client: Option<Arc<Client>>,
+    one_way: bool,
+}
+
+impl ReplySlot {
+    pub fn new(client: &Arc<Client>, one_way: bool) -> ReplySlot {
+        client.lock().in_flight += 1;
+        let client = Some(client.clone());
+        ReplySlot { client, one_way }
+    }
+
+    /// Queues the reply, or discards it if the request is one-way.
+    pub fn send(mut self, reply: Reply) {
+        if let Some(client) = self.client.take_if(|_| !self.one_way) {
+            client.send(reply);
+        }
+    }
+}
+
+impl Drop for ReplySlot {
+    fn drop(&mut self) {
+        if let Some(client) = &self.client {
+            let mut buffer = client.lock();
+            request_ended(&mut buffer);
+            client.wake_reader(&mut buffer);
+        }
     }
 }
 

@@ -1,0 +1,114 @@
+//! Identity of a request's sender.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::header::{LANGUAGE_CPP, LANGUAGE_GO, LANGUAGE_JAVA, LANGUAGE_OTHER};
+
+/// The sender of a request. A forwarded request keeps the caller of the original request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Caller {
+    /// The identity that decides which endpoints the caller may use.
+    pub principal: Principal,
+    /// The client's address, taken from the PROXY header if a trusted load balancer sent one.
+    pub address: SocketAddr,
+    /// The port on which the request arrived.
+    pub listener: Listener,
+    /// The client library that sent the request.
+    pub sdk: Sdk,
+}
+
+impl Caller {
+    /// The caller of requests that a node sends to its peers on its own behalf.
+    pub const NODE: Caller = Caller {
+        principal: Principal::Node,
+        address: SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0)),
+        listener: Listener::Broker,
+        sdk: Sdk {
+            language: Language(LANGUAGE_OTHER),
+            version: 0,
+        },
+    };
+
+    /// Returns the address as it is stored in messages. The record format holds IPv4 only, so an
+    /// IPv6 client is stored as 0.0.0.0 with its port.
+    pub fn born_host(&self) -> SocketAddrV4 {
+        let ip = match self.address.ip().to_canonical() {
+            IpAddr::V4(ip) => ip,
+            IpAddr::V6(_) => Ipv4Addr::UNSPECIFIED,
+        };
+        SocketAddrV4::new(ip, self.address.port())
+    }
+}
+
+/// The identity of a caller for access control. There is no default: each transport must
+/// establish the principal of its connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Principal {
+    /// A client without admin rights. Holds the address that `adminWhitelist` does not cover.
+    Anonymous(IpAddr),
+    /// A client on the node's own machine or in `adminWhitelist`.
+    Admin,
+    /// Another node of the group, acting on its own behalf.
+    Node,
+}
+
+/// The port on which a request arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Listener {
+    /// The broker port, `listenPort`.
+    Broker,
+    /// The port of the write front, `writeFrontPort`. The front's single queue maps to a fixed
+    /// queue of the topic.
+    WriteFront,
+    /// The port of the built-in name server, `namesrvListenPort`.
+    NameServer,
+}
+
+/// A client library and its version. Handlers use both to work around client defects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sdk {
+    /// The library's programming language.
+    pub language: Language,
+    /// The ordinal of RocketMQ's `MQVersion.Version` that the library reports.
+    pub version: i32,
+}
+
+/// The programming language of a client library, numbered as in RocketMQ's `LanguageCode`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Language(pub u8);
+
+impl Language {
+    /// The Java client, which `mqadmin` also uses.
+    pub const JAVA: Language = Language(LANGUAGE_JAVA);
+    /// The C++ client and the clients that wrap it.
+    pub const CPP: Language = Language(LANGUAGE_CPP);
+    /// The Go client.
+    pub const GO: Language = Language(LANGUAGE_GO);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_addresses_are_stored_as_ipv4() {
+        let cases = [
+            ("10.0.0.9:4000", "10.0.0.9:4000"),
+            ("[::ffff:10.0.0.9]:4000", "10.0.0.9:4000"),
+            ("[2001:db8::1]:4000", "0.0.0.0:4000"),
+        ];
+        for (peer, stored) in cases {
+            assert_eq!(
+                Caller {
+                    address: peer.parse().unwrap(),
+                    ..Caller::NODE
+                }
+                .born_host(),
+                stored.parse().unwrap(),
+                "{peer}"
+            );
+        }
+    }
+}

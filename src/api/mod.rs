@@ -1,0 +1,37 @@
+//! Transport-independent requests, responses and errors.
+//!
+//! A transport decodes a request once into a [`ClientRequest`], identifies its [`Caller`], and
+//! encodes the [`Outcome`]. The router, the data-plane handlers and forwarding between nodes use
+//! only these types. All values are owned and serializable, and this module performs no I/O.
+//!
+//! Admin requests exist only in the remoting protocol, so they stay frames
+//! ([`ClientRequest::Admin`]).
+
+mod caller;
+mod channel;
+mod consume;
+mod pop;
+mod produce;
+mod refusal;
+mod request;
+mod response;
+
+pub use caller::{Caller, Language, Listener, Principal, Sdk};
+pub use channel::{ClientChannel, Responder, ServerCommand};
+pub use consume::{
+    AssignmentResponse, CommitOffsetRequest, ConsumerListRequest, DeliveryRateRequest,
+    HeartbeatResponse, LockRequest, OffsetResponse, PullRequest, PullResponse, PullStatus,
+    QueryOffsetRequest, QueuePosition, QueuePositionRequest, UnlockRequest, UnregisterRequest,
+};
+pub use pop::{
+    AckRequest, BatchAckRequest, ChangeInvisibleRequest, ChangeInvisibleResponse, MessageReceipt,
+    NotificationRequest, NotificationResponse, PeekRequest, PeekResponse, PopRequest, PopResponse,
+    PopSource, QueueAck,
+};
+pub use produce::{
+    AckStatus, EndTransactionRequest, HalfMessageRef, RecallRequest, RecallResponse, ReplyRequest,
+    SendBackRequest, SendRequest, SendResponse,
+};
+pub use refusal::{Cause, Outcome, Refusal};
+pub use request::{ClientRequest, NodeReportRequest, Payload, RequestKind, RouteRequest};
+pub use response::ClientResponse;

@@ -1,0 +1,222 @@
+//! The error type of all requests.
+
+use quorumlog_raft::{NodeId, ProposeError, Refusal as LogRefusal};
+use serde::{Deserialize, Serialize};
+
+use super::response::ClientResponse;
+use crate::protocol::body::BodyError;
+use crate::protocol::frame::truncate_remark;
+use crate::protocol::header::FieldError;
+
+/// The response to a request, or the reason why there is none.
+pub type Outcome = Result<ClientResponse, Refusal>;
+
+/// The reason why a request has no result.
+///
+/// Every variant except [`Refusal::Unknown`] is definite: the write is in no log and never will
+/// be. Each transport maps refusals to its own status codes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
+pub enum Refusal {
+    /// The request failed a check. A retry of the same request fails in the same way.
+    #[error("{message}")]
+    Invalid {
+        /// The check that failed.
+        cause: Cause,
+        /// The explanation for the client. Many of these texts must match RocketMQ's.
+        message: String,
+    },
+    /// No majority, or fewer replicas than the acknowledgement policy requires, is available.
+    #[error("{0}")]
+    NoQuorum(String),
+    /// This node is not the leader. A retry at another node, or later, can succeed.
+    #[error("this node is not the leader")]
+    NotLeader {
+        /// The current leader, if this node knows it.
+        leader: Option<NodeId>,
+    },
+    /// The leader's disk is nearly full. An operator must free space.
+    #[error(
+        "the disk has only {free} bytes left, {reserve} are kept in reserve (diskReserveBytes, diskSpaceWarningLevelRatio)"
+    )]
+    DiskFull {
+        /// The free space, in bytes.
+        free: u64,
+        /// The space that client writes may not use, in bytes.
+        reserve: u64,
+    },
+    /// So many replicas have a nearly full disk that no majority can store the write.
+    #[error(
+        "the disks of other nodes are nearly full (diskReserveBytes, diskSpaceWarningLevelRatio): no majority can take it"
+    )]
+    ReplicasFull,
+    /// The write is larger than a log entry may be.
+    #[error("it takes {bytes} bytes in the log, of at most {limit}")]
+    TooLarge {
+        /// The encoded size of the write, in bytes.
+        bytes: u64,
+        /// The largest permitted size, in bytes.
+        limit: u64,
+    },
+    /// A queue or another bounded resource is full. A later retry can succeed.
+    #[error("{0}")]
+    Busy(String),
+    /// A read cannot be served at the moment. A later retry can succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The write was proposed, but its outcome is unknown. It may still be applied, at most once.
+    #[error("{0}")]
+    Unknown(String),
+    /// The local state lacks what was requested, but a node with newer state may have it. Holds
+    /// the outcome to return if no other node has it. The router resolves this variant, so it is
+    /// never forwarded. It must stay the last variant, because serde skips it.
+    #[error("not found in this node's state")]
+    #[serde(skip)]
+    NotHere(Box<Outcome>),
+}
+
+/// The check that an invalid request failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Cause {
+    /// A field or the body is missing or cannot be decoded.
+    Malformed,
+    /// A name or a number is outside its permitted range.
+    InvalidParameter,
+    /// The queue id is outside the topic's queues.
+    IllegalQueue,
+    /// The body or the properties of a message cannot be stored.
+    IllegalMessage,
+    /// The operation is not possible in the current state of its transaction or timer message.
+    IllegalOperation,
+    /// The filter expression cannot be parsed.
+    InvalidFilter,
+    /// The receipt does not refer to a message that is in flight.
+    InvalidReceipt,
+    /// The port does not serve this type of request.
+    Unsupported,
+    /// The configuration disables the requested feature.
+    Disabled,
+    /// The caller or the topic lacks the permission for the operation.
+    Forbidden,
+    /// Consumption is disabled for the consumer group.
+    GroupForbidden,
+    /// The topic lacks the read permission.
+    TopicForbidden,
+    /// Broadcasting is disabled for the consumer group.
+    BroadcastForbidden,
+    /// The topic does not exist.
+    TopicNotFound,
+    /// The consumer group does not exist.
+    GroupNotFound,
+    /// The consumer group has no offset in the queue.
+    OffsetNotFound,
+    /// No message is stored at the given position.
+    MessageNotFound,
+    /// The client, or every member of the group, is not connected.
+    ClientNotFound,
+    /// No heartbeat has announced a subscription of the group to the topic.
+    SubscriptionNotFound,
+    /// The announced subscription is older than the subscription of the request.
+    SubscriptionOutdated,
+    /// The limit on long polls is reached.
+    TooManyPolls,
+    /// The broker or another client failed while it carried out the request.
+    Failed,
+    /// An admin request failed with this remoting response code.
+    Admin(i32),
+}
+
+impl Cause {
+    /// Returns a [`Refusal::Invalid`] with this cause. The message may quote the request, so it
+    /// is truncated to 4 KiB.
+    pub fn refusal(self, message: impl Into<String>) -> Refusal {
+        Refusal::Invalid {
+            cause: self,
+            message: truncate_remark(message.into()),
+        }
+    }
+}
+
+impl Refusal {
+    /// Returns the failed check, if the request was invalid.
+    pub fn cause(&self) -> Option<Cause> {
+        match self {
+            Refusal::Invalid { cause, .. } => Some(*cause),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the write is in no log and never will be.
+    pub fn is_definite(&self) -> bool {
+        !matches!(self, Refusal::Unknown(_))
+    }
+
+    /// Returns whether another node, or this node a moment later, may serve the request.
+    pub fn is_retryable(&self) -> bool {
+        matches!(
+            self,
+            Refusal::NoQuorum(_)
+                | Refusal::NotLeader { .. }
+                | Refusal::Busy(_)
+                | Refusal::Unavailable(_)
+        )
+    }
+
+    /// Marks the refusal as based on local state that may be stale. See [`Refusal::NotHere`].
+    #[must_use]
+    pub fn not_here(self) -> Refusal {
+        Refusal::NotHere(Box::new(Err(self)))
+    }
+
+    /// Converts the refusal into the error of a read. A read changes nothing, so every failure
+    /// except an invalid request becomes [`Refusal::Unavailable`].
+    #[must_use]
+    pub fn for_read(self) -> Refusal {
+        match self {
+            Refusal::Invalid { .. } | Refusal::NotHere(_) => self,
+            other => Refusal::Unavailable(other.to_string()),
+        }
+    }
+}
+
+/// The error of an admin request: a remoting response code and its remark.
+impl From<(i32, String)> for Refusal {
+    fn from((code, remark): (i32, String)) -> Refusal {
+        Cause::Admin(code).refusal(remark)
+    }
+}
+
+impl From<FieldError> for Refusal {
+    fn from(error: FieldError) -> Refusal {
+        Cause::Malformed.refusal(error.to_string())
+    }
+}
+
+impl From<BodyError> for Refusal {
+    fn from(error: BodyError) -> Refusal {
+        Cause::Malformed.refusal(error.to_string())
+    }
+}
+
+impl From<LogRefusal> for Refusal {
+    fn from(refusal: LogRefusal) -> Refusal {
+        match refusal {
+            LogRefusal::NotLeader { leader } => Refusal::NotLeader { leader },
+            LogRefusal::NotReady => Refusal::NotLeader { leader: None },
+            LogRefusal::DiskFull { free, reserve } => Refusal::DiskFull { free, reserve },
+            LogRefusal::ReplicasFull => Refusal::ReplicasFull,
+            LogRefusal::TooLarge { bytes, limit } => Refusal::TooLarge { bytes, limit },
+            other @ (LogRefusal::NoLease { .. } | LogRefusal::Stopping) => {
+                Refusal::NoQuorum(other.to_string())
+            }
+        }
+    }
+}
+
+impl From<ProposeError> for Refusal {
+    fn from(error: ProposeError) -> Refusal {
+        match error {
+            ProposeError::Refused(refusal) => refusal.into(),
+            ProposeError::Unknown(why) => Refusal::Unknown(why),
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The set of all requests.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::consume::{
+    CommitOffsetRequest, ConsumerListRequest, DeliveryRateRequest, LockRequest, PullRequest,
+    QueryOffsetRequest, QueuePositionRequest, UnlockRequest, UnregisterRequest,
+};
+use super::pop::{
+    AckRequest, BatchAckRequest, ChangeInvisibleRequest, NotificationRequest, PeekRequest,
+    PopRequest,
+};
+use super::produce::{
+    EndTransactionRequest, RecallRequest, ReplyRequest, SendBackRequest, SendRequest,
+};
+use crate::protocol::body::{CheckClientConfig, Heartbeat};
+use crate::protocol::frame::Frame;
+use crate::protocol::pop::QueryAssignment;
+
+/// The content of one variant of [`ClientRequest`].
+pub trait Payload {
+    /// Returns the content of `request`, or `None` if `request` is another variant.
+    fn of(request: &ClientRequest) -> Option<&Self>;
+}
+
+/// Defines [`ClientRequest`], [`RequestKind`] and the [`Payload`] implementations from one list.
+macro_rules! requests {
+    ($($variant:ident($payload:ident),)*) => {
+        /// A decoded request.
+        #[derive(Clone, Debug, Serialize, Deserialize)]
+        pub enum ClientRequest {
+            $(#[doc = concat!("See [`", stringify!($payload), "`].")] $variant($payload),)*
+            /// A request of an admin tool, as a remoting frame.
+            Admin(Box<Frame>),
+        }
+
+        /// The type of a request. It selects the endpoint that handles the request.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        pub enum RequestKind {
+            $(#[doc = concat!("See [`", stringify!($payload), "`].")] $variant,)*
+            /// A request of an admin tool, with its remoting request code.
+            Admin(i32),
+        }
+
+        impl ClientRequest {
+            /// Returns the type of the request.
+            pub fn kind(&self) -> RequestKind {
+                match self {
+                    $(ClientRequest::$variant(_) => RequestKind::$variant,)*
+                    ClientRequest::Admin(frame) => RequestKind::Admin(frame.header.code),
+                }
+            }
+        }
+
+        $(impl Payload for $payload {
+            fn of(request: &ClientRequest) -> Option<&Self> {
+                match request {
+                    ClientRequest::$variant(payload) => Some(payload),
+                    _ => None,
+                }
+            }
+        })*
+    };
+}
+
+requests! {
+    Send(SendRequest),
+    Reply(ReplyRequest),
+    SendBack(SendBackRequest),
+    EndTransaction(EndTransactionRequest),
+    Recall(RecallRequest),
+    Pull(PullRequest),
+    Pop(PopRequest),
+    Peek(PeekRequest),
+    Notification(NotificationRequest),
+    Ack(AckRequest),
+    BatchAck(BatchAckRequest),
+    ChangeInvisible(ChangeInvisibleRequest),
+    CommitOffset(CommitOffsetRequest),
+    QueryOffset(QueryOffsetRequest),
+    QueuePosition(QueuePositionRequest),
+    QueryRoute(RouteRequest),
+    QueryAssignment(QueryAssignment),
+    Heartbeat(Heartbeat),
+    Unregister(UnregisterRequest),
+    CheckSubscription(CheckClientConfig),
+    ConsumerList(ConsumerListRequest),
+    Lock(LockRequest),
+    Unlock(UnlockRequest),
+    DeliveryRate(DeliveryRateRequest),
+    NodeReport(NodeReportRequest),
+}
+
+impl Payload for Frame {
+    fn of(request: &ClientRequest) -> Option<&Frame> {
+        match request {
+            ClientRequest::Admin(frame) => Some(frame),
+            _ => None,
+        }
+    }
+}
+
+/// Looks up the brokers and queues that serve a topic.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteRequest {
+    /// The topic. `None` is answered like an unknown topic, as in RocketMQ.
+    pub topic: Option<String>,
+}
+
+/// Asks a peer for its status report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeReportRequest;
+
+impl ClientRequest {
+    /// The longest long poll, whatever a request asks for. Clients time out after 30 s.
+    pub const LONG_POLL_MAX: Duration = Duration::from_secs(30);
+
+    /// Returns how long the request may wait for a message, at most [`Self::LONG_POLL_MAX`].
+    pub fn long_poll(&self) -> Duration {
+        let requested = match self {
+            ClientRequest::Pull(pull) => pull.long_poll,
+            ClientRequest::Pop(PopRequest { source, .. })
+            | ClientRequest::Notification(NotificationRequest(source)) => source.long_poll,
+            _ => Duration::ZERO,
+        };
+        requested.min(Self::LONG_POLL_MAX)
+    }
+
+    /// Returns the message body, which serialization skips.
+    pub fn body_mut(&mut self) -> Option<&mut Bytes> {
+        match self {
+            ClientRequest::Send(send) | ClientRequest::Reply(ReplyRequest(send)) => {
+                Some(&mut send.body)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the message body, which serialization skips. Most requests have none.
+    pub fn body(&self) -> &[u8] {
+        match self {
+            ClientRequest::Send(send) | ClientRequest::Reply(ReplyRequest(send)) => &send.body,
+            _ => &[],
+        }
+    }
+
+    /// Copies a small body or frame out of the transport's receive buffer. Without the copy, a
+    /// request that waits would keep the whole buffer allocated.
+    pub fn detach(&mut self) {
+        if let ClientRequest::Admin(frame) = self {
+            frame.detach();
+        } else if let Some(body) = self.body_mut()
+            && body.len() <= Frame::DETACHED_BYTES_MAX
+        {
+            *body = Bytes::copy_from_slice(body);
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Request-reply: passes a consumer's reply message to the producer that waits for it.
+//!
+//! The reply is not stored, because nobody else can use it. Success means that the producer has
+//! received the reply.
+
+use super::send_rules as rules;
+use crate::api::{
+    Cause, ClientResponse, Outcome, ReplyRequest, RequestKind, SendRequest, ServerCommand,
+};
+use crate::broker::context::clients::call;
+use crate::broker::context::errors::truncate_for_remark;
+use crate::broker::context::node::Node;
+use crate::cluster::endpoint::{Audience, Endpoint, Placement};
+use crate::cluster::request::Request;
+use crate::protocol::message::{Properties, property, push_property};
+use crate::protocol::names::REGION;
+
+pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+    RequestKind::Reply,
+    Placement::NodeOfClient,
+    Audience::Client,
+    |node, request| Box::pin(deliver(node, request, request.payload())),
+)];
+
+async fn deliver(node: &Node, request: &Request, ReplyRequest(reply): &ReplyRequest) -> Outcome {
+    rules::check_topic(&reply.topic)?;
+    rules::check_properties(reply.properties.as_bytes())?;
+    // The Go client sends replies without a body.
+    if !reply.body.is_empty() {
+        rules::check_body(&reply.body, node.config.message_bytes_max)?;
+    }
+    let Some(id) = Properties(reply.properties.as_bytes()).value(property::REPLY_TO_CLIENT) else {
+        let remark = "reply message properties[REPLY_TO_CLIENT] is null";
+        return Err(Cause::Malformed.refusal(remark));
+    };
+    let Some(producer) = node.clients.producer(id) else {
+        let remark = format!("push reply message fail, channel of <{id}> not found.");
+        return Err(Cause::ClientNotFound.refusal(remark).not_here());
+    };
+    let reason = match call(&*producer, command(node, request, reply), request.deadline).await {
+        Some(Ok(_)) => return Ok(ClientResponse::Reply(reply.queue_id.max(0))),
+        Some(Err(refusal)) => refusal.to_string(),
+        None => "the client did not answer".to_string(),
+    };
+    Err(Cause::Failed.refusal(format!("push reply message to <{id}> fail: {reason}")))
+}
+
+fn command(node: &Node, request: &Request, reply: &SendRequest) -> ServerCommand {
+    let now = node.wall_ms();
+    let mut properties = reply.properties.as_bytes().to_vec();
+    push_property(&mut properties, property::MSG_REGION, REGION);
+    push_property(&mut properties, property::TRACE_ON, "true");
+    push_property(&mut properties, property::PUSH_REPLY_TIME, &now.to_string());
+    ServerCommand::DeliverReply {
+        message: Box::new(SendRequest {
+            producer_group: truncate_for_remark(&reply.producer_group).into(),
+            default_topic: truncate_for_remark(&reply.default_topic).into(),
+            properties: String::from_utf8_lossy(&properties).into_owned(),
+            ..reply.clone()
+        }),
+        born_host: request.caller.born_host(),
+        store_host: node.address(),
+        store_ms: now,
+    }
+}
