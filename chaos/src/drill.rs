@@ -1,8 +1,12 @@
-//! Drills for operators: a fault is done to a group under load, and the report says how long service was away and
-//! whether a promise was broken.
+//! Failure drills for operators. A drill injects a fault into a replica group under load, and
+//! reports how long the service was unavailable and whether a guarantee was violated.
 //!
-//! `kind` names the drills, `scripts` are their steps, `group` is what they are done to, `stretch` the clients beside them and
-//! their history, `judge` asks the checker, `must` judges what is promised of one kind of drill, `report` tells people.
+//! - `kind` lists the drills, and `scripts` contains their steps.
+//! - `group` applies faults to a temporary group or to an `external_cluster`.
+//! - `phase` runs the clients and records their history.
+//! - `judge` runs the checker, and `expectations` checks the guarantees specific to one drill.
+//! - `watch` measures a group without injecting faults.
+//! - `report` writes the results as JSON and HTML.
 
 mod claims;
 mod error;

@@ -1,6 +1,6 @@
-//! What clients asked, what came back, what nodes said of themselves and which faults were on, as JSON
-//! lines stamped by one monotonic clock. The format and its reading; writing is `recorder`'s, and what a
-//! history means is the checker's.
+//! The history format: client operations, node observations and faults, stored as JSON lines with
+//! timestamps from one monotonic clock. [`Recorder`] writes a history, [`read`] loads it, and the
+//! checker interprets it.
 
 mod recorder;
 #[cfg(test)]
@@ -18,125 +18,159 @@ use std::time::Duration;
 use fs_err::File;
 use serde::{Deserialize, Serialize};
 
-/// Fault name of the time in which no majority is alive; [`Recorder::fault_start`] when the last node that
-/// the majority needed is certainly gone, [`Recorder::fault_end`] before it is started again.
+/// Fault name for an interval without a majority. Call [`Recorder::fault_start`] once the majority
+/// is certainly lost, and [`Recorder::fault_end`] before restoring it.
 pub const QUORUM_LOSS: &str = "quorum-loss";
 
-/// Fault name for a node whose data directory was emptied or replaced by another one: what it had shown of
-/// its log before says nothing about the time after. Its argument is [`NODE`].
+/// Fault name for wiping or replacing a node's data directory. The checker then discards what the
+/// node had reported about its log. The argument [`NODE`] names the node.
 pub(crate) const WIPE: &str = "wipe";
 
-/// Argument of a fault that is done to one node: its name, as [`What::Obs`] has it.
+/// Fault argument with the name of the affected node, as used in [`What::Obs`].
 pub const NODE: &str = "node";
 
-/// Argument of a fault that leaves a majority connected and healthy; its value is [`KEPT`]. Writing must
-/// then go on during the fault (I-21).
+/// Fault argument that is set to [`KEPT`] if a majority stays connected and healthy. The checker
+/// then requires writes to continue during the fault.
 pub const MAJORITY: &str = "majority";
+/// The value of the fault argument [`MAJORITY`].
 pub const KEPT: &str = "kept";
 
-/// A span of time as histories count it.
+/// Converts a duration to nanoseconds, the time unit of histories, saturating on overflow.
 pub fn nanos(span: Duration) -> u64 {
     u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// One line.
+/// One event, stored as one line of a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// Nanoseconds since the history began.
     pub t: u64,
-    /// Who: one actor is one connection's or one loop's sequence.
+    /// Name of the actor: one connection or one sequential client loop.
     pub a: String,
-    /// Which operation; unique in a history. Observations and faults have numbers, too.
+    /// Operation id, shared only by an invocation and its outcome. Observations and faults have
+    /// their own ids.
     pub op: u64,
+    /// The kind and content of the event.
     #[serde(flatten)]
     pub what: What,
 }
 
-/// What happened.
+/// The kind and content of an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "ev", rename_all = "snake_case")]
 pub enum What {
     /// An operation is about to be sent.
     Invoke(Call),
-    /// It succeeded.
+    /// The operation succeeded.
     Ok(Reply),
-    /// It certainly did not happen, and never will.
-    Fail { code: i32, remark: String },
-    /// Unknown; `code` when a reply came.
-    Info { code: Option<i32>, why: String },
-    /// A node's own view of itself.
+    /// The operation certainly had no effect, and never will.
+    Fail {
+        /// Response code, or -1 if the request was never sent.
+        code: i32,
+        /// Response remark or error text.
+        remark: String,
+    },
+    /// The outcome of the operation is unknown.
+    Info {
+        /// Response code, if a response arrived.
+        code: Option<i32>,
+        /// Response remark or error text.
+        why: String,
+    },
+    /// An observation: a node's report of its own state.
     Obs {
+        /// Node name.
         node: String,
+        /// The node's runtime info and process statistics.
         table: BTreeMap<String, String>,
     },
-    /// A fault began, or should have begun.
+    /// An attempt to inject a fault.
     Start {
+        /// Fault name.
         fault: String,
+        /// Arguments, such as [`NODE`] and [`MAJORITY`].
         args: BTreeMap<String, String>,
+        /// Whether the injection succeeded.
         #[serde(default)]
         result: FaultResult,
     },
-    /// A fault ended: the one of that name that began last and has no end yet.
-    End { fault: String },
-    /// All faults are ended and all nodes were started: from here on the group must recover by itself.
+    /// The end of the most recently started active fault with this name.
+    End {
+        /// Fault name.
+        fault: String,
+    },
+    /// All faults have ended and all nodes have been started. The group must now recover without
+    /// help.
     Heal,
     /// A node's process is about to be started.
-    Boot { node: String },
-    /// A node's process ended. `expected`: by the run's own doing, or as the fault at hand demands.
-    Exit {
+    Boot {
+        /// Node name.
         node: String,
+    },
+    /// A node's process exited.
+    Exit {
+        /// Node name.
+        node: String,
+        /// Exit status, as text.
         status: String,
+        /// Whether the run caused the exit, or the active fault requires it.
         expected: bool,
     },
-    /// A node's log as an offline reader found it in the files of a node that stands still.
-    Dump { node: String, log: LogDump },
+    /// A node's log, read offline from the files of the stopped node.
+    Dump {
+        /// Node name.
+        node: String,
+        /// Summary of the log.
+        log: LogDump,
+    },
 }
 
-/// What became of the attempt to bring a fault on.
+/// The result of an attempt to inject a fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultResult {
+    /// The fault took effect.
     #[default]
     Installed,
-    /// It was not brought on, for a known reason.
+    /// The fault was not injected, for a known reason.
     Skipped,
-    /// It may be on.
+    /// The fault may or may not have taken effect.
     Indeterminate,
 }
 
-/// A node's log in short.
+/// A summary of a node's log and vote.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LogDump {
     /// Term of the node's newest vote.
     pub vote_term: u64,
-    /// Whom it voted for in that term.
+    /// The node id for which the node voted in that term.
     pub voted_for: Option<u64>,
-    /// The one voted for is known to have been elected.
+    /// Whether that candidate is known to have won the election.
     pub elected: bool,
-    /// Last index that the node itself had noted as committed.
+    /// Last index that the node had persisted as committed.
     pub committed: Option<u64>,
-    /// Index of the first entry that is there.
+    /// Index of the first entry present.
     pub first: u64,
     /// The first index of each term: `[term, index]`, ascending.
     pub terms: Vec<(u64, u64)>,
     /// One hash for each entry from `first` on, over its term, index and payload.
     pub hashes: Vec<u64>,
-    /// Keys of the client messages in entries that the reader did not know to be committed.
+    /// Keys of the client messages in entries that are not known to be committed.
     pub unsure: Vec<String>,
-    /// Bytes behind the last whole entry that are not zero: a torn tail.
+    /// Number of non-zero bytes after the last complete entry (a torn write).
     pub torn: u64,
 }
 
 impl LogDump {
-    /// Index of the last entry; `None` when there is none.
+    /// Returns the index of the last entry, or `None` if the log is empty.
     pub fn last(&self) -> Option<u64> {
         (self.first + self.hashes.len() as u64)
             .checked_sub(1)
             .filter(|_| !self.hashes.is_empty())
     }
 
-    /// Term and hash of the entry at `index`.
+    /// Returns the term and hash of the entry at `index`, if it is present.
     pub fn entry(&self, index: u64) -> Option<(u64, u64)> {
         let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
         let hash = *self.hashes.get(at)?;
@@ -146,7 +180,8 @@ impl LogDump {
     }
 }
 
-/// How many logs have the entry at `index` that most of them have. One that gave it up has it.
+/// Returns the size of the largest set of logs that agree on the entry at `index`. A log that has
+/// purged the entry counts as agreeing.
 pub(crate) fn agreeing<'a>(logs: impl IntoIterator<Item = &'a LogDump>, index: u64) -> usize {
     let mut same: BTreeMap<(u64, u64), usize> = BTreeMap::new();
     let mut given_up = 0;
@@ -160,54 +195,89 @@ pub(crate) fn agreeing<'a>(logs: impl IntoIterator<Item = &'a LogDump>, index: u
     same.values().max().copied().unwrap_or(0) + given_up
 }
 
-/// An operation. `linear` marks reads that asked the leader and may not be stale.
+/// A client operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "f", rename_all = "snake_case")]
 pub enum Call {
-    /// One attempt to send the message `key`; attempts of one message share key, hash and length.
+    /// One attempt to send a message. All attempts of a message share its key, hash and length.
     Send {
+        /// Topic name.
         topic: String,
-        /// Negative: any.
+        /// Queue id. A negative id lets the broker choose.
         q: i32,
+        /// Message key, unique in the history.
         key: String,
+        /// Attempt number, starting at 1.
         attempt: u32,
+        /// Hash of the body.
         hash: u64,
+        /// Body length in bytes.
         len: usize,
+        /// Name of the node that receives the request.
         to: String,
+        /// The client's timeout in milliseconds.
         timeout_ms: u64,
     },
+    /// A pull from one queue.
     Pull {
+        /// Topic name.
         topic: String,
+        /// Queue id.
         q: i32,
+        /// First offset requested.
         from_off: i64,
+        /// Name of the node that receives the request.
         node: String,
+        /// Whether the read must be linearizable, that is, not stale.
         linear: bool,
     },
-    /// Everything a node has of a queue. `last`: after all faults and sends, of a node that caught up.
+    /// A read of all records that one node has in a queue.
     Drain {
+        /// Topic name.
         topic: String,
+        /// Queue id.
         q: i32,
+        /// Name of the node that is read.
         node: String,
+        /// Whether this is a final drain: all faults and sends have ended, and the node has caught
+        /// up.
         last: bool,
     },
+    /// A query for the maximum offset of a queue.
     MaxOffset {
+        /// Topic name.
         topic: String,
+        /// Queue id.
         q: i32,
+        /// Name of the node that receives the request.
         node: String,
+        /// Whether the read must be linearizable, that is, not stale.
         linear: bool,
     },
+    /// A commit of a consumer offset.
     CommitOffset {
+        /// Consumer group.
         group: String,
+        /// Topic name.
         topic: String,
+        /// Queue id.
         q: i32,
+        /// The offset to commit.
         off: i64,
+        /// Name of the node that receives the request.
         node: String,
     },
+    /// A query for a committed consumer offset.
     QueryOffset {
+        /// Consumer group.
         group: String,
+        /// Topic name.
         topic: String,
+        /// Queue id.
         q: i32,
+        /// Name of the node that receives the request.
         node: String,
+        /// Whether the read must be linearizable, that is, not stale.
         linear: bool,
     },
 }
@@ -216,42 +286,65 @@ pub enum Call {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "f", rename_all = "snake_case")]
 pub enum Reply {
+    /// The acknowledgement of [`Call::Send`].
     Send {
+        /// Id of the queue that stores the message.
         q: i32,
+        /// Queue offset of the message.
         off: i64,
+        /// Commit log position of the message, if the response includes it.
         pos: Option<i64>,
+        /// Response code.
         code: i32,
     },
+    /// The response to [`Call::Pull`].
     Pull {
+        /// Response code.
         code: i32,
+        /// The records returned.
         got: Vec<Got>,
+        /// Offset at which the next pull should start.
         next: i64,
+        /// Minimum offset of the queue.
         min: i64,
+        /// Maximum offset of the queue (exclusive).
         max: i64,
     },
+    /// The result of [`Call::Drain`].
     Drain {
+        /// All records of the queue.
         got: Vec<Got>,
+        /// Minimum offset of the queue.
         min: i64,
+        /// Maximum offset of the queue (exclusive).
         max: i64,
     },
-    /// Of [`Call::MaxOffset`] and [`Call::QueryOffset`]; `None`: no offset known.
+    /// The response to [`Call::MaxOffset`] or [`Call::QueryOffset`].
     Offset {
+        /// The offset, or `None` if the broker has no offset.
         off: Option<i64>,
     },
-    /// Of [`Call::QueryOffset`], from a node that says that it has no majority to confirm it.
+    /// A response to [`Call::QueryOffset`] that the node marked as possibly stale, because it has
+    /// no majority.
     OldOffset {
+        /// The last offset known to the node.
         off: Option<i64>,
     },
+    /// The acknowledgement of [`Call::CommitOffset`].
     CommitOffset,
 }
 
-/// A message as somebody read it: `[off, key, hash, pos]`.
+/// A record returned by a read, stored as `[off, key, hash, pos]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(i64, String, u64, i64)", into = "(i64, String, u64, i64)")]
 pub struct Got {
+    /// Queue offset.
     pub off: i64,
+    /// Message key.
     pub key: String,
+    /// Hash of the body.
     pub hash: u64,
+    /// Commit log position.
     pub pos: i64,
 }
 
@@ -272,25 +365,34 @@ impl From<Got> for (i64, String, u64, i64) {
     }
 }
 
-/// Why a history cannot be written or read.
+/// An error in writing or reading a history.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
+    /// The file could not be accessed.
     #[error(transparent)]
     Io(#[from] std::io::Error),
+    /// A line is not valid JSON of the expected form.
     #[error("{path} line {line}: {source}")]
     Line {
+        /// Path of the file.
         path: PathBuf,
+        /// Line number, starting at 1.
         line: usize,
+        /// The parse error.
         source: serde_json::Error,
     },
 }
 
-/// Reads one history.
+/// Reads a history file.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read or a line is invalid.
 pub fn read(path: &Path) -> Result<Vec<Event>, HistoryError> {
     read_first(path, u64::MAX)
 }
 
-/// As [`read`], of the first `bytes` of the file only.
+/// Like [`read`], but reads only the first `bytes` of the file.
 fn read_first(path: &Path, bytes: u64) -> Result<Vec<Event>, HistoryError> {
     let mut events = Vec::new();
     let file = File::open(path)?.take(bytes);

@@ -1,7 +1,14 @@
-//! Checks quorumlog from outside: an independent client of the RocketMQ wire protocol, recorded histories,
-//! the checker that says which promise a history breaks, a reader of the nodes' files, and clusters of real
-//! processes that scenarios hurt meanwhile. Shares no code with the broker or the log, so that a mistake in
-//! their codec cannot hide itself.
+//! Black-box testing for quorumlog: fault injection, recorded histories and a checker.
+//!
+//! - [`wire`] is an independent client of the RocketMQ remoting protocol.
+//! - [`workload`] runs clients that record their operations in a [`history`].
+//! - [`checker`] finds violated invariants in a history, and [`measure`] computes recovery times.
+//! - [`offline`] reads a node's data directory.
+//! - [`cluster`] runs real server processes and injects faults.
+//! - [`drill`] (for operators) and `scenario` (for developers) combine these parts.
+//!
+//! The crate shares no code with the broker or its log, so a bug in their codecs cannot be masked
+//! by the same bug in the checker.
 
 // Many fault helpers are called only by the scenarios.
 #![cfg_attr(not(feature = "harness"), allow(dead_code, unused_imports))]

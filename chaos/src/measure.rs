@@ -1,5 +1,6 @@
-//! Times and counts from a history: how sends and reads ended, who led, when service was away. Takes events one by one, as
-//! they are recorded, or all at once. Judges nothing. All times are nanoseconds since the history began.
+//! Computes measurements from a history: outcomes of sends and reads, leader changes, outages and
+//! recovery times. Events can be added while they are recorded. All times are nanoseconds since the
+//! start of the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,30 +14,45 @@ use crate::wire::code;
 #[cfg(test)]
 mod tests;
 
-/// How one attempt ended.
+/// The outcome of one attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Acknowledged; of a read: answered.
+    /// The write was acknowledged, or the read succeeded.
     Good,
-    /// Answered: certainly not stored, and never will be.
-    Refused { code: i32, why: Arc<str> },
-    /// Never sent: the node takes no connection.
+    /// The node refused the request. The message is not stored and never will be.
+    Refused {
+        /// Response code.
+        code: i32,
+        /// Beginning of the remark.
+        why: Arc<str>,
+    },
+    /// The request was never sent, because the connection failed.
     Unreachable,
-    /// May be stored or not: no answer in time, a connection lost, or an answer that says so.
-    Unknown { code: i32, why: Arc<str> },
+    /// The message may or may not be stored: the request timed out, the connection was lost, or the
+    /// response reported an unknown outcome.
+    Unknown {
+        /// Response code, or 0 if no response arrived.
+        code: i32,
+        /// Beginning of the remark or error text.
+        why: Arc<str>,
+    },
 }
 
-/// One attempt that has ended.
+/// One completed attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sample {
-    /// The node that was asked.
+    /// Name of the node that received the request.
     pub to: Arc<str>,
+    /// Start time.
     pub begun: u64,
+    /// Completion time.
     pub done: u64,
+    /// The outcome.
     pub end: End,
 }
 
 impl Sample {
+    /// Returns whether the attempt succeeded.
     pub fn is_acknowledged(&self) -> bool {
         self.end == End::Good
     }
@@ -45,20 +61,22 @@ impl Sample {
         matches!(self.end, End::Refused { .. })
     }
 
-    /// Refused for want of a majority, with the code and in the words of the contract.
+    /// Returns whether the attempt was refused for lack of a majority, with the documented code and
+    /// remark.
     pub(crate) fn is_refused_by_the_gate(&self) -> bool {
         matches!(&self.end, End::Refused { code: code::SYSTEM_ERROR, why } if why.starts_with(GATE_WORDS))
     }
 
+    /// Returns the latency of the attempt.
     pub fn took(&self) -> Duration {
         Duration::from_nanos(self.done - self.begun)
     }
 }
 
-/// What the contract says to a write without a majority.
+/// The documented remark for a write that is refused for lack of a majority.
 const GATE_WORDS: &str = "[REFUSED] in-sync replicas not enough";
 
-/// Writes that were acknowledged at these milliseconds.
+/// Builds samples of writes that were acknowledged at the given times, in milliseconds.
 #[cfg(test)]
 pub(crate) fn acknowledged_at(times: impl IntoIterator<Item = u64>) -> Measured {
     let sample = |ms: u64| Sample {
@@ -73,39 +91,45 @@ pub(crate) fn acknowledged_at(times: impl IntoIterator<Item = u64>) -> Measured 
     }
 }
 
-/// A node said something new of itself, or nothing any more.
+/// A change in a node's observed role or term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoleChange {
+    /// Time of the change.
     pub at: u64,
+    /// Node name.
     pub node: Arc<str>,
+    /// The new role in lower case, or `silent` if the node stopped responding.
     pub role: Arc<str>,
+    /// The node's Raft term.
     pub term: u64,
 }
 
 const TEXT_CHARS: usize = 48;
 
-/// The role of a node that does not answer.
+/// The role shown for an unresponsive node.
 pub(crate) const SILENT: &str = "silent";
-/// The key of a role in an observation that is not the node's own.
+/// Observation key for a role that was derived from the route instead of reported by the node.
 pub const ROLE: &str = "role";
-/// Nodes are asked several times in so long.
+/// Time without an observation after which a node counts as unresponsive. It spans several polls.
 const SILENT_AFTER: u64 = 400_000_000;
 
-/// The time in which a fault was on.
+/// An interval in which a fault was active.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// Argument [`LABEL`] of the fault, or its name.
+    /// The fault's `label` argument, or otherwise its name.
     pub label: String,
-    /// Argument [`NODES`] of the fault.
+    /// The affected nodes, from the fault's [`NODES`] argument.
     pub nodes: Vec<String>,
+    /// Start time.
     pub start: u64,
-    /// `None` while it is on.
+    /// End time, or `None` while the fault is active.
     pub end: Option<u64>,
     fault: String,
 }
 
-/// Arguments of faults: words for people, and names of nodes with commas between.
+/// Fault argument with a human-readable description.
 pub(crate) const LABEL: &str = "label";
+/// Fault argument with the comma-separated names of the affected nodes.
 pub const NODES: &str = "nodes";
 
 #[derive(Clone, Debug)]
@@ -115,27 +139,29 @@ struct Open {
     is_write: bool,
 }
 
-/// What was measured so far.
+/// The samples, role changes and faults extracted from a history so far.
 #[derive(Clone, Debug, Default)]
 pub struct Measured {
-    /// Only what actors do whose names begin so.
+    /// Only actors whose names start with this prefix are measured.
     actors: String,
-    /// Attempts under way, by their operations.
+    /// In-flight attempts, by operation id.
     open: BTreeMap<u64, Open>,
-    /// Every text once, however often it comes.
+    /// Interned node names, roles and remarks.
     texts: BTreeSet<Arc<str>>,
-    /// When each node was heard of last.
+    /// Time of each node's last observation.
     seen: BTreeMap<Arc<str>, u64>,
-    /// In the order of their ends.
+    /// Send attempts, in completion order.
     pub writes: Vec<Sample>,
-    /// Questions for the end of a queue.
+    /// Queries for the maximum offset of a queue, in completion order.
     pub reads: Vec<Sample>,
+    /// Role changes, in time order for each node.
     pub roles: Vec<RoleChange>,
+    /// Faults, in start order.
     pub faults: Vec<Span>,
 }
 
 impl Measured {
-    /// Of all actors whose names begin with `actors`.
+    /// Creates an empty measurement of the actors whose names start with `actors`.
     pub(crate) fn of_actors(actors: &str) -> Measured {
         Measured {
             actors: actors.to_owned(),
@@ -143,6 +169,7 @@ impl Measured {
         }
     }
 
+    /// Measures all actors in `events`.
     pub fn of(events: &[Event]) -> Measured {
         let mut measured = Measured::default();
         events.iter().for_each(|event| measured.add(event));
@@ -217,7 +244,7 @@ impl Measured {
     }
 
     fn observed(&mut self, t: u64, node: &str, table: &BTreeMap<String, String>) {
-        // Of brokers that do not tell, somebody else has found it out.
+        // For brokers that do not report a role, the watcher records it under `ROLE`.
         let Some(role) = table.get("raftRole").or_else(|| table.get(ROLE)) else {
             return;
         };
@@ -244,7 +271,8 @@ impl Measured {
         }
     }
 
-    /// The one copy of a text's beginning. Remarks are told apart by that: what follows are figures.
+    /// Interns the first [`TEXT_CHARS`] characters of `text`. That prefix identifies a remark, and
+    /// the rest contains varying numbers.
     fn text(&mut self, text: &str) -> Arc<str> {
         let end = text
             .char_indices()
@@ -259,7 +287,7 @@ impl Measured {
         new
     }
 
-    /// Whether a write was acknowledged that was begun at `since` or later.
+    /// Returns whether a write that began at or after `since` was acknowledged.
     pub(crate) fn acknowledged_since(&self, since: u64) -> bool {
         let recent = self.writes.iter().rev();
         recent
@@ -268,37 +296,38 @@ impl Measured {
     }
 }
 
-/// All attempts to send that were begun within `from..until` and have ended.
+/// Returns the completed send attempts that began within `from..until`.
 pub fn sends(events: &[Event], from: u64, until: u64) -> Vec<Sample> {
     let mut sends = Measured::of(events).writes;
     sends.retain(|sample| (from..until).contains(&sample.begun));
     sends
 }
 
-/// Sends that were acknowledged within `from..until`.
+/// Counts the sends that were acknowledged within `from..until`.
 pub fn acknowledged(events: &[Event], from: u64, until: u64) -> usize {
     let all = Measured::of(events).writes;
     acknowledgements(&all, from, until).count()
 }
 
-/// All the time in a span during which nothing was acknowledged for longer than `over`.
+/// Returns the total length of the gaps between acknowledgements within `from..until` that are
+/// longer than `over`.
 pub(crate) fn unavailable(events: &[Event], from: u64, until: u64, over: Duration) -> Duration {
     let windows = windows(&Measured::of(events).writes, from, until, nanos(over) + 1);
     Duration::from_nanos(windows.iter().map(Window::length).sum())
 }
 
-/// Time from `start` to the completion of the first acknowledged attempt that was begun at `effective` or later, when the
-/// fault that started at `start` had certainly taken hold.
+/// Returns the time from `start` until the first acknowledgement of an attempt that began at or
+/// after `effective`. A fault begins at `start` and has certainly taken effect at `effective`.
 pub fn recovery(samples: &[Sample], start: u64, effective: u64) -> Option<u64> {
     first_end(samples, start, effective, Sample::is_acknowledged)
 }
 
-/// [`recovery`] of sends from a fault at `start` that took hold at once.
+/// Returns the [`recovery`] time of sends after a fault that took effect immediately at `start`.
 pub fn recovery_after(events: &[Event], start: u64) -> Option<Duration> {
     recovery(&Measured::of(events).writes, start, start).map(Duration::from_nanos)
 }
 
-/// As [`recovery`], to the first refusal.
+/// Like [`recovery`], but measures the time until the first refusal.
 pub(crate) fn time_to_refusal(samples: &[Sample], start: u64, effective: u64) -> Option<u64> {
     first_end(samples, start, effective, Sample::is_refused)
 }
@@ -316,9 +345,9 @@ fn first_end(
         .min()
 }
 
-/// OpenChaos' recovery time: from the beginning of the first attempt from `start` on that was not acknowledged to
-/// the completion of the first acknowledged one that began later. `None` when nothing failed, or nothing
-/// succeeded after it.
+/// Returns OpenChaos's recovery time: from the start of the first failed attempt in `start..until`
+/// to the first acknowledgement of a later attempt. Returns `None` if no attempt failed, or none
+/// succeeded afterwards.
 pub(crate) fn first_failure_to_success(samples: &[Sample], start: u64, until: u64) -> Option<u64> {
     let failed = samples
         .iter()
@@ -328,20 +357,23 @@ pub(crate) fn first_failure_to_success(samples: &[Sample], start: u64, until: u6
     recovery(samples, failed, failed)
 }
 
-/// A span of time without an acknowledgement.
+/// An interval without an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
+    /// Start time.
     pub start: u64,
+    /// End time.
     pub end: u64,
 }
 
 impl Window {
+    /// Returns the length in nanoseconds.
     pub fn length(&self) -> u64 {
         self.end - self.start
     }
 }
 
-/// All spans of at least `least` within `from..to` in which no acknowledgement arrived.
+/// Returns all intervals within `from..to` that have no acknowledgement and last at least `least`.
 pub fn windows(samples: &[Sample], from: u64, to: u64, least: u64) -> Vec<Window> {
     let mut times: Vec<u64> = acknowledgements(samples, from, to).collect();
     times.sort_unstable();
@@ -357,33 +389,37 @@ pub fn windows(samples: &[Sample], from: u64, to: u64, least: u64) -> Vec<Window
     windows
 }
 
-/// When the acknowledgements arrived that came within `from..to`.
+/// Returns the times of the acknowledgements within `from..to`.
 fn acknowledgements(samples: &[Sample], from: u64, to: u64) -> impl Iterator<Item = u64> {
     let good = samples.iter().filter(|sample| sample.is_acknowledged());
     let times = good.map(|sample| sample.done);
     times.filter(move |done| (from..to).contains(done))
 }
 
-/// The longest span within `from..to` without an acknowledgement. Where a command does damage, nobody knows when: it is
-/// taken to be where this begins.
+/// Returns the longest interval within `from..to` without an acknowledgement.
 pub(crate) fn longest_window(samples: &[Sample], from: u64, to: u64) -> Option<Window> {
     windows(samples, from, to, 1)
         .into_iter()
         .max_by_key(Window::length)
 }
 
-/// How attempts ended.
+/// Numbers of attempts by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
+    /// Acknowledged attempts.
     pub acknowledged: u64,
+    /// Refused attempts.
     pub refused: u64,
-    /// Of the refused: by [`Sample::is_refused_by_the_gate`].
+    /// The subset of `refused` with the documented code and remark for a lost majority.
     pub refused_by_contract: u64,
+    /// Attempts that could not connect.
     pub unreachable: u64,
+    /// Attempts with an unknown outcome.
     pub unknown: u64,
 }
 
 impl Counts {
+    /// Counts `samples` by outcome.
     pub fn of<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> Counts {
         let mut counts = Counts::default();
         for sample in samples {
@@ -398,18 +434,20 @@ impl Counts {
         counts
     }
 
+    /// Returns the total number of attempts.
     pub fn total(&self) -> u64 {
         self.acknowledged + self.refused + self.unreachable + self.unknown
     }
 }
 
-/// How the attempts ended that began within `from..to`.
+/// Counts the outcomes of the attempts that began within `from..to`.
 pub fn counts(samples: &[Sample], from: u64, to: u64) -> Counts {
     Counts::of(samples.iter().filter(|s| (from..to).contains(&s.begun)))
 }
 
-/// How the attempts at `node` ended that began within `from..to`, from the first one on that was refused; `None` when none
-/// was. Those under way when that refusal was answered do not count: the node may have taken them before.
+/// Counts the outcomes of the attempts at `node` within `from..to`, starting with the first
+/// refusal. Returns `None` if no attempt was refused. Attempts in flight at the time of that
+/// refusal are excluded, because the node may have accepted them earlier.
 pub(crate) fn counts_from_refusal(
     samples: &[Sample],
     node: &str,
@@ -425,7 +463,7 @@ pub(crate) fn counts_from_refusal(
     })))
 }
 
-/// The value below or at which `percent` of the values lie (nearest rank); `None` of nothing.
+/// Returns the nearest-rank percentile, or `None` if `values` is empty.
 pub(crate) fn percentile(values: &[u64], percent: f64) -> Option<u64> {
     let mut sorted = values.to_vec();
     sorted.sort_unstable();
@@ -433,7 +471,7 @@ pub(crate) fn percentile(values: &[u64], percent: f64) -> Option<u64> {
     sorted.get(rank.clamp(1, sorted.len().max(1)) - 1).copied()
 }
 
-/// The leader of each term that a node claimed in a span.
+/// Returns, by term, the nodes that reported themselves as leader within `from..until`.
 pub fn leaders(events: &[Event], from: u64, until: u64) -> BTreeMap<u64, &str> {
     observations(events, from, until)
         .filter(|(_, role, _)| *role == "leader")
@@ -441,7 +479,7 @@ pub fn leaders(events: &[Event], from: u64, until: u64) -> BTreeMap<u64, &str> {
         .collect()
 }
 
-/// By how much the highest term that a node told grew in a span.
+/// Returns the increase of the highest observed term within `from..until`.
 pub(crate) fn term_growth(events: &[Event], from: u64, until: u64) -> u64 {
     let highest = |from, until| {
         let terms = observations(events, from, until).map(|(_, _, term)| term);
@@ -450,13 +488,13 @@ pub(crate) fn term_growth(events: &[Event], from: u64, until: u64) -> u64 {
     highest(0, until).saturating_sub(highest(0, from))
 }
 
-/// How often leadership went from one node to another in a span.
+/// Counts the leader changes observed within `from..until`.
 pub fn leader_changes(events: &[Event], from: u64, until: u64) -> usize {
     let leaders: Vec<&str> = leaders(events, from, until).into_values().collect();
     leaders.windows(2).filter(|two| two[0] != two[1]).count()
 }
 
-/// Node, role and term of each observation.
+/// Returns the node, role and term of each observation within `from..until`.
 fn observations(
     events: &[Event],
     from: u64,

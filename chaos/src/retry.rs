@@ -1,10 +1,15 @@
-//! Asking again until there is an answer.
+//! Retries an operation until it succeeds or a deadline passes.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-/// Asks again, `pause` after each error, until the answer is good. The last error when that takes longer than `within`.
+/// Calls `ask` until it succeeds, sleeping for `pause` after each error. A running call is not
+/// interrupted.
+///
+/// # Errors
+///
+/// Returns the first error that occurs after `within` has elapsed.
 pub async fn retry<T, E>(
     within: Duration,
     pause: Duration,

@@ -1,10 +1,12 @@
-//! Seeded random numbers (SplitMix64, Steele et al. 2014): the same seed gives the same run on every machine.
+//! Seeded random numbers (SplitMix64, Steele et al. 2014): the same seed gives the same run on
+//! every machine.
 
-/// A generator; equal seeds give equal sequences.
+/// A deterministic random number generator. Equal seeds produce equal sequences.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
 impl Rng {
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Rng {
         Rng(seed)
     }
@@ -17,7 +19,7 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`; 0 when the bound is 0.
+    /// Returns a number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: usize) -> usize {
         if bound == 0 {
             return 0;
@@ -25,11 +27,12 @@ impl Rng {
         (self.next_u64() % bound as u64) as usize
     }
 
-    /// True in `percent` of a hundred cases.
+    /// Returns true with a probability of `percent` in 100.
     pub fn percent(&mut self, percent: usize) -> bool {
         self.below(100) < percent
     }
 
+    /// Fills `bytes` with random data.
     pub fn fill(&mut self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
             let word = self.next_u64().to_le_bytes();

@@ -1,6 +1,6 @@
-//! Recorded clients of a running group, seeded where they choose: producers that try all nodes in turn, readers that follow
-//! every node, consumers that commit and ask for offsets, a probe at a fixed rate, single requests, and drains of every
-//! queue from every node. Judges nothing. Starting and hurting nodes is the caller's business.
+//! Clients that record their operations in a history: producers, tailing readers, consumers that
+//! commit offsets, a fixed-rate probe, and final drains of all queues. Random choices are seeded.
+//! The caller starts the nodes and injects faults, and the checker evaluates the history.
 
 mod client;
 mod consume;
@@ -29,7 +29,8 @@ use std::net::SocketAddr;
 /// A node that serves clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Its name in the history.
+    /// The node's name in the history.
     pub name: String,
+    /// The broker address.
     pub address: SocketAddr,
 }

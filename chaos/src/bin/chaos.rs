@@ -1,4 +1,5 @@
-//! The `chaos` command: what this machine can do, which scenarios there are, and running them.
+//! The `chaos` command: lists and runs fault-injection scenarios, and checks which faults this
+//! machine supports.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -16,8 +17,8 @@ use quorumlog_chaos::scenario::{
 #[command(
     name = "chaos",
     version,
-    about = "Hurts a group of real quorumlog processes and checks what it promised",
-    after_help = "Exit status: 0 all valid, 1 a promise is broken, 2 a run proves nothing, 3 everything was skipped."
+    about = "Injects faults into a group of real quorumlog processes and checks its guarantees",
+    after_help = "Exit status: 0 all runs valid, 1 a guarantee was violated, 2 a run was inconclusive (INVALID), 3 all scenarios were skipped."
 )]
 struct Cli {
     #[command(subcommand)]
@@ -26,9 +27,9 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Say which faults this machine can do
+    /// Check which faults this machine supports
     Doctor,
-    /// List the scenarios: name, rows of the fault catalogue, tier, property
+    /// List the scenarios with their fault catalogue ids, tier and checked property
     List,
     /// Run scenarios by name
     Run {
@@ -37,31 +38,31 @@ enum Command {
         #[command(flatten)]
         options: RunOptions,
     },
-    /// Run every scenario of a tier and of the ones before it
+    /// Run all scenarios of a tier and of the smaller tiers
     Tier {
         tier: Tier,
         #[command(flatten)]
         options: RunOptions,
     },
-    /// Judge a run again by what it left: history.jsonl, options.json, the nodes' directories
+    /// Check a finished run again from its directory (history.jsonl, options.json, node data)
     Check { dir: PathBuf },
 }
 
 #[derive(clap::Args, Debug)]
 struct RunOptions {
-    /// Seed of the first run; each further run takes the next one
+    /// Seed of the first run; it increases by one for each further run
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Runs of each scenario
+    /// Number of runs per scenario
     #[arg(long, default_value_t = 1)]
     runs: u64,
-    /// The server's program [default: quorumlog beside this program]
+    /// Path of the server binary [default: quorumlog in the directory of this binary]
     #[arg(long)]
     server: Option<PathBuf>,
-    /// Directory for the runs [default: quorumlog-chaos in the temporary directory]
+    /// Output directory [default: quorumlog-chaos in the temporary directory]
     #[arg(long)]
     out: Option<PathBuf>,
-    /// The only scenarios that may be skipped, separated by commas ("" for none)
+    /// Allow only these comma-separated scenarios to be skipped ("" for none)
     #[arg(long, value_delimiter = ',')]
     allow_skip: Option<Vec<String>>,
 }
@@ -91,7 +92,7 @@ fn doctor() -> u8 {
             Err(missing) => {
                 println!("NO  {name:<14} {gives}");
                 println!("    {:<14} {}", "", missing.why);
-                println!("    {:<14} to get it: {}", "", missing.remedy);
+                println!("    {:<14} to enable it: {}", "", missing.remedy);
             }
         }
     }
@@ -136,7 +137,7 @@ fn run(scenarios: &[Scenario], options: &RunOptions) -> Result<u8, RunError> {
     let mut leftovers = remove_leftovers()?;
     leftovers.extend(remove_leftover_disks()?);
     if !leftovers.is_empty() {
-        println!("removed what dead runs left: {}", leftovers.join(" "));
+        println!("removed leftovers of killed runs: {}", leftovers.join(" "));
     }
     let server = match &options.server {
         Some(server) => server.clone(),
@@ -180,7 +181,7 @@ fn print(record: &Record) {
         c.faults
     );
     for (fault, times) in &record.rto_ms {
-        println!("         acknowledged again after {fault}: {times:?} ms");
+        println!("         write recovery after {fault}: {times:?} ms");
     }
     for (name, values) in &record.figures {
         println!("         {name}: {values:?}");
@@ -206,7 +207,7 @@ fn summary(verdicts: &[Verdict]) {
     );
 }
 
-/// What all runs together saw.
+/// Prints the coverage counts, summed over all runs.
 fn coverage(records: &[Record]) {
     let sum = |count: fn(&Coverage) -> usize| -> usize {
         records.iter().map(|record| count(&record.coverage)).sum()

@@ -10,7 +10,11 @@ use super::rules::{
 use super::{Options, Report};
 use crate::history::Event;
 
-/// Checks a whole history.
+/// Checks a complete history against all invariants. `events` must be in time order.
+///
+/// # Panics
+///
+/// Panics if the workload sent two different messages with the same key.
 pub fn check(events: &[Event], options: &Options) -> Report {
     let mut findings = Findings::default();
     let index = Index::build(events);

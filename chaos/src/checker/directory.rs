@@ -1,5 +1,5 @@
-//! Judges what a run left behind: a directory with its history, what it is held to, and its nodes' own
-//! directories. The run itself is judged by the same function, before it ends.
+//! Checks the directory of a finished run: its history, its options and its nodes' data
+//! directories. A live run is checked by the same function, [`judge`].
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,29 +9,39 @@ use super::{Options, Report, check};
 use crate::history::{self, Event, HistoryError, What};
 use crate::offline::{self, NodeFiles, OfflineError};
 
-/// The history in a run's directory.
+/// File name of the history in a run directory.
 pub(crate) const HISTORY: &str = "history.jsonl";
-/// What the run was held to, as JSON; the defaults where it is missing, or lacks a field.
+/// File name of the run's [`Options`], as JSON. A missing file or field means the default.
 pub(crate) const OPTIONS: &str = "options.json";
-/// Says in a node's directory whose it is.
+/// File that identifies the node to which a data directory belongs.
 const NODE_ID: &str = "node.id";
 
-/// Why a run cannot be judged.
+/// An error in reading a run directory.
 #[derive(Debug, thiserror::Error)]
 pub enum RunDirError {
+    /// The history or the options could not be read.
     #[error(transparent)]
     History(#[from] HistoryError),
+    /// A node's data directory could not be read.
     #[error(transparent)]
     Files(#[from] OfflineError),
 }
 
-/// Keeps what a run is held to beside its history.
+/// Writes `options` into the run directory `dir`.
+///
+/// # Errors
+///
+/// Fails if the file cannot be written.
 pub fn save_options(dir: &Path, options: &Options) -> std::io::Result<()> {
     fs_err::write(dir.join(OPTIONS), serde_json::to_vec_pretty(options)?)
 }
 
-/// Checks the history in `dir`, and the files of its nodes, which must stand still: those of each node that the
-/// history names lie in a directory of its name. What else lies there is nobody's.
+/// Checks the history in `dir` and the files of its nodes, which must not be running. Each node in
+/// the history has a subdirectory with its name. Other subdirectories are ignored.
+///
+/// # Errors
+///
+/// Fails if the options, the history or a node's identity file cannot be read.
 pub fn run_dir(dir: &Path) -> Result<Report, RunDirError> {
     let options = options(&dir.join(OPTIONS))?;
     let events = history::read(&dir.join(HISTORY))?;
@@ -45,7 +55,7 @@ pub fn run_dir(dir: &Path) -> Result<Report, RunDirError> {
     Ok(judge(&events, &options, &files))
 }
 
-/// Checks a history together with the files that its nodes had at its end, as far as they are known.
+/// Checks a history together with the final files of its nodes. `files` may be incomplete.
 pub fn judge(events: &[Event], options: &Options, files: &[NodeFiles]) -> Report {
     let mut report = check(events, options);
     report.extend(compare_files(files));
@@ -79,14 +89,14 @@ mod tests {
     use super::super::{Verdict, tests::options};
     use super::*;
 
-    /// A run that is valid.
+    /// Writes a valid run into `dir`.
     fn write(dir: &Path) {
         fs_err::write(dir.join(HISTORY), include_str!("tests/good.jsonl")).unwrap();
         save_options(dir, &options()).unwrap();
     }
 
     #[test]
-    fn a_directory_is_judged_by_the_options_it_keeps() {
+    fn a_directory_is_checked_with_its_saved_options() {
         let dir = tempfile::tempdir().unwrap();
         assert!(matches!(
             run_dir(dir.path()),
@@ -107,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_directories_of_the_historys_nodes_are_nodes() {
+    fn only_directories_of_nodes_in_the_history_are_read() {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path());
         for other in ["foreign", "older-copy", "nodes/n0"] {

@@ -1,5 +1,5 @@
-//! What the files of nodes prove by themselves (I-18, I-19), and how far their logs agree. What they prove together is
-//! the checker's, which reads their dumps.
+//! Checks on the files of each stopped node: no durable data is damaged, and the index files match
+//! the log. Comparisons between the nodes' logs are in `rules::logs`.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::checker::{Invariant, Violation};
 use crate::history::{LogDump, agreeing};
 use crate::offline::{Entry, IndexFile, Item, Key, NodeFiles, Row, Stored, dump};
 
-/// Judges the files of nodes that stand still.
+/// Checks the files of stopped nodes, and returns the violations.
 pub fn compare_files(nodes: &[NodeFiles]) -> Vec<Violation> {
     let mut found = Vec::new();
     for node in nodes {
@@ -17,7 +17,8 @@ pub fn compare_files(nodes: &[NodeFiles]) -> Vec<Violation> {
     found
 }
 
-/// The last index up to which a majority of the nodes have the same log; everything acknowledged is in it.
+/// Returns the last index up to which a majority of the voters have the same log. This prefix
+/// contains every acknowledged message.
 pub fn common_prefix(nodes: &[NodeFiles]) -> Option<u64> {
     let voters = nodes.iter().map(|node| node.voters.len()).max();
     let voters = voters.filter(|voters| *voters > 0).unwrap_or(nodes.len());
@@ -39,7 +40,7 @@ fn violation(invariant: Invariant, evidence: String) -> Violation {
     }
 }
 
-/// I-19: whatever is damaged was promised.
+/// Checks [`Invariant::Durable`]. The offline reader reports damage only in durable data.
 fn nothing_durable_is_damaged(node: &NodeFiles, found: &mut Vec<Violation>) {
     for damage in &node.damage {
         let (path, what) = (damage.path.display(), &damage.what);
@@ -47,13 +48,13 @@ fn nothing_durable_is_damaged(node: &NodeFiles, found: &mut Vec<Violation>) {
     }
 }
 
-/// I-18: each index file is what a replay of the log gives for its segment.
+/// Checks [`Invariant::QueueView`]: each index file equals a replay of its segment.
 fn queues_are_what_the_log_says(node: &NodeFiles, found: &mut Vec<Violation>) {
     let Some(replayed) = &node.replayed else {
         return;
     };
     let read_to = node.entries.last().map_or(0, Entry::end);
-    // What lies behind damage cannot be replayed.
+    // Entries after a damaged entry cannot be replayed.
     for index in node.indexes.iter().filter(|index| index.end <= read_to) {
         let of_segment = |position: i64| {
             u64::try_from(position).is_ok_and(|at| (index.segment..index.end).contains(&at))
@@ -89,7 +90,7 @@ fn queues_are_what_the_log_says(node: &NodeFiles, found: &mut Vec<Violation>) {
         if keys != index.keys {
             let (has, says) = (index.keys.len(), keys.len());
             let what = format!(
-                "the {has} keys in the index of the segment at {} on {} are not the {says} of its messages",
+                "the {has} keys in the index of the segment at {} on {} differ from the {says} keys of its messages",
                 index.segment,
                 name(node)
             );
@@ -135,7 +136,7 @@ fn difference(node: &NodeFiles, index: &IndexFile, rebuilt: &[Row]) -> String {
     };
     let (has, says) = (short(&index.rows), short(rebuilt));
     format!(
-        "the index of the segment at {} on {} has {has:?}, the log says {says:?}",
+        "the index of the segment at {} on {} has {has:?}, but the log has {says:?}",
         index.segment,
         name(node)
     )

@@ -1,5 +1,5 @@
-//! The history joined once: attempts with their outcomes by message key, everything read by queue, and the
-//! other operations with their results. Decides nothing.
+//! An index of the client operations in a history, shared by all checks. It pairs each invocation
+//! with its outcome, groups send attempts by message key, and lists all records read.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -8,7 +8,7 @@ use crate::history::{Call, Event, FaultResult, Got, KEPT, MAJORITY, QUORUM_LOSS,
 /// A queue: topic and queue id.
 pub type Queue<'a> = (&'a str, i32);
 
-/// How an operation ended.
+/// The outcome of an operation.
 #[derive(Clone, Copy, Debug)]
 pub enum End<'a> {
     Ok(&'a Reply),
@@ -20,18 +20,18 @@ pub enum End<'a> {
         code: Option<i32>,
         why: &'a str,
     },
-    /// The history has no end of it.
+    /// The history ends before the operation completes.
     Open,
 }
 
-/// One operation with its end.
+/// An operation with its outcome.
 #[derive(Clone, Copy, Debug)]
 pub struct Op<'a> {
     pub id: u64,
     pub actor: &'a str,
     pub call: &'a Call,
     pub invoke: u64,
-    /// `u64::MAX` when open.
+    /// Completion time, or `u64::MAX` if the operation is still open.
     pub done: u64,
     pub end: End<'a>,
 }
@@ -45,7 +45,7 @@ pub struct Ack<'a> {
 }
 
 impl<'a> Op<'a> {
-    /// Where a send was acknowledged, if it is one that was.
+    /// Returns the acknowledged location, if this operation is an acknowledged send.
     pub fn ack(&self) -> Option<Ack<'a>> {
         let Call::Send { topic, .. } = self.call else {
             return None;
@@ -65,7 +65,7 @@ impl<'a> Op<'a> {
     }
 }
 
-/// A message as its producer meant it.
+/// A message with all attempts to send it.
 #[derive(Debug)]
 pub struct Message<'a> {
     pub key: &'a str,
@@ -75,7 +75,8 @@ pub struct Message<'a> {
 }
 
 impl Message<'_> {
-    /// When the first attempt began that may have stored it; `None`: all were refused.
+    /// Returns the start of the first attempt that may have stored the message, or `None` if all
+    /// attempts were refused.
     pub fn first_invoke(&self) -> Option<u64> {
         self.attempts
             .iter()
@@ -84,7 +85,7 @@ impl Message<'_> {
             .min()
     }
 
-    /// May an attempt have put it in this queue?
+    /// Returns whether any attempt could have stored the message in `queue`.
     pub fn meant_for(&self, queue: Queue<'_>) -> bool {
         self.topic == queue.0
             && self.attempts.iter().any(|attempt| match attempt.call {
@@ -94,7 +95,7 @@ impl Message<'_> {
     }
 }
 
-/// A record that somebody read.
+/// A record returned by a pull or a drain.
 #[derive(Clone, Copy, Debug)]
 pub struct Seen<'a> {
     pub queue: Queue<'a>,
@@ -116,27 +117,27 @@ pub struct Drain<'a> {
     pub max: i64,
 }
 
-/// A fault with its end; `u64::MAX` when it has none.
+/// An interval in which a fault was active. `end` is `u64::MAX` if the fault never ended.
 #[derive(Clone, Copy, Debug)]
 pub struct Fault<'a> {
     pub name: &'a str,
-    /// It left a majority connected and healthy.
+    /// Whether a majority of the nodes stayed connected and healthy.
     pub kept_majority: bool,
     installed: bool,
     pub start: u64,
     pub end: u64,
 }
 
-/// The joined history.
+/// The indexed client operations and faults of a history.
 #[derive(Debug, Default)]
 pub struct Index<'a> {
     pub messages: Vec<Message<'a>>,
     by_key: HashMap<&'a str, usize>,
     pub seen: Vec<Seen<'a>>,
     pub drains: Vec<Drain<'a>>,
-    /// All operations but sends, in the order of their invocation.
+    /// All operations except sends, in invocation order.
     pub reads: Vec<Op<'a>>,
-    /// Faults that took hold.
+    /// The faults that were successfully injected.
     pub faults: Vec<Fault<'a>>,
     /// Time of the last event.
     pub end: u64,
@@ -160,7 +161,7 @@ impl<'a> Index<'a> {
         index
     }
 
-    /// Times without a majority.
+    /// Returns the intervals without a majority.
     pub fn losses(&self) -> impl Iterator<Item = &Fault<'a>> {
         self.faults.iter().filter(|fault| fault.name == QUORUM_LOSS)
     }
@@ -229,7 +230,7 @@ impl<'a> Index<'a> {
     }
 }
 
-/// Invocations with their ends, in the order of invocation.
+/// Pairs invocations with their outcomes, in invocation order.
 fn join(events: &[Event]) -> Vec<Op<'_>> {
     let mut ops: Vec<Op<'_>> = Vec::new();
     let mut open: HashMap<u64, usize> = HashMap::new();
@@ -291,10 +292,11 @@ fn faults(events: &[Event]) -> Vec<Fault<'_>> {
     faults
 }
 
-/// Per group (a queue, a node), the highest value of all that came before a time, or another key: a running maximum.
+/// A running maximum per group (a queue or a node). It returns the highest value among all entries
+/// whose key, usually a time, is below a given key.
 #[derive(Debug)]
 pub struct Highest<G, K, V> {
-    /// Sorted by key; values grow.
+    /// Sorted by key, with strictly increasing values.
     steps: BTreeMap<G, Vec<(K, V)>>,
 }
 

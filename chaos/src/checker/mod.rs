@@ -1,7 +1,12 @@
-//! Says which promises a history breaks. An append-only log that answers with offsets carries its own
-//! witness, so everything is hash joins and sorted sweeps, no search. One file per family of invariants:
-//! `index` joins the clients' side once for all of them, `nodes` the nodes' own. Five million events with three
-//! drains of 2,500,000 messages took 4,837 MiB at most, 1,989 of them for the history itself (`scale`).
+//! Finds the invariants that a history violates.
+//!
+//! The log is append-only and every acknowledgement includes an offset, so the history already
+//! determines the order of writes. The checks therefore use hash joins and sorted scans instead of
+//! a search. `index` indexes the client operations, `nodes` indexes the nodes' own reports, and
+//! `rules` has one file per family of invariants.
+//!
+//! Checking five million events with three drains of 2,500,000 messages peaks at 4,837 MiB, of
+//! which the history takes 1,989 MiB (see `tests/scale.rs`).
 
 mod check;
 mod directory;

@@ -1,11 +1,11 @@
-//! What nodes said of themselves, read once: each observation as numbers, split into the lives of a node's
-//! process. Decides nothing.
+//! An index of the nodes' own status reports, shared by all checks. It parses each observation and
+//! marks the process restarts between observations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Event, FaultResult, NODE, WIPE, What};
 
-/// One observation. Figures that the node left empty, or that a table lacks, are `None`.
+/// One parsed observation of a node. A missing or empty value is `None`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
     pub t: u64,
@@ -22,7 +22,7 @@ pub struct View {
     pub applied: Option<u64>,
     /// First position of the log.
     pub begins: Option<u64>,
-    /// Position after what was applied.
+    /// Log position after the last applied entry.
     pub applied_end: Option<u64>,
     pub rss_bytes: Option<u64>,
     pub fds: Option<u64>,
@@ -58,24 +58,24 @@ impl View {
     }
 }
 
-/// What a node went through, in order.
+/// An event in the history of one node.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// A new process: by [`What::Boot`], or by a `bootTimestamp` that was not seen before.
+    /// A new process started, as shown by [`What::Boot`] or by a new `bootTimestamp`.
     Life {
         t: u64,
     },
     View(Box<View>),
-    /// Its data directory was emptied or replaced.
+    /// The node's data directory was wiped or replaced.
     Wiped,
-    /// Place of a [`What::Dump`] among the events.
+    /// A [`What::Dump`]. `at` is its index in the history.
     Dump {
         t: u64,
         at: usize,
     },
 }
 
-/// The steps of each node, by its name.
+/// The steps of each node, by node name.
 #[derive(Debug, Default)]
 pub struct Nodes<'a> {
     pub steps: BTreeMap<&'a str, Vec<Step>>,
@@ -86,7 +86,7 @@ pub struct Nodes<'a> {
 struct Lives<'a> {
     stamps: BTreeSet<&'a str>,
     last: Option<&'a str>,
-    /// A boot was recorded, and no view of the new process was seen yet.
+    /// A boot was recorded, and the new process has not been observed yet.
     booted: bool,
 }
 
@@ -132,7 +132,7 @@ impl<'a> Nodes<'a> {
             let stamp = stamp.as_str();
             let new = lives.stamps.insert(stamp);
             if !new && (lives.last != Some(stamp) || lives.booted) {
-                // An answer of a process that is gone, written down late.
+                // This is a late response from a process that has already exited.
                 return;
             }
             let first = lives.last.replace(stamp).is_none();
@@ -148,7 +148,7 @@ impl<'a> Nodes<'a> {
         self.steps.entry(node).or_default().push(step);
     }
 
-    /// All observations, of one node after the other.
+    /// Returns all observations, grouped by node.
     pub fn views(&self) -> impl Iterator<Item = (&'a str, &View)> {
         self.steps.iter().flat_map(|(node, steps)| {
             steps.iter().filter_map(|step| match step {
@@ -158,15 +158,15 @@ impl<'a> Nodes<'a> {
         })
     }
 
-    /// All observations in the order of time.
+    /// Returns all observations in time order.
     pub fn in_time(&self) -> Vec<(&'a str, &View)> {
         let mut views: Vec<_> = self.views().collect();
         views.sort_by_key(|(_, view)| view.t);
         views
     }
 
-    /// Nodes without a say in elections, as they said of themselves last: before the first membership every
-    /// node is a learner.
+    /// Returns the nodes whose last observation shows them as learners. Earlier observations do not
+    /// count, because every node is a learner before the first membership entry.
     pub fn learners(&self) -> BTreeSet<&'a str> {
         let mut learners = BTreeSet::new();
         for (node, view) in self.views().filter(|(_, view)| view.term.is_some()) {
@@ -179,7 +179,7 @@ impl<'a> Nodes<'a> {
         learners
     }
 
-    /// How many nodes have a say in elections.
+    /// Returns the number of voters.
     pub fn voters(&self) -> usize {
         self.steps.len() - self.learners().len()
     }
@@ -218,18 +218,22 @@ mod tests {
     }
 
     #[test]
-    fn lives_are_told_apart_by_boots_and_by_stamps() {
+    fn restarts_are_detected_by_boot_events_and_by_timestamps() {
         let node = || "n0".to_owned();
         let boot = |t| event(t, What::Boot { node: node() });
         assert_eq!(kinds(&[obs(1, "a"), obs(2, "a"), obs(3, "b")]), "vvLv");
         let recorded = [boot(1), obs(2, "a"), boot(3), obs(4, "b"), obs(5, "b")];
         assert_eq!(kinds(&recorded), "LvLvv");
         let late = [boot(1), obs(2, "a"), boot(3), obs(4, "a"), obs(5, "b")];
-        assert_eq!(kinds(&late), "LvLv", "a late answer of the first process");
+        assert_eq!(
+            kinds(&late),
+            "LvLv",
+            "a late response from the first process"
+        );
     }
 
     #[test]
-    fn an_empty_figure_is_not_known() {
+    fn an_empty_value_is_none() {
         let events = [obs(1, "a")];
         let nodes = Nodes::build(&events);
         let (_, view) = nodes.views().next().unwrap();

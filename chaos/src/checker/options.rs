@@ -1,33 +1,36 @@
-//! What a run was to promise, and how much must have happened in it for the verdict to mean anything.
+//! Checker options: the guarantees to verify, and the minimum coverage of a conclusive run.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// What the broker was configured to promise, and what the run is to be held to.
+/// The broker's configured guarantees and the limits against which a run is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
-    /// Retries with the same key are recognised (`brokerDeduplication`).
+    /// Whether the broker deduplicates retries with the same key (`brokerDeduplication`).
     pub deduplication: bool,
-    /// How long a leader may go on acknowledging what was begun before the majority was gone.
+    /// How long after the loss of its majority a leader may still acknowledge sends that began
+    /// before the loss.
     pub lease: Duration,
-    /// Old messages may be deleted during the run, so a queue need not begin at 0.
+    /// Whether old messages may be deleted during the run, so that a queue may start above 0.
     pub retention: bool,
-    /// With `retention`: nothing younger is deleted. `None`: no age is promised (space decides, or the wall
-    /// clock is moved about).
+    /// With `retention`, the minimum age of a deleted message. `None` disables the check, for runs
+    /// in which disk usage triggers deletion or the wall clock jumps.
     pub kept_for: Option<Duration>,
-    /// How much later than what was applied the committed index may be told.
+    /// How far the reported committed index may lag behind the reported applied index.
     pub committed_lag: Duration,
-    /// After healing: how long until there is one leader and all nodes are level.
+    /// Time allowed after healing for electing one leader and catching up all nodes.
     pub recovers_within: Duration,
-    /// After healing: sends that must be acknowledged within that time.
+    /// Number of sends that must be acknowledged within `recovers_within`.
     pub recovers_acks: usize,
-    /// How long a fault that leaves a majority may stop writing.
+    /// How long a fault that leaves a majority may interrupt writes.
     pub takeover: Duration,
-    /// Acknowledgements wanted in the rest of such a fault.
+    /// Number of acknowledgements required in the remainder of such a fault.
     pub goes_on_acks: usize,
+    /// Resource limits.
     pub limits: Limits,
+    /// Minimum coverage.
     pub floor: Floor,
 }
 
@@ -49,35 +52,42 @@ impl Default for Options {
     }
 }
 
-/// Bounds on what a node's process may use; `None`: not judged. The figures are those of observations.
+/// Upper limits on the observed resource usage of each node. `None` disables a check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// `procRssBytes`
+    /// Resident memory in bytes (`procRssBytes`).
     pub rss_bytes: Option<u64>,
-    /// `procFds`
+    /// Open file descriptors (`procFds`).
     pub fds: Option<u64>,
-    /// `procThreads`
+    /// Threads (`procThreads`).
     pub threads: Option<u64>,
-    /// New terms of the group in any minute.
+    /// New Raft terms in the whole group within any minute.
     pub terms_per_minute: Option<u64>,
 }
 
-/// What must have happened for a run to prove anything (I-23). The default asks for nothing.
+/// Minimum coverage of a conclusive run (I-23). The default requires nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Floor {
+    /// Acknowledged send attempts.
     pub acknowledged: usize,
+    /// Refused send attempts.
     pub refused: usize,
+    /// Send attempts with an unknown outcome.
     pub unknown: usize,
-    /// What nodes said of themselves.
+    /// Status reports from the nodes.
     pub observations: usize,
+    /// Final drains, each of one queue on one node.
     pub last_drains: usize,
+    /// Leader changes.
     pub leader_changes: usize,
+    /// Process starts.
     pub boots: usize,
+    /// Offline log dumps.
     pub dumps: usize,
-    /// Faults that were brought on, of any kind.
+    /// Successfully injected faults of any kind.
     pub faults: usize,
-    /// Every kind of fault that was tried must have been brought on at least once.
+    /// Whether every kind of fault that was attempted must have been injected at least once.
     pub all_faults: bool,
 }

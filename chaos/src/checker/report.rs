@@ -1,4 +1,4 @@
-//! The verdict and what it rests on.
+//! The checker's verdict, with its evidence and coverage counts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,23 +7,25 @@ use serde::{Deserialize, Serialize};
 
 use super::Invariant;
 
-/// A broken promise and what shows it.
+/// A violated invariant with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
+    /// The violated invariant.
     pub invariant: Invariant,
+    /// Description of the operations or observations that violate it.
     pub evidence: String,
 }
 
-/// Violations of each kind that are kept; more are only counted.
+/// Number of violations kept per invariant. Further violations are only counted.
 const KEPT_PER_INVARIANT: usize = 20;
 
-/// What the checks find.
+/// Collects the results of the checks.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     kept: Vec<Violation>,
     counts: BTreeMap<Invariant, usize>,
     pub(super) lost: usize,
-    /// Why the run proves nothing.
+    /// The reasons why the run is inconclusive.
     short: Vec<String>,
 }
 
@@ -55,52 +57,62 @@ impl Findings {
     }
 }
 
-/// Counts that tell whether a run means anything.
+/// Counts of the events in a run, which show whether the run tested enough.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Coverage {
+    /// Acknowledged send attempts.
     pub acknowledged: usize,
+    /// Refused send attempts.
     pub refused: usize,
+    /// Send attempts with an unknown outcome.
     pub unknown: usize,
-    /// Messages of which no attempt was acknowledged, found in a queue all the same (allowed for unknown ones).
+    /// Messages that were never acknowledged but were found in a final drain. This is allowed if an
+    /// attempt had an unknown outcome.
     pub unknown_found: usize,
+    /// Final drains, each of one queue on one node.
     pub last_drains: usize,
+    /// Records returned by the final drains.
     pub records_drained: usize,
+    /// Status reports from the nodes.
     pub observations: usize,
-    /// Terms that were seen to be led.
+    /// Terms in which a leader was observed.
     pub terms_led: usize,
-    /// Times that another node led the next of them.
+    /// Times that an observed leader differed from the previous leader.
     pub leader_changes: usize,
-    /// Times that a running node's log was seen to end earlier than before: a later leader had cut it. One that
-    /// grew again between two observations is not among them.
+    /// Times that a running node's log was observed to shrink, because a new leader truncated it. A
+    /// log that grows back between two observations is not counted.
     pub truncations: usize,
+    /// Process starts.
     pub boots: usize,
+    /// Offline log dumps.
     pub dumps: usize,
-    /// By name: how often a fault was brought on.
+    /// Successful injections, by fault name.
     pub faults: BTreeMap<String, usize>,
-    /// By name: how often one was not, for a known reason.
+    /// Skipped injections, by fault name.
     pub faults_skipped: BTreeMap<String, usize>,
-    /// Faults of which nobody knows whether they took hold.
+    /// Injections whose success is unknown.
     pub faults_indeterminate: usize,
 }
 
-/// What became of a promise, or of all of a run's.
+/// The result of checking one guarantee or a whole run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// It was checked, and it is so.
+    /// The guarantee was checked and held.
     Held,
-    /// It was checked, and it is not so.
+    /// The guarantee was violated.
     Broken,
-    /// It could not be checked, or too little happened for that to mean anything: this is no success.
+    /// The check was inconclusive: it could not run, or the coverage was too low. This is not a
+    /// success.
     Unjudged,
-    /// It was not tried, because the machine cannot do it or it does not apply.
+    /// The check was not attempted, because it does not apply or the machine does not support it.
     #[default]
     Skipped,
 }
 
 impl Verdict {
-    /// The verdict on several: broken if one is, else unjudged if one is, else held if one is.
+    /// Returns the worst verdict, in the order `Broken`, `Unjudged`, `Held`, `Skipped`.
     pub fn of(all: impl IntoIterator<Item = Verdict>) -> Verdict {
         let worst = |verdict: &Verdict| match verdict {
             Verdict::Broken => 3,
@@ -111,7 +123,7 @@ impl Verdict {
         all.into_iter().max_by_key(worst).unwrap_or_default()
     }
 
-    /// 0: held, 1: broken, 2: could not be judged (nothing was, when all was skipped).
+    /// Returns the process exit code: 0 if held, 1 if violated, and 2 if inconclusive or skipped.
     pub fn exit_code(self) -> u8 {
         match self {
             Verdict::Held => 0,
@@ -121,21 +133,25 @@ impl Verdict {
     }
 }
 
-/// The verdict on one history, with its evidence.
+/// The result of checking one history.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The first of each kind, in the order of the checks.
+    /// The first violations of each invariant, in the order of the checks.
     pub violations: Vec<Violation>,
-    /// All of each kind.
+    /// The total number of violations of each invariant.
     pub counts: BTreeMap<Invariant, usize>,
-    /// Acknowledged messages that some node lacks. Each node that lacks one is a violation of its own.
+    /// Number of acknowledged messages that are missing on at least one node. `counts` has one
+    /// violation for each node that lacks a message.
     pub lost: usize,
+    /// Counts of the events in the history.
     pub coverage: Coverage,
-    /// What was asked of the run's coverage and did not happen.
+    /// The coverage requirements that the run did not meet.
     pub short: Vec<String>,
 }
 
 impl Report {
+    /// Returns `Broken` for any violation, `Unjudged` for insufficient coverage, and otherwise
+    /// `Held`.
     pub fn verdict(&self) -> Verdict {
         match (self.counts.is_empty(), self.short.is_empty()) {
             (false, _) => Verdict::Broken,
@@ -144,11 +160,12 @@ impl Report {
         }
     }
 
+    /// Returns whether the verdict is [`Verdict::Held`].
     pub fn is_green(&self) -> bool {
         self.verdict() == Verdict::Held
     }
 
-    /// Adds what was found beside the history.
+    /// Adds violations that were found outside the history, for example in the nodes' files.
     pub fn extend(&mut self, violations: Vec<Violation>) {
         for violation in violations {
             *self.counts.entry(violation.invariant).or_default() += 1;
@@ -186,7 +203,7 @@ impl fmt::Display for Report {
             writeln!(out, "fault {fault}: {times} times")?;
         }
         for (fault, times) in &c.faults_skipped {
-            writeln!(out, "fault {fault}: {times} times not")?;
+            writeln!(out, "fault {fault}: skipped {times} times")?;
         }
         for (invariant, count) in &self.counts {
             writeln!(out, "{invariant}: {count} violations")?;

@@ -1,5 +1,5 @@
-//! The checker's own tests: a good history passes, and each change to it breaks the promises that are meant for it,
-//! and no other. Where nothing is to break, the change is allowed.
+//! Tests of the checker. A valid history passes, and each mutation of it violates exactly the
+//! expected invariants.
 
 mod brute;
 mod brute_logs;
@@ -16,7 +16,7 @@ use crate::history::{
 };
 use good::{History, end, good, is_ok, number, set, start};
 
-/// What the run that the history is of was held to.
+/// Returns the options with which the valid history was recorded.
 pub(super) fn options() -> Options {
     Options {
         recovers_within: Duration::from_secs(5),
@@ -25,7 +25,7 @@ pub(super) fn options() -> Options {
     }
 }
 
-/// A good history that was changed so breaks these promises, and no other.
+/// Asserts that the valid history, after `change`, violates exactly the invariants in `broken`.
 #[track_caller]
 fn breaks(broken: &[Invariant], change: fn(&mut History, &mut Options)) {
     let (mut history, mut options) = (good(), options());
@@ -52,7 +52,7 @@ fn is_dump(what: &What) -> bool {
     matches!(what, What::Dump { .. })
 }
 
-/// A process ends by itself.
+/// Returns an unexpected process exit.
 fn exit() -> What {
     What::Exit {
         node: "n1".to_owned(),
@@ -62,8 +62,8 @@ fn exit() -> What {
 }
 
 #[test]
-fn what_clients_see() {
-    // Nothing.
+fn violations_in_client_operations_are_detected() {
+    // The unchanged history.
     breaks(&[], |_, _| {});
     // A record is missing on one node.
     breaks(&[NoLoss, Dense], |h, _| {
@@ -78,14 +78,14 @@ fn what_clients_see() {
             *max = 52;
         });
     });
-    // Two records have changed places on one node.
+    // Two records are swapped on one node.
     breaks(&[NoLoss, AtMostOnce, OneValue], |h, _| {
         h.drains("n1", |got, _| {
             got.swap(3, 4);
             (got[3].off, got[4].off) = (3, 4);
         });
     });
-    // A record is there twice.
+    // A record is duplicated.
     breaks(&[AtMostOnce], |h, _| {
         h.drains("", |got, max| {
             got.push(Got {
@@ -95,11 +95,11 @@ fn what_clients_see() {
             *max += 1;
         });
     });
-    // A byte is another one on one node.
+    // A byte differs on one node.
     breaks(&[NoLoss, NoPhantom, OneValue], |h, _| {
         h.drains("n0", |got, _| got[2].hash ^= 1);
     });
-    // Nobody sent a record.
+    // A record was never sent.
     breaks(&[NoPhantom], |h, _| {
         h.drains("", |got, max| {
             got.push(Got {
@@ -111,13 +111,13 @@ fn what_clients_see() {
             *max += 1;
         });
     });
-    // A refused message is there.
+    // A refused message is stored.
     breaks(&[FailMeansAbsent], |h, _| {
         let at = h.first(is_ok);
         let remark = String::new();
         h.0[at].what = What::Fail { code: 14, remark };
     });
-    // Two messages have changed places everywhere.
+    // Two messages are swapped on all nodes.
     breaks(&[RealTimeOrder, Reads], |h, _| {
         h.remove_calls(is_pull);
         for event in &mut h.0 {
@@ -135,23 +135,23 @@ fn what_clients_see() {
             (got[3].off, got[50].off) = (3, 50);
         });
     });
-    // The end of a queue goes back.
+    // The maximum offset of a queue decreases.
     breaks(&[Dense, Reads], |h, _| {
         let at = h.last_answer(|call| matches!(call, Call::MaxOffset { .. }));
         h.0[at].what = What::Ok(Reply::Offset { off: Some(0) });
     });
-    // A pull leaves a record out.
+    // A pull skips a record.
     breaks(&[Reads], |h, _| {
         let mut read = Vec::new();
         h.drains("n0", |got, _| read = got[..5].to_vec());
         read.remove(2);
         last_pull(h, (0, false), read, (5, 46));
     });
-    // A pull from the leader is answered from an old state.
+    // A linearizable pull returns stale data.
     breaks(&[Dense, Reads], |h, _| {
         last_pull(h, (30, true), Vec::new(), (30, 30))
     });
-    // A record that was read is gone, though nobody was promised it.
+    // A record that was read is lost, although it was never acknowledged.
     breaks(&[Reads], |h, _| {
         h.remove(|what| *what == What::Heal || matches!(what, What::Start { .. }));
         for event in h.0.iter_mut().filter(|event| is_ok(event)) {
@@ -162,34 +162,34 @@ fn what_clients_see() {
             *max = 45;
         });
     });
-    // An older consumer offset comes back.
+    // An older consumer offset is returned.
     breaks(&[ConsumerOffset], |h, _| {
         last_offset(h, Reply::Offset { off: Some(1) })
     });
-    // Only who says so may tell an older one, and never that there is none.
+    // A response marked as stale may return an older offset, but not "no offset".
     breaks(&[], |h, _| {
         last_offset(h, Reply::OldOffset { off: Some(1) })
     });
     breaks(&[ConsumerOffset], |h, _| {
         last_offset(h, Reply::OldOffset { off: None })
     });
-    // A consumer offset that nobody committed.
+    // A consumer offset was never committed.
     breaks(&[ConsumerOffset], |h, _| {
         last_offset(h, Reply::Offset { off: Some(5000) })
     });
-    // Nobody drained a queue.
+    // A queue was not drained.
     breaks(&[NoLoss], |h, _| {
         h.remove_calls(|call| matches!(call, Call::Drain { .. }));
     });
     // A queue begins at 3.
     breaks(&[Retention], |h, _| begin_at_3(h));
-    // A queue begins at 3, and old messages are deleted.
+    // A queue begins at 3, and retention is enabled.
     breaks(&[], |h, options| {
         begin_at_3(h);
         options.retention = true;
         options.kept_for = Some(Duration::from_secs(1));
     });
-    // A queue begins at 3, and messages are to be kept for an hour.
+    // A queue begins at 3, but messages must be kept for an hour.
     breaks(&[Retention], |h, options| {
         begin_at_3(h);
         options.retention = true;
@@ -197,14 +197,14 @@ fn what_clients_see() {
     });
 }
 
-/// Replaces the last answer to a question for a consumer offset.
+/// Replaces the response to the last consumer offset query.
 fn last_offset(h: &mut History, reply: Reply) {
     let at = h.last_answer(|call| matches!(call, Call::QueryOffset { .. }));
     h.0[at].what = What::Ok(reply);
 }
 
-/// Replaces the last pull: where it began and whether it asked the leader, what it read, where it goes on and where the
-/// queue ends.
+/// Replaces the last pull. `begins` is its start offset and whether it is linearizable, `got` its
+/// records, and the last argument the next and maximum offsets.
 fn last_pull(h: &mut History, begins: (i64, bool), got: Vec<Got>, (next, max): (i64, i64)) {
     let at = h.last_answer(is_pull);
     let op = h.0[at].op;
@@ -235,9 +235,9 @@ fn begin_at_3(h: &mut History) {
     }
 }
 
-/// A message whose first attempt is unknown and whose last was acknowledged is there twice.
+/// A message with an unknown first attempt and an acknowledged retry is stored twice.
 #[test]
-fn without_deduplication_each_attempt_may_be_there_once() {
+fn without_deduplication_each_attempt_may_be_stored_once() {
     fn twice(h: &mut History) {
         let of_key = h.ops(|call| matches!(call, Call::Send { key, .. } if key == "l0p2-50"));
         let ack = h.first(|event| is_ok(event) && of_key.contains_key(&event.op));
@@ -252,7 +252,7 @@ fn without_deduplication_each_attempt_may_be_there_once() {
     }
     // With deduplication.
     breaks(&[AtMostOnce], |h, _| twice(h));
-    // Without.
+    // Without deduplication.
     breaks(&[], |h, options| {
         twice(h);
         options.deduplication = false;
@@ -260,8 +260,9 @@ fn without_deduplication_each_attempt_may_be_there_once() {
 }
 
 #[test]
-fn what_is_answered_without_a_majority() {
-    /// The majority goes while a send is under way, and comes back before its answer or never.
+fn violations_without_a_majority_are_detected() {
+    /// Loses the majority while a send is in flight. If `back` is set, the majority returns before
+    /// the response.
     fn lose(h: &mut History, back: bool) {
         let at = h.0.len() / 2;
         let at = at + h.0[at..].iter().position(is_ok).expect("an answer");
@@ -278,28 +279,28 @@ fn what_is_answered_without_a_majority() {
         let (code, why) = (Some(1), why.to_owned());
         h.0[at].what = What::Info { code, why };
     }
-    // Sends that were begun without one are acknowledged.
+    // Sends that began without a majority are acknowledged.
     breaks(&[Refusal], |h, options| {
         lose(h, false);
         options.lease = Duration::MAX;
     });
-    // The majority is back at once.
+    // The majority returns immediately.
     breaks(&[], |h, options| {
         lose(h, true);
         options.lease = Duration::ZERO;
     });
-    // A send has no answer.
+    // A send gets no response.
     breaks(&[Refusal], |h, _| {
         let at = h.first(is_ok);
         h.0.remove(at);
     });
-    // An error does not say what became of the message.
+    // An error does not state whether the message may be stored.
     breaks(&[Refusal], |h, _| {
         says(h, "in-sync replicas not enough");
     });
-    // An error says something else.
+    // An error has the wrong reason.
     breaks(&[Refusal], |h, _| says(h, "[UNKNOWN] something"));
-    // An error says all.
+    // An error has both the outcome and the reason.
     breaks(&[], |h, _| {
         says(h, "[UNKNOWN] in-sync replicas not enough: no commit");
     });
@@ -309,30 +310,30 @@ fn what_is_answered_without_a_majority() {
         lose(&mut history, false);
         check(&history.0, &Options { lease, ..options() }).counts[&Refusal]
     };
-    // Without a lease one more: the send that was under way.
+    // Without a lease, the send that was in flight is also a violation.
     assert!(acknowledged(Duration::ZERO) > acknowledged(Duration::MAX));
 }
 
 #[test]
-fn what_nodes_say_of_elections_and_progress() {
+fn violations_in_elections_and_progress_are_detected() {
     // A second node leads in a term.
     breaks(&[ElectionSafety], |h, _| {
         let at = h.last_view("n1");
         set(h.table(at), "raftRole", "leader");
         set(h.table(at), "raftLeader", 2);
     });
-    // An older term after a start.
+    // The term decreases after a restart.
     breaks(&[VoteKept], |h, _| {
         h.remove(is_dump);
         h.restart("n1", |table| {
             set(table, "raftTerm", 2);
-            // It says nothing else, and so contradicts nobody.
+            // The other values are empty, so they violate no further invariant.
             for name in ["raftLeader", "raftVotedFor", "raftReady", "raftCommitted"] {
                 set(table, name, "");
             }
         });
     });
-    // Another vote in the vote file.
+    // The vote file has a different vote.
     breaks(&[VoteKept], |h, _| {
         let log = h.dump("n1");
         (log.voted_for, log.elected) = (Some(1), false);
@@ -353,7 +354,7 @@ fn what_nodes_say_of_elections_and_progress() {
         let appended = number(h.table(at), "raftAppended");
         set(h.table(at), "raftApplied", appended + 1);
     });
-    // A node is ready without what it had shown.
+    // A node is ready before it has applied what it served earlier.
     breaks(&[Progress], |h, _| {
         h.remove(is_dump);
         h.restart("n1", |table| {
@@ -361,7 +362,7 @@ fn what_nodes_say_of_elections_and_progress() {
             set(table, "commitLogMaxOffset", 0);
         });
     });
-    // What was durable is gone after a start.
+    // A durable entry is lost in a restart.
     breaks(&[Durable], |h, _| {
         h.remove(is_dump);
         h.restart("n1", |table| {
@@ -388,9 +389,9 @@ fn what_nodes_say_of_elections_and_progress() {
         let node = "n9".to_owned();
         h.insert(at, What::Obs { node, table });
     });
-    // Followers never have durable what is committed.
+    // Committed entries never become durable on the followers.
     breaks(&[Quorum], |h, _| never_durable(h));
-    // The same, but one of them was emptied.
+    // The same, but one follower was wiped.
     breaks(&[], |h, _| {
         never_durable(h);
         h.insert(0, start(WIPE, &[(NODE, "n1")], FaultResult::Installed));
@@ -404,7 +405,7 @@ fn go_back(h: &mut History, name: &str) {
     set(h.table(at), name, value - 3);
 }
 
-/// In the last term followers have durable what was there before it, and nothing else.
+/// Makes no entry of the last term durable on the followers.
 fn never_durable(h: &mut History) {
     h.remove(is_dump);
     h.views(0, |node, table| {
@@ -416,14 +417,14 @@ fn never_durable(h: &mut History) {
 }
 
 #[test]
-fn what_lies_in_the_nodes_files() {
-    // A byte of an entry is another one.
+fn violations_in_log_dumps_are_detected() {
+    // A byte of an entry differs.
     breaks(&[LogMatching], |h, _| h.dump("n1").hashes[3] ^= 1);
-    // A committed entry has another term.
+    // A committed entry has a different term.
     breaks(&[LogMatching], |h, _| h.dump("n1").terms[2].1 += 1);
     // A leader's log ends before its own term.
     breaks(&[LeaderCompleteness], |h, _| {
-        // Without what it had said of it, only the files of the others tell.
+        // Remove the leader's own reports, so that only the other nodes' files show the loss.
         h.views(0, |node, table| {
             if node == "n2" {
                 set(table, "raftCommitted", "");
@@ -439,7 +440,7 @@ fn what_lies_in_the_nodes_files() {
     });
     // Two of three lack the last committed entry.
     breaks(&[Quorum], |h, _| {
-        // Only the leader's last word is known: no observation proves it wrong.
+        // Keep only the leader's last report, so that no observation contradicts it.
         h.views(0, |_, table| {
             set(table, "raftCommitted", "");
             set(table, "raftDurable", "");
@@ -449,15 +450,15 @@ fn what_lies_in_the_nodes_files() {
         h.cut("n0", 1);
         h.cut("n1", 1);
     });
-    // What was durable is not there.
+    // A durable entry is missing.
     breaks(&[Durable], |h, _| h.cut("n1", 1));
-    // The same, but the disk was emptied.
+    // The same, but the disk was wiped.
     breaks(&[], |h, _| {
         h.cut("n1", 1);
         let at = h.first(|event| is_dump(&event.what));
         h.insert(at, start(WIPE, &[(NODE, "n1")], FaultResult::Installed));
     });
-    // A refused message is behind the committed ones.
+    // A refused message follows the committed entries.
     breaks(&[FailMeansAbsent], |h, _| {
         let (_, mut call) = h.ops(is_send).pop_first().expect("a send");
         let remark = String::new();
@@ -472,7 +473,7 @@ fn what_lies_in_the_nodes_files() {
 
 #[test]
 fn recovery_and_bounds() {
-    // A healed node follows nobody.
+    // A node has no leader after healing.
     breaks(&[Recovers], |h, _| follow_nobody(h));
     // A healed group acknowledges nothing.
     breaks(&[Recovers], |h, _| {
@@ -483,33 +484,33 @@ fn recovery_and_bounds() {
             }
         }
     });
-    // Nothing is acknowledged in a minute of a fault.
+    // Nothing is acknowledged during a fault of one minute.
     breaks(&[GoesOn], |h, _| pause(h, 60, FaultResult::Installed));
-    // The fault is too short to be judged.
+    // The fault is too short to be checked.
     breaks(&[], |h, _| pause(h, 6, FaultResult::Installed));
-    // The fault was never there.
+    // The fault was skipped.
     breaks(&[], |h, _| pause(h, 60, FaultResult::Skipped));
-    // Faults together cost the majority.
+    // Overlapping faults cause a loss of the majority.
     breaks(&[], |h, _| {
         h.push(0, start(QUORUM_LOSS, &[], FaultResult::Installed));
         pause(h, 60, FaultResult::Installed);
     });
-    // A process ends by itself.
+    // A process exits unexpectedly.
     breaks(&[Bounded], |h, _| {
         h.push(0, exit());
     });
-    // As many files and terms as allowed.
+    // File descriptors and terms are exactly at their limits.
     breaks(&[], |h, options| {
         h.views(0, |_, table| set(table, "procFds", 40));
         options.limits.fds = Some(40);
         options.limits.terms_per_minute = Some(2);
     });
-    // One file more.
+    // One file descriptor too many.
     breaks(&[Bounded], |h, options| {
         h.views(0, |_, table| set(table, "procFds", 41));
         options.limits.fds = Some(40);
     });
-    // One term more.
+    // One term too many.
     breaks(&[Bounded], |_, options| {
         options.limits.terms_per_minute = Some(1)
     });
@@ -524,14 +525,14 @@ fn follow_nobody(h: &mut History) {
     });
 }
 
-/// A pause that leaves a majority, behind everything else.
+/// Appends a pause that leaves a majority.
 fn pause(h: &mut History, seconds: u64, result: FaultResult) {
     h.push(0, start("pause", &[(MAJORITY, KEPT)], result));
     h.push(seconds, end("pause"));
 }
 
 #[test]
-fn too_little_is_invalid_and_not_green() {
+fn insufficient_coverage_is_inconclusive() {
     let have = check(&good().0, &options()).coverage;
     let floor = Floor {
         acknowledged: have.acknowledged,
@@ -568,7 +569,7 @@ fn too_little_is_invalid_and_not_green() {
     let mut skipped = good();
     skipped.insert(0, start("D19", &[], FaultResult::Skipped));
     assert!(!judged(&skipped, floor).is_green());
-    // A violation counts more.
+    // A violation takes precedence over insufficient coverage.
     let mut broken = good();
     broken.dump("n1").hashes[3] ^= 1;
     let refused = 1000;
@@ -576,9 +577,9 @@ fn too_little_is_invalid_and_not_green() {
     assert_eq!((report.verdict(), report.short.len()), (Verdict::Broken, 1));
 }
 
-/// Cut off before the last drains, a history does not prove what was acknowledged, either; that is another matter.
+/// The truncated history also lacks its final drains, which this test ignores.
 #[test]
-fn a_history_that_ends_before_the_group_is_level_is_invalid() {
+fn a_history_that_ends_before_the_nodes_catch_up_is_inconclusive() {
     let short = |history: &History| {
         let report = check(&history.0, &Options::default());
         report.short.join("; ")
@@ -587,12 +588,12 @@ fn a_history_that_ends_before_the_group_is_level_is_invalid() {
     let (_, healing) = history.healing();
     history.0.truncate(healing + 1);
     let why = short(&history);
-    assert!(why.contains("left alone for only 0 ms"), "{why}");
+    assert!(why.contains("undisturbed for only 0 ms"), "{why}");
 
     let mut history = good();
     follow_nobody(&mut history);
     let why = short(&history);
-    assert!(why.contains("never level"), "{why}");
+    assert!(why.contains("never caught up"), "{why}");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! What this machine can do: each facility that faults need is tried for real, on things made for the trial.
+//! Detects which faults this machine supports, by trying each required facility on temporary
+//! resources.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -16,64 +17,79 @@ use super::faults::fsync_fail_disk::FsyncFailDisk;
 use super::host::tool::tool;
 use super::network::netns::Namespace;
 
-/// Something that a fault needs and not every machine has.
+/// A system facility that some faults require.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Facility {
+    /// Root privileges.
     Root,
+    /// Network namespaces.
     Namespaces,
+    /// nftables rules on a bridge.
     SwitchRules,
+    /// The netfilter packet queue (NFQUEUE).
     Queue,
+    /// Traffic control with `tc`.
     Bandwidth,
+    /// Closing sockets with `ss -K`.
     SocketKill,
+    /// System call injection with strace.
     Strace,
+    /// Memory and CPU controllers of cgroup v1.
     Cgroups,
+    /// XFS on a loop device.
     LoopXfs,
+    /// A size-limited tmpfs.
     SmallTmpfs,
+    /// Freezing a file system.
     Freeze,
+    /// The libfaketime library.
     #[value(name = "faketime")]
     FakeTime,
+    /// An older server binary, named by `QUORUMLOG_OLDER`.
     OlderProgram,
 }
 
-/// Why a facility is not there.
+/// The reason why a facility is unavailable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Missing {
+    /// The error of the probe.
     pub why: String,
-    /// What gives it.
+    /// Instructions for enabling the facility.
     pub remedy: &'static str,
 }
 
 impl Facility {
-    /// All, in the order in which `chaos doctor` prints them.
+    /// Returns all facilities, in the order in which `chaos doctor` prints them.
     pub fn all() -> impl Iterator<Item = Facility> {
         Facility::value_variants().iter().copied()
     }
 
+    /// Returns the name used in `chaos doctor` and in `scenarios.tsv`.
     pub fn name(self) -> String {
         let value = self.to_possible_value();
         value.map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-    /// Which faults need it.
+    /// Describes the faults that require the facility.
     pub fn gives(self) -> &'static str {
         match self {
             Facility::Root => "everything below",
-            Facility::Namespaces => "a network of its own for each group",
-            Facility::SwitchRules => "partitions, one direction at a time, between any two nodes",
+            Facility::Namespaces => "a separate network for each group",
+            Facility::SwitchRules => "one-way and two-way partitions between any two nodes",
             Facility::Queue => "delay, jitter, reordering and loss of packets",
-            Facility::Bandwidth => "slow links, and packets that come twice",
+            Facility::Bandwidth => "slow links and duplicated packets",
             Facility::SocketKill => "reset storms",
-            Facility::Strace => "ends and errors at a chosen system call",
-            Facility::Cgroups => "memory limits (out-of-memory kills) and processor quotas",
+            Facility::Strace => "kills and errors at a chosen system call",
+            Facility::Cgroups => "memory limits (out-of-memory kills) and CPU quotas",
             Facility::LoopXfs => "power cuts",
-            Facility::SmallTmpfs => "full disks, and syncs that fail once",
+            Facility::SmallTmpfs => "full disks and one-time fsync failures",
             Facility::Freeze => "stalled disks",
             Facility::FakeTime => "jumps of the wall clock",
-            Facility::OlderProgram => "two versions in one group",
+            Facility::OlderProgram => "mixed versions in one group",
         }
     }
 
-    /// How to get it.
+    /// Returns instructions for enabling the facility.
     fn remedy(self) -> &'static str {
         match self {
             Facility::Root => "run as root",
@@ -88,19 +104,23 @@ impl Facility {
             Facility::SocketKill => "install iproute2; the kernel needs INET_DIAG_DESTROY",
             Facility::Strace => "install strace; ptrace must be allowed",
             Facility::Cgroups => {
-                "mount the controllers memory and cpu of cgroup v1, writable, below /sys/fs/cgroup"
+                "mount the cgroup v1 controllers memory and cpu, writable, under /sys/fs/cgroup"
             }
             Facility::LoopXfs => "install xfsprogs; loop devices and XFS must be allowed",
             Facility::SmallTmpfs => "mounting tmpfs must be allowed",
-            Facility::Freeze => "install util-linux (fsfreeze) and what loop-xfs needs",
+            Facility::Freeze => "install util-linux (fsfreeze) and the requirements of loop-xfs",
             Facility::FakeTime => "install faketime",
             Facility::OlderProgram => {
-                "build an earlier commit, and name its program in QUORUMLOG_OLDER"
+                "build an earlier commit, and set QUORUMLOG_OLDER to the path of its binary"
             }
         }
     }
 
-    /// Tries it. What was made for the trial is removed again.
+    /// Tries the facility, and removes the temporary resources afterwards.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason and the remedy if the facility does not work.
     pub fn probe(self) -> Result<(), Missing> {
         let tried = match self {
             Facility::Root => root(),
@@ -163,7 +183,7 @@ fn bandwidth() -> Result<(), ClusterError> {
     })
 }
 
-/// Kills one connection and looks whether it is dead.
+/// Kills one connection and checks that it is closed.
 fn socket_kill() -> Result<(), ClusterError> {
     Namespace::scratch()?.run(|| {
         let io = || ClusterError::io("a connection for the trial");
@@ -180,7 +200,7 @@ fn socket_kill() -> Result<(), ClusterError> {
         match client.read(&mut [0]) {
             Ok(0) => Ok(()),
             Err(error) if error.kind() != std::io::ErrorKind::WouldBlock => Ok(()),
-            Ok(_) | Err(_) => Err(ClusterError::wrong("ss -K", "the connection lives on")),
+            Ok(_) | Err(_) => Err(ClusterError::wrong("ss -K", "the connection is still open")),
         }
     })
 }
@@ -201,13 +221,13 @@ fn cgroups() -> Result<(), ClusterError> {
     super::cgroup::Cgroup::processor("trial", 50).map(drop)
 }
 
-/// With a file system on a loop device.
+/// Runs `work` with a file system on a loop device.
 fn on_disk(work: impl FnOnce(&Disk) -> Result<(), ClusterError>) -> Result<(), ClusterError> {
     let home = DiskHome::create()?;
     work(&Disk::create(home.path(), "trial", Kind::Xfs)?)
 }
 
-/// What was synced is there after a power cut, and nothing else.
+/// Checks that exactly the fsynced data survives a power cut.
 fn power_cut(disk: &Disk) -> Result<(), ClusterError> {
     let path = disk.path().join("trial");
     let file = File::create(&path)?;
@@ -221,11 +241,14 @@ fn power_cut(disk: &Disk) -> Result<(), ClusterError> {
     if fs_err::read(&path)? == b"synced" {
         Ok(())
     } else {
-        Err(ClusterError::wrong("a power cut", "keeps another state"))
+        Err(ClusterError::wrong(
+            "simulated power cut",
+            "the file does not have exactly the fsynced content",
+        ))
     }
 }
 
-/// The first sync fails, the next one says that all is well.
+/// Checks that the first fsync fails and the second falsely succeeds.
 fn small_tmpfs() -> Result<(), ClusterError> {
     let home = DiskHome::create()?;
     let disk = FsyncFailDisk::create(home.path(), "trial", 24 << 20)?;
@@ -236,7 +259,10 @@ fn small_tmpfs() -> Result<(), ClusterError> {
     file.write_all_at(&[7; 1 << 20], 0)?;
     match [file.sync_data().is_ok(), file.sync_data().is_ok()] {
         [false, true] => Ok(()),
-        other => Err(ClusterError::wrong("two syncs", format!("{other:?}"))),
+        other => Err(ClusterError::wrong(
+            "results of two fsyncs",
+            format!("{other:?}"),
+        )),
     }
 }
 

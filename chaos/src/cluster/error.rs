@@ -6,50 +6,95 @@ use std::time::Duration;
 
 use crate::wire::WireError;
 
-/// Why something could not be done.
+/// An error in managing a cluster or injecting a fault.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
+    /// A system operation failed or had an unexpected result.
     #[error("{what}: {source}")]
     Io {
+        /// The operation or resource.
         what: String,
+        /// The cause.
         source: std::io::Error,
     },
-    /// It names the file.
+    /// A file operation failed. The error includes the path.
     #[error(transparent)]
     File(#[from] std::io::Error),
-    /// A program of the system refused.
-    #[error("`{command}` failed ({status}): {said}. `chaos doctor` says what this machine lacks")]
+    /// A system command exited with an error.
+    #[error("`{command}` failed ({status}): {said}. Run `chaos doctor` to check this machine")]
     Tool {
+        /// The command line.
         command: String,
+        /// Its exit status.
         status: ExitStatus,
+        /// Its standard error output.
         said: String,
     },
+    /// The server binary does not exist.
     #[error(
-        "there is no server at {path}; build it with `cargo build -p quorumlog` or name another with --server"
+        "no server binary at {path}; build it with `cargo build -p quorumlog`, or pass another path to --server"
     )]
-    NoServer { path: PathBuf },
-    #[error("no {count} free ports in a row below 32,000; end what occupies them")]
-    NoPorts { count: u16 },
-    #[error("{node} does not run")]
-    NotRunning { node: String },
-    #[error("{node} runs already")]
-    Running { node: String },
-    /// A node ended that nobody asked to.
-    #[error("{node} ended with {status}; the end of its log:\n{log}")]
-    Ended {
+    NoServer {
+        /// The configured path.
+        path: PathBuf,
+    },
+    /// No block of loopback ports is free.
+    #[error(
+        "cannot find {count} consecutive free ports below 32,000; stop the processes that use them"
+    )]
+    NoPorts {
+        /// Number of consecutive ports required.
+        count: u16,
+    },
+    /// The operation requires a running node.
+    #[error("{node} is not running")]
+    NotRunning {
+        /// Node name.
         node: String,
+    },
+    /// The node to be started is already running.
+    #[error("{node} is already running")]
+    Running {
+        /// Node name.
+        node: String,
+    },
+    /// A node exited unexpectedly.
+    #[error("{node} exited with {status}; its last log lines:\n{log}")]
+    Ended {
+        /// Node name.
+        node: String,
+        /// Exit status of the process.
         status: ExitStatus,
+        /// The last lines of the node's log.
         log: String,
     },
-    #[error("{node} did not end within {within:?}")]
-    Lasting { node: String, within: Duration },
-    #[error("the group does not serve after {within:?}: {views}")]
-    NotServing { within: Duration, views: String },
-    /// What the kernel says of a process.
+    /// A node that was expected to exit is still running.
+    #[error("{node} did not exit within {within:?}")]
+    Lasting {
+        /// Node name.
+        node: String,
+        /// How long the caller waited.
+        within: Duration,
+    },
+    /// The group did not agree on a leader in time.
+    #[error("the group has no agreed leader after {within:?}: {views}")]
+    NotServing {
+        /// How long the caller waited.
+        within: Duration,
+        /// The state of each node, as text.
+        views: String,
+    },
+    /// Process information could not be read from `/proc`.
     #[error(transparent)]
     Process(#[from] procfs::ProcError),
+    /// A request to a node failed.
     #[error("{what}: {source}")]
-    Wire { what: String, source: WireError },
+    Wire {
+        /// The node or topic concerned.
+        what: String,
+        /// The cause.
+        source: WireError,
+    },
 }
 
 impl ClusterError {
@@ -58,12 +103,13 @@ impl ClusterError {
         |source| ClusterError::Io { what, source }
     }
 
-    /// Something that did not fail and is wrong.
+    /// Creates an error for an operation that succeeded but had an unexpected result.
     pub(crate) fn wrong(what: impl Into<String>, why: impl Into<String>) -> ClusterError {
         ClusterError::io(what)(std::io::Error::other(why.into()))
     }
 
-    /// True when it is the group that failed, not the machine or this program.
+    /// Returns whether the group under test caused the error, rather than the machine or the
+    /// harness.
     pub(crate) fn is_the_groups(&self) -> bool {
         matches!(
             self,

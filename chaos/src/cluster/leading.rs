@@ -1,4 +1,5 @@
-//! Who leads a group, waiting for one, and what is asked of it: connections and topics.
+//! Queries on a running cluster: finding and waiting for the leader, connecting to nodes, and
+//! creating topics.
 
 use std::time::{Duration, Instant};
 
@@ -12,14 +13,18 @@ use crate::retry::retry;
 use crate::wire::{Connection, Topic, WireError};
 use crate::workload::{Node, create_topic};
 
-/// How long a group may take to start, elect and serve. Generous: test machines are busy.
+/// Time allowed for a group to start and elect a leader. It is generous, because test machines are
+/// busy.
 const SERVING_WITHIN: Duration = Duration::from_secs(30);
 const REQUEST_WITHIN: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(20);
 
 impl Cluster {
-    /// Waits until one running node leads and all running nodes that are not paused say so. A node that ends
-    /// meanwhile is an error.
+    /// Waits until all running, unpaused nodes agree on a leader.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a node exits unexpectedly, or the nodes do not agree within 30 s.
     pub async fn wait_serving(&mut self) -> Result<(), ClusterError> {
         let begun = Instant::now();
         loop {
@@ -35,12 +40,20 @@ impl Cluster {
         }
     }
 
-    /// Which node leads. Waits for one.
+    /// Waits for a leader and returns its index.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no leader appears within 30 s.
     pub async fn leader(&self) -> Result<usize, ClusterError> {
         wait_leader(async || self.views().await).await
     }
 
-    /// Who leads, and the highest term that a node is in.
+    /// Waits for a leader, and returns its index and the highest term of any node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no leader appears within 30 s.
     pub async fn leader_and_term(&self) -> Result<(usize, u64), ClusterError> {
         let leader = self.leader().await?;
         let views = self.views().await;
@@ -50,38 +63,55 @@ impl Cluster {
         Ok((leader, terms.max().unwrap_or_default()))
     }
 
-    /// What a node says of itself, if it answers.
+    /// Returns the Raft state of node `at`, or `None` if the node does not respond.
     pub async fn view(&self, at: usize) -> Option<View> {
         views([(at, self[at].address)]).await.pop()?.1
     }
 
-    /// Running nodes that do not lead.
+    /// Waits for a leader, and returns the indexes of the other running nodes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no leader appears within 30 s.
     pub async fn followers(&self) -> Result<Vec<usize>, ClusterError> {
         let leader = self.leader().await?;
         let follows = |at: &usize| *at != leader && self[*at].is_running();
         Ok((0..self.len()).filter(follows).collect())
     }
 
-    /// What each node that can answer says of the group.
+    /// Returns the Raft state of each running, unpaused node.
     pub async fn views(&self) -> Views {
         views(self.awake().map(|at| (at, self[at].address))).await
     }
 
-    /// A connection to a node.
+    /// Connects to the broker port of node `at`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection cannot be established within 5 s.
     pub async fn connect(&self, at: usize) -> Result<Connection, ClusterError> {
         Connection::open(self[at].address, REQUEST_WITHIN)
             .await
             .map_err(|source| self.wire_error(at, source))
     }
 
-    /// A connection to a node's name server.
+    /// Connects to the name server port of node `at`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection cannot be established within 5 s.
     pub async fn connect_name_server(&self, at: usize) -> Result<Connection, ClusterError> {
         Connection::open(self[at].name_server, REQUEST_WITHIN)
             .await
             .map_err(|source| self.wire_error(at, source))
     }
 
-    /// Creates a topic and waits until every node that can answer serves and routes it.
+    /// Creates a topic, and waits until every running, unpaused node serves it and returns its
+    /// route.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a node does not serve or route the topic in time.
     pub async fn create_topic(&self, name: &str, queues: i32) -> Result<(), ClusterError> {
         let nodes: Vec<Node> = self.awake().map(|at| self[at].node()).collect();
         let topic = Topic::new(name, queues);
@@ -120,7 +150,12 @@ impl Cluster {
     }
 }
 
-/// Which node leads, in the highest term that anybody claims. Waits for one.
+/// Polls `ask` until a node is the leader, and returns the index of the leader with the highest
+/// term.
+///
+/// # Errors
+///
+/// Fails if no leader appears within 30 s.
 pub async fn wait_leader(ask: impl AsyncFn() -> Views) -> Result<usize, ClusterError> {
     let newest = async || {
         let views = ask().await;

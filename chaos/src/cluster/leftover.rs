@@ -1,4 +1,4 @@
-//! Ends and removes what runs that were killed left behind.
+//! Cleans up the processes, network namespaces and cgroups of killed runs.
 
 use std::ffi::OsStr;
 
@@ -11,7 +11,11 @@ use super::host::owner::is_of_a_dead_run;
 use super::host::process::OWNER;
 use super::network::netns;
 
-/// Returns the names of what there was.
+/// Removes the processes, network namespaces and cgroups of killed runs, and returns their names.
+///
+/// # Errors
+///
+/// Fails if a namespace cannot be removed.
 pub fn remove_leftovers() -> Result<Vec<String>, ClusterError> {
     let mut removed = end_nodes();
     removed.extend(netns::remove_leftovers()?);
@@ -19,11 +23,11 @@ pub fn remove_leftovers() -> Result<Vec<String>, ClusterError> {
     Ok(removed)
 }
 
-/// Kills nodes whose owner is gone.
+/// Kills the nodes whose parent run has exited.
 fn end_nodes() -> Vec<String> {
     let mut ended = Vec::new();
     for process in all_processes().into_iter().flatten().flatten() {
-        // That of another user, or of a process that ended meanwhile, cannot be read.
+        // The environment is unreadable for other users' processes and for exited processes.
         let environment = process.environ().unwrap_or_default();
         let owner = environment.get(OsStr::new(OWNER));
         let of_a_dead_run = owner.is_some_and(|owner| is_of_a_dead_run(&owner.to_string_lossy()));

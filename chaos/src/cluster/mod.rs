@@ -1,12 +1,12 @@
-//! A group of real server processes and the faults that are done to it from outside.
+//! A replica group of real server processes, and the faults injected into it from outside.
 //!
-//! `processes` starts, signals and ends the nodes, `node_process` is one of them, `leading` asks who leads. `site` is the
-//! place where they run (loopback or network namespaces), `netns` the namespaces; `switch`, `links` and `nfq` are the
-//! faults of the network between them, `proxy` and `peer_handshake` damaged and strange peers; `cgroup` hurts a process,
-//! `disk`, `fsync_fail_disk`, `damage`, `inject` and `clock` what a node stands on. `usage` is what a process takes,
-//! `observe` writes into the history what the nodes say of themselves, `timer_lag` tells whether the clients themselves
-//! stood still, `leftover` removes what killed runs left, `doctor` says which faults this machine can do. What is checked
-//! is the scenarios' own.
+//! - [`Cluster`] starts, signals and stops the nodes, and finds the leader.
+//! - `network` places the nodes on loopback or in network namespaces, and injects network faults.
+//! - `faults` injects faults into disks, files, system calls and clocks.
+//! - `host` wraps system commands, cgroups and process statistics.
+//! - `observe` records the nodes' status reports in the history.
+//! - `doctor` detects which faults this machine supports, and `leftover` cleans up after killed
+//!   runs.
 
 #[cfg(feature = "harness")]
 pub mod doctor;

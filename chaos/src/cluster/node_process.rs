@@ -1,4 +1,4 @@
-//! One node: its configuration file, its log, and its process while it runs.
+//! One node of a cluster: its configuration file, log file and process.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,29 +15,36 @@ use super::network::site::Site;
 use super::{BROKER, ClusterError, Launch, Setup};
 use crate::workload::Node;
 
-/// A node.
+/// A node of a cluster, which may or may not be running.
 pub struct NodeProcess {
+    /// Node name: `n0`, `n1` and so on.
     pub name: String,
+    /// Broker address.
     pub address: SocketAddr,
+    /// Name server address.
     pub name_server: SocketAddr,
+    /// Address of the Raft peer port.
     pub peer: SocketAddr,
-    /// Where it keeps everything.
+    /// Data directory.
     pub store: PathBuf,
-    /// Its configuration, written at each start.
+    /// Configuration keys and values, written to the configuration file at each start.
     pub lines: BTreeMap<String, String>,
     conf: PathBuf,
+    /// File that collects the output of all the node's processes.
     pub log: PathBuf,
-    /// Length of the log when the last process was started.
+    /// Length of the log file when the latest process started.
     pub(super) log_start: usize,
+    /// Settings for the next start.
     pub launch: Launch,
     pub(super) process: Option<ServerProcess>,
-    /// Of the process, for the observer; 0 while there is none.
+    /// Process id, shared with the observer. It is 0 while the node is not running.
     pub(super) pid: Arc<AtomicU32>,
+    /// Whether the process is paused by SIGSTOP.
     pub is_paused: bool,
 }
 
 impl NodeProcess {
-    /// Node `at`, which is not started.
+    /// Creates the data directory and the configuration of node `at`, without starting it.
     pub(super) fn prepare(
         site: &Site,
         at: usize,
@@ -67,8 +74,8 @@ impl NodeProcess {
         })
     }
 
-    /// Starts the process. It ends when this program ends, however that comes about: its standard input is
-    /// a pipe from here.
+    /// Starts the process. Its standard input is a pipe from this process, so it exits when this
+    /// process exits for any reason.
     pub(super) fn start(&self, server: &Path) -> Result<ServerProcess, ClusterError> {
         let lines = self
             .lines
@@ -94,7 +101,7 @@ impl NodeProcess {
             .map_err(ClusterError::io(format!("starting {}", self.name)))
     }
 
-    /// The node as the workload names it.
+    /// Returns the node's name and address for a workload.
     pub fn node(&self) -> Node {
         Node {
             name: self.name.clone(),
@@ -102,16 +109,25 @@ impl NodeProcess {
         }
     }
 
+    /// Returns whether the node was started and its exit has not been observed.
     pub fn is_running(&self) -> bool {
         self.process.is_some()
     }
 
-    /// Process id of a running node.
+    /// Returns the process id.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is not running.
     pub fn pid(&self) -> Result<u32, ClusterError> {
         Ok(self.running()?.id())
     }
 
-    /// What a running node holds.
+    /// Returns the resource usage of the process.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is not running.
     pub fn usage(&self) -> Result<Usage, ClusterError> {
         Usage::of(self.pid()?)
     }
@@ -130,27 +146,31 @@ impl NodeProcess {
             .map_err(ClusterError::io(format!("signal to {}", self.name)))
     }
 
-    /// How the process ended, if it has.
+    /// Returns the exit status if the process has exited.
     pub(super) fn ended(&mut self) -> Result<Option<ExitStatus>, ClusterError> {
         let Some(process) = &mut self.process else {
             return Ok(None);
         };
         process
             .try_wait()
-            .map_err(ClusterError::io(format!("the end of {}", self.name)))
+            .map_err(ClusterError::io(format!("waiting for {}", self.name)))
     }
 
-    /// Everything that its last process wrote.
+    /// Returns the output of the node's latest process.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log file cannot be read.
     pub fn log_text(&self) -> Result<String, ClusterError> {
         match fs_err::read(&self.log) {
             Ok(bytes) => Ok(String::from_utf8_lossy(&bytes[self.log_start..]).into_owned()),
-            // Never started.
+            // The node was never started.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// The last lines of the log, for an error.
+    /// Returns the last 40 lines of the log, for error messages.
     pub(super) fn last_words(&self) -> String {
         let text = self.log_text().unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
@@ -181,9 +201,9 @@ fn configuration(site: &Site, at: usize, store: &Path, setup: &Setup) -> BTreeMa
             super::network::netns::Network::CLIENTS.to_string(),
         ),
         ("slaveReadEnable", "true".to_owned()),
-        // The checker then holds every key to one place.
+        // With deduplication, the checker can require that each key is stored only once.
         ("brokerDeduplication", "true".to_owned()),
-        // Whatever else fills this machine's disk.
+        // Make the node independent of how full the host's disk is.
         ("cleanFileForciblyEnable", "false".to_owned()),
         ("diskSpaceWarningLevelRatio", "100".to_owned()),
     ];

@@ -1,5 +1,6 @@
-//! Asks every node for its own view of itself, again and again, and writes the answers into the history, together
-//! with what its process uses: roles, terms, log positions and bounds over time are checked from these lines.
+//! Polls each node's runtime info and records it in the history, together with the resource usage
+//! of its process. The checker verifies roles, terms, log positions and resource bounds from these
+//! observations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,20 +15,21 @@ use crate::history::Recorder;
 use crate::wire::Connection;
 use crate::workload::Node;
 
-/// Between two looks at a node.
+/// Polling interval per node.
 pub const OBSERVE_EVERY: Duration = Duration::from_millis(50);
-/// A node that does not answer for this long is asked over a new connection.
+/// Request timeout. After a timeout, the observer reconnects.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// A node whose process runs on this machine.
+/// A node to observe.
 #[derive(Clone, Debug)]
 pub struct Observed {
+    /// The node's name and address.
     pub node: Node,
-    /// 0 while it does not run.
+    /// The id of its local process, or 0 if the node is remote or not running.
     pub pid: Arc<AtomicU32>,
 }
 
-/// One that runs elsewhere.
+/// Observes a remote node, without process statistics.
 impl From<Node> for Observed {
     fn from(node: Node) -> Observed {
         let pid = Arc::default();
@@ -35,7 +37,7 @@ impl From<Node> for Observed {
     }
 }
 
-/// Observes `nodes` until the tasks are dropped.
+/// Observes `nodes` until the returned tasks are dropped.
 pub(crate) fn observe_all(nodes: Vec<Observed>, recorder: &Arc<Recorder>) -> JoinSet<()> {
     let observe = |node| observe(node, Arc::clone(recorder));
     nodes.into_iter().map(observe).collect()
@@ -51,7 +53,7 @@ async fn observe(observed: Observed, recorder: Arc<Recorder>) {
         looks.tick().await;
         let asked = ask(node, &mut connection).await;
         if let Some(mut table) = asked.filter(|table| is_of(&mut group, table)) {
-            // One that has ended since uses nothing.
+            // The process may have exited since it responded.
             if let Ok(usage) = Usage::of(observed.pid.load(Ordering::Relaxed)) {
                 let mut put =
                     |name: &str, value: u64| table.insert(name.to_owned(), value.to_string());
@@ -64,8 +66,8 @@ async fn observe(observed: Observed, recorder: Arc<Recorder>) {
     }
 }
 
-/// Whether who answers is in the group that answered there first. A scenario may put a node of another group in
-/// a node's place: what that one says is nothing that the node said.
+/// Returns whether the response comes from the same group as the first response. A scenario may run
+/// a node of another group at this address, whose state must not be attributed to this node.
 fn is_of(group: &mut Option<String>, table: &BTreeMap<String, String>) -> bool {
     match table.get("raftGroup") {
         Some(said) => group.get_or_insert_with(|| said.clone()) == said,
@@ -73,7 +75,7 @@ fn is_of(group: &mut Option<String>, table: &BTreeMap<String, String>) -> bool {
     }
 }
 
-/// One answer; without one the connection is given up.
+/// Requests the runtime info once, and discards the connection on failure.
 async fn ask(node: &Node, connection: &mut Option<Connection>) -> Option<BTreeMap<String, String>> {
     let open = match connection.take() {
         Some(open) => open,
@@ -89,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_node_of_another_group_says_in_a_nodes_place_is_not_the_nodes() {
+    fn responses_from_a_node_of_another_group_are_ignored() {
         let says = |group: &str| BTreeMap::from([("raftGroup".to_string(), group.to_string())]);
         let mut group = None;
         for (said, counts) in [("g", true), ("g", true), ("foreign", false), ("g", true)] {

@@ -1,4 +1,4 @@
-//! The group's processes: start, signals, ends, and what they hold. Who leads is `leading`'s.
+//! Starts, signals and stops the processes of a cluster, and tracks their exits.
 
 use std::ops::{Deref, DerefMut};
 use std::os::unix::process::ExitStatusExt as _;
@@ -21,26 +21,28 @@ use crate::workload::Node;
 
 const ENDING_WITHIN: Duration = Duration::from_secs(15);
 
-/// An end of a process that nobody asked for.
+/// An unexpected exit of a node's process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ended {
+    /// Node name.
     pub node: String,
+    /// Exit status of the process.
     pub status: ExitStatus,
 }
 
-/// A group of nodes. Dropping it kills the processes; its files stay.
+/// A replica group of server processes. Dropping it kills the processes and keeps their files.
 pub struct Cluster {
     site: Arc<Site>,
-    /// The program of the nodes that are started from now on.
+    /// The server binary used for subsequent starts.
     pub server: PathBuf,
     nodes: Vec<NodeProcess>,
     recorder: Option<Arc<Recorder>>,
-    /// Ends that nobody asked for, in the order in which they were noticed.
+    /// Unexpected exits, in the order in which they were noticed.
     pub(super) ended: Vec<Ended>,
 }
 
 impl Cluster {
-    /// One that has no nodes yet.
+    /// Creates a cluster without nodes.
     pub fn empty(site: &Arc<Site>) -> Cluster {
         Cluster {
             site: Arc::clone(site),
@@ -51,7 +53,12 @@ impl Cluster {
         }
     }
 
-    /// Writes the configuration of as many nodes as the site has room for. Starts nothing.
+    /// Creates the data directory and the configuration of each node of the site, without starting
+    /// the nodes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server binary is missing or a directory cannot be created.
     pub fn prepare(site: &Arc<Site>, setup: &Setup) -> Result<Cluster, ClusterError> {
         if !setup.server.is_file() {
             return Err(ClusterError::NoServer {
@@ -69,23 +76,28 @@ impl Cluster {
         })
     }
 
-    /// Starts all nodes and waits until the group serves.
+    /// Starts all nodes and waits until they agree on a leader.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a node cannot start or exits, or no leader is elected in time.
     pub async fn start(site: &Arc<Site>, setup: &Setup) -> Result<Cluster, ClusterError> {
         let mut cluster = Cluster::prepare(site, setup)?;
         cluster.restart_dead().await?;
         Ok(cluster)
     }
 
+    /// Returns the cluster's network.
     pub fn site(&self) -> &Arc<Site> {
         &self.site
     }
 
-    /// All nodes as the workload names them.
+    /// Returns the names and addresses of all nodes, for a workload.
     pub fn nodes(&self) -> Vec<Node> {
         self.iter().map(NodeProcess::node).collect()
     }
 
-    /// All nodes for [`super::observe_all`].
+    /// Returns all nodes with their process ids, for the observer.
     pub fn observed(&self) -> Vec<Observed> {
         let observed = |of: &NodeProcess| Observed {
             node: of.node(),
@@ -94,17 +106,21 @@ impl Cluster {
         self.iter().map(observed).collect()
     }
 
-    /// Running nodes that do not stand still.
+    /// Returns the indexes of the running, unpaused nodes.
     pub(super) fn awake(&self) -> impl Iterator<Item = usize> {
         (0..self.len()).filter(|at| self[*at].is_running() && !self[*at].is_paused)
     }
 
-    /// Whether those that run without `nodes` are more than half of all.
+    /// Returns whether the running, unpaused nodes other than `nodes` form a majority.
     pub fn has_majority_without(&self, nodes: &[usize]) -> bool {
         self.awake().filter(|at| !nodes.contains(at)).count() > self.len() / 2
     }
 
-    /// Starts a node that is not running. Does not wait for it.
+    /// Starts node `at` without waiting for it to become ready.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is already running or its process cannot be started.
     pub fn spawn(&mut self, at: usize) -> Result<(), ClusterError> {
         let node_process = &mut self.nodes[at];
         node_process.log_start =
@@ -124,7 +140,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts every node that is not running, and waits until the group serves.
+    /// Starts every node that is not running, and waits until the nodes agree on a leader.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a node cannot start or exits, or no leader is elected in time.
     pub async fn restart_dead(&mut self) -> Result<(), ClusterError> {
         for at in 0..self.len() {
             if !self[at].is_running() {
@@ -134,7 +154,11 @@ impl Cluster {
         self.wait_serving().await
     }
 
-    /// Kills nodes (SIGKILL to all before the first is waited for). One that has ended already is an error.
+    /// Sends SIGKILL to all of `nodes`, and then waits for them to exit.
+    ///
+    /// # Errors
+    ///
+    /// Fails if one of the nodes is not running.
     pub fn kill(&mut self, nodes: &[usize]) -> Result<(), ClusterError> {
         for at in nodes {
             self.nodes[*at].signal(Signal::KILL)?;
@@ -143,10 +167,10 @@ impl Cluster {
             let node_process = &mut self.nodes[*at];
             if let Some(mut process) = node_process.process.take() {
                 let status = process.wait().map_err(ClusterError::io(format!(
-                    "the end of {}",
+                    "waiting for {}",
                     node_process.name
                 )))?;
-                // Otherwise it ended by itself before the signal came.
+                // Any other status means that the process exited before the signal arrived.
                 let by_us = status.signal() == Some(Signal::KILL.as_raw());
                 self.note_end(*at, status, by_us);
             }
@@ -154,12 +178,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Kills what runs and forgets all nodes.
+    /// Kills all processes and removes the nodes from the cluster.
     pub fn end_all(&mut self) {
         self.nodes.clear();
     }
 
-    /// SIGSTOP: the node stands still when this returns, its connections stay.
+    /// Pauses node `at` with SIGSTOP and blocks until all its threads have stopped. Its connections
+    /// stay open.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is not running or does not stop within 2 s.
     pub fn pause(&mut self, at: usize) -> Result<(), ClusterError> {
         let node_process = &mut self.nodes[at];
         let paused = node_process.running()?.pause();
@@ -167,20 +196,32 @@ impl Cluster {
         paused.map_err(ClusterError::io(format!("pausing {}", node_process.name)))
     }
 
-    /// SIGCONT.
+    /// Resumes node `at` with SIGCONT.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is not running.
     pub fn resume(&mut self, at: usize) -> Result<(), ClusterError> {
         self.nodes[at].signal(Signal::CONT)?;
         self.nodes[at].is_paused = false;
         Ok(())
     }
 
-    /// SIGTERM, and how the node ended.
+    /// Stops node `at` with SIGTERM and returns its exit status.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is not running or does not exit within 15 s.
     pub async fn terminate(&mut self, at: usize) -> Result<ExitStatus, ClusterError> {
         self.nodes[at].signal(Signal::TERM)?;
         self.wait_end(at, ENDING_WITHIN).await
     }
 
-    /// Waits for an end that the caller expects, and returns it.
+    /// Waits for an expected exit of node `at` and returns the exit status.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is not running or does not exit within `within`.
     pub async fn wait_end(
         &mut self,
         at: usize,
@@ -204,7 +245,11 @@ impl Cluster {
         }
     }
 
-    /// Looks for processes that ended by themselves. Returns all of them since the start.
+    /// Checks for exited processes, and returns all unexpected exits since the cluster was created.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the status of a process cannot be read.
     pub fn unexpected_ends(&mut self) -> Result<&[Ended], ClusterError> {
         for at in 0..self.len() {
             if let Some(status) = self.nodes[at].ended()? {
@@ -229,7 +274,7 @@ impl Cluster {
     }
 }
 
-/// The nodes, running or not.
+/// Gives access to all nodes, whether or not they are running.
 impl Deref for Cluster {
     type Target = [NodeProcess];
 

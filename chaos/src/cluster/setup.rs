@@ -5,36 +5,38 @@ use std::sync::Arc;
 
 use crate::history::Recorder;
 
-/// The broker name of every group.
+/// The broker name of every test group.
 pub const BROKER: &str = "broker-a";
 
-/// How a node's process is started.
+/// Settings for starting a node's process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Launch {
-    /// Words in front of the server's own (`strace -D ...`). What they start must become the server itself:
-    /// signals go to the process that was started.
+    /// A command prefix, such as `strace -D ...`. The started process must become the server
+    /// itself, because signals are sent to it.
     pub wrapper: Vec<String>,
+    /// Additional environment variables.
     pub environment: Vec<(String, String)>,
 }
 
-/// What differs from group to group.
+/// The settings of one cluster.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// The server's program.
+    /// Path of the server binary.
     pub server: PathBuf,
-    /// For configuration, logs and, where none is given, the nodes' own directories.
+    /// Directory for configuration files, logs, and data directories not listed in `stores`.
     pub dir: PathBuf,
-    /// Configuration lines beyond the usual ones; a key given here replaces the usual one.
+    /// Configuration keys and values that add to or replace the defaults.
     pub overrides: Vec<(String, String)>,
-    /// The nodes' own directories, in order.
+    /// Data directories, by node index.
     pub stores: Vec<PathBuf>,
-    /// How the nodes' processes are started, in order.
+    /// Launch settings, by node index.
     pub launch: Vec<Launch>,
-    /// Where starts and ends of processes are recorded.
+    /// Recorder for process starts and exits.
     pub recorder: Option<Arc<Recorder>>,
 }
 
 impl Setup {
+    /// Creates the default settings for the binary `server`, with all files under `dir`.
     pub fn new(server: &Path, dir: &Path) -> Setup {
         Setup {
             server: server.to_owned(),
@@ -46,7 +48,7 @@ impl Setup {
         }
     }
 
-    /// The value of a configuration line given here.
+    /// Returns the overriding value of a configuration key, if there is one.
     pub fn value(&self, key: &str) -> Option<&str> {
         let mut lines = self.overrides.iter().rev();
         lines
@@ -54,7 +56,7 @@ impl Setup {
             .map(|(_, value)| &**value)
     }
 
-    /// With one more configuration line.
+    /// Overrides a configuration key.
     pub fn with(mut self, key: &str, value: &str) -> Setup {
         self.overrides.push((key.to_owned(), value.to_owned()));
         self

@@ -1,4 +1,4 @@
-//! What a group can be held to, as its nodes tell it themselves.
+//! Detects, from the nodes' runtime info, which optional guarantees a group provides.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,15 +6,16 @@ use std::time::Duration;
 use crate::wire::Connection;
 use crate::workload::Node;
 
-/// The promises of a group that depend on what it is and how it is configured.
+/// The guarantees that depend on the broker implementation and its configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claims {
-    /// Its nodes are quorumlog's: any of them takes writes, and its refusals say what became of a message.
+    /// The nodes run quorumlog: every node accepts writes, and an error response states whether the
+    /// message may have been stored.
     pub quorumlog: bool,
-    /// All nodes are known, and each answers reads from its own files (`slaveReadEnable`). Otherwise reading from every
-    /// node would be reading the leader's files again and again.
+    /// All nodes are known, and each serves reads from its own files (`slaveReadEnable`). Otherwise
+    /// a read from any node would only check the leader's files.
     pub every_node: bool,
-    /// Retries are recognised (`brokerDeduplication`).
+    /// The broker deduplicates retried sends (`brokerDeduplication`).
     pub deduplication: bool,
 }
 
@@ -23,7 +24,7 @@ const WITHIN: Duration = Duration::from_secs(5);
 type Told = BTreeMap<String, String>;
 
 impl Claims {
-    /// Asks the nodes. What one of them does not say is not claimed.
+    /// Queries all nodes. A setting counts as enabled only if every node reports it.
     pub async fn of(nodes: &[Node]) -> Claims {
         let ask = |node: &Node| {
             let address = node.address;
@@ -54,7 +55,7 @@ impl Claims {
     }
 }
 
-/// How many other nodes there are; only a leader says.
+/// Returns the number of other replicas that a node lists. Only the leader lists any.
 fn others(table: &Told) -> usize {
     let replicas = table.get("raftReplicas").map_or("", String::as_str);
     replicas.split(';').filter(|one| !one.is_empty()).count()
@@ -76,17 +77,17 @@ mod tests {
     }
 
     #[test]
-    fn only_what_every_node_says_is_claimed() {
+    fn a_setting_is_claimed_only_if_every_node_reports_it() {
         let others = "2:17:9;3::;";
         let follower = || node("", "true", "true");
         for (name, told, expected) in [
             (
-                "all three say all",
+                "all three nodes report all settings",
                 vec![node(others, "true", "true"), follower(), follower()],
                 (true, true, true),
             ),
             (
-                "one passes reads to the leader",
+                "one node forwards reads to the leader",
                 vec![
                     node(others, "true", "true"),
                     node("", "false", "true"),
@@ -95,26 +96,26 @@ mod tests {
                 (true, false, true),
             ),
             (
-                "a third is not known",
+                "the third node is unknown",
                 vec![node(others, "true", "true"), follower()],
                 (true, false, true),
             ),
             (
-                "retries are new messages",
+                "one node does not deduplicate",
                 vec![node(others, "true", "false"), follower(), follower()],
                 (true, true, false),
             ),
             (
-                "one does not answer",
+                "one node does not respond",
                 vec![node(others, "true", "true"), follower(), Told::new()],
                 (true, false, false),
             ),
             (
-                "another broker",
+                "another broker implementation",
                 vec![Told::new(); 3],
                 (false, false, false),
             ),
-            ("nobody", vec![], (false, false, false)),
+            ("no nodes", vec![], (false, false, false)),
         ] {
             let Claims {
                 quorumlog,

@@ -1,4 +1,4 @@
-//! Why a drill came to no end, or never began.
+//! Errors that prevent a drill from starting or finishing.
 
 use std::time::Duration;
 
@@ -8,35 +8,60 @@ use crate::history::HistoryError;
 use crate::wire::WireError;
 use crate::workload::DrainError;
 
-/// It proves nothing then.
+/// An error that aborts a drill. An aborted drill is inconclusive.
 #[derive(Debug, thiserror::Error)]
 pub enum DrillError {
+    /// An operation on the temporary cluster failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    /// A fault, repair or hook command failed.
     #[error(transparent)]
     Command(#[from] CommandError),
-    #[error("the group is not whole after {within:?}: {why}")]
-    NotWhole { within: Duration, why: String },
-    #[error("the history: {0}")]
+    /// The nodes did not all respond, agree on a leader and catch up in time.
+    #[error("the group is not healthy after {within:?}: {why}")]
+    NotWhole {
+        /// How long the drill waited.
+        within: Duration,
+        /// The condition that was not met.
+        why: String,
+    },
+    /// The history file could not be written or read.
+    #[error("cannot record the history: {0}")]
     History(#[from] HistoryError),
-    #[error("reading everything back: {0}")]
+    /// The final read of all messages failed.
+    #[error("cannot read the messages back: {0}")]
     Drain(#[from] DrainError),
-    #[error("topic {topic} cannot be made: {source}")]
-    Topic { topic: String, source: WireError },
-    #[error("consumer offsets cannot be asked for: {0}")]
+    /// The drill's topic could not be created.
+    #[error("cannot create topic {topic}: {source}")]
+    Topic {
+        /// Topic name.
+        topic: String,
+        /// Error of the last attempt.
+        source: WireError,
+    },
+    /// The final query of the consumer offsets failed.
+    #[error("cannot query the consumer offsets: {0}")]
     Offsets(#[from] WireError),
-    #[error("no name server: {0}. Give --namesrv HOST:PORT, several with `;` between")]
-    NameServer(String),
-    #[error("no name server answers: {0}")]
-    Unreachable(WireError),
-    #[error("which broker? There are: {0}. Name one with --broker")]
-    WhichBroker(String),
-    #[error("broker {0} has no master in the route; is the group whole?")]
-    NoMaster(String),
+    /// The name server addresses could not be resolved.
     #[error(
-        "topic {0} exists already, and what others wrote there cannot be judged; give --topic a new name, or leave it out"
+        "invalid name server address: {0}. Use --namesrv HOST:PORT, and separate several addresses with `;`"
+    )]
+    NameServer(String),
+    /// No name server responded.
+    #[error("no name server responds: {0}")]
+    Unreachable(WireError),
+    /// The broker to watch is ambiguous or unknown. Holds the registered broker names.
+    #[error("cannot choose a broker. The name servers list: {0}. Select one with --broker")]
+    WhichBroker(String),
+    /// The route of the named broker has no master.
+    #[error("the route of broker {0} has no master; check that the group is healthy")]
+    NoMaster(String),
+    /// The topic chosen by the operator already exists.
+    #[error(
+        "topic {0} already exists, and messages from other producers cannot be checked; pass a new name to --topic, or omit the option"
     )]
     TopicExists(String),
-    #[error("after {0:?} no write was acknowledged yet; is the group whole?")]
+    /// The group acknowledged no write within this time, before any fault was injected.
+    #[error("no write was acknowledged within {0:?}; check that the group is healthy")]
     NoService(Duration),
 }

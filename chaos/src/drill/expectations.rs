@@ -1,5 +1,8 @@
-//! What is promised in one kind of drill, beyond what the checker judges in all of them: that service comes back, and how
-//! writes are answered while a part of the group is away. Pure functions over what was done and what the probe saw.
+//! Guarantees specific to one kind of drill: the service recovers in time, and writes get the right
+//! response while part of the group is down.
+//!
+//! The checker verifies the guarantees common to all drills. The functions here are pure: they use
+//! only the record of the injected faults and the probe's samples.
 
 use super::kind::Kind;
 use super::report::{Promise, Run, Verdict};
@@ -10,7 +13,7 @@ use crate::wire::code;
 #[cfg(test)]
 mod tests;
 
-/// All that are promised of this kind.
+/// Evaluates all guarantees specific to `kind`.
 pub fn promises(kind: Kind, runs: &[Run], done: &[Done], writes: &[Sample]) -> Vec<Promise> {
     let mut promises = vec![service(kind, runs)];
     match kind {
@@ -22,7 +25,7 @@ pub fn promises(kind: Kind, runs: &[Run], done: &[Done], writes: &[Sample]) -> V
     promises
 }
 
-/// Writes come back in time, and every node does.
+/// Checks that writes resume within the drill's limit and that every node rejoins.
 fn service(kind: Kind, runs: &[Run]) -> Promise {
     let within = kind.recovers_within_ms();
     let longest =
@@ -42,19 +45,19 @@ fn service(kind: Kind, runs: &[Run]) -> Promise {
     let found = match problem {
         Some(problem) => problem.clone(),
         None => format!(
-            "{} of {} repetitions; the longest took {away:.0} ms, and every node came back",
+            "{} of {} repetitions recovered; the slowest took {away:.0} ms, and every node rejoined",
             runs.len(),
             runs.len()
         ),
     };
     let text = format!(
-        "Writes go on within {:.0} s, and every node comes back",
+        "Writes resume within {:.0} s, and every node rejoins",
         within / 1000.0
     );
     Promise::new("rto", &text, verdict, found)
 }
 
-/// The loss of a minority does not stop writing.
+/// Checks that writes continue while a minority of the nodes is down.
 fn unnoticed(done: &[Done], writes: &[Sample]) -> Promise {
     let times: Vec<Counts> = done
         .iter()
@@ -66,14 +69,14 @@ fn unnoticed(done: &[Done], writes: &[Sample]) -> Promise {
     let silent = silent.count();
     let verdict = match times.as_slice() {
         _ if refused > 0 => Verdict::Broken,
-        // No answer in the probe's short time is no answer to the question.
+        // The probe's timeout is short, so timeouts alone are inconclusive.
         [] => Verdict::Unjudged,
         _ if silent > 0 => Verdict::Unjudged,
         _ => Verdict::Held,
     };
     let sum = sum(&times);
     let mut found = format!(
-        "{} acknowledged and {} refused in that time",
+        "{} writes acknowledged and {} refused during the fault",
         sum.acknowledged, sum.refused
     );
     if silent > 0 {
@@ -82,16 +85,17 @@ fn unnoticed(done: &[Done], writes: &[Sample]) -> Promise {
             times.len()
         ));
     }
-    let text = "While a majority is left writes go on";
+    let text = "Writes continue while a majority is available";
     Promise::new("unnoticed", text, verdict, found)
 }
 
-/// One write of so many may be answered too late for the probe's short time: a busy machine does that. A node that lets
-/// writes hang does it to all.
+/// One write in this many may exceed the probe's short timeout, which happens on a busy machine. A
+/// node that really blocks writes blocks all of them.
 const LATE_ONE_OF: u64 = 10;
 
-/// Without a majority the node that is left refuses every write, in the contract's words. Until it refuses the first one
-/// it cannot know, and what it is asked stays unknown.
+/// Checks that the surviving node refuses every write with the documented code and remark after it
+/// loses the majority. Writes before the first refusal are ignored, because the node has not yet
+/// detected the loss.
 fn in_sync(done: &[Done], writes: &[Sample]) -> Promise {
     let losses: Vec<Option<Counts>> = done
         .iter()
@@ -113,12 +117,12 @@ fn in_sync(done: &[Done], writes: &[Sample]) -> Promise {
         _ => Verdict::Held,
     };
     let mut found = format!(
-        "from the first refusal on {right} of {} writes were refused with the code and the words",
+        "after the first refusal, {right} of {} writes were refused with the expected code and remark",
         sum.total()
     );
     if right < sum.total() {
         found.push_str(&format!(
-            "; {} were acknowledged, {} refused otherwise, {} had no answer in time, {} found no connection",
+            "; {} were acknowledged, {} were refused with another error, {} timed out, {} could not connect",
             sum.acknowledged,
             sum.refused - right,
             sum.unknown,
@@ -133,7 +137,7 @@ fn in_sync(done: &[Done], writes: &[Sample]) -> Promise {
     Promise::new("in_sync", text, verdict, found)
 }
 
-/// A leader whose disk is full says so before it takes a write that it cannot keep.
+/// Checks that a leader with a full disk refuses writes with `SERVICE_NOT_AVAILABLE`.
 fn full(done: &[Done], writes: &[Sample]) -> Promise {
     let times = done.iter().filter_map(|done| done.damaged);
     let refused: Vec<usize> = times
@@ -147,7 +151,8 @@ fn full(done: &[Done], writes: &[Sample]) -> Promise {
         .collect();
     let none = refused.iter().filter(|refused| **refused == 0).count();
     let all: usize = refused.iter().sum();
-    // A leader hands over as soon as it has noticed: in a single repetition no write may come to it in between.
+    // The leader transfers leadership as soon as it detects the full disk, so a single repetition
+    // may see no refusal.
     let verdict = match all {
         0 => Verdict::Unjudged,
         _ => Verdict::Held,
@@ -155,11 +160,11 @@ fn full(done: &[Done], writes: &[Sample]) -> Promise {
     let mut found = format!("{all} writes refused with code 14");
     if none > 0 {
         found.push_str(&format!(
-            "; none in {none} of {} repetitions: it had handed over before, or its disk was not full enough to matter",
+            "; no refusal in {none} of {} repetitions: the leader had already transferred leadership, or its disk was not full enough",
             refused.len()
         ));
     }
-    let text = "A full leader refuses writes for certain (code 14)";
+    let text = "A leader with a full disk refuses writes and does not store them (code 14)";
     Promise::new("full", text, verdict, found)
 }
 

@@ -1,5 +1,6 @@
-//! A group that somebody else runs, described by a file: where its nodes are, and by which commands each can be hurt and
-//! mended. Reads the file; when to run which command is the drill's.
+//! An externally managed replica group, described by a file with each node's address and its fault
+//! and repair commands. This module parses the file and runs the commands. The drill scripts decide
+//! when to run them.
 
 pub mod commands;
 
@@ -14,30 +15,48 @@ use crate::wire::resolve;
 use crate::workload::Node;
 use commands::{CommandError, Commands};
 
-/// The group. Clones are the same group: what one of them damages, another can mend.
+/// An externally managed replica group. Clones share the pending repairs, so one clone can repair a
+/// fault that another injected.
 #[derive(Clone, Debug)]
 pub struct Given {
+    /// The nodes, sorted by name.
     pub nodes: Vec<Node>,
     commands: Vec<Commands>,
 }
 
-/// Why there is no such group.
+/// An error in loading the description of an external cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum GivenError {
+    /// The file could not be read.
     #[error(transparent)]
     Read(#[from] std::io::Error),
+    /// A line is invalid.
     #[error("{path} line {line}: {why}")]
     Line {
+        /// Path of the file.
         path: PathBuf,
+        /// Line number, starting at 1.
         line: usize,
+        /// Description of the problem.
         why: String,
     },
+    /// A node has no address, or the file lists fewer than three nodes.
     #[error("{path}: {why}")]
-    Lacks { path: PathBuf, why: String },
+    Lacks {
+        /// Path of the file.
+        path: PathBuf,
+        /// Description of the problem.
+        why: String,
+    },
 }
 
 impl Given {
-    /// Reads `NODE.address = HOST:PORT` and `NODE.VERB = COMMAND` lines; `#` begins a comment line.
+    /// Reads a file of `NODE.address = HOST:PORT` and `NODE.VERB = COMMAND` lines. Lines that start
+    /// with `#` are comments.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is unreadable, invalid or incomplete.
     pub fn read(path: &Path) -> Result<Given, GivenError> {
         let text = fs_err::read_to_string(path)?;
         Given::parse(path, &text)
@@ -88,23 +107,27 @@ impl Given {
         Ok(given)
     }
 
-    /// The command for a verb, if the file has one.
+    /// Returns the command of node `at` for `verb`, if the file defines it.
     pub fn command(&self, at: usize, verb: Verb) -> Option<&str> {
         self.commands.get(at)?.get(verb)
     }
 
-    /// Runs a command by `sh -c` and waits for its success.
+    /// Runs the command of node `at` for `verb` with `sh -c`, and waits for it to exit.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the command cannot start, exits with an error or runs longer than 60 s.
     pub async fn run(&self, at: usize, verb: Verb) -> Result<(), CommandError> {
         self.commands[at].run(verb).await
     }
 
-    /// Mends what a drill that came to no end left damaged. `tell` is told each node and command before it runs. Gives
-    /// the commands that failed, with their nodes.
-    pub async fn mend(&self, tell: impl Fn(&str, &str)) -> Vec<(String, CommandError)> {
-        let tell = &tell;
+    /// Runs the repairs that an interrupted drill left pending, and returns the failures with their
+    /// node names. `announce` is called with the node name and the command before each repair.
+    pub async fn mend(&self, announce: impl Fn(&str, &str)) -> Vec<(String, CommandError)> {
+        let announce = &announce;
         let all = self.nodes.iter().zip(&self.commands);
         let mended = all.map(|(node, commands)| async move {
-            let failed = commands.mend(|command| tell(&node.name, command)).await;
+            let failed = commands.mend(|command| announce(&node.name, command)).await;
             failed.into_iter().map(|error| (node.name.clone(), error))
         });
         let failed = futures_util::future::join_all(mended).await;
@@ -119,7 +142,9 @@ fn split(line: &str) -> Result<(&str, &str, &str), String> {
     });
     match parts {
         Some((node, key, value)) if !node.is_empty() && !value.is_empty() => Ok((node, key, value)),
-        _ => Err(format!("`{line}` is no `NODE.KEY = VALUE`")),
+        _ => Err(format!(
+            "`{line}` does not have the form `NODE.KEY = VALUE`"
+        )),
     }
 }
 
@@ -129,7 +154,10 @@ fn verb(key: &str) -> Result<Verb, String> {
             .iter()
             .map(|verb| verb.key())
             .collect();
-        format!("`{key}` is no key; there are address, {}", keys.join(", "))
+        format!(
+            "unknown key `{key}`; the keys are address, {}",
+            keys.join(", ")
+        )
     })
 }
 
@@ -152,14 +180,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_line() {
+    fn errors_name_the_problem_and_its_line() {
         let two = "n0.address=127.0.0.1:1\nn1.address=127.0.0.1:2\n";
         for (text, expected) in [
             (
                 "n0.address".to_owned(),
-                "f line 1: `n0.address` is no `NODE.KEY = VALUE`",
+                "f line 1: `n0.address` does not have the form `NODE.KEY = VALUE`",
             ),
-            (format!("{two}n0.smash = x"), "f line 3: `smash` is no key"),
+            (
+                format!("{two}n0.smash = x"),
+                "f line 3: unknown key `smash`",
+            ),
             (two.to_owned(), "f: 2 nodes; a drill needs three or more"),
             (format!("{two}n2.kill = x"), "f: n2 has no address"),
         ] {

@@ -1,5 +1,5 @@
-//! The group that is drilled: a throw-away one, or a given one. Does what a verb says to a node; which verb
-//! when is the scripts'.
+//! The target of a drill: a temporary group or an external cluster. This module applies a [`Verb`]
+//! to nodes. The drill scripts decide which verb to apply and when.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::cluster::{
 use crate::retry::retry;
 use crate::workload::Node;
 
-/// Left on a disk that is filled: less than the broker keeps in reserve.
+/// Free space left on a filled disk. It is less than the broker's disk reserve.
 const LEFT_BYTES: u64 = 1 << 20;
 const LOOK: Duration = Duration::from_millis(20);
 
-/// A group with what can be done to it.
+/// A replica group into which a drill can inject faults.
 pub struct Group {
     nodes: Vec<Node>,
     how: How,
@@ -32,19 +32,24 @@ enum How {
     Given(Given),
 }
 
-/// A throw-away group. What is dropped first must not hold up what comes after it.
+/// A temporary group. The fields are dropped in order, and no drop may block on a later field.
 struct Throwaway {
-    /// A frozen file system would hold its node's end up.
+    /// Dropped first: a node cannot exit while its file system is frozen.
     frozen: Option<Frozen>,
     cluster: Cluster,
-    /// One for each node, or none.
+    /// One disk per node, or no disks at all.
     disks: Disks,
-    /// Why there are none.
+    /// The reason why `disks` is empty.
     no_disks: String,
 }
 
 impl Group {
-    /// Starts a throw-away group in `dir`. `disks`: each node gets a disk of its own, if the machine can do that.
+    /// Starts a temporary group in `dir`. If `disks` is set and the machine supports loop devices,
+    /// each node gets its own disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the nodes cannot be started or do not begin to serve.
     pub async fn throw_away(
         site: &Arc<Site>,
         server: &Path,
@@ -58,7 +63,7 @@ impl Group {
             Some(Ok(disks)) => (disks, String::new()),
             Some(Err(error)) => (
                 none(),
-                format!("no disks of their own can be made: {error}"),
+                format!("cannot create a disk for each node: {error}"),
             ),
         };
         let mut setup = Setup::new(server, dir);
@@ -80,6 +85,7 @@ impl Group {
         })
     }
 
+    /// Wraps an external cluster, whose faults are injected by the operator's commands.
     pub fn given(given: Given) -> Group {
         Group {
             nodes: given.nodes.clone(),
@@ -87,20 +93,23 @@ impl Group {
         }
     }
 
-    /// Commands do the damage: nobody knows when, only when they began and ended.
+    /// Returns whether shell commands inject the faults. The exact time of such a fault is unknown:
+    /// it lies between the start and the end of the command.
     pub(crate) fn by_commands(&self) -> bool {
         matches!(self.how, How::Given(_))
     }
 
+    /// Returns the nodes of the group.
     pub fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
+    /// Returns the node names, in the order of [`Group::nodes`].
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.nodes.iter().map(|node| node.name.as_str())
     }
 
-    /// Why a drill cannot be done here; `None` when it can.
+    /// Returns the reason why the drill cannot run on this group, or `None` if it can.
     pub fn lacks(&self, kind: Kind) -> Option<String> {
         kind.needs()
             .into_iter()
@@ -113,7 +122,10 @@ impl Group {
                 let lacking =
                     (0..self.nodes.len()).find(|at| given.command(*at, verb).is_none())?;
                 let node = &self.nodes[lacking].name;
-                Some(format!("the file has no `{node}.{}`", verb.key()))
+                Some(format!(
+                    "the group file does not define `{node}.{}`",
+                    verb.key()
+                ))
             }
             How::Own(own) => match verb {
                 Verb::Isolate | Verb::Heal
@@ -136,7 +148,11 @@ impl Group {
         }
     }
 
-    /// Does it to all of `nodes`, as much at once as can be.
+    /// Applies `verb` to all of `nodes`, concurrently where possible.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the action or its command fails on any node.
     pub async fn act(&mut self, verb: Verb, nodes: &[usize]) -> Result<(), DrillError> {
         match &mut self.how {
             How::Own(own) => Ok(own.act(verb, nodes).await?),
@@ -150,12 +166,16 @@ impl Group {
         }
     }
 
-    /// Which node leads. Waits for one.
+    /// Waits for a leader and returns its index.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no leader appears in time.
     pub async fn leader(&self) -> Result<usize, DrillError> {
         Ok(wait_leader(async || self.views().await).await?)
     }
 
-    /// Waits until all nodes answer, agree on a leader, and lag behind it by less than a moment's writes.
+    /// Waits until all nodes respond, agree on a leader and lag by at most [`LAG_MAX`] entries.
     pub(crate) async fn wait_whole(&self, within: Duration) -> Result<(), DrillError> {
         let whole = async || match apart(&self.views().await) {
             None => Ok(()),
@@ -169,12 +189,12 @@ impl Group {
         views(addresses.enumerate()).await
     }
 
-    /// Ends of processes that nobody asked for, in words; empty when there are none.
+    /// Describes the node processes that exited unexpectedly. The text is empty if none did.
     pub(crate) fn unexpected_ends(&mut self) -> String {
         let How::Own(own) = &mut self.how else {
             return String::new();
         };
-        let words = |end: &Ended| format!("{} ended by itself with {}; ", end.node, end.status);
+        let words = |end: &Ended| format!("{} exited unexpectedly with {}; ", end.node, end.status);
         match own.cluster.unexpected_ends() {
             Ok(ends) => ends.iter().map(words).collect(),
             Err(error) => error.to_string(),
@@ -182,13 +202,13 @@ impl Group {
     }
 }
 
-/// Entries that a node may be behind while writes go on.
+/// Number of log entries by which a healthy node may lag under load.
 const LEVEL: u64 = 300;
 
-/// Why the nodes are not one whole group; `None` when they are.
+/// Returns the reason why the group is not healthy, or `None` if it is.
 fn apart(views: &Views) -> Option<String> {
     if let Some((at, _)) = views.iter().find(|(_, view)| view.is_none()) {
-        return Some(format!("node {at} does not answer"));
+        return Some(format!("node {at} does not respond"));
     }
     if agreed_leader(views).is_none() {
         return Some("the nodes do not agree on a leader".to_owned());
@@ -217,12 +237,13 @@ impl Throwaway {
         }
         let site = Arc::clone(self.cluster.site());
         let network = || {
-            let on_loopback = || ClusterError::wrong("this network", "is loopback");
+            let on_loopback =
+                || ClusterError::wrong("cannot partition the network", "the nodes run on loopback");
             site.network().ok_or_else(on_loopback)
         };
         for at in nodes.iter().copied() {
             match verb {
-                // The disks have it back at once.
+                // Power is restored immediately after the cut, so `PowerOn` has nothing to do.
                 Verb::Kill | Verb::CutPower | Verb::PowerOn => {}
                 Verb::Start => self.cluster.spawn(at)?,
                 Verb::Stop => drop(self.cluster.terminate(at).await?),

@@ -1,5 +1,5 @@
-//! The checker's verdict on histories, added up over the stretches of a drill and told as promises. What a violation is, is
-//! the checker's.
+//! Runs the checker on each phase of a drill, sums the results, and maps the violated invariants to
+//! the guarantees shown in the report.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,41 +9,45 @@ use super::report::{Promise, Totals, Verdict};
 use crate::checker::{self, Invariant, Options};
 use crate::history::{Event, Reply, What};
 
-/// A leader may acknowledge for so long after the loss of its majority: the lease, and a little.
+/// How long a leader may still acknowledge writes after it loses its majority: the lease plus a
+/// margin.
 const LEASE: Duration = Duration::from_millis(400);
 
-/// What was judged so far.
+/// The checker's results, summed over the phases checked so far.
 #[derive(Clone, Debug, Default)]
 pub struct Judged {
-    /// Histories that were judged.
+    /// Number of histories checked.
     pub stretches: u32,
     pub totals: Totals,
-    /// What the group was held to last.
+    /// The claims against which the last history was checked.
     claims: Option<Claims>,
-    /// Acknowledged messages that a node lacks.
+    /// Number of acknowledged messages that are missing on at least one node.
     lost: u64,
-    /// Violations of each family, and the first few in words.
+    /// Number of violations per invariant family. `evidence` describes the first few.
     counts: BTreeMap<&'static str, u64>,
     evidence: BTreeMap<&'static str, Vec<String>>,
 }
 
-/// Violations that are told in words.
+/// Maximum number of violations per family that the report describes.
 const TOLD: usize = 3;
 
-/// Families of invariants: id and the promise in words.
+/// Invariant families: the id and the text of each guarantee.
 pub const FAMILIES: [(&str, &str); 6] = [
-    ("rpo", "Every acknowledged message is there, on every node"),
+    ("rpo", "Every acknowledged message is stored on every node"),
     (
         "refusals",
-        "A refused message never appears, and every answer says what became of the message",
+        "A refused message never appears, and every error response states whether the message may be stored",
     ),
-    ("duplicates", "No message is there twice"),
+    ("duplicates", "No message is stored twice"),
     (
         "order",
         "Offsets have no gaps and agree with the order of the sends",
     ),
-    ("reads", "What was read was sent, and stays"),
-    ("offsets", "Committed consumer offsets are not behind"),
+    (
+        "reads",
+        "Reads return only messages that were sent, and those messages are never lost",
+    ),
+    ("offsets", "Committed consumer offsets are never lost"),
 ];
 
 fn family(invariant: Invariant) -> &'static str {
@@ -57,7 +61,7 @@ fn family(invariant: Invariant) -> &'static str {
     }
 }
 
-/// Judges one history and adds it up; true when nothing is wrong.
+/// Checks one history and adds the results to `judged`. Returns true if the check passed.
 pub fn judge(events: &[Event], claims: Claims, judged: &mut Judged) -> bool {
     let options = Options {
         deduplication: claims.deduplication,
@@ -90,7 +94,7 @@ pub fn judge(events: &[Event], claims: Claims, judged: &mut Judged) -> bool {
     report.is_green()
 }
 
-/// Refusals that somebody answered; an attempt without a connection has none.
+/// Counts the refusals that a node sent. Failed connection attempts (code -1) are excluded.
 fn refused(events: &[Event]) -> u64 {
     let answered = |event: &&Event| matches!(event.what, What::Fail { code, .. } if code != -1);
     events.iter().filter(answered).count() as u64
@@ -102,12 +106,13 @@ fn commits(events: &[Event]) -> u64 {
 }
 
 impl Judged {
-    /// Violations of one family.
+    /// Returns the number of violations in the family `id`.
     pub fn violations(&self, id: &str) -> u64 {
         self.counts.get(id).copied().unwrap_or(0)
     }
 
-    /// The promises that the checker judges. What the group does not claim is told, and breaks nothing.
+    /// Returns the result for each guarantee that the checker verifies. A violation of a guarantee
+    /// that the group does not claim is reported as skipped.
     pub fn promises(&self) -> Vec<Promise> {
         let claimed =
             |id: &str| id != "refusals" || self.claims.is_none_or(|claims| claims.quorumlog);
@@ -136,20 +141,21 @@ impl Judged {
         promises
     }
 
-    /// A promise as far as this group makes it.
+    /// Returns the text of a guarantee, weakened to match the group's claims.
     fn text<'a>(&self, id: &str, text: &'a str) -> &'a str {
         match (id, self.claims) {
             ("rpo", Some(claims)) if !claims.every_node => {
-                "Every acknowledged message is there, at the leader"
+                "Every acknowledged message is stored on the leader"
             }
             ("duplicates", Some(claims)) if !claims.deduplication => {
-                "No message is there more often than it was sent"
+                "No message is stored more often than it was sent"
             }
             _ => text,
         }
     }
 
-    /// How much is wrong: lost messages, however many nodes lack them; of the others, violations.
+    /// Returns the number of violations. For `rpo`, a lost message counts once, however many nodes
+    /// lack it.
     fn wrong(&self, id: &str) -> u64 {
         match id {
             "rpo" => self.lost,
@@ -157,7 +163,7 @@ impl Judged {
         }
     }
 
-    /// Whether there was anything that could have broken it.
+    /// Returns whether the drill did anything that could have violated the guarantee.
     fn tried(&self, id: &str) -> bool {
         match id {
             "offsets" => self.totals.commits > 0,
@@ -179,12 +185,12 @@ impl Judged {
                 "{wrong} of {acknowledged} acknowledged messages missing; {read_back} records read back"
             ),
             "refusals" => format!(
-                "{wrong} of {refused} refusals wrong; {unknown} attempts stayed unknown, {unknown_found} of them were stored"
+                "{wrong} of {refused} refusals incorrect; {unknown} attempts had an unknown outcome, and {unknown_found} of them were stored"
             ),
-            "duplicates" => format!("{wrong} messages there more often than allowed"),
-            "order" => format!("{wrong} gaps or reversals"),
-            "reads" => format!("{wrong} reads that cannot be"),
-            _ => format!("{wrong} answers behind {commits} acknowledged commits"),
+            "duplicates" => format!("{wrong} messages stored more often than allowed"),
+            "order" => format!("{wrong} gaps or reorderings"),
+            "reads" => format!("{wrong} invalid reads"),
+            _ => format!("{wrong} stale offsets returned after {commits} acknowledged commits"),
         };
         let mut what = what;
         for line in self.evidence.get(id).into_iter().flatten() {
@@ -195,11 +201,10 @@ impl Judged {
     }
 }
 
-/// Reads were answered by the leader alone.
+/// Returns the skipped guarantee for a group in which only the leader serves reads.
 fn copies_unread() -> Promise {
-    let text = "Every acknowledged message is there, on every other node, too";
-    let found = "the other nodes were not read: not all of them answer from their own files. They do with \
-                 slaveReadEnable = true";
+    let text = "Every acknowledged message is also stored on every other node";
+    let found = "the other nodes were not checked, because not all of them serve reads from their own files. To check them, set slaveReadEnable = true";
     Promise::new("copies", text, Verdict::Skipped, found.to_owned())
 }
 

@@ -1,44 +1,48 @@
-//! The drills there are: name, what each does in words, what it needs and what is expected of it. No I/O.
+//! The list of drills, with the description, required actions and recovery limits of each.
 
 use std::fmt;
 
 use clap::ValueEnum;
 
-/// Something that is done to a node.
+/// An action that injects or repairs a fault on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 #[value(rename_all = "camelCase")]
 pub enum Verb {
-    /// End it at once (SIGKILL, power off).
+    /// Kill the node immediately (SIGKILL or power off).
     Kill,
-    /// Ask it to stop (SIGTERM) and wait until it has.
+    /// Stop the node gracefully (SIGTERM) and wait until it exits.
     Stop,
-    /// Start it again.
+    /// Start the node.
     Start,
-    /// Let it stand still (SIGSTOP).
+    /// Pause the node (SIGSTOP).
     Pause,
+    /// Resume the paused node (SIGCONT).
     Resume,
-    /// Cut it off from the other nodes, both ways.
+    /// Block all traffic between the node and the other nodes.
     Isolate,
+    /// Remove the network partition.
     Heal,
-    /// Cut its power: what was not synced is lost.
+    /// Cut the node's power, which loses all data that was not fsynced.
     CutPower,
-    /// Give power back; the node is started by [`Verb::Start`].
+    /// Restore power. [`Verb::Start`] then starts the node.
     PowerOn,
-    /// Leave no room on its disk.
+    /// Fill the node's disk.
     FillDisk,
+    /// Free the space taken by [`Verb::FillDisk`].
     FreeDisk,
-    /// Let its disk stand still: no write and no sync ends.
+    /// Stall the node's disk, so that writes and fsyncs block.
     StallDisk,
+    /// End the disk stall.
     ReleaseDisk,
 }
 
 impl Verb {
-    /// The key of its command in the file of a given group.
+    /// Returns the key of this action's command in the file of an external cluster.
     pub fn key(self) -> String {
         name(self)
     }
 
-    /// What undoes the damage, in this order; nothing for what mends.
+    /// Returns the actions that undo this fault, in order. The list is empty for a repair.
     pub(crate) fn mended_by(self) -> &'static [Verb] {
         match self {
             Verb::Kill | Verb::Stop => &[Verb::Start],
@@ -52,48 +56,53 @@ impl Verb {
     }
 }
 
-/// A drill, in the order in which `all` runs them. The comment on each is what operators read of it.
+/// A kind of drill. `all` runs the drills in this order. The doc comment of each variant is shown
+/// to operators in the help text and in the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
-    /// The leader's process is killed (SIGKILL) under load, and started again when another node leads.
+    /// The leader is killed (SIGKILL) under load, and restarted once another node is the leader.
     LeaderKill,
-    /// The leader stands still (SIGSTOP) for 1.5 s under load and wakes up as the leader that it no longer is.
+    /// The leader is paused (SIGSTOP) for 1.5 s under load, and resumes after it has been replaced.
     LeaderPause,
-    /// The leader is cut off from the other nodes for 1.5 s while clients still reach it.
+    /// The leader is partitioned from the other nodes for 1.5 s while clients can still reach it.
     LeaderIsolate,
-    /// One follower is killed, then the other: the leader alone must refuse every write; then both are started again.
+    /// Both followers are killed in turn and then restarted. In between, the leader must refuse
+    /// every write.
     MajorityLoss,
-    /// All nodes lose power at the same moment under load: what was not synced is gone. Then all are started again.
+    /// All nodes lose power at the same time under load, and then restart. Data that was not
+    /// fsynced is lost.
     PowerCut,
-    /// Every node is stopped (SIGTERM) and started again, one after the other, as in an upgrade.
+    /// The nodes are stopped (SIGTERM) and restarted one at a time, as in an upgrade.
     RollingRestart,
-    /// The leader's disk is filled up under load for 1 s, then room is made again.
+    /// The leader's disk is full for 1 s under load, and then the space is freed.
     DiskFull,
-    /// The leader's disk stands still for 1.5 s: no write and no sync ends.
+    /// The leader's disk stalls for 1.5 s: all writes and fsyncs block.
     SlowDisk,
-    /// A follower is killed, stays away for 2 s of load, and has to catch up.
+    /// A follower is killed, stays down for 2 s under load, and must catch up after its restart.
     FollowerLag,
-    /// The leader is asked to stop (SIGTERM): it must hand leadership over first.
+    /// The leader is stopped (SIGTERM), and must transfer leadership before it exits.
     Transfer,
 }
 
 impl Kind {
+    /// Returns all drills, in the order in which they run.
     pub fn all() -> &'static [Kind] {
         Kind::value_variants()
     }
 
+    /// Returns the name used on the command line and in reports.
     pub fn name(self) -> String {
         name(self)
     }
 
-    /// What is done to the group.
+    /// Returns the description shown to operators.
     pub fn what(self) -> String {
         let value = self.to_possible_value().unwrap_or_default();
-        // Without the full stop, as helps are.
+        // clap removes the final full stop from help texts.
         format!("{}.", value.get_help().cloned().unwrap_or_default())
     }
 
-    /// What it does to a node.
+    /// Returns the fault that the drill injects.
     pub fn damage(self) -> Verb {
         match self {
             Kind::LeaderKill | Kind::MajorityLoss | Kind::FollowerLag => Verb::Kill,
@@ -106,13 +115,14 @@ impl Kind {
         }
     }
 
-    /// What must be possible on every node.
+    /// Returns the actions that every node must support: the fault and its repairs.
     pub fn needs(self) -> Vec<Verb> {
         let damage = self.damage();
         [&[damage], damage.mended_by()].concat()
     }
 
-    /// Service may go on all the time: what counts is the longest gap, not the time from the damage on.
+    /// Returns whether the drill measures the longest gap between acknowledgements instead of the
+    /// time since the fault. This applies to drills in which service may be uninterrupted.
     pub(crate) fn gap_counts(self) -> bool {
         matches!(
             self,
@@ -120,13 +130,14 @@ impl Kind {
         )
     }
 
-    /// Nothing can recover before the damage is repaired.
+    /// Returns whether writes can resume only after the fault is repaired.
     pub(crate) fn ends_service(self) -> bool {
         matches!(self, Kind::MajorityLoss | Kind::PowerCut | Kind::DiskFull)
     }
 
-    /// The longest that writes may be away after the fault (of `majority-loss` and `power-cut`: after the nodes were
-    /// ordered back). The bar is generous; the goal is what good looks like.
+    /// Returns the limit for the write outage. It is measured from the fault, or from the start of
+    /// the repair if [`Kind::ends_service`]. The limit is generous: [`Kind::recovery_goal_ms`] is
+    /// the expected value.
     pub(crate) fn recovers_within_ms(self) -> f64 {
         match self {
             Kind::PowerCut => 30_000.0,
@@ -135,20 +146,20 @@ impl Kind {
         }
     }
 
-    /// The p99 that is aimed at.
+    /// Returns the target for the p99 of the write outage, if the drill has a target.
     pub(crate) fn recovery_goal_ms(self) -> Option<f64> {
         match self {
             Kind::LeaderKill | Kind::LeaderPause | Kind::LeaderIsolate => Some(700.0),
             Kind::MajorityLoss => Some(3_000.0),
             Kind::RollingRestart | Kind::Transfer => Some(500.0),
-            // No more than what is usual.
+            // A lagging follower should cause no more than the usual gaps.
             Kind::FollowerLag => Some(100.0),
             Kind::PowerCut | Kind::DiskFull | Kind::SlowDisk => None,
         }
     }
 }
 
-/// As it stands in commands and files.
+/// Returns the name of `value` on the command line and in files.
 fn name(value: impl ValueEnum) -> String {
     let value = value.to_possible_value();
     value.map_or_else(String::new, |value| value.get_name().to_owned())
@@ -165,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_verb_is_needed_by_some_drill_and_both_have_their_words() {
+    fn every_verb_is_used_by_a_drill_and_names_and_descriptions_are_derived() {
         for verb in Verb::value_variants() {
             let mut kinds = Kind::all().iter();
             assert!(kinds.any(|kind| kind.needs().contains(verb)), "{verb:?}");
@@ -174,6 +185,6 @@ mod tests {
             (Kind::Transfer.name(), Verb::CutPower.key()),
             ("transfer".to_owned(), "cutPower".to_owned())
         );
-        assert!(Kind::SlowDisk.what().ends_with("no sync ends."));
+        assert!(Kind::SlowDisk.what().ends_with("fsyncs block."));
     }
 }

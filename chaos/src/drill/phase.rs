@@ -1,5 +1,5 @@
-//! One history of a drill: the probe and ordinary clients at work on a topic of their own, and everything read back and
-//! judged at the end.
+//! One phase of a drill. The probe and ordinary clients work on a new topic and record one history.
+//! At the end of the phase, all messages are read back and the history is checked.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,33 +18,35 @@ use crate::measure::Measured;
 use crate::wire::Topic;
 use crate::workload::{self, Drainer, FixedRate, Node, Offsets, Producers, Running};
 
-/// What an attempt of the probe waits.
+/// Default timeout of one send by the probe, the client that measures availability.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
-/// Actors of the probe begin so.
+/// Prefix of the probe's actor names in the history.
 const PROBE: &str = "probe";
 const QUEUES: i32 = 4;
 const TOPIC_WITHIN: Duration = Duration::from_secs(30);
-/// The stock clients' own limit.
+/// The default request timeout of RocketMQ's clients.
 const CLIENT_WITHIN: Duration = Duration::from_secs(3);
-/// For a group to come together at the end, and for queues to be built.
+/// Time allowed at the end of a phase for the nodes to catch up and rebuild their queues.
 const SETTLE: Duration = Duration::from_secs(90);
 
-/// How a drill is run.
+/// Parameters of a drill.
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// Number of repetitions.
     pub repeat: u32,
-    /// Sends of the probe in a second, over all nodes.
+    /// Sends per second by the probe, summed over all nodes.
     pub rate: u32,
-    /// What one attempt of the probe waits for its answer.
+    /// Timeout of one send by the probe.
     pub probe_timeout: Duration,
+    /// Seed for the workload and for the timing of the faults.
     pub seed: u64,
-    /// Where histories and the report go.
+    /// Output directory for the histories and the report.
     pub out: PathBuf,
-    /// Histories of stretches without a violation are kept, too.
+    /// Whether to keep the histories of phases without a violation too.
     pub keep_histories: bool,
 }
 
-/// What the probe measured, on one time axis for all histories of a drill.
+/// Collects the probe's samples on one time axis across all phases of a drill.
 #[derive(Clone)]
 pub struct Meter {
     begun: Instant,
@@ -64,12 +66,12 @@ impl Meter {
         nanos(self.begun.elapsed())
     }
 
-    /// Hands what was measured so far to `look`.
+    /// Calls `look` with the samples collected so far. Recording blocks during the call.
     pub fn look<T>(&self, look: impl FnOnce(&Measured) -> T) -> T {
         look(&self.measured.lock())
     }
 
-    /// Measures what is recorded in a new history.
+    /// Creates a recorder that writes a history to `path` and feeds its events to this meter.
     fn recorder(&self, path: &Path) -> Result<Arc<Recorder>, HistoryError> {
         let measured = Arc::clone(&self.measured);
         let recorder = Recorder::create_since(self.begun, path)?.watched(move |event| {
@@ -80,17 +82,18 @@ impl Meter {
     }
 }
 
-/// Where a stretch takes place.
+/// The nodes and the topic that a phase runs against.
 pub struct Ground {
     pub nodes: Vec<Node>,
-    /// Index of the only node that keeps consumer offsets, where the others do not: RocketMQ's master.
+    /// Index of the current master, for brokers such as RocketMQ in which only the master stores
+    /// consumer offsets.
     pub master: Option<watch::Receiver<usize>>,
     pub claims: Claims,
-    /// It is there already.
+    /// An existing topic.
     pub topic: String,
 }
 
-/// Clients at work.
+/// A running phase: its clients, observer and history.
 pub struct Stretch {
     ground: Ground,
     path: PathBuf,
@@ -101,7 +104,7 @@ pub struct Stretch {
 }
 
 impl Stretch {
-    /// Starts all clients, with a history in the file `name`.
+    /// Starts all clients, recording to `history-{name}.jsonl` in the output directory.
     pub fn begin(
         ground: Ground,
         name: &str,
@@ -134,7 +137,7 @@ impl Stretch {
             master: ground.master.clone(),
             ..Offsets::new(nodes.clone(), topic, QUEUES, CLIENT_WITHIN)
         };
-        // Others say nothing of themselves.
+        // Only quorumlog nodes report their Raft state.
         let observed = nodes.into_iter().filter(|_| quorumlog).map(Observed::from);
         Ok(Stretch {
             clients: vec![
@@ -150,7 +153,7 @@ impl Stretch {
         })
     }
 
-    /// Lets every request that is under way come to its end.
+    /// Stops the clients after their in-flight requests complete.
     pub async fn stop_clients(&mut self) {
         for clients in self.clients.drain(..) {
             clients.stop().await;
@@ -158,8 +161,11 @@ impl Stretch {
         self.observer.shutdown().await;
     }
 
-    /// Reads everything back, from every node where each answers itself, else from the leader, and judges it. The clients
-    /// must have stopped, and the group be whole. A history without a violation goes, unless `keep`.
+    /// Reads all messages back and checks the history. The read goes to every node if each serves
+    /// reads from its own files, and otherwise to the leader.
+    ///
+    /// The clients must have stopped and the group must be healthy. A history without a violation
+    /// is deleted unless `keep` is set.
     pub async fn judge(
         self,
         leader: usize,
@@ -186,21 +192,22 @@ impl Stretch {
         self.offsets.ask_all(&asked, &self.recorder).await?;
         let green = judge(&self.recorder.events()?, claims, judged);
         if green && !keep {
-            // It stays when it cannot be removed; that hurts nobody.
+            // A leftover history file is harmless.
             let _removed = fs_err::remove_file(&self.path);
         }
         Ok(())
     }
 }
 
-/// A name that no drill before this one has used, in whatever container: topics stay on the group.
+/// Returns a unique topic name. Topics outlive a drill, and process ids repeat across containers,
+/// so the name also includes the time.
 pub fn new_topic(what: &str) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.unwrap_or_default().as_millis();
     format!("drill_{what}_{}_{now}", std::process::id())
 }
 
-/// Makes it by whichever node takes the request, and waits until every node serves it.
+/// Creates the topic through any node, and waits until every node serves it.
 pub async fn create_topic(nodes: &[Node], topic: &str) -> Result<(), DrillError> {
     let made = workload::create_topic(nodes, &Topic::new(topic, QUEUES), TOPIC_WITHIN).await;
     made.map_err(|source| DrillError::Topic {

@@ -1,5 +1,5 @@
-//! What a drill reports: `report.json`, for programs and for comparing, and `report.html`, one file for people. Both are
-//! made from the same values. All times in them are milliseconds.
+//! The drill report: `report.json` for programs and the self-contained `report.html` for operators.
+//! Both contain the same data. All times are in milliseconds.
 
 mod html;
 #[cfg(test)]
@@ -17,46 +17,56 @@ pub use timeline::{Timeline, ms};
 pub use crate::checker::Verdict;
 use crate::measure::{Counts, End, Sample, percentile};
 
-/// Grows when a reader of an older report would misread a newer one.
+/// Version of the report format. It increases with every incompatible change.
 pub const VERSION: u32 = 1;
 
-/// A whole report.
+/// The results of one invocation of `quorumlog drill`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
+    /// Format version; see [`VERSION`].
     pub version: u32,
-    /// Program and version that made it.
+    /// Name and version of the program that wrote the report.
     pub tool: String,
-    /// The command as it was called.
+    /// The command line.
     pub command: String,
-    /// Wall clock when it began, milliseconds since 1970.
+    /// Start time, in milliseconds since the Unix epoch.
     pub begun_ms: u64,
-    /// How long all of it took.
+    /// Total duration.
     pub took_ms: f64,
+    /// The group under test.
     pub target: Target,
+    /// The worst verdict of all drills that ran.
     pub verdict: Verdict,
+    /// The drills, in the order in which they ran.
     pub drills: Vec<Drill>,
 }
 
-/// What was drilled.
+/// The group under test and the probe's settings.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Target {
-    /// One sentence.
+    /// One-sentence description of the group.
     pub what: String,
+    /// The nodes of the group.
     pub nodes: Vec<Place>,
-    /// Sends of the probe in a second, over all nodes.
+    /// Sends per second by the probe, summed over all nodes.
     pub rate: u32,
-    /// What one attempt of the probe waits for its answer.
+    /// Timeout of one send by the probe.
     pub probe_timeout_ms: f64,
+    /// Seed for the workload and for the timing of the faults.
     pub seed: u64,
 }
 
+/// Name and address of a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Place {
+    /// Node name.
     pub name: String,
+    /// Broker address, as `HOST:PORT`.
     pub address: String,
 }
 
-/// The verdict on a drill with these promises; one that came to no end can only be broken.
+/// Combines the verdicts of a drill's guarantees. A drill that did not finish (`ended` is false) is
+/// inconclusive unless a guarantee was violated.
 pub fn verdict(promises: &[Promise], ended: bool) -> Verdict {
     match Verdict::of(promises.iter().map(|promise| promise.verdict)) {
         Verdict::Broken => Verdict::Broken,
@@ -65,42 +75,49 @@ pub fn verdict(promises: &[Promise], ended: bool) -> Verdict {
     }
 }
 
-/// One drill with all its repetitions.
+/// The results of one drill over all its repetitions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Drill {
+    /// Drill name, such as `leader-kill`.
     pub name: String,
-    /// What was done, in one sentence.
+    /// One-sentence description of the injected fault.
     pub what: String,
+    /// The combined verdict of `promises`.
     pub verdict: Verdict,
-    /// Why it was skipped, or could not be judged.
+    /// The reason why the drill was skipped or inconclusive.
     pub reason: Option<String>,
+    /// The result for each guarantee.
     pub promises: Vec<Promise>,
-    /// Figures over all repetitions.
+    /// Percentiles of the recovery times over all repetitions.
     pub figures: Vec<Figure>,
+    /// The measurements of each repetition.
     pub runs: Vec<Run>,
-    /// Answers to sends by code and beginning of the remark, other than acknowledgements.
+    /// Error responses to the probe's sends, grouped by code and remark prefix.
     pub answers: Vec<Answer>,
-    /// The probe and the ordinary clients together, as the checker counted them.
+    /// The checker's counts for the probe and the ordinary clients together.
     pub totals: Totals,
+    /// Data for the timeline chart.
     pub timeline: Timeline,
 }
 
-/// One promise and what became of it.
+/// The result of checking one guarantee.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Promise {
-    /// Short and fixed: `rpo`, `copies`, `rto`, `in_sync`, `unnoticed`, `full`, `refusals`, `duplicates`, `order`, `offsets`,
-    /// `reads`.
+    /// Stable identifier: `rpo`, `copies`, `rto`, `in_sync`, `unnoticed`, `full`, `refusals`,
+    /// `duplicates`, `order`, `offsets` or `reads`.
     pub id: String,
-    /// The promise in words.
+    /// The statement of the guarantee.
     pub text: String,
+    /// Whether the guarantee held.
     pub verdict: Verdict,
-    /// How much was wrong, where that is a number: lost messages, duplicates, gaps.
+    /// Number of violations (lost messages, duplicates, gaps), if they can be counted.
     pub wrong: Option<u64>,
-    /// What was found, with figures.
+    /// Description of the observed result, with counts.
     pub found: String,
 }
 
 impl Promise {
+    /// Creates a result without a violation count.
     pub fn new(id: &str, text: &str, verdict: Verdict, found: String) -> Promise {
         Promise {
             id: id.to_owned(),
@@ -112,81 +129,104 @@ impl Promise {
     }
 }
 
-/// One measured quantity over all repetitions.
+/// Percentiles of one measured time over all repetitions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Figure {
-    /// Short and fixed, as the field of [`Run`].
+    /// Stable identifier: the name of the corresponding field of [`Run`].
     pub id: String,
+    /// Label shown to operators.
     pub text: String,
-    /// Repetitions that have it.
+    /// Number of repetitions in which the time was measured.
     pub n: usize,
+    /// Median.
     pub p50_ms: f64,
+    /// 99th percentile.
     pub p99_ms: f64,
+    /// Maximum.
     pub max_ms: f64,
-    /// A goal that is no promise; missing it breaks nothing.
+    /// Optional target. A missed target does not affect the verdict.
     pub goal: Option<Goal>,
 }
 
+/// A target for the 99th percentile of a measured time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Goal {
+    /// The target value.
     pub p99_ms: f64,
+    /// Whether the measured p99 is at or below the target.
     pub met: bool,
 }
 
-/// One repetition.
+/// The measurements of one repetition. A time is `None` if it does not apply or was not observed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Run {
+    /// Repetition number, starting at 1.
     pub number: u32,
-    /// On the timeline.
+    /// Start of the repetition on the timeline.
     pub from_ms: f64,
+    /// End of the repetition on the timeline.
     pub to_ms: f64,
-    /// Which nodes were hit, and what they were.
+    /// The affected nodes and their roles, such as `n1 (leader)`.
     pub hit: String,
-    /// Start of the fault to the first acknowledged write that began after it.
+    /// Time from the start of the fault to the first acknowledged write that began after the fault.
     pub rto_write_ms: Option<f64>,
-    /// First failed write to the first acknowledged one after it (OpenChaos' definition).
+    /// Time from the first failed write to the next acknowledged write (OpenChaos's RTO).
     pub rto_openchaos_ms: Option<f64>,
-    /// As `rto_write_ms`, of reads of the newest state.
+    /// Like `rto_write_ms`, but for linearizable reads.
     pub rto_read_ms: Option<f64>,
-    /// Loss of the majority to the first refusal of a write begun after it.
+    /// Time from the loss of the majority to the first refusal of a write that began after the
+    /// loss.
     pub refusal_ms: Option<f64>,
     /// Longest time without an acknowledged write.
     pub write_gap_ms: Option<f64>,
-    /// Repair ordered to all nodes in the group again and level.
+    /// Time from the start of the repair until all nodes have rejoined and caught up.
     pub rejoin_ms: Option<f64>,
+    /// Outcomes of the probe's sends.
     #[serde(flatten)]
     pub counts: Counts,
-    /// What went wrong in this repetition.
+    /// Description of the failure, if the group did not recover in time.
     pub problem: Option<String>,
 }
 
+/// The number of error responses with the same code and remark prefix.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Answer {
+    /// Response code.
     pub code: i32,
+    /// Beginning of the remark.
     pub remark: String,
+    /// Number of responses.
     pub count: u64,
 }
 
+/// Operation counts over all phases of a drill.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Totals {
+    /// Acknowledged messages.
     pub acknowledged: u64,
+    /// Requests that a node refused.
     pub refused: u64,
+    /// Send attempts with an unknown outcome.
     pub unknown: u64,
-    /// Unknown ones that were found stored in the end.
+    /// Send attempts with an unknown outcome whose message was found in the final read.
     pub unknown_found: u64,
-    /// Records read back from all nodes together.
+    /// Records read back, summed over all nodes.
     pub read_back: u64,
     /// Acknowledged consumer offset commits.
     pub commits: u64,
 }
 
-/// Why a report cannot be written.
+/// An error in writing the report files.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}. Choose another place with --out")]
+#[error("{0}. Choose another directory with --out")]
 pub struct WriteError(#[from] std::io::Error);
 
 impl Report {
-    /// Writes `report.json` and `report.html` into `dir`, which is made.
+    /// Writes `report.json` and `report.html` into `dir`, creating the directory if necessary.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory or a file cannot be written.
     pub fn write(&self, dir: &Path) -> Result<(), WriteError> {
         fs_err::create_dir_all(dir)?;
         let text = serde_json::to_vec_pretty(self).map_err(std::io::Error::from)?;
@@ -195,10 +235,11 @@ impl Report {
     }
 }
 
-/// `writeHoldTimeout`, for which a silent majority is waited for, and 100 ms.
+/// `writeHoldTimeout`, which is how long a leader waits for an unreachable majority, plus 100 ms.
 const REFUSAL_GOAL_MS: f64 = 1_100.0;
 
-/// Every quantity that some run has. `write` says from when on the first acknowledged write counts.
+/// Computes the percentiles of every time that at least one repetition measured. `write` is the
+/// label for `rto_write_ms`. The goals are p99 targets for `rto_write_ms` and `write_gap_ms`.
 pub fn figures(
     runs: &[Run],
     write: &str,
@@ -222,19 +263,19 @@ pub fn figures(
         ),
         (
             "rto_openchaos_ms",
-            "First failed write to the first good one (OpenChaos)",
+            "First failed write to the next acknowledged write (OpenChaos)",
             |run| run.rto_openchaos_ms,
             None,
         ),
         (
             "rto_read_ms",
-            "Fault to the first read of the newest state",
+            "Fault to the first up-to-date read",
             |run| run.rto_read_ms,
             None,
         ),
         (
             "rejoin_ms",
-            "Repair to all nodes level again",
+            "Repair until all nodes have caught up",
             |run| run.rejoin_ms,
             None,
         ),
@@ -243,7 +284,7 @@ pub fn figures(
     all.into_iter().filter_map(figure).collect()
 }
 
-/// The figure of one field over all runs that have it.
+/// Computes the percentiles of one field, or returns `None` if no repetition measured it.
 fn figure(
     id: &str,
     text: &str,
@@ -272,7 +313,7 @@ fn figure(
     })
 }
 
-/// What was answered, but for acknowledgements, the most frequent first.
+/// Counts the error responses among `writes` by code and remark, most frequent first.
 pub fn answers(writes: &[Sample]) -> Vec<Answer> {
     let mut counts: BTreeMap<(i32, &str), u64> = BTreeMap::new();
     for sample in writes {

@@ -1,4 +1,4 @@
-//! Runs a drill as often as asked for, and makes its part of the report.
+//! Runs the repetitions of a drill and builds its section of the report.
 
 use std::time::Duration;
 
@@ -14,18 +14,22 @@ use super::scripts::{self, Done, From, Lost};
 use crate::measure::{self, Measured, Sample};
 use crate::rng::Rng;
 
-/// Before each repetition, so that the report shows what is usual.
+/// Fault-free time before each repetition, so that the report shows normal behaviour.
 const BASELINE: Duration = Duration::from_millis(300);
-/// Up to so many milliseconds more, by the seed: faults hit heartbeats at any point.
+/// Maximum random extension of [`BASELINE`], so that faults hit every point of the heartbeat
+/// interval.
 const JITTER_MS: usize = 200;
 
+/// The result of [`drill`].
 pub struct Drilled {
+    /// The drill's section of the report.
     pub drill: Drill,
-    /// Given back when it is whole: another drill may follow.
+    /// The group, if it is still healthy and can be used for another drill.
     pub group: Option<Group>,
 }
 
-/// Runs one drill. `progress` is told every repetition.
+/// Runs one drill, and calls `progress` after each repetition. The drill stops after the first
+/// repetition from which the group does not recover.
 pub async fn drill(
     kind: Kind,
     group: Group,
@@ -53,7 +57,7 @@ pub async fn drill(
     let (judged, figures) = (&scene.judged, figures(kind, &runs));
     let drill = scene.meter.look(|measured| {
         let mut promises = judged.promises();
-        // Behind what matters most: that nothing is lost.
+        // Insert after the most important guarantee, which is that no message is lost.
         let own = expectations::promises(kind, &runs, &done, &measured.writes);
         promises.splice(1..1, own);
         Drill {
@@ -75,7 +79,7 @@ pub async fn drill(
     }
 }
 
-/// A drill that was not tried.
+/// Returns the report section of a drill that was skipped for `reason`.
 pub fn skipped(kind: Kind, reason: String) -> Drill {
     Drill {
         name: kind.name(),
@@ -113,12 +117,13 @@ async fn repeat(
     scene.finish().await
 }
 
-/// What the probe saw of one repetition, from its damage on.
+/// Computes the measurements of one repetition from the probe's samples since the fault.
 pub(super) fn seen(done: &Done, measured: &Measured) -> Run {
     let to = done.until;
     let writes = since(&measured.writes, done.begun);
     let reads = since(&measured.reads, done.begun);
-    // A command may run for long before and after its damage: that is taken to be where the longest silence begins.
+    // A command may run for a long time before and after its fault takes effect. Assume that the
+    // fault happened at the start of the longest gap.
     let damaged = |samples: &[Sample], from: From, to| {
         if done.by_command {
             measure::longest_window(samples, from.start, to).map(|lost| lost.start.into())
@@ -159,15 +164,15 @@ pub(super) fn seen(done: &Done, measured: &Measured) -> Run {
     }
 }
 
-/// The samples that ended at `from` or later; they are in the order of their ends.
+/// Returns the samples that completed at or after `from`. `samples` is sorted by completion.
 fn since(samples: &[Sample], from: u64) -> &[Sample] {
     &samples[samples.partition_point(|sample| sample.done < from)..]
 }
 
-/// The quantities that mean something in a drill, over all repetitions.
+/// Computes the statistics of all repetitions, with the labels and goals of `kind`.
 fn figures(kind: Kind, runs: &[Run]) -> Vec<Figure> {
     let write = if kind.ends_service() {
-        "Nodes or room given back to the first acknowledged write"
+        "Repair to the first acknowledged write"
     } else {
         "Fault to the first acknowledged write (RTO)"
     };
@@ -189,7 +194,7 @@ mod tests {
 
     #[test]
     fn the_run_time_of_a_command_is_no_downtime() {
-        // The command runs from 100 to 5600 ms; writes are away from 1000 to 1400 ms.
+        // The command runs from 100 to 5600 ms. Writes are unavailable from 1000 to 1400 ms.
         let times = (0..=1000).step_by(10).chain((1400..=7000).step_by(10));
         let mut measured = measure::acknowledged_at(times);
         measured.reads = measured.writes.clone();

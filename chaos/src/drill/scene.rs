@@ -1,5 +1,5 @@
-//! A drill under way: the group, what is measured, and the stretches in which it is recorded and judged, so that histories
-//! stay small however often a drill is repeated.
+//! State of a running drill. The repetitions are divided into phases, which are recorded and
+//! checked separately, so that histories stay small for any number of repetitions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,22 +11,22 @@ use super::judge::Judged;
 use super::phase::{Ground, Meter, Settings, Stretch, create_topic, new_topic};
 use crate::history::Recorder;
 
-/// Repetitions of one stretch: some ten thousand messages.
+/// Repetitions per phase. They produce a few tens of thousands of messages.
 const RUNS_PER_STRETCH: u32 = 15;
-/// For all nodes to be whole and level.
+/// Time allowed for all nodes to rejoin and catch up.
 pub const WHOLE_WITHIN: Duration = Duration::from_secs(60);
 
-/// A drill under way.
+/// A running drill: the group, the measurements and the current phase.
 pub struct Scene {
     pub group: Group,
     pub settings: Settings,
     pub judged: Judged,
-    /// Of the stretch that runs.
+    /// The recorder of the current phase.
     pub recorder: Arc<Recorder>,
     name: String,
     pub meter: Meter,
     stretch: Option<Stretch>,
-    /// Repetitions that were begun.
+    /// Number of repetitions started.
     runs: u32,
 }
 
@@ -44,7 +44,7 @@ impl Scene {
         }
     }
 
-    /// Makes sure that all clients run, for one more repetition.
+    /// Prepares the next repetition, starting a new phase if necessary.
     pub async fn ready(&mut self) -> Result<(), DrillError> {
         if self.runs.is_multiple_of(RUNS_PER_STRETCH) {
             self.finish().await?;
@@ -74,7 +74,7 @@ impl Scene {
         Ok(())
     }
 
-    /// Ends the stretch, and judges it. The group must be whole.
+    /// Ends the current phase and checks its history. The group must be healthy.
     pub async fn finish(&mut self) -> Result<(), DrillError> {
         let Some(mut stretch) = self.stretch.take() else {
             return Ok(());

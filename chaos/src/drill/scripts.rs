@@ -1,5 +1,5 @@
-//! What each drill does, step by step, in one repetition. Every wait is bounded; a group that does not come back is a
-//! finding, not an error.
+//! The steps of one repetition of each drill. Every wait has a timeout. A group that does not
+//! recover is reported as a finding, not as an error.
 
 use std::time::{Duration, Instant};
 
@@ -11,12 +11,13 @@ use super::scene::{Scene, WHOLE_WITHIN};
 use crate::history::QUORUM_LOSS;
 use crate::measure::{LABEL, NODES};
 
-/// From when on a recovery is measured.
+/// The interval in which a fault or a repair took effect. Recovery is measured from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct From {
-    /// Just before the damage, or its repair, was ordered.
+    /// Time just before the action was started.
     pub start: u64,
-    /// When it was certainly done: nothing asked after this was served by what was damaged.
+    /// Time at which the action had certainly taken effect. No later request was served in the old
+    /// state.
     pub effective: u64,
 }
 
@@ -29,42 +30,43 @@ impl std::convert::From<u64> for From {
     }
 }
 
-/// A time without a majority.
+/// An interval without a majority.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lost {
     pub from: From,
-    /// Just before nodes were started again.
+    /// Time just before the nodes were restarted.
     pub until: u64,
-    /// The node that was left.
+    /// Name of the surviving node.
     pub survivor: String,
 }
 
-/// What one repetition did. Times are the history's.
+/// The record of one repetition. Times are nanoseconds on the history's clock.
 #[derive(Clone, Debug, Default)]
 pub struct Done {
-    /// Which nodes were hit, and what they were.
+    /// The affected nodes and their roles.
     pub hit: String,
-    /// Where the first damage began.
+    /// Start of the first fault.
     pub begun: u64,
-    /// Where recovery of service is measured from: the damage, or its repair where nothing can recover before.
+    /// The event from which recovery is measured: the fault, or its repair if the service cannot
+    /// recover earlier.
     pub recovers: Option<From>,
     pub lost: Option<Lost>,
-    /// From when to when the damage was on, but a majority was left.
+    /// The interval in which the fault was active and a majority was still available.
     pub damaged: Option<(u64, u64)>,
-    /// No node took writes at first.
+    /// Whether the fault is expected to interrupt writes on all nodes.
     pub is_outage: bool,
-    /// Repair ordered to all nodes level, nanoseconds.
+    /// Time from the start of the repair until all nodes had caught up.
     pub rejoin: Option<u64>,
-    /// When the repetition was over.
+    /// End of the repetition.
     pub until: u64,
-    /// A command did the damage: nobody knows when, only when it began and ended.
+    /// Whether a shell command injected the fault, in which case its exact time is unknown.
     pub by_command: bool,
     pub problem: Option<String>,
 }
 
-/// Between two looks at what was measured.
+/// Interval at which the samples are polled.
 const LOOK: Duration = Duration::from_millis(2);
-/// Service is watched for so long after it came back.
+/// How long the probe keeps measuring after the service has recovered.
 const AFTERWARDS: Duration = Duration::from_millis(250);
 const MS: Duration = Duration::from_millis(1);
 
@@ -103,8 +105,8 @@ pub async fn run(kind: Kind, scene: &mut Scene) -> Result<Done, DrillError> {
     }
 }
 
-/// Damages `nodes` for at least `hold`, and repairs them. Waits until writes go on: before the repair, unless nothing can
-/// recover then.
+/// Injects the drill's fault into `nodes` for at least `hold`, and then repairs it. Waits for
+/// writes to resume before the repair, or after it if the service cannot recover earlier.
 async fn strike(
     kind: Kind,
     scene: &mut Scene,
@@ -126,7 +128,7 @@ async fn strike(
         ),
         ..Done::default()
     };
-    // Nobody waits for service that should not notice anything.
+    // These drills should not interrupt the service, so there is no recovery to wait for.
     let goes_on = matches!(kind, Kind::FollowerLag | Kind::RollingRestart);
     if !kind.ends_service() && !goes_on {
         done.problem = wait_acknowledged(kind, scene, damage.effective).await;
@@ -146,14 +148,14 @@ async fn strike(
     Ok(done)
 }
 
-/// One follower after the other.
+/// Kills a minority of followers, then the remaining followers, and restarts them all.
 async fn majority_loss(scene: &mut Scene, leader: usize) -> Result<Done, DrillError> {
     let kind = Kind::MajorityLoss;
     let count = scene.group.nodes().len();
     let others: Vec<usize> = (0..count).filter(|at| *at != leader).collect();
     let (first, last) = others.split_at((count - 1) / 2);
     let minority = damage(scene, kind.damage(), first, "follower").await?;
-    // With a majority left nothing may happen.
+    // A majority is still available, so writes must continue.
     sleep(MS * 300).await;
     let majority = damage(scene, kind.damage(), last, "follower").await?;
     scene.recorder.fault_start(QUORUM_LOSS, &[]);
@@ -172,7 +174,7 @@ async fn majority_loss(scene: &mut Scene, leader: usize) -> Result<Done, DrillEr
         damaged: Some((minority.effective, majority.start)),
         ..Done::default()
     };
-    // The second kill; the repair ends the first one.
+    // This ends the second kill in the history. The repair ends the first.
     scene.recorder.fault_end(&kind.damage().key());
     repair(scene, kind.damage(), &others, &mut done).await?;
     let waited = wait_acknowledged(kind, scene, back).await;
@@ -187,7 +189,7 @@ fn names(scene: &Scene, nodes: &[usize]) -> String {
     names.join(", ")
 }
 
-/// Does the damage.
+/// Injects a fault and records it in the history.
 async fn damage(
     scene: &mut Scene,
     verb: Verb,
@@ -215,7 +217,7 @@ async fn damage(
     })
 }
 
-/// Mends, and waits until the group is whole again.
+/// Repairs a fault and waits until the group is healthy.
 async fn repair(
     scene: &mut Scene,
     damage: Verb,
@@ -237,11 +239,12 @@ async fn repair(
     Ok(())
 }
 
-/// Waits until a write that began at `since` or later is acknowledged; otherwise what is wrong.
+/// Waits for the acknowledgement of a write that began at or after `since`. Returns a description
+/// of the problem if the drill's limit is exceeded.
 async fn wait_acknowledged(kind: Kind, scene: &Scene, since: u64) -> Option<String> {
     let within = Duration::from_secs_f64(kind.recovers_within_ms() / 1000.0);
     let begun = Instant::now();
-    // It is watched for longer than is allowed, so that the report can say how long it really took.
+    // Wait beyond the limit, so that the report can show the actual recovery time.
     while begun.elapsed() < within * 3 {
         if scene
             .meter

@@ -1,5 +1,5 @@
-//! The measuring half alone: any RocketMQ-compatible group is probed while somebody else does the damage, by hand or by
-//! hook commands, and everything is read back at the end.
+//! Measures any RocketMQ-compatible group without injecting faults. The operator injects them,
+//! manually or with hook commands. At the end, all messages are read back and checked.
 
 mod discover;
 mod summary;
@@ -26,34 +26,42 @@ use crate::retry::retry;
 use crate::wire::resolve;
 use crate::workload::Node;
 
-/// What to watch, and for how long.
+/// Parameters of [`watch`].
 #[derive(Clone, Debug)]
 pub struct Watch {
-    /// `HOST:PORT;HOST:PORT`
+    /// Name server addresses, as `HOST:PORT;HOST:PORT`.
     pub name_servers: String,
-    /// Needed when the cluster has several.
+    /// Name of the broker to watch. Required if the cluster has several brokers.
     pub broker: Option<String>,
-    /// Must not exist yet; by default a new name.
+    /// Topic to create, which must not exist yet. `None` generates a name.
     pub topic: Option<String>,
+    /// How long to watch.
     pub length: Duration,
-    /// Commands that do damage, spread evenly over the time. Each may take as long as it wants.
+    /// Shell commands that inject faults. They start at even intervals and have no timeout.
     pub hooks: Vec<String>,
+    /// Settings of the probe and the output directory.
     pub settings: Settings,
 }
 
-/// What was watched.
+/// The result of [`watch`].
 pub struct Watched {
     pub drill: Drill,
     pub broker: String,
     pub nodes: Vec<Node>,
-    /// It says of itself what quorumlog's nodes say, and promises what they promise.
+    /// Whether the nodes run quorumlog, and were therefore checked against its guarantees.
     pub quorumlog: bool,
 }
 
 const SERVICE_WITHIN: Duration = Duration::from_secs(60);
 const ROUTE_EVERY: Duration = Duration::from_millis(250);
 
-/// Watches a group, for its time or until `stop` is there. `progress` is told what happens.
+/// Probes a group for `what.length` or until `stop` completes. `progress` receives status lines for
+/// the operator.
+///
+/// # Errors
+///
+/// Fails if the broker cannot be found, the topic or the history cannot be created, or the group
+/// acknowledges no write within 60 s.
 pub async fn watch(
     what: &Watch,
     stop: impl Future<Output = ()>,
@@ -104,13 +112,13 @@ pub async fn watch(
             () = stop => {}
         }
     }
-    // Ordinary clients may take seconds to end. That silence is no outage.
+    // The ordinary clients may take seconds to stop, which must not count as an outage.
     let until = meter.now();
     stretch.stop_clients().await;
     if !served {
         return Err(DrillError::NoService(SERVICE_WITHIN));
     }
-    progress("reading everything back");
+    progress("reading all messages back");
     let mut judged = Judged::default();
     let leader = *master.borrow();
     let judgement = stretch.judge(leader, &mut judged, true).await;
@@ -129,8 +137,9 @@ pub async fn watch(
     })
 }
 
-/// Asks the name servers again and again who is master; `stranger` becomes the first one that is not probed. With `record` it
-/// is recorded, for brokers that do not say it of themselves.
+/// Polls the name servers for the current master. `stranger` is set to the first master that is not
+/// among the probed nodes. If `record` is given, the roles are written to the history, for brokers
+/// that do not report their own role.
 async fn follow(
     servers: Vec<SocketAddr>,
     found: Found,
@@ -168,7 +177,8 @@ async fn wait_service(meter: &Meter) -> bool {
     served.await.is_ok()
 }
 
-/// Lets the time pass, running the hooks. May be dropped: a hook that still runs then runs on.
+/// Runs the hooks and waits until the watch period ends. If this future is dropped, a running hook
+/// keeps running.
 async fn run_hooks(
     what: &Watch,
     recorder: &Recorder,
@@ -184,7 +194,9 @@ async fn run_hooks(
         let at = hooked.len();
         hooked.push(Hooked {
             start: recorder.now(),
-            failed: Some(format!("`{hook}` still ran when the watching ended")),
+            failed: Some(format!(
+                "`{hook}` was still running at the end of the watch period"
+            )),
             label: label.clone(),
         });
         recorder.fault_start("hook", &[(LABEL, &label)]);
@@ -206,7 +218,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_hook_that_runs_when_the_watching_ends_is_reported_as_such() {
+    async fn a_hook_still_running_at_the_end_is_reported_as_failed() {
         let what = Watch {
             name_servers: String::new(),
             broker: None,

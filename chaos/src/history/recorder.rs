@@ -1,5 +1,5 @@
-//! Writes one history: to a file stamped by this machine's monotonic clock, or to memory stamped by the
-//! caller's clock, for runs in simulated time.
+//! Records a history, either to a file with the machine's monotonic clock, or in memory with the
+//! caller's clock for simulations.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,17 +12,18 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::{Call, Event, FaultResult, HistoryError, LogDump, What, nanos, read_first};
 
-/// Writes one history; shared by all actors of a run.
+/// Records one history. All actors of a run share the recorder, and events are stored in time
+/// order.
 pub struct Recorder {
     clock: Clock,
     sink: Mutex<Sink>,
     watch: Option<Watch>,
 }
 
-/// Is shown every event.
+/// A callback that receives every event.
 type Watch = Box<dyn Fn(&Event) + Send + Sync>;
 
-/// Nanoseconds since the history began; must never go back.
+/// Returns nanoseconds since the start of the history. It must be monotonic.
 type Clock = Box<dyn Fn() -> u64 + Send + Sync>;
 
 struct Sink {
@@ -34,7 +35,7 @@ enum To {
     File {
         path: PathBuf,
         file: BufWriter<File>,
-        /// The first error; nothing is written behind it.
+        /// The first write error. No event is written after it.
         failed: Option<std::io::Error>,
     },
     Memory(Vec<Event>),
@@ -49,12 +50,17 @@ impl fmt::Debug for Recorder {
 }
 
 impl Recorder {
-    /// Keeps the history in a file that is made anew.
+    /// Creates a recorder that writes to `path`, replacing an existing file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be created.
     pub fn create(path: &Path) -> Result<Recorder, HistoryError> {
         Recorder::create_since(Instant::now(), path)
     }
 
-    /// The same, with times since `begun`: several histories can have one time axis.
+    /// Like [`Recorder::create`], but measures time from `begun`, so that several histories can
+    /// share one time axis.
     pub(crate) fn create_since(begun: Instant, path: &Path) -> Result<Recorder, HistoryError> {
         let file = File::create(path)?;
         let clock = move || nanos(begun.elapsed());
@@ -68,8 +74,8 @@ impl Recorder {
         ))
     }
 
-    /// Keeps the history in memory. `clock` gives nanoseconds since the history began and never goes back;
-    /// it is called under the recorder's lock and must not call the recorder.
+    /// Creates a recorder that keeps the history in memory. `clock` returns monotonic nanoseconds
+    /// since the start. It is called under the recorder's lock and must not call the recorder.
     pub fn in_memory(clock: impl Fn() -> u64 + Send + Sync + 'static) -> Recorder {
         Recorder::new(Box::new(clock), To::Memory(Vec::new()))
     }
@@ -83,8 +89,8 @@ impl Recorder {
         }
     }
 
-    /// Shows every event to `watch`, in their order. It is called under the recorder's lock and must not call the
-    /// recorder.
+    /// Passes every event to `watch`, in order. `watch` is called under the recorder's lock and
+    /// must not call the recorder.
     pub fn watched(mut self, watch: impl Fn(&Event) + Send + Sync + 'static) -> Recorder {
         self.watch = Some(Box::new(watch));
         self
@@ -95,28 +101,30 @@ impl Recorder {
         (self.clock)()
     }
 
-    /// Records that an operation is about to be sent; returns its number. Call it before sending.
+    /// Records the invocation of an operation and returns its id. Call this before sending the
+    /// request.
     pub fn invoke(&self, actor: &str, call: Call) -> u64 {
         self.write(actor, None, What::Invoke(call))
     }
 
-    /// Records how an operation ended. Call it after the reply.
+    /// Records the outcome of operation `op`. Call this after receiving the response.
     pub fn complete(&self, actor: &str, op: u64, what: What) {
         self.write(actor, Some(op), what);
     }
 
-    /// Records what a node said of itself. Observations of one node must be made one after the other: asked
-    /// for only when the one before was recorded.
+    /// Records a node's report of its state. Observations of one node must not overlap: request the
+    /// next only after recording the previous one.
     pub fn observe(&self, node: &str, table: BTreeMap<String, String>) {
         let node = node.to_owned();
         self.write("adm", None, What::Obs { node, table });
     }
 
+    /// Records that a fault was injected, and returns the event's id.
     pub fn fault_start(&self, fault: &str, args: &[(&str, &str)]) -> u64 {
         self.fault(fault, args, FaultResult::Installed)
     }
 
-    /// Records the attempt to bring a fault on.
+    /// Records an attempt to inject a fault, and returns the event's id.
     pub fn fault(&self, fault: &str, args: &[(&str, &str)], result: FaultResult) -> u64 {
         let args = args
             .iter()
@@ -131,12 +139,13 @@ impl Recorder {
         self.write("nem", None, start)
     }
 
+    /// Records the end of the most recently started active fault with this name.
     pub fn fault_end(&self, fault: &str) {
         let fault = fault.to_owned();
         self.write("nem", None, What::End { fault });
     }
 
-    /// Records that all faults are ended and all nodes were started.
+    /// Records that all faults have ended and all nodes have been started.
     pub fn heal(&self) {
         self.write("nem", None, What::Heal);
     }
@@ -147,7 +156,7 @@ impl Recorder {
         self.write("nem", None, What::Boot { node });
     }
 
-    /// Records how a node's process ended.
+    /// Records the exit of a node's process.
     pub fn exit(&self, node: &str, status: &str, expected: bool) {
         let (node, status) = (node.to_owned(), status.to_owned());
         let exit = What::Exit {
@@ -158,13 +167,17 @@ impl Recorder {
         self.write("nem", None, exit);
     }
 
-    /// Records what an offline reader found in the files of a node that stands still.
+    /// Records the log that was read offline from a stopped node.
     pub fn dump(&self, node: &str, log: LogDump) {
         let node = node.to_owned();
         self.write("offline", None, What::Dump { node, log });
     }
 
-    /// Everything recorded so far; from a file that is flushed and read back.
+    /// Returns all events recorded so far. A history file is flushed and read back.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an earlier write failed, or if the file cannot be read back.
     pub fn events(&self) -> Result<Vec<Event>, HistoryError> {
         let mut sink = self.sink();
         let (path, bytes) = match &mut sink.to {
@@ -178,7 +191,7 @@ impl Recorder {
             }
         };
         drop(sink);
-        // Clients go on meanwhile, and what they add may end in the middle of a line.
+        // Clients keep writing, so read only the flushed part. The rest may end in a partial line.
         read_first(&path, bytes)
     }
 
@@ -192,7 +205,7 @@ impl Recorder {
             sink.ops += 1;
             sink.ops
         });
-        // Stamped under the lock: lines are in the order of their times.
+        // Take the timestamp under the lock, so that lines are in time order.
         let event = Event {
             t: self.now(),
             a: actor.to_owned(),

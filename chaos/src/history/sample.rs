@@ -1,4 +1,4 @@
-//! Parts of small histories, for tests: one queue, messages of one byte.
+//! Builders for small test histories with one queue and one-byte messages.
 
 use super::{Call, Event, Got, Reply, What};
 
@@ -32,12 +32,12 @@ pub fn stored(off: i64) -> What {
     })
 }
 
-/// The message as somebody read it.
+/// Returns the record that a read of the message returns.
 pub fn got(off: i64, key: &str) -> Got {
     Got::from((off, key.to_owned(), HASH, off))
 }
 
-/// The last drain of a node.
+/// Returns a final drain of a node.
 pub fn drain(node: &str) -> Call {
     Call::Drain {
         topic: "t".to_owned(),

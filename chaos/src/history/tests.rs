@@ -1,10 +1,10 @@
-//! What is recorded is read back, and broken lines are named.
+//! Tests of recording and reading histories.
 
 use super::sample::{send, stored};
 use super::*;
 
 #[test]
-fn what_is_written_meanwhile_does_not_disturb_who_reads() {
+fn concurrent_writes_do_not_disturb_reading() {
     let dir = tempfile::tempdir().unwrap();
     let recorder = Recorder::create(&dir.path().join("h.jsonl")).unwrap();
     std::thread::scope(|scope| {
@@ -20,7 +20,7 @@ fn what_is_written_meanwhile_does_not_disturb_who_reads() {
     assert_eq!(recorder.events().unwrap().len(), 100_000);
 }
 
-/// A run with every kind of line that there is.
+/// The recorded run contains every kind of event.
 #[test]
 fn a_recorded_run_is_written_as_it_was_read() {
     for line in include_str!("../checker/tests/good.jsonl").lines() {
@@ -32,7 +32,7 @@ fn a_recorded_run_is_written_as_it_was_read() {
 }
 
 #[test]
-fn what_is_recorded_is_read_back_in_the_order_of_its_times() {
+fn events_are_read_back_in_time_order() {
     let dir = tempfile::tempdir().unwrap();
     let recorder = Recorder::create(&dir.path().join("h.jsonl")).unwrap();
     recorder.boot("n0");
@@ -56,7 +56,7 @@ fn what_is_recorded_is_read_back_in_the_order_of_its_times() {
 }
 
 #[test]
-fn a_broken_line_is_named() {
+fn an_invalid_line_is_reported_with_its_number() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("h.jsonl");
     fs_err::write(&path, "{\"t\":1}\n").unwrap();
@@ -77,7 +77,7 @@ fn a_start_without_a_result_is_an_installed_fault() {
 }
 
 #[test]
-fn a_dump_tells_term_and_hash_of_the_entries_it_has() {
+fn a_dump_returns_the_term_and_hash_of_its_entries() {
     let log = LogDump {
         first: 10,
         terms: vec![(1, 10), (3, 12)],

@@ -1,7 +1,7 @@
 use super::*;
 use crate::history::sample::{self, event};
 
-/// How an attempt ended, in short.
+/// Shorthand for the outcome of an attempt.
 #[derive(Clone, Copy, PartialEq)]
 enum Short {
     Ok,
@@ -16,7 +16,7 @@ fn refused(code: i32, why: &str) -> End {
     End::Refused { code, why }
 }
 
-/// Attempts as (begin, end, how), one node after the other of three.
+/// Builds attempts from (start, end, outcome), sent to three nodes in turn.
 fn samples(of: &[(u64, u64, Short)]) -> Vec<Sample> {
     (0..)
         .zip(of)
@@ -38,11 +38,11 @@ fn samples(of: &[(u64, u64, Short)]) -> Vec<Sample> {
 }
 
 #[test]
-fn recovery_counts_only_acknowledgements_of_attempts_begun_after_the_damage() {
+fn recovery_counts_only_acknowledgements_of_attempts_begun_after_the_fault() {
     for (name, of, expected) in [
         ("nothing at all", vec![], None),
-        ("begun before the damage", vec![(9, 30, OK)], None),
-        ("begun during the damage", vec![(11, 13, OK)], None),
+        ("begun before the fault", vec![(9, 30, OK)], None),
+        ("begun during the injection", vec![(11, 13, OK)], None),
         (
             "the first after it",
             vec![(11, 13, OK), (12, 40, OK)],
@@ -54,7 +54,11 @@ fn recovery_counts_only_acknowledgements_of_attempts_begun_after_the_damage() {
             Some(35),
         ),
         ("out of order", vec![(12, 90, OK), (40, 50, OK)], Some(40)),
-        ("unknown ones", vec![(12, 62, LOST), (13, 13, DEAD)], None),
+        (
+            "unknown outcomes",
+            vec![(12, 62, LOST), (13, 13, DEAD)],
+            None,
+        ),
     ] {
         assert_eq!(recovery(&samples(&of), 10, 12), expected, "{name}");
     }
@@ -66,7 +70,7 @@ fn openchaos_measures_from_the_first_failure_to_the_next_success() {
         ("nothing failed", vec![(11, 12, OK), (20, 21, OK)], None),
         ("failed before", vec![(5, 6, LOST), (20, 21, OK)], None),
         (
-            "failed, then good",
+            "failed, then acknowledged",
             vec![(12, 62, LOST), (50, 51, OK), (60, 61, OK)],
             Some(39),
         ),
@@ -93,13 +97,13 @@ fn windows_are_the_times_without_an_acknowledgement() {
     assert_eq!(seen, [(5, 50), (53, 60)]);
     let longest = |samples, from, to| longest_window(samples, from, to).unwrap().length();
     assert_eq!(longest(&of, 0, 60), 45);
-    // Without any, all of the time is one window.
+    // Without acknowledgements, the whole interval is one window.
     assert_eq!(longest(&[], 10, 60), 50);
     assert_eq!(windows(&of, 0, 60, 46), []);
 }
 
 #[test]
-fn time_to_refusal_wants_an_answer_and_one_begun_after_the_loss() {
+fn time_to_refusal_counts_only_refusals_of_attempts_begun_after_the_loss() {
     for (name, of, expected) in [
         ("none", vec![(20, 70, LOST), (21, 21, DEAD)], None),
         ("begun before", vec![(9, 14, NO)], None),
@@ -114,7 +118,7 @@ fn time_to_refusal_wants_an_answer_and_one_begun_after_the_loss() {
 }
 
 #[test]
-fn refusals_count_as_the_contracts_only_with_its_code_and_words() {
+fn refusals_match_the_contract_only_with_its_code_and_remark() {
     let mut of = samples(&[
         (1, 2, NO),
         (2, 3, NO),
@@ -199,7 +203,7 @@ fn sends_are_joined_with_their_ends_within_the_span() {
 }
 
 #[test]
-fn time_without_an_acknowledgement_counts_when_it_is_long_and_at_both_ends() {
+fn unavailability_includes_long_gaps_at_both_ends() {
     let mut events = Vec::new();
     for (op, t) in [100, 110, 200].into_iter().enumerate() {
         events.push(send(t - 1, op as u64));

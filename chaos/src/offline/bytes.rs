@@ -1,6 +1,6 @@
-//! Reading numbers of fixed widths out of bytes.
+//! Readers for fixed-width little-endian numbers.
 
-/// A place in bytes. Every read is `None` where they end early or make no sense.
+/// A cursor over bytes. Every read returns `None` if too few bytes remain.
 #[derive(Clone, Copy, Debug)]
 pub struct Fields<'a>(pub &'a [u8]);
 
@@ -40,7 +40,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Number at `at`; 0 behind the end, which no check takes for right.
+/// Reads the number at byte `at`. Returns 0 if it is out of range, which fails later validation.
 pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
     bytes
         .get(at..)
@@ -48,7 +48,7 @@ pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
         .unwrap_or(0)
 }
 
-/// Number at `at`; 0 behind the end, which no check takes for right.
+/// Reads the number at byte `at`. Returns 0 if it is out of range, which fails later validation.
 pub fn u64_at(bytes: &[u8], at: usize) -> u64 {
     bytes
         .get(at..)

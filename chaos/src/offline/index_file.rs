@@ -1,34 +1,40 @@
-//! The index files beside sealed segments: what a node says its queues are, and the keys of its messages.
+//! Parser for the index file of a sealed segment, which lists the segment's messages by queue and
+//! by key.
 
 use super::bytes::Fields;
 
 const BLOCK_VALUES: usize = 256;
 
-/// Where one message is: position, length of its record, hash of its tag.
+/// The index entry of one message: log position, record length and tag hash.
 pub type Item = (u64, u32, i32);
 
-/// One key of a message: hash, lower half of the message's position, store time in seconds.
+/// One key of a message: the key's hash, the lower 32 bits of the message's log position, and the
+/// store time in seconds.
 pub type Key = (u64, u32, u32);
 
 /// The messages of one queue in a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
+    /// Incarnation of the topic, which changes when the topic is deleted and created again.
     pub incarnation: u64,
+    /// Queue id.
     pub queue: i32,
-    /// Offset of the first.
+    /// Queue offset of the first message.
     pub first: i64,
+    /// The messages, in offset order.
     pub items: Vec<Item>,
 }
 
-/// An index file.
+/// The content of an index file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexFile {
-    /// First and end position of the segment.
+    /// First log position of the segment.
     pub segment: u64,
+    /// End position of the segment (exclusive).
     pub end: u64,
-    /// Those with messages in the segment.
+    /// The queues that have messages in the segment.
     pub rows: Vec<Row>,
-    /// Sorted by hash and position.
+    /// The message keys, sorted by hash and position.
     pub keys: Vec<Key>,
 }
 

@@ -1,4 +1,5 @@
-//! The small files: `node.id`, `vote`, `purged`, and the slots that they and segment headers are made of.
+//! Parsers for the metadata files `node.id`, `vote` and `purged`, and for the durable marks in
+//! segment headers. Votes, purge points and marks are each stored in two checksummed slots.
 
 use std::path::Path;
 
@@ -9,30 +10,34 @@ const SLOT_BYTES: usize = 64;
 const VOTE_MAGIC: u32 = 0x514c_5631;
 const PURGED_MAGIC: u32 = 0x514c_5031;
 const MARK_MAGIC: u32 = 0x514c_4d31;
-/// Where the two slots lie in a file of their own, and in a segment's header block.
+/// Offsets of the two slots in a metadata file. `IN_HEADER` has those in a segment header.
 const OWN: [usize; 2] = [0, 4096];
 const IN_HEADER: [usize; 2] = [4096, 8192];
 
-/// Who a directory belongs to.
+/// The owner of a data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
+    /// Name of the replica group.
     pub group: String,
+    /// Raft node id.
     pub node: u64,
 }
 
-/// The newest vote.
+/// A node's persisted Raft vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Vote {
+    /// Term of the vote.
     pub term: u64,
+    /// Node id of the candidate.
     pub voted_for: u64,
-    /// The one voted for is known to have been elected.
+    /// Whether the candidate is known to have won the election.
     pub elected: bool,
 }
 
-/// What was durable and committed when a segment's mark was written.
+/// A segment's durable mark: the durable and committed state at the time the mark was written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
-    /// Everything before was durable.
+    /// Log position up to which all data was durable.
     pub position: u64,
     /// Last durable index.
     pub index: Option<u64>,
@@ -40,7 +45,7 @@ pub struct Mark {
     pub committed: Option<(u64, u64)>,
 }
 
-/// Content of the valid slot with the larger sequence.
+/// Returns the content of the valid slot with the higher sequence number.
 fn newest(bytes: &[u8], places: [usize; 2], magic: u32) -> Option<&[u8]> {
     let valid = places.iter().filter_map(|at| {
         let slot = bytes.get(*at..*at + SLOT_BYTES)?;
@@ -57,7 +62,7 @@ pub fn identity(path: &Path) -> Result<Identity, OfflineError> {
     let bytes = fs_err::read(path)?;
     let damaged = || OfflineError::Damaged {
         path: path.to_owned(),
-        what: "no whole identity".to_owned(),
+        what: "no valid copy of the identity".to_owned(),
     };
     bytes
         .chunks(4096)
@@ -78,7 +83,11 @@ fn parse_identity(bytes: &[u8]) -> Option<Identity> {
     (crc32c::crc32c(&bytes[12..28 + len]) == crc).then_some(Identity { group, node })
 }
 
-/// `Err`: neither slot is whole. `Ok(None)`: no vote was given yet.
+/// Parses a vote file. Returns `None` if the node has not voted yet.
+///
+/// # Errors
+///
+/// Fails if both slots are corrupt.
 pub fn vote(bytes: &[u8]) -> Result<Option<Vote>, &'static str> {
     let content = newest(bytes, OWN, VOTE_MAGIC).ok_or("both slots are damaged")?;
     Ok((content[16] == 1).then(|| Vote {
@@ -88,13 +97,13 @@ pub fn vote(bytes: &[u8]) -> Result<Option<Vote>, &'static str> {
     }))
 }
 
-/// Index of the last entry that was given up.
+/// Parses a `purged` file, and returns the index of the last purged entry.
 pub fn purged(bytes: &[u8]) -> Result<Option<u64>, &'static str> {
     let content = newest(bytes, OWN, PURGED_MAGIC).ok_or("both slots are damaged")?;
     Ok((content[24] == 1).then(|| u64_at(content, 8)))
 }
 
-/// The newest durable mark of a header block.
+/// Returns the newest valid durable mark of a segment header.
 pub fn mark(block: &[u8]) -> Option<Mark> {
     let content = newest(block, IN_HEADER, MARK_MAGIC)?;
     let index = |at| u64_at(content, at).checked_sub(1);

@@ -1,8 +1,9 @@
-//! Reads a node's data directory without the node, and without a line of its code: from `docs/format.md`
-//! alone. What it finds is compared between nodes (`compare`) and put into histories (`record`).
+//! Reads the data directory of a stopped node. The reader follows `docs/format.md` and shares no
+//! code with the broker. The checker compares its results between nodes, and [`record`] adds them
+//! to a history.
 //!
-//! Not read: `tables/`, checkpoints and entry tables, all of which are made again from the log. Queue
-//! offsets are known only of a log that still has its beginning.
+//! `tables/`, checkpoints and entry tables are not read, because the node rebuilds them from the
+//! log. Queue offsets are known only if the log has not been trimmed.
 
 mod bytes;
 mod error;
@@ -29,43 +30,51 @@ use payload::{units, voters};
 use replay::Replay;
 use segment::{Segment, Stop};
 
-/// Something that is not as it should be; for it the node would not start, or not serve the entry.
+/// A corruption found in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
+    /// Path of the file.
     pub path: PathBuf,
+    /// Description of the corruption.
     pub what: String,
 }
 
-/// What a data directory holds.
+/// The content of a node's data directory.
 #[derive(Clone, Debug, Default)]
 pub struct NodeFiles {
+    /// Path of the directory.
     pub dir: PathBuf,
+    /// The node that owns the directory.
     pub identity: Identity,
+    /// The persisted vote, if there is a readable one.
     pub vote: Option<Vote>,
-    /// Index of the last entry that was given up.
+    /// Index of the last purged entry.
     pub purged: Option<u64>,
     /// The newest durable mark of the last segment.
     pub mark: Option<Mark>,
-    /// All valid entries, without a gap.
+    /// All valid entries, with consecutive indexes.
     pub entries: Vec<Entry>,
-    /// Voters by the last membership in the log.
+    /// The voters of the last membership entry in the log.
     pub voters: Vec<u64>,
     /// First positions of the segments.
     pub segments: Vec<u64>,
-    /// What the entries did to queues; `None` when the log's beginning is not there, or an entry cannot be
-    /// read.
+    /// The queues that result from replaying the log. `None` if the log has been trimmed or an
+    /// entry cannot be decoded.
     pub replayed: Option<Replayed>,
-    /// The index files that are there and whole.
+    /// The valid index files.
     pub indexes: Vec<IndexFile>,
-    /// Bytes behind the last entry that are not zero and were never reported durable.
+    /// Number of non-zero bytes after the last entry that were never reported durable (a torn
+    /// write).
     pub torn: u64,
+    /// Corruption of durable data, which would prevent the node from starting or from serving an
+    /// entry.
     pub damage: Vec<Damage>,
-    /// Index files that are not whole; the node makes them again.
+    /// Corrupt index files, which the node can rebuild.
     pub bad_indexes: Vec<Damage>,
 }
 
 impl NodeFiles {
-    /// Index of the first entry that is there.
+    /// Returns the index of the first entry present, or of the next entry if the log is empty.
     pub fn first(&self) -> u64 {
         let after_purged = self.purged.map_or(0, |purged| purged + 1);
         self.entries
@@ -73,17 +82,19 @@ impl NodeFiles {
             .map_or(after_purged, |entry| entry.index)
     }
 
-    /// Index of the last entry.
+    /// Returns the index of the last entry, or `None` if the log is empty.
     pub fn last(&self) -> Option<u64> {
         self.entries.last().map(|entry| entry.index)
     }
 
+    /// Returns the entry at `index`, if it is present.
     pub fn entry(&self, index: u64) -> Option<&Entry> {
         let at = usize::try_from(index.checked_sub(self.first())?).ok()?;
         self.entries.get(at)
     }
 
-    /// What the entries up to `upto` put into a queue, by offset. `None` where that is not known.
+    /// Returns the messages that the entries up to index `upto` stored in a queue, in offset order.
+    /// Returns `None` if the log could not be replayed.
     pub fn queue(&self, topic: &str, queue: i32, upto: u64) -> Option<Vec<Got>> {
         let replayed = self.replayed.as_ref()?;
         let alive = |stored: &Stored| {
@@ -103,7 +114,12 @@ impl NodeFiles {
     }
 }
 
-/// Reads the directory of a node that stands still. Changes nothing.
+/// Reads the data directory of a stopped node without modifying it. Corruption is reported in the
+/// result.
+///
+/// # Errors
+///
+/// Fails on an I/O error, or if the identity file is corrupt.
 pub fn read(dir: &Path) -> Result<NodeFiles, OfflineError> {
     let identity = metadata::identity(&dir.join("node.id"))?;
     let mut files = NodeFiles {
@@ -154,7 +170,7 @@ impl NodeFiles {
             let path = dir.join(format!("{first:020}.seg"));
             match Segment::open(path.clone(), fs_err::read(&path)?.into(), group) {
                 Ok(segment) if segment.first == first => segments.push(segment),
-                Ok(_) => self.damaged(&path, "the header is that of another segment"),
+                Ok(_) => self.damaged(&path, "the header belongs to another segment"),
                 Err(what) => self.damaged(&path, what),
             }
         }
@@ -164,14 +180,14 @@ impl NodeFiles {
             let path = dir.join(format!("{first:020}.index"));
             match index_file::parse(&fs_err::read(&path)?) {
                 Ok(index) if index.segment == first => self.indexes.push(index),
-                Ok(_) => self.bad_index(path, "the index of another segment"),
+                Ok(_) => self.bad_index(path, "the index belongs to another segment"),
                 Err(what) => self.bad_index(path, what),
             }
         }
         Ok(())
     }
 
-    /// Goes through all segments as long as they hang together.
+    /// Scans the segments in order, up to the first that does not continue the log.
     fn walk(&mut self, segments: &[Segment]) {
         let whole = segments
             .first()
@@ -185,7 +201,7 @@ impl NodeFiles {
                 .last()
                 .is_none_or(|entry| entry.end() == segment.first);
             if at > 0 && (!follows || last != segment.before) {
-                self.damaged(&segment.path, "does not follow the segment before");
+                self.damaged(&segment.path, "does not continue the previous segment");
                 break;
             }
             let limit = segments.get(at + 1).map(|next| next.first);
@@ -218,13 +234,15 @@ impl NodeFiles {
         self.replayed = replay.map(Replay::finish);
     }
 
-    /// Judges the place where a segment's entries end.
+    /// Classifies the end of a segment's entries as clean, torn or corrupt.
     fn ends(&mut self, segment: &Segment, limit: Option<u64>, end: u64, stop: &Stop) {
         if let Some(limit) = limit {
             if end != limit {
                 self.damaged(
                     &segment.path,
-                    format!("position {end} in a sealed segment: {stop:?}"),
+                    format!(
+                        "the entries of a sealed segment end early, at position {end}: {stop:?}"
+                    ),
                 );
             }
             return;
@@ -234,7 +252,9 @@ impl NodeFiles {
             None => self.damaged(&segment.path, "both durable marks are damaged"),
             Some(mark) if end < mark.position => {
                 let durable = mark.position;
-                let what = format!("position {end}, before {durable}, which was durable: {stop:?}");
+                let what = format!(
+                    "the entries end at position {end}, before the durable mark {durable}: {stop:?}"
+                );
                 self.damaged(&segment.path, what);
             }
             Some(_) => match stop {
@@ -245,13 +265,13 @@ impl NodeFiles {
     }
 }
 
-/// The position in a file's name, if it is one of that ending.
+/// Parses the log position in a file name that has the extension `ending`.
 fn position(name: &str, ending: &str) -> Option<u64> {
     let digits = name.strip_suffix(ending)?;
     (digits.len() == 20).then(|| digits.parse().ok())?
 }
 
-/// Names in a directory, sorted.
+/// Returns the sorted file names in a directory.
 fn names(dir: &Path) -> Result<Vec<String>, OfflineError> {
     let mut names = Vec::new();
     for file in fs_err::read_dir(dir)? {

@@ -1,4 +1,4 @@
-//! What is in an entry's payload: units, records, the commands that matter to queues, memberships.
+//! Decoder for entry payloads: operations (units), message records, commands and memberships.
 
 use bincode::Options as _;
 use bytes::Bytes;
@@ -12,7 +12,7 @@ pub const DELAY_TOPIC: &str = "SCHEDULE_TOPIC_XXXX";
 pub const TIMER_TOPIC: &str = "rmq_sys_wheel_timer";
 pub const HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
 
-/// One unit.
+/// One operation in an entry.
 #[derive(Clone, Debug)]
 pub enum Unit {
     Send {
@@ -21,7 +21,7 @@ pub enum Unit {
         records: Vec<Placed>,
     },
     Delivery {
-        /// Where the message has waited.
+        /// The system topic and queue in which the message was pending.
         from: (&'static str, i32),
         offset: i64,
         record: Placed,
@@ -29,7 +29,7 @@ pub enum Unit {
     Command(Command),
 }
 
-/// What a numbered send says of itself.
+/// The idempotency key of a send, with its session's window and its deadline.
 #[derive(Clone, Copy, Debug)]
 pub struct SendId {
     pub session: u64,
@@ -38,14 +38,15 @@ pub struct SendId {
     pub latest_ms: i64,
 }
 
-/// A record and the byte of the payload it starts at.
+/// A record and its byte offset in the payload.
 #[derive(Clone, Debug)]
 pub struct Placed {
     pub at: usize,
     pub record: Record,
 }
 
-/// A command. Only those of topics, sessions and waiting messages matter to queues; of the others the fields are read to their end.
+/// A state machine command. Only commands about topics, sessions and pending messages affect
+/// queues. The others are decoded only to validate them.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub enum Command {
     PutTopic(Topic),
@@ -95,7 +96,7 @@ pub struct Topic {
 }
 
 impl Topic {
-    /// Queue numbers below are there.
+    /// Returns the number of queues.
     pub fn queues(&self) -> u64 {
         self.read_queues.max(self.write_queues)
     }
@@ -104,31 +105,31 @@ impl Topic {
 type Take = (i64, Vec<i64>, Option<(i64, i64)>);
 type Receipt = (String, String, i64, Vec<i64>, i64);
 
-/// What an entry does.
+/// The decoded payload of an entry.
 #[derive(Clone, Debug, Default)]
 pub struct Units {
     pub time_ms: i64,
     pub units: Vec<Unit>,
 }
 
-/// The units of a payload; `Err` says what cannot be read.
+/// Decodes a payload. The error describes the invalid part.
 pub fn units(payload: &Bytes) -> Result<Units, String> {
     if payload.is_empty() {
         return Ok(Units::default());
     }
     let mut fields = Fields(payload);
     if fields.u8() != Some(3) {
-        return Err("payload version".to_owned());
+        return Err("unknown payload version".to_owned());
     }
-    let count = fields.u32().ok_or("the number of units")?;
-    let time_ms = fields.i64().ok_or("the time")?;
+    let count = fields.u32().ok_or("truncated unit count")?;
+    let time_ms = fields.i64().ok_or("truncated timestamp")?;
     let mut units = Vec::new();
     for number in 0..count {
         let kind = fields.u8();
         let len = fields.u32().unwrap_or(u32::MAX) as usize;
         let start = payload.len() - fields.0.len();
         if fields.take(len).is_none() {
-            return Err(format!("unit {number} is cut short"));
+            return Err(format!("unit {number} is truncated"));
         }
         let content = payload.slice(start..start + len);
         let unit = match kind {
@@ -136,23 +137,29 @@ pub fn units(payload: &Bytes) -> Result<Units, String> {
             Some(kind @ (2 | 4 | 5)) => delivery(kind, &content, start),
             Some(3) => command(&content)
                 .map(Unit::Command)
-                .ok_or_else(|| "a command".to_owned()),
-            _ => Err("an unknown kind".to_owned()),
+                .ok_or_else(|| "invalid command".to_owned()),
+            _ => Err("unknown kind".to_owned()),
         };
         units.push(unit.map_err(|what| format!("unit {number}: {what}"))?);
     }
     if !fields.is_empty() {
-        return Err(format!("{} bytes behind the last unit", fields.0.len()));
+        return Err(format!(
+            "{} trailing bytes after the last unit",
+            fields.0.len()
+        ));
     }
     Ok(Units { time_ms, units })
 }
 
 fn send(content: &Bytes, start: usize) -> Result<Unit, String> {
     let mut fields = Fields(content);
-    let flags = fields.u8().filter(|flags| *flags <= 3).ok_or("flags")?;
+    let flags = fields
+        .u8()
+        .filter(|flags| *flags <= 3)
+        .ok_or("invalid flags")?;
     let id = match flags & 2 {
         0 => None,
-        _ => Some(send_id(&mut fields).ok_or("a number cut short")?),
+        _ => Some(send_id(&mut fields).ok_or("truncated send id")?),
     };
     let count = fields
         .u32()
@@ -163,7 +170,7 @@ fn send(content: &Bytes, start: usize) -> Result<Unit, String> {
         records.push(record(content, start, &mut fields)?);
     }
     if !fields.is_empty() {
-        return Err("bytes behind the last record".to_owned());
+        return Err("trailing bytes after the last record".to_owned());
     }
     Ok(Unit::Send {
         id,
@@ -192,7 +199,7 @@ fn delivery(kind: u8, content: &Bytes, start: usize) -> Result<Unit, String> {
     fields.u32().ok_or("no length of the pending message")?;
     let record = record(content, start, &mut fields)?;
     if !fields.is_empty() {
-        return Err("bytes behind the record".to_owned());
+        return Err("trailing bytes after the record".to_owned());
     }
     Ok(Unit::Delivery {
         from,
@@ -209,9 +216,9 @@ fn record(content: &Bytes, start: usize, fields: &mut Fields<'_>) -> Result<Plac
         .first_chunk()
         .copied()
         .map_or(0, u32::from_be_bytes) as usize;
-    let bytes = fields.take(size).ok_or("a record cut short")?;
+    let bytes = fields.take(size).ok_or("truncated record")?;
     if crc32c::crc32c(bytes) != crc {
-        return Err("a record's checksum".to_owned());
+        return Err("record checksum mismatch".to_owned());
     }
     let mut records =
         decode_records(content.slice(at..at + size)).map_err(|error| error.to_string())?;
@@ -220,7 +227,7 @@ fn record(content: &Bytes, start: usize, fields: &mut Fields<'_>) -> Result<Plac
             at: start + at,
             record,
         }),
-        _ => Err("a record of no size".to_owned()),
+        _ => Err("empty record".to_owned()),
     }
 }
 
@@ -229,7 +236,7 @@ fn command(content: &[u8]) -> Option<Command> {
     decode(command).filter(|_| *version == 2)
 }
 
-/// All voters of a membership.
+/// Returns all voters of a membership entry.
 pub fn voters(payload: &[u8]) -> Option<Vec<u64>> {
     type Membership = (u8, Vec<Vec<u64>>, Vec<(u64, String)>);
     let (version, lists, _addresses): Membership = decode(payload)?;
@@ -239,7 +246,7 @@ pub fn voters(payload: &[u8]) -> Option<Vec<u64>> {
     (version == 1).then_some(voters)
 }
 
-/// Exactly one value.
+/// Decodes exactly one value, rejecting trailing bytes.
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let options = bincode::DefaultOptions::new().with_limit(bytes.len() as u64);
     options.deserialize(bytes).ok()

@@ -1,10 +1,10 @@
-//! Puts what an offline reader found into a history, so that the checker judges it like everything else.
+//! Records the offline content of a node in a history, so that the checker can verify it.
 
 use super::NodeFiles;
 use crate::history::{Call, LogDump, Recorder, Reply, What};
 
-/// A node's log in short. `committed`: the last index known to be committed; keys of messages behind it
-/// are told apart.
+/// Summarizes a node's log. `committed` is the last index known to be committed. The keys of later
+/// messages are listed in [`LogDump::unsure`].
 pub fn dump(files: &NodeFiles, committed: Option<u64>) -> LogDump {
     let mut terms: Vec<(u64, u64)> = Vec::new();
     for entry in &files.entries {
@@ -15,7 +15,7 @@ pub fn dump(files: &NodeFiles, committed: Option<u64>) -> LogDump {
     let keys = files.replayed.iter().flat_map(|replayed| &replayed.keys);
     LogDump {
         vote_term: files.vote.map_or(0, |vote| vote.term),
-        // The vote of term 0 is that of the first membership, and nobody's.
+        // The vote of term 0 comes from the initial membership and names no candidate.
         voted_for: files
             .vote
             .filter(|vote| vote.term > 0)
@@ -36,9 +36,9 @@ pub fn dump(files: &NodeFiles, committed: Option<u64>) -> LogDump {
     }
 }
 
-/// Records the dump of a node that stands still, and its queues up to `committed` as a drain of the files
-/// under the node's name with `:files`. It is a last drain (in which nothing acknowledged may be missing)
-/// when the files reach that far.
+/// Records the log dump of a stopped node. Also records its queues up to index `committed` as
+/// drains of the pseudo-node `{node}:files`. If the log reaches `committed`, these are final
+/// drains, which must contain every acknowledged message.
 pub fn record(
     recorder: &Recorder,
     node: &str,

@@ -1,5 +1,6 @@
-//! What a log makes of queues: which messages get a place, and which. Topics, deduplication and deliveries
-//! of delayed messages are modelled; groups, consumer offsets and locks are not, for no place depends on them.
+//! A model of the state machine that replays a log and assigns queue offsets. It covers topics,
+//! deduplication and the delivery of pending messages. Groups, consumer offsets and locks are
+//! omitted, because no queue offset depends on them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::IpAddr;
@@ -14,41 +15,47 @@ use crate::history::Got;
 use crate::wire::Record;
 use crate::workload::got_of;
 
-/// Sends that are remembered, for how long, and how much of that one message may take at most.
+/// Capacity of the deduplication window. `WINDOW_MS` is its duration, and `STEP_MS` the most that
+/// one entry can advance its clock.
 const WINDOW_KEYS: usize = 131_072;
 const WINDOW_MS: i64 = 60_000;
-/// Deleted topics whose ends are remembered.
+/// Number of deleted topics whose end offsets are retained.
 const ENDED_TOPICS: usize = 10_000;
 const STEP_MS: i64 = 15_000;
-/// Of one message, in an index file.
+/// Maximum number of indexed keys per message.
 const KEYS_MAX: usize = 16;
 const WAITING: [&str; 3] = [DELAY_TOPIC, TIMER_TOPIC, HALF_TOPIC];
 
-/// A message with its place.
+/// A message with its assigned queue offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
+    /// Topic name.
     pub topic: Arc<str>,
+    /// Incarnation of the topic, which changes when the topic is deleted and created again.
     pub incarnation: u64,
+    /// Queue id.
     pub queue: i32,
-    /// Index of its entry.
+    /// Index of the log entry that contains the message.
     pub index: u64,
-    /// Bytes of the record.
+    /// Record length in bytes.
     pub len: u32,
+    /// Java hash code of the tag, or 0 without a tag.
     pub tag_hash: i32,
-    /// What it can be found by.
+    /// The entries that the key index must have for the message.
     pub keys: Vec<Key>,
-    /// As a drain would have read it.
+    /// The message as a drain would record it.
     pub got: Got,
 }
 
-/// Everything that a log's entries did to queues.
+/// The result of replaying a log.
 #[derive(Clone, Debug, Default)]
 pub struct Replayed {
-    /// In the order of the log.
+    /// The stored messages, in log order.
     pub stored: Vec<Stored>,
-    /// Index of the entry, topic and incarnation.
+    /// The topic deletions, as (entry index, topic, incarnation).
     pub deleted: Vec<(u64, Arc<str>, u64)>,
-    /// Index and key of every message in the log, whether it got a place or not.
+    /// The entry index and key of every message in the log, whether or not it was stored in a
+    /// queue.
     pub keys: Vec<(u64, String)>,
 }
 
@@ -60,14 +67,15 @@ struct Live {
     next: BTreeMap<i32, i64>,
 }
 
-/// By what a send is known: topic, incarnation, the producer's id and the two CRCs of the body of each message.
+/// Deduplication key of a send: topic, incarnation, and for each message its unique id, two CRCs of
+/// its body and, for the Go client, the sender's IP address.
 type SendKey = (Arc<str>, u64, Vec<(String, (u32, u32), Option<IpAddr>)>);
 
-/// The recently seen keys.
+/// The deduplication window: the keys of recent sends.
 #[derive(Debug, Default)]
 struct Window {
     clock_ms: i64,
-    /// The latest time that an entry told.
+    /// The highest entry timestamp so far.
     seen_ms: i64,
     order: VecDeque<(i64, SendKey)>,
     known: HashMap<SendKey, ()>,
@@ -100,7 +108,8 @@ impl Window {
     }
 }
 
-/// The numbered sends of a node's open session: those that were stored or refused, and the lowest number that counts.
+/// A node's open session: the sequence numbers already applied, and the lowest number that is still
+/// accepted.
 #[derive(Debug, Default)]
 struct Session {
     id: u64,
@@ -113,12 +122,12 @@ struct Session {
 pub struct Replay {
     topics: BTreeMap<String, Live>,
     next_incarnation: u64,
-    /// By topic and queue: offsets that were neither delivered nor discarded.
+    /// By topic and queue, the offsets of messages that were neither delivered nor discarded.
     waiting: BTreeMap<(&'static str, i32), BTreeSet<i64>>,
     window: Window,
-    /// Deleted topics and the ends of their queues.
+    /// Deleted topics and the end offsets of their queues.
     ended: VecDeque<(Arc<str>, BTreeMap<i32, i64>)>,
-    /// By node.
+    /// The open session of each node.
     sessions: BTreeMap<u64, Session>,
     done: Replayed,
 }
@@ -163,7 +172,7 @@ impl Replay {
         self.waiting.entry(queue).or_default()
     }
 
-    /// Whether a numbered send is to be carried out: no copy of it was, and it is not too late.
+    /// Returns whether a numbered send must be applied: it is not a duplicate and has not expired.
     fn is_first(&mut self, id: &SendId) -> bool {
         let mut sessions = self.sessions.values_mut();
         let Some(session) = sessions.find(|session| session.id == id.session) else {
@@ -230,7 +239,7 @@ impl Replay {
         self.topics.insert(topic.name, live);
     }
 
-    /// Whether the messages were stored.
+    /// Applies a send, and returns whether its messages were stored.
     fn send(&mut self, entry: &Entry, deduplicate: bool, records: Vec<Placed>) -> bool {
         for placed in &records {
             let record = &placed.record;
@@ -326,7 +335,7 @@ fn keys(record: &Record) -> Vec<Key> {
     keys.collect()
 }
 
-/// Java's `hashCode` of a text; 0 for none.
+/// Returns Java's `String.hashCode` of the tag, or 0 without a tag.
 fn tag_hash(tag: Option<&str>) -> i32 {
     tag.unwrap_or("").encode_utf16().fold(0, |hash: i32, unit| {
         hash.wrapping_mul(31).wrapping_add(i32::from(unit))

@@ -1,4 +1,4 @@
-//! Segment files: their headers, and the entries in them, each with every check.
+//! Parser for segment files. It validates the header and every entry.
 
 use std::path::PathBuf;
 
@@ -7,52 +7,59 @@ use bytes::Bytes;
 use super::bytes::{u32_at, u64_at};
 use super::metadata::{Mark, mark};
 
-/// Bytes of a segment before its first entry.
+/// Size of a segment's header in bytes. The first entry follows it.
 pub const HEADER_BYTES: usize = 16384;
 const FRAME_BYTES: usize = 56;
 const PAYLOAD_MAX: u32 = 256 << 20;
 const ENTRY_MAGIC: u32 = 0x514c_4531;
 
-/// What an entry is.
+/// The type of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
+    /// An entry with application data.
     Normal,
+    /// The empty entry that a new leader appends.
     Blank,
+    /// A membership change.
     Membership,
 }
 
 /// One valid entry, without its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
+    /// Raft log index.
     pub index: u64,
+    /// Raft term.
     pub term: u64,
+    /// Entry type.
     pub kind: Kind,
-    /// Of its first byte.
+    /// Log position of the entry's first byte.
     pub position: u64,
-    /// Bytes of frame and payload.
+    /// Size of the frame and the payload, in bytes.
     pub len: u64,
-    /// Over everything but the entry's own checksum.
+    /// Hash of the entry, excluding its magic number and checksum.
     pub hash: u64,
 }
 
 impl Entry {
+    /// Returns the log position after the entry.
     pub fn end(&self) -> u64 {
         self.position + self.len
     }
 
-    /// Position of the payload's first byte.
+    /// Returns the log position of the payload's first byte.
     pub fn payload(&self) -> u64 {
         self.position + FRAME_BYTES as u64
     }
 }
 
-/// A segment's file with its header.
+/// A segment file with its parsed header.
 #[derive(Clone, Debug)]
 pub struct Segment {
     pub path: PathBuf,
     pub first: u64,
     pub first_index: u64,
-    /// Term and index of the entry before.
+    /// Term and index of the entry that precedes the segment.
     pub before: Option<(u64, u64)>,
     pub mark: Option<Mark>,
     capacity: u64,
@@ -60,22 +67,22 @@ pub struct Segment {
     bytes: Bytes,
 }
 
-/// Where a scan ended, and why.
+/// The reason why a scan ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// The segment's end, or zeros.
+    /// The scan reached the end of the segment, or zeros.
     End,
-    /// Bytes that are no valid next entry.
+    /// The bytes are not a valid next entry.
     Bad(&'static str),
-    /// A whole entry, but of an unknown version or of another group.
+    /// The entry is intact, but has an unknown version or belongs to another group.
     Unknown(&'static str),
 }
 
 impl Segment {
-    /// Reads the header of a segment file whose bytes are given.
+    /// Parses the header of a segment file with the content `bytes`.
     pub fn open(path: PathBuf, bytes: Bytes, group: u32) -> Result<Segment, &'static str> {
         let Some(blocks) = bytes.get(..HEADER_BYTES) else {
-            return Err("the header is cut short");
+            return Err("the header is truncated");
         };
         let is_whole = |block: &&[u8]| {
             let crc = crc32c::crc32c_append(crc32c::crc32c(&block[..12]), &block[16..72]);
@@ -101,8 +108,8 @@ impl Segment {
         })
     }
 
-    /// Walks the entries up to `limit`, the first position of the next segment; `None`: as far as there are
-    /// any. Returns where the last one ends and why there is no other.
+    /// Visits the entries up to `limit`, the first position of the next segment, or all entries if
+    /// `limit` is `None`. Returns the end position of the last entry and the reason for stopping.
     pub fn walk(&self, limit: Option<u64>, visit: &mut dyn FnMut(Entry, Bytes)) -> (u64, Stop) {
         let held = (self.bytes.len() - HEADER_BYTES) as u64;
         let limit = limit.unwrap_or(self.first + held.min(self.capacity));
@@ -134,7 +141,7 @@ impl Segment {
         &self.bytes[start.min(self.bytes.len())..][..room as usize]
     }
 
-    /// Bytes at and behind `at`, up to the last that is not zero.
+    /// Returns the number of bytes from position `at` to the last non-zero byte.
     pub fn torn(&self, at: u64) -> u64 {
         let held = (self.bytes.len() - HEADER_BYTES) as u64;
         let rest = self.rest(at, held.saturating_sub(at - self.first));
@@ -144,21 +151,22 @@ impl Segment {
     }
 }
 
-/// The entry at the start of `rest`, which must be this one.
+/// Parses the entry at the start of `rest`, which must have position `at` and index `index`, and
+/// follow an entry of term `before`.
 fn entry(rest: &[u8], at: u64, index: u64, before: u64, group: u32) -> Result<Entry, Stop> {
     let Some(frame) = rest.get(..FRAME_BYTES) else {
-        return Err(Stop::Bad("a frame cut short"));
+        return Err(Stop::Bad("truncated frame"));
     };
     let payload = u32_at(frame, 8);
     if u32_at(frame, 0) != ENTRY_MAGIC {
-        return Err(Stop::Bad("no entry begins here"));
+        return Err(Stop::Bad("invalid entry magic"));
     }
     if payload > PAYLOAD_MAX {
-        return Err(Stop::Bad("an impossible length"));
+        return Err(Stop::Bad("invalid length"));
     }
     let len = FRAME_BYTES + payload as usize;
     let Some(whole) = rest.get(..len) else {
-        return Err(Stop::Bad("an entry cut short"));
+        return Err(Stop::Bad("truncated entry"));
     };
     let crc = crc32c::crc32c(&whole[8..]);
     if crc != u32_at(frame, 4) {
@@ -175,10 +183,10 @@ fn entry(rest: &[u8], at: u64, index: u64, before: u64, group: u32) -> Result<En
         return Err(Stop::Unknown("an entry of another group"));
     }
     if u64_at(frame, 40) != at || u64_at(frame, 32) != index {
-        return Err(Stop::Bad("an entry of another place"));
+        return Err(Stop::Bad("wrong entry position or index"));
     }
     if u64_at(frame, 48) != before || term < before {
-        return Err(Stop::Bad("an entry that follows another one"));
+        return Err(Stop::Bad("wrong preceding term"));
     }
     Ok(Entry {
         index,
@@ -186,7 +194,7 @@ fn entry(rest: &[u8], at: u64, index: u64, before: u64, group: u32) -> Result<En
         kind,
         position: at,
         len: len as u64,
-        // Two checksums of different polynomials tell as much as one of 64 bits.
+        // Two CRCs with different polynomials together act as a 64-bit checksum.
         hash: u64::from(crc) << 32 | u64::from(crc32fast::hash(&whole[8..])),
     })
 }

@@ -1,49 +1,51 @@
-//! The catalogue of scenarios: `chaos/scenarios.tsv` says what each is and states its property; here is which code
-//! does it.
+//! The scenario catalogue, parsed from `chaos/scenarios.tsv`. `dispatch` maps its names to code.
 
 use clap::ValueEnum;
 
 use crate::checker::Floor;
 use crate::cluster::doctor::Facility;
 
-/// How often a scenario is run: each tier has the scenarios of the ones before it.
+/// A set of scenarios by running time. Each tier includes the preceding tiers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Tier {
-    /// Part of `cargo test`: seconds.
+    /// Part of `cargo test`; takes seconds.
     Smoke,
-    /// Before every merge: ten minutes.
+    /// Run before every merge; takes ten minutes.
     Ci,
-    /// An hour.
+    /// Takes one hour.
     Nightly,
-    /// Every row.
+    /// All scenarios.
     Release,
 }
 
-/// One scenario.
+/// The description of a scenario.
 #[derive(Clone, Debug)]
 pub struct Scenario {
+    /// The name used on the command line.
     pub name: &'static str,
-    /// Rows of the fault catalogue that it covers.
+    /// Ids of the faults that the scenario covers, from the fault catalogue in `chaos/README.md`.
     pub rows: Vec<&'static str>,
-    /// The smallest tier that it is part of.
+    /// The smallest tier that includes the scenario.
     pub tier: Tier,
-    /// What it cannot run without. With namespaces each node has a network of its own, else all are on loopback.
+    /// Required facilities. If they include namespaces, each node gets its own. Otherwise the nodes
+    /// run on loopback.
     pub needs: Vec<Facility>,
+    /// Number of nodes.
     pub nodes: usize,
-    /// A run below this proves nothing.
+    /// Minimum coverage of a conclusive run.
     pub floor: Floor,
-    /// The property it states, one sentence.
+    /// The checked property, in one sentence.
     pub about: &'static str,
 }
 
-/// All scenarios, in the order of the catalogue.
+/// Returns all scenarios, in catalogue order.
 pub fn all() -> Vec<Scenario> {
     let lines = include_str!("../../scenarios.tsv").lines();
     let scenarios = lines.filter(|line| !line.starts_with('#'));
     scenarios.map(scenario).collect()
 }
 
-/// The scenario of this name.
+/// Returns the scenario with this name.
 pub fn find(name: &str) -> Option<Scenario> {
     all().into_iter().find(|scenario| scenario.name == name)
 }
@@ -55,7 +57,7 @@ fn scenario(line: &'static str) -> Scenario {
     };
     let numbers: Vec<usize> = numbers.iter().flat_map(|text| text.parse()).collect();
     let [nodes, acknowledged, faults, leader_changes, refused] = numbers[..] else {
-        panic!("five numbers are wanted: {line}");
+        panic!("expected five numbers: {line}");
     };
     let needs = needs.split(' ').filter(|name| *name != "-");
     let facility = |name| Facility::from_str(name, false).expect("a facility");
@@ -86,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_unique_and_every_scenario_has_its_code_its_rows_and_its_property() {
+    fn names_are_unique_and_every_scenario_has_code_fault_ids_and_a_property() {
         let all = all();
         let names: BTreeSet<_> = all.iter().map(|each| each.name).collect();
         assert_eq!(names.len(), all.len());
@@ -109,13 +111,13 @@ mod tests {
     }
 
     #[test]
-    fn every_row_of_the_fault_catalogue_that_had_a_scenario_has_one() {
+    fn every_fault_in_the_catalogue_is_covered() {
         let rows: BTreeSet<String> = all()
             .iter()
             .flat_map(|scenario| &scenario.rows)
             .map(|row| (*row).to_owned())
             .collect();
-        // Row C3 is the simulation's, O7 the soak's; chaos/README.md has them all.
+        // The simulation covers C3, and the soak test covers O7. chaos/README.md lists all ids.
         let families = [
             ("P", 13),
             ("N", 14),

@@ -1,5 +1,5 @@
-//! Resources and clients (R1 to R10): clients that take too much, send nonsense, or come all at once, and what
-//! well-behaved ones see meanwhile.
+//! Scenarios with misbehaving clients (R1 to R10), which exhaust resources, send malformed data or
+//! connect all at the same time. Well-behaved clients must remain unaffected.
 
 pub mod admin;
 pub mod descriptors;
@@ -21,13 +21,13 @@ use super::prelude::*;
 use crate::wire::split;
 use crate::workload::{Node, body};
 
-/// A message of the run's topic whose body is made from its key.
+/// Returns a message for the run's topic, with a body derived from `key`.
 fn message(key: &str, number: usize, len: usize) -> Message {
     let queue = (number % QUEUES as usize) as i32;
     Message::new(TOPIC, queue, key, body(key, len))
 }
 
-/// Sends a message to these nodes in turn until one has stored it.
+/// Sends a message to `nodes` in turn until it is acknowledged.
 async fn send_until_stored(client: &mut Client, message: &Message, nodes: &[Node]) -> Result {
     let mut number = 0;
     wait_until(PATIENCE, async || {
@@ -41,7 +41,7 @@ async fn send_until_stored(client: &mut Client, message: &Message, nodes: &[Node
     .await
 }
 
-/// The next frame of a connection.
+/// Reads the next frame from a stream.
 async fn next_frame(
     stream: &mut (impl AsyncRead + Unpin),
     input: &mut BytesMut,

@@ -1,4 +1,5 @@
-//! Every request but sends and routes: pulls, look-ups, offsets, heartbeats, topics, runtime info.
+//! Broker requests other than sends: pulls, message lookups, offsets, heartbeats, topic
+//! administration and runtime info.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,34 +16,40 @@ const PULL_COMMIT: i32 = 1;
 const PULL_SUSPEND: i32 = 1 << 1;
 const PULL_SUBSCRIPTION: i32 = 1 << 2;
 
-/// How far a group has come in a queue.
+/// The committed offset of a consumer group in one queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupOffset {
-    /// `None`: it has no offset.
+    /// The offset, or `None` if the group has not committed one.
     pub offset: Option<i64>,
-    /// The node says that no majority confirmed it.
+    /// Whether the node marked the offset as possibly stale, because it has no majority.
     pub may_be_old: bool,
 }
 
-/// A pull of one queue.
+/// A request to pull messages from one queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pull {
+    /// Consumer group.
     pub group: String,
+    /// Topic name.
     pub topic: String,
+    /// Queue id.
     pub queue: i32,
+    /// First queue offset to return.
     pub offset: i64,
+    /// Maximum number of messages to return.
     pub max_messages: i32,
-    /// Tag expression sent along; `None` uses what the group's heartbeat said.
+    /// Tag expression. `None` uses the subscription from the group's heartbeat.
     pub subscription: Option<String>,
+    /// Version of the subscription (`subVersion`).
     pub subscription_version: i64,
-    /// Wait this long on the server for a message.
+    /// Long-polling time: how long the server may wait for a message.
     pub suspend: Option<Duration>,
-    /// Commit this offset for the group as well.
+    /// A consumer offset to commit together with the pull.
     pub commit: Option<i64>,
 }
 
 impl Pull {
-    /// 32 messages of every tag, without waiting.
+    /// Creates a pull of up to 32 messages with any tag, without long polling.
     pub fn new(group: &str, topic: &str, queue: i32, offset: i64) -> Pull {
         Pull {
             group: group.to_owned(),
@@ -57,6 +64,7 @@ impl Pull {
         }
     }
 
+    /// Builds the request frame.
     pub fn request(&self) -> Frame {
         let mut sys_flag = 0;
         if self.suspend.is_some() {
@@ -86,28 +94,38 @@ impl Pull {
     }
 }
 
-/// The answer to a pull: messages (code 0) or why there are none (19, 20, 21).
+/// The response to a pull.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pulled {
+    /// Response code: `SUCCESS`, or 19, 20 or 21 if there are no messages.
     pub code: i32,
+    /// Offset at which the next pull should start.
     pub next: i64,
+    /// Minimum offset of the queue.
     pub min: i64,
+    /// Maximum offset of the queue (exclusive).
     pub max: i64,
-    /// The broker id that the next pull is to go to.
+    /// The broker id that should receive the next pull.
     pub suggested: i64,
+    /// The messages returned.
     pub records: Vec<Record>,
 }
 
-/// A topic to create or change.
+/// The configuration of a topic to create or update.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {
+    /// Topic name.
     pub name: String,
+    /// Number of readable queues.
     pub read_queues: i32,
+    /// Number of writable queues.
     pub write_queues: i32,
+    /// Permission bits: 4 for read, 2 for write.
     pub perm: i32,
 }
 
 impl Topic {
+    /// Creates a readable and writable topic with `queues` queues.
     pub fn new(name: &str, queues: i32) -> Topic {
         Topic {
             name: name.to_owned(),
@@ -118,7 +136,8 @@ impl Topic {
     }
 }
 
-/// A consumer group within a heartbeat: push, clustering, from the last offset, one topic.
+/// A consumer group in a heartbeat: a clustering push consumer of one topic that starts at the last
+/// offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Consumer {
     group: String,
@@ -128,6 +147,7 @@ pub struct Consumer {
 }
 
 impl Consumer {
+    /// Creates a subscription to `topic` with a tag `expression` and a subscription `version`.
     pub fn new(group: &str, topic: &str, expression: &str, version: i64) -> Consumer {
         Consumer {
             group: group.to_owned(),
@@ -156,7 +176,7 @@ fn malformed(what: impl std::fmt::Display) -> WireError {
 fn offset_of(reply: &Frame) -> Result<i64, WireError> {
     reply
         .number("offset")
-        .ok_or_else(|| malformed("no offset in the reply"))
+        .ok_or_else(|| malformed("no offset in the response"))
 }
 
 fn queue_request(request: i32, topic: &str, queue: i32) -> Frame {
@@ -166,7 +186,11 @@ fn queue_request(request: i32, topic: &str, queue: i32) -> Frame {
 }
 
 impl Connection {
-    /// Pulls; 19, 20 and 21 are answers, other codes are errors.
+    /// Pulls messages. The codes 19, 20 and 21 (no messages) are not errors.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a transport error, any other error code, or a malformed response.
     pub async fn pull(&self, pull: &Pull) -> Result<Pulled, WireError> {
         let timeout = self.timeout() + pull.suspend.unwrap_or_default();
         let reply = self.request_within(pull.request(), timeout).await?;
@@ -177,7 +201,7 @@ impl Connection {
         let number = |name: &str| {
             reply
                 .number(name)
-                .ok_or_else(|| malformed(format!("no {name} in the answer to a pull")))
+                .ok_or_else(|| malformed(format!("no {name} in the pull response")))
         };
         Ok(Pulled {
             code: reply.code,
@@ -189,8 +213,12 @@ impl Connection {
         })
     }
 
-    /// The newest messages with this key or unique id; none if there is none. An empty topic means all, for brokers that
-    /// know that.
+    /// Returns up to 64 of the newest messages with this key or unique id. An empty `topic`
+    /// searches all topics if the broker supports that.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a transport error, a malformed response, or an error code other than "not found".
     pub async fn query_messages(&self, topic: &str, key: &str) -> Result<Vec<Record>, WireError> {
         let request = Frame::request(code::QUERY_MESSAGE)
             .with("topic", topic)
@@ -204,12 +232,16 @@ impl Connection {
         }
     }
 
-    /// The message whose record begins at a position of the log, if there is one.
+    /// Returns the message at a commit log position, or `None` if no record starts there.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a transport error, a malformed response, or any other broker error.
     pub async fn view_message(&self, position: i64) -> Result<Option<Record>, WireError> {
         let request = Frame::request(code::VIEW_MESSAGE).with("offset", position);
         let reply = self.request(request).await?;
         let remark = reply.remark.as_deref().unwrap_or_default();
-        // Of errors that say nothing about the message only the remark tells this one.
+        // Only the remark distinguishes "not found" from other system errors.
         if reply.code == code::SYSTEM_ERROR && remark.starts_with("can not find message") {
             return Ok(None);
         }
@@ -217,14 +249,19 @@ impl Connection {
         Ok(found.into_iter().next())
     }
 
-    /// Everything from the pull's offset on, up to `end`.
+    /// Pulls repeatedly from `pull.offset` until the offset `end` is reached.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a pull fails or makes no progress.
     pub async fn pull_up_to(&self, mut pull: Pull, end: i64) -> Result<Vec<Record>, WireError> {
         let mut records = Vec::new();
         while pull.offset < end {
             let pulled = self.pull(&pull).await?;
             if pulled.next <= pull.offset {
                 let (offset, code) = (pull.offset, pulled.code);
-                let text = format!("a pull at {offset} of {end} ends there with code {code}");
+                let text =
+                    format!("the pull at offset {offset} of {end} made no progress (code {code})");
                 return Err(malformed(text));
             }
             records.extend(pulled.records);
@@ -233,13 +270,21 @@ impl Connection {
         Ok(records)
     }
 
-    /// The offset that the queue's next message gets.
+    /// Returns the queue's maximum offset, which the next message will get.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a transport error, an error code, or a malformed response.
     pub async fn max_offset(&self, topic: &str, queue: i32) -> Result<i64, WireError> {
         let request = queue_request(code::MAX_OFFSET, topic, queue);
         offset_of(&self.call(request).await?)
     }
 
-    /// The group's committed offset; `None` when it has none.
+    /// Returns the group's committed offset, or `None` if it has not committed one.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a transport error, a malformed response, or an error code other than "not found".
     pub async fn consumer_offset(
         &self,
         group: &str,
@@ -271,7 +316,11 @@ impl Connection {
         })
     }
 
-    /// Commits an offset and waits for the answer.
+    /// Commits a consumer offset and waits for the response.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a transport error or an error code.
     pub async fn commit_offset(
         &self,
         group: &str,
@@ -285,7 +334,11 @@ impl Connection {
         self.call(request).await.map(drop)
     }
 
-    /// Tells the broker which groups this client is in.
+    /// Sends a heartbeat that registers `client` in the given producer and consumer groups.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a transport error or an error code.
     pub async fn heartbeat(
         &self,
         client: &str,
@@ -302,6 +355,11 @@ impl Connection {
         self.call(request).await.map(drop)
     }
 
+    /// Creates or updates a topic.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a transport error or an error code.
     pub async fn create_topic(&self, topic: &Topic) -> Result<(), WireError> {
         let request = Frame::request(code::CREATE_TOPIC)
             .with("topic", &topic.name)
@@ -316,12 +374,21 @@ impl Connection {
         self.call(request).await.map(drop)
     }
 
+    /// Deletes a topic.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a transport error or an error code.
     pub async fn delete_topic(&self, topic: &str) -> Result<(), WireError> {
         let request = Frame::request(code::DELETE_TOPIC).with("topic", topic);
         self.call(request).await.map(drop)
     }
 
-    /// The broker's table of named values.
+    /// Returns the broker's runtime info as a table of names and values.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a transport error, an error code, or a malformed response.
     pub async fn runtime_info(&self) -> Result<BTreeMap<String, String>, WireError> {
         #[derive(Deserialize)]
         struct Info {

@@ -1,5 +1,6 @@
-//! One connection with many requests in flight: a reader task hands replies to whoever waits for their
-//! opaque, a writer task keeps frames whole when a waiting caller gives up. Knows no request code.
+//! A connection that multiplexes concurrent requests. A reader task matches responses to requests
+//! by their `opaque`. A writer task ensures that a cancelled request never leaves a partial frame
+//! on the socket.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,26 +17,36 @@ use tokio::task::JoinHandle;
 
 use super::frame::{FLAG_ONE_WAY, Frame, HeaderKind, split};
 
-/// Frames that may wait for the socket, and server requests that may wait for the caller.
+/// Capacity of the queues for outgoing frames and for requests from the server.
 const QUEUED_FRAMES_MAX: usize = 1024;
 
-/// Why a request has no successful answer.
+/// The reason why a request did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// Nothing was sent.
+    /// The connection could not be established, so nothing was sent.
     #[error("cannot connect to {to}: {why}")]
-    Connect { to: SocketAddr, why: String },
-    /// The request may have been carried out.
+    Connect {
+        /// Address of the server.
+        to: SocketAddr,
+        /// Description of the failure.
+        why: String,
+    },
+    /// The connection closed. The request may have been executed.
     #[error("connection closed: {0}")]
     Closed(String),
-    /// The request may have been carried out, or may still be.
-    #[error("no answer within {0:?}")]
+    /// The request timed out. It may have been executed, or may still be executed.
+    #[error("no response within {0:?}")]
     Timeout(Duration),
-    /// The server answered with another code than success.
+    /// The server responded with an error code.
     #[error("code {code}: {remark}")]
-    Code { code: i32, remark: String },
-    /// The answer breaks the protocol.
-    #[error("answer breaks the protocol: {0}")]
+    Code {
+        /// Response code.
+        code: i32,
+        /// Response remark.
+        remark: String,
+    },
+    /// The response violates the protocol.
+    #[error("malformed response: {0}")]
     Malformed(String),
 }
 
@@ -53,8 +64,8 @@ pub struct Connection {
 
 struct Shared {
     next_opaque: AtomicI32,
-    /// `None` once the connection is closed: nobody may begin to wait then. In the order of the requests, so
-    /// that those who wait are told in it, too.
+    /// The pending requests by `opaque`, or `None` once the connection is closed. The map is
+    /// ordered, so that a close wakes the callers in a deterministic order.
     waiting: Mutex<Waiting>,
 }
 
@@ -67,12 +78,16 @@ impl Shared {
 }
 
 impl Connection {
-    /// Connects within `timeout`, which is also what each request waits for its answer.
+    /// Connects over TCP. `timeout` applies to connecting and is the default request timeout.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`WireError::Connect`] if connecting fails or times out.
     pub async fn open(to: SocketAddr, timeout: Duration) -> Result<Connection, WireError> {
         let failed = |why: String| WireError::Connect { to, why };
         let stream = tokio::time::timeout(timeout, TcpStream::connect(to))
             .await
-            .map_err(|_| failed(format!("no answer within {timeout:?}")))?
+            .map_err(|_| failed(format!("timed out after {timeout:?}")))?
             .map_err(|error| failed(error.to_string()))?;
         stream
             .set_nodelay(true)
@@ -81,7 +96,7 @@ impl Connection {
         Ok(Connection::over(read, write, to, timeout))
     }
 
-    /// A connection over halves that are open already. Each request waits for its answer for `timeout`.
+    /// Creates a connection over an established stream. `timeout` is the default request timeout.
     pub fn over(
         read: impl AsyncRead + Send + Unpin + 'static,
         write: impl AsyncWrite + Send + Unpin + 'static,
@@ -111,46 +126,56 @@ impl Connection {
         }
     }
 
-    /// Writes headers in `kind` from now on.
+    /// Sets the header encoding of subsequent requests.
     pub(crate) fn with_headers(mut self, kind: HeaderKind) -> Connection {
         self.kind = kind;
         self
     }
 
-    /// Waits this long for each answer from now on.
+    /// Sets the default request timeout.
     pub fn with_timeout(mut self, timeout: Duration) -> Connection {
         self.timeout = timeout;
         self
     }
 
+    /// Returns the address of the server.
     pub fn peer(&self) -> SocketAddr {
         self.to
     }
 
+    /// Returns the default request timeout.
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// Why the connection ended, once it has.
+    /// Returns the reason why the connection closed, or `None` while it is open.
     pub fn closed(&self) -> Option<String> {
         self.closed.borrow().clone()
     }
 
-    /// Waits until the server closes the connection; false when it has not within `timeout`.
+    /// Waits until the connection closes. Returns false if it is still open after `timeout`.
     pub(crate) async fn wait_closed(&self, timeout: Duration) -> bool {
         let mut closed = self.closed.clone();
-        // An error means that the reader is gone, which is closed, too.
+        // A channel error means that the reader task has ended, so the connection is closed too.
         tokio::time::timeout(timeout, closed.wait_for(Option::is_some))
             .await
             .is_ok()
     }
 
-    /// Sends a request and waits for its answer, whatever its code.
+    /// Sends a request and returns the response, whatever its code.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection closes or the request times out.
     pub async fn request(&self, frame: Frame) -> Result<Frame, WireError> {
         self.request_within(frame, self.timeout).await
     }
 
-    /// As [`Connection::request`], with its own time limit.
+    /// Like [`Connection::request`], with an explicit timeout.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection closes or the request times out.
     pub async fn request_within(
         &self,
         mut frame: Frame,
@@ -174,19 +199,31 @@ impl Connection {
         result.unwrap_or(Err(WireError::Timeout(timeout)))
     }
 
-    /// As [`Connection::request`]; any code but 0 is an error.
+    /// Sends a request and returns the response if it is successful.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection closes, the request times out, or the response code is not 0.
     pub async fn call(&self, frame: Frame) -> Result<Frame, WireError> {
         success(self.request(frame).await?)
     }
 
-    /// Sends a request that has no answer.
+    /// Queues a one-way request, which gets no response.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection is closed.
     pub async fn one_way(&self, mut frame: Frame) -> Result<(), WireError> {
         frame.flag |= FLAG_ONE_WAY;
         frame.opaque = self.shared.next_opaque.fetch_add(1, Ordering::Relaxed);
         self.send_bytes(frame.encode(self.kind)).await
     }
 
-    /// Sends bytes as they are, frame or not.
+    /// Queues raw bytes, which need not be a valid frame.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection is closed.
     pub async fn send_bytes(&self, bytes: Bytes) -> Result<(), WireError> {
         self.outgoing
             .send(bytes)
@@ -194,7 +231,8 @@ impl Connection {
             .map_err(|_| self.closed_error())
     }
 
-    /// The next request that the server sent on its own, or `None` within `timeout`.
+    /// Returns the next request initiated by the server, or `None` if none arrives within
+    /// `timeout`.
     pub async fn server_request(&self, timeout: Duration) -> Option<Frame> {
         let mut incoming = self.incoming.lock().await;
         tokio::time::timeout(timeout, incoming.recv())
@@ -204,7 +242,7 @@ impl Connection {
     }
 
     fn closed_error(&self) -> WireError {
-        WireError::Closed(self.closed().unwrap_or_else(|| "by this side".to_owned()))
+        WireError::Closed(self.closed().unwrap_or_else(|| "by the client".to_owned()))
     }
 }
 
@@ -216,7 +254,7 @@ impl Drop for Connection {
     }
 }
 
-/// An answer with code 0, or its code as an error.
+/// Converts a response with a non-zero code into an error.
 pub(super) fn success(frame: Frame) -> Result<Frame, WireError> {
     if frame.code == super::code::SUCCESS {
         return Ok(frame);
@@ -242,13 +280,13 @@ async fn read_all(
                     .as_mut()
                     .and_then(|waiting| waiting.remove(&frame.opaque));
                 if let Some(waiter) = waiter {
-                    // The caller may have given up in this moment.
+                    // The caller may have just timed out.
                     let _gone = waiter.send(frame);
                 }
                 continue;
             }
             Ok(Some(frame)) => {
-                // A caller that does not listen must not stop the replies behind this.
+                // Drop the request if the queue is full, so that it cannot block later responses.
                 let _full = pushed.try_send(frame);
                 continue;
             }
@@ -262,7 +300,7 @@ async fn read_all(
         }
     };
     closing.send_replace(Some(why));
-    // Dropping the senders tells those who wait.
+    // Dropping the senders wakes all pending requests.
     *shared.waiting() = None;
 }
 

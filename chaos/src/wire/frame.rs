@@ -1,5 +1,6 @@
-//! One frame of the remoting protocol: length, header kind and length, header, body. Writes both header
-//! kinds (JSON and binary) and reads both. Never reserves memory by an announced length.
+//! Codec for remoting frames: total length, header encoding and length, header, body. Both header
+//! encodings (JSON and binary) are supported. The decoder never allocates memory based on an
+//! announced length.
 
 use std::collections::BTreeMap;
 
@@ -7,57 +8,77 @@ use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-/// Largest frame, length word included.
+/// Maximum frame size in bytes, including the length field.
 pub const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub(crate) const FLAG_RESPONSE: i32 = 1;
 pub(crate) const FLAG_ONE_WAY: i32 = 2;
 
-/// Version told to servers: 5.5-like, so that standard JSON is answered.
+/// Client version sent to servers. It corresponds to RocketMQ 5.5, so servers respond with standard
+/// JSON.
 const VERSION: i32 = 513;
 
-/// How a header is written.
+/// The encoding of a frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderKind {
+    /// JSON.
     Json,
+    /// RocketMQ's binary encoding.
     Binary,
 }
 
-/// Why bytes are no frame.
+/// An error in decoding a frame.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("length word {0} is out of bounds")]
+    /// The frame length is too small or too large.
+    #[error("frame length {0} is out of bounds")]
     Length(u32),
+    /// The header is longer than the frame.
     #[error("header of {header} bytes in a frame of {frame}")]
-    Header { header: usize, frame: usize },
-    #[error("header kind {0}")]
+    Header {
+        /// Header length in bytes.
+        header: usize,
+        /// Frame length in bytes.
+        frame: usize,
+    },
+    /// The header encoding is unknown.
+    #[error("unknown header encoding {0}")]
     Kind(u8),
-    #[error("header text: {0}")]
+    /// The JSON header is invalid.
+    #[error("invalid JSON header: {0}")]
     Json(String),
-    #[error("binary header: {0}")]
+    /// The binary header is truncated.
+    #[error("truncated binary header: {0}")]
     Short(#[from] TryGetError),
 }
 
-/// A request or a response; its JSON is the header.
+/// A request or a response. Serializing a frame with serde yields its JSON header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frame {
+    /// Request code or response code.
     pub code: i32,
+    /// Flag bits: 1 for a response, 2 for a one-way request.
     #[serde(default)]
     pub flag: i32,
+    /// Request id, which the response repeats.
     #[serde(default)]
     pub opaque: i32,
+    /// Protocol version of the sender.
     #[serde(default)]
     pub version: i32,
+    /// Optional text, usually the description of an error.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remark: Option<String>,
-    /// Clients of other languages decode into string maps: a number in it breaks them, and is an error here.
+    /// The header fields. Values must be strings, because clients in other languages decode them
+    /// into string maps.
     #[serde(default, rename = "extFields")]
     pub ext: BTreeMap<String, String>,
+    /// The body.
     #[serde(skip)]
     pub body: Bytes,
 }
 
 impl Frame {
-    /// A request without fields or body; the connection gives it its opaque.
+    /// Creates a request without fields or body. The connection assigns its `opaque`.
     pub fn request(code: i32) -> Frame {
         Frame {
             code,
@@ -76,25 +97,28 @@ impl Frame {
         self
     }
 
+    /// Sets the body.
     pub fn with_body(mut self, body: impl Into<Bytes>) -> Frame {
         self.body = body.into();
         self
     }
 
+    /// Returns whether the frame is a response.
     pub fn is_response(&self) -> bool {
         self.flag & FLAG_RESPONSE != 0
     }
 
-    /// A header field as a number, if it is there and is one.
+    /// Returns a header field as a number, or `None` if it is missing or not a number.
     pub fn number(&self, name: &str) -> Option<i64> {
         self.ext.get(name)?.parse().ok()
     }
 
+    /// Returns the remark, or an empty string if there is none.
     pub fn remark_text(&self) -> &str {
         self.remark.as_deref().unwrap_or_default()
     }
 
-    /// The whole frame as bytes.
+    /// Encodes the complete frame.
     pub fn encode(&self, kind: HeaderKind) -> Bytes {
         let (header, kind_byte) = match kind {
             HeaderKind::Json => (self.json_header(), 0u32),
@@ -138,7 +162,11 @@ impl Frame {
     }
 }
 
-/// Takes one frame off the front of `input`; `None` while it is incomplete.
+/// Removes and decodes the first frame of `input`. Returns `None` if the frame is incomplete.
+///
+/// # Errors
+///
+/// Fails if the frame's lengths or header are invalid.
 pub fn split(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     let Some(word) = input.get(..4) else {
         return Ok(None);
@@ -203,7 +231,7 @@ fn from_binary(mut header: Bytes, body: Bytes) -> Result<Frame, FrameError> {
     })
 }
 
-/// The next `requested` bytes.
+/// Removes and returns the first `requested` bytes.
 pub(super) fn take(from: &mut Bytes, requested: usize) -> Result<Bytes, TryGetError> {
     let available = from.len();
     if requested <= available {
@@ -233,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_survives_both_header_kinds_and_arrives_in_pieces() {
+    fn a_frame_round_trips_in_both_encodings_when_it_arrives_byte_by_byte() {
         let mut frame = Frame::request(310)
             .with("b", "topic")
             .with("i", "TAGS\u{1}A\u{2}")
@@ -256,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_vectors_printed_by_the_original_decode() {
+    fn test_vectors_from_rocketmq_decode() {
         let binary = bytes_of(
             "0000002a 01000026 0069 00 01dd 00000007 00000000 00000000 00000011 \
              0005 746f706963 00000006 544257313032",
@@ -276,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_cannot_be_are_refused() {
+    fn invalid_lengths_and_encodings_are_rejected() {
         for (bytes, error) in [
             (vec![0, 0, 0, 3], FrameError::Length(3)),
             (vec![0xff; 4], FrameError::Length(u32::MAX)),

@@ -1,19 +1,23 @@
-//! The requests of transactions, timer messages and POP. Each is made of the reply or request that it follows.
+//! Requests for transactional messages, timer messages and POP consumption. Follow-up requests are
+//! built from the frame that precedes them.
 
 use std::time::Duration;
 
 use super::{Frame, Message, Record, RecordError, code, decode_records};
 
-/// A message that a pop has got.
+/// A message returned by a POP request.
 #[derive(Clone, Debug)]
 pub struct Popped {
+    /// The message.
     pub record: Record,
+    /// The consumer group that popped the message.
     pub group: String,
+    /// The broker's `popTime`, in milliseconds since the Unix epoch.
     pub pop_ms: i64,
 }
 
 impl Message {
-    /// As the half message of a transaction.
+    /// Marks the message as the half message of a transaction of the producer `group`.
     pub fn half(self, group: &str) -> Message {
         self.with_property("TRAN_MSG", "true")
             .with_property("PGROUP", group)
@@ -21,7 +25,8 @@ impl Message {
 }
 
 impl Frame {
-    /// Ends the transaction that this frame tells of: the reply to its half message, or a check.
+    /// Builds the request that commits or rolls back a transaction. `self` is the response to the
+    /// half message, or the broker's check request.
     pub fn end_transaction(&self, group: &str, commits: bool) -> Frame {
         let in_id = || i64::from_str_radix(self.ext.get("msgId")?.get(16..)?, 16).ok();
         let offset = self
@@ -38,7 +43,7 @@ impl Frame {
             .with("fromTransactionCheck", !self.is_response())
     }
 
-    /// Recalls the timer message that this is the reply to.
+    /// Builds the request that recalls a timer message. `self` is the response to its send.
     pub fn recall(&self, topic: &str) -> Frame {
         let handle = self.ext.get("recallHandle").cloned().unwrap_or_default();
         Frame::request(code::RECALL)
@@ -46,7 +51,7 @@ impl Frame {
             .with("recallHandle", handle)
     }
 
-    /// Of any queue, from the first message on, and not held.
+    /// Builds a POP request for any queue, starting at the first message, without long polling.
     pub fn pop(group: &str, topic: &str, messages: usize, invisible: Duration) -> Frame {
         Frame::request(code::POP)
             .with("consumerGroup", group)
@@ -58,7 +63,11 @@ impl Frame {
             .with("initMode", 0)
     }
 
-    /// The messages in the reply to a pop.
+    /// Decodes the messages in a POP response.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the body contains an invalid record.
     pub fn popped(&self, group: &str) -> Result<Vec<Popped>, RecordError> {
         let pop_ms = self.number("popTime").unwrap_or(0);
         let records = decode_records(self.body.clone())?.into_iter();
@@ -73,10 +82,12 @@ impl Frame {
 }
 
 impl Popped {
+    /// Builds the request that acknowledges this message.
     pub fn acknowledge(&self) -> Frame {
         self.request(code::ACK)
     }
 
+    /// Builds the request that changes this message's invisible time to `time`.
     pub fn hide_for(&self, time: Duration) -> Frame {
         self.request(code::CHANGE_INVISIBLE_TIME)
             .with("invisibleTime", time.as_millis())

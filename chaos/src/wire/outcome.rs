@@ -1,41 +1,48 @@
-//! What became of one attempt to send, judged by the reply alone and exactly as the broker's contract puts it:
-//! stored, certainly not stored, or unknown. When in doubt it is unknown.
+//! Classifies a send attempt by its response, as `docs/durability.md#send-results` specifies:
+//! stored, certainly not stored, or unknown. Every doubtful case is unknown.
 
 use super::code;
 use super::connection::WireError;
 use super::frame::Frame;
 
-/// Where an acknowledged message is.
+/// The location of an acknowledged message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
+    /// Queue id.
     pub queue: i32,
-    /// Queue offset (of the first message of a batch).
+    /// Queue offset. For a batch, the offset of its first message.
     pub offset: i64,
-    /// Offset message id; of a batch all, with commas between.
+    /// Offset message id. For a batch, all ids separated by commas.
     pub id: String,
-    /// Position in the commit log that the (first) id names.
+    /// Commit log position encoded in the first id.
     pub position: Option<i64>,
-    /// 0, or a code that says stored but not on as many replicas as asked for.
+    /// Response code: 0, or a code that means stored on fewer replicas than requested.
     pub code: i32,
 }
 
-/// What became of one attempt.
+/// The outcome of one send attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SendOutcome {
+    /// The message is stored.
     Ok(Stored),
-    /// Not stored, and never will be.
+    /// The message is not stored, and never will be.
     Fail {
+        /// Response code, or -1 if the connection could not be established.
         code: i32,
+        /// Response remark or error text.
         remark: String,
     },
-    /// May be stored, now or later, at most once. `code` is there when a reply came.
+    /// The outcome is unknown: the message may be stored at most once, now or later.
     Info {
+        /// Response code, if a response arrived.
         code: Option<i32>,
+        /// Response remark or error text.
         why: String,
     },
 }
 
 impl SendOutcome {
+    /// Returns the location of the message if it was acknowledged.
     pub fn stored(&self) -> Option<&Stored> {
         match self {
             SendOutcome::Ok(stored) => Some(stored),
@@ -44,10 +51,10 @@ impl SendOutcome {
     }
 }
 
-/// Prefixes of `SYSTEM_BUSY` that the protocol gives to requests turned away before they are handled.
+/// Remark prefixes of `SYSTEM_BUSY` responses to requests that were rejected before processing.
 const TURNED_AWAY: [&str; 2] = ["[REJECTREQUEST]", "[OVERLOAD]"];
 
-/// Judges the reply, or its absence, to one send.
+/// Classifies the response to a send, or the error that prevented a response.
 pub fn classify(reply: Result<Frame, WireError>) -> SendOutcome {
     let frame = match reply {
         Ok(frame) => frame,
@@ -66,7 +73,8 @@ pub fn classify(reply: Result<Frame, WireError>) -> SendOutcome {
     };
     let remark = frame.remark_text().to_owned();
     match frame.code {
-        // 11 and 12: a majority has it, more replicas were asked for. 10 promises nothing.
+        // Codes 11 and 12 mean that a majority has the message, but more replicas were requested.
+        // Code 10 guarantees nothing.
         code::SUCCESS | code::SLAVE_NOT_AVAILABLE | code::FLUSH_SLAVE_TIMEOUT => {
             match stored(&frame) {
                 Some(stored) => SendOutcome::Ok(stored),
@@ -116,7 +124,7 @@ fn stored(frame: &Frame) -> Option<Stored> {
     })
 }
 
-/// The last 16 hex digits of an offset message id.
+/// Decodes the commit log position: the last 16 hex digits of an offset message id.
 fn position_of(id: &str) -> Option<i64> {
     let first = id.split(',').next()?;
     let at = first.len().checked_sub(16)?;
@@ -134,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_mean_what_the_contract_says() {
+    fn responses_are_classified_as_documented() {
         let words = "in-sync replicas not enough";
         for (code, remark, not_stored) in [
             (1, format!("[REFUSED] {words}: no lease"), true),
@@ -182,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_connection_never_made_is_certainly_no_send() {
+    fn only_a_connect_error_proves_that_nothing_was_sent() {
         let to = "127.0.0.1:1".parse().unwrap();
         let why = String::new();
         assert!(matches!(

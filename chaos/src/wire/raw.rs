@@ -1,4 +1,4 @@
-//! Bytes that are no request, over a bare socket, and what the other side makes of them.
+//! Sends arbitrary bytes over a plain socket and observes the server's reaction.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,17 +7,23 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// What the server did with some bytes.
+/// The server's reaction to raw bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reaction {
+    /// The server closed the connection.
     Closed,
+    /// The server sent data.
     Replied,
-    /// Neither an answer nor an end.
+    /// The server neither responded nor closed the connection in time.
     Silent,
 }
 
-/// Sends bytes over a new connection and waits for an answer or the end. With `hang_up` nothing more follows,
-/// so that the server cannot wait for the rest of a frame either. An error: no connection.
+/// Sends `bytes` over a new connection and waits up to `within` for a reaction. With `hang_up`, the
+/// write side is then closed, so the server cannot wait for the rest of a frame.
+///
+/// # Errors
+///
+/// Fails if the connection cannot be established.
 pub async fn poke(
     to: SocketAddr,
     bytes: &[u8],
@@ -26,7 +32,7 @@ pub async fn poke(
 ) -> io::Result<Reaction> {
     let mut stream = tokio::time::timeout(within, TcpStream::connect(to)).await??;
     let reaction = async {
-        // The server may close while it is still being written to.
+        // The server may close the connection during the write.
         let _closed = stream.write_all(bytes).await;
         if hang_up {
             let _closed = stream.shutdown().await;
@@ -40,7 +46,7 @@ pub async fn poke(
     Ok(reaction.unwrap_or(Reaction::Silent))
 }
 
-/// A frame of any header kind and any header, its lengths right.
+/// Builds a frame with correct lengths around an arbitrary header encoding and header.
 pub(crate) fn frame_bytes(kind: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     out.extend(((4 + header.len() + body.len()) as u32).to_be_bytes());

@@ -1,5 +1,5 @@
-//! The stored message as a pull returns it: records one behind the other. Checks every length, the body's
-//! CRC and the magic, because these are what a damaged or mixed-up log shows first.
+//! Decoder for the stored message records that a pull returns. It verifies all lengths, the magic
+//! number and the body CRC, which are the first signs of a corrupt log.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -13,57 +13,85 @@ const MAGIC_V2: u32 = 0xDAA3_20AB;
 const SYS_BORN_V6: i32 = 1 << 4;
 const SYS_STORE_V6: i32 = 1 << 5;
 
-/// Why bytes are no record.
+/// An error in decoding a record.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    #[error("record: {0}")]
+    /// The record is truncated.
+    #[error("truncated record: {0}")]
     Short(#[from] TryGetError),
-    #[error("record magic {0:#010x}")]
+    /// The magic number is unknown.
+    #[error("unknown record magic {0:#010x}")]
     Magic(u32),
-    #[error("record size {announced}, of which its parts take {taken}")]
-    Size { announced: usize, taken: usize },
+    /// The record is longer than its fields.
+    #[error("the record size is {announced}, but its fields take {taken} bytes")]
+    Size {
+        /// The size field, in bytes.
+        announced: usize,
+        /// Total size of the fields, in bytes.
+        taken: usize,
+    },
+    /// The body does not match its CRC.
     #[error("body CRC {stored:#010x} does not match {computed:#010x} at queue offset {offset}")]
     Crc {
+        /// The CRC in the record.
         stored: u32,
+        /// The CRC of the body.
         computed: u32,
+        /// Queue offset of the record.
         offset: i64,
     },
 }
 
-/// One message as stored.
+/// A stored message (RocketMQ's `MessageExt`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
+    /// Queue id.
     pub queue: i32,
+    /// Application-defined flag.
     pub flag: i32,
     /// Queue offset.
     pub offset: i64,
-    /// Position in the commit log, bytes.
+    /// Position in the commit log, in bytes.
     pub position: i64,
+    /// System flag bits (RocketMQ's `MessageSysFlag`).
     pub sys_flag: i32,
+    /// The producer's timestamp, in milliseconds since the Unix epoch.
     pub born_ms: i64,
+    /// The producer's address.
     pub born_host: SocketAddr,
+    /// The broker's timestamp, in milliseconds since the Unix epoch.
     pub store_ms: i64,
+    /// The broker's address.
     pub store_host: SocketAddr,
+    /// Number of earlier deliveries that failed.
     pub reconsume_times: i32,
+    /// Message body.
     pub body: Bytes,
+    /// Topic name.
     pub topic: String,
+    /// Message properties.
     pub properties: BTreeMap<String, String>,
-    /// Whole record, bytes.
+    /// Size of the whole record, in bytes.
     pub size: usize,
 }
 
 impl Record {
+    /// Returns the value of a message property.
     pub fn property(&self, name: &str) -> Option<&str> {
         self.properties.get(name).map(String::as_str)
     }
 
-    /// The producer's own id of the message.
+    /// Returns the unique id that the producer assigned (`UNIQ_KEY`).
     pub fn key(&self) -> Option<&str> {
         self.property("UNIQ_KEY")
     }
 }
 
-/// All records of a pull's body.
+/// Decodes the concatenated records in a response body.
+///
+/// # Errors
+///
+/// Fails if any record is truncated or corrupt.
 pub fn decode_records(mut body: Bytes) -> Result<Vec<Record>, RecordError> {
     let mut records = Vec::new();
     while !body.is_empty() {
@@ -142,7 +170,8 @@ fn host(bytes: &mut Bytes, v6: bool) -> Result<SocketAddr, TryGetError> {
     Ok(SocketAddr::new(ip, bytes.try_get_i32()? as u16))
 }
 
-/// `name 0x01 value 0x02` repeated; the last of equal names wins, empty names and values do not count.
+/// Parses repeated `name 0x01 value 0x02` pairs. The last value of a name wins, and pairs with an
+/// empty name or value are ignored.
 pub(super) fn parse_properties(text: &str) -> BTreeMap<String, String> {
     text.split('\u{2}')
         .filter_map(|pair| pair.split_once('\u{1}'))
@@ -151,7 +180,7 @@ pub(super) fn parse_properties(text: &str) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// The text of a properties field.
+/// Encodes message properties.
 pub(crate) fn properties_text<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     let mut text = String::new();
     for (name, value) in pairs {
@@ -169,7 +198,7 @@ mod tests {
     use crate::wire::sample::record;
 
     #[test]
-    fn the_vector_printed_by_the_original_decodes() {
+    fn a_test_vector_from_rocketmq_decodes() {
         let mut two = record();
         two.extend(record());
         let records = decode_records(two.into()).unwrap();
@@ -186,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_and_every_damaged_body_byte_is_seen() {
+    fn truncation_and_body_corruption_are_detected() {
         let whole = record();
         for len in 1..whole.len() {
             assert!(decode_records(Bytes::copy_from_slice(&whole[..len])).is_err());

@@ -1,5 +1,4 @@
-//! What name servers tell: the route of a topic (105), which is the brokers that have it, their addresses and queues; and
-//! all brokers of a cluster (106).
+//! Name server requests: the route of a topic (code 105) and the brokers of a cluster (code 106).
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -12,28 +11,33 @@ use super::code;
 use super::connection::{Connection, WireError};
 use super::frame::Frame;
 
-/// Where a topic lives.
+/// The route of a topic (RocketMQ's `TopicRouteData`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Route {
+    /// The brokers that have the topic.
     pub broker_datas: Vec<BrokerData>,
+    /// The topic's queues on each broker.
     pub queue_datas: Vec<QueueData>,
 }
 
-/// All brokers of a cluster, by their names.
+/// The brokers registered with a name server (RocketMQ's `ClusterInfo`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Cluster {
+    /// The brokers, by broker name.
     pub broker_addr_table: BTreeMap<String, BrokerData>,
 }
 
-/// One broker name and the nodes behind it.
+/// A broker name and the addresses of its nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BrokerData {
+    /// Cluster name.
     pub cluster: String,
+    /// Broker name.
     pub broker_name: String,
-    /// Broker id to `host:port`; 0 is the leader.
+    /// `host:port` by broker id. Id 0 is the leader.
     pub broker_addrs: BTreeMap<i64, String>,
 }
 
@@ -41,21 +45,28 @@ pub struct BrokerData {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct QueueData {
+    /// Broker name.
     pub broker_name: String,
+    /// Number of readable queues.
     pub read_queue_nums: i32,
+    /// Number of writable queues.
     pub write_queue_nums: i32,
+    /// Permission bits: 4 for read, 2 for write.
     pub perm: i32,
+    /// Topic system flag bits (RocketMQ's `TopicSysFlag`).
     #[serde(default)]
     pub topic_sys_flag: i32,
 }
 
 impl Route {
+    /// Returns the addresses of the broker `name`.
     pub fn broker(&self, name: &str) -> Option<&BrokerData> {
         self.broker_datas
             .iter()
             .find(|data| data.broker_name == name)
     }
 
+    /// Returns the topic's queues on the broker `name`.
     pub fn queues(&self, name: &str) -> Option<&QueueData> {
         self.queue_datas
             .iter()
@@ -64,7 +75,12 @@ impl Route {
 }
 
 impl Connection {
-    /// The topic's route, from a name server.
+    /// Queries a name server for the route of a topic.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a transport error, an error code such as `TOPIC_NOT_EXIST`, or a malformed
+    /// response.
     pub async fn route(&self, topic: &str) -> Result<Route, WireError> {
         let request = Frame::request(code::ROUTE)
             .with("topic", topic)
@@ -72,19 +88,27 @@ impl Connection {
         lenient(&self.call(request).await?)
     }
 
-    /// The brokers that a name server knows.
+    /// Queries a name server for all registered brokers.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a transport error, an error code, or a malformed response.
     pub async fn cluster(&self) -> Result<Cluster, WireError> {
         lenient(&self.call(Frame::request(code::CLUSTER_INFO)).await?)
     }
 }
 
-/// The addresses of `HOST:PORT;HOST:PORT`, as far as they are known; an error when none is.
+/// Resolves a `HOST:PORT;HOST:PORT` list with blocking DNS lookups, skipping entries that fail.
+///
+/// # Errors
+///
+/// Fails if no entry can be resolved.
 pub fn resolve(list: &str) -> Result<Vec<SocketAddr>, String> {
     let mut found = Vec::new();
-    let mut why = format!("`{list}` names no server");
+    let mut why = format!("`{list}` contains no server address");
     for one in list.split([';', ',']).map(str::trim) {
         match one.to_socket_addrs() {
-            // IPv4 where there is one, as brokers listen there.
+            // Prefer IPv4, on which brokers listen.
             Ok(all) => found.extend(all.min_by_key(SocketAddr::is_ipv6)),
             Err(_) if one.is_empty() => {}
             Err(error) => why = format!("`{one}`: {error}"),
@@ -97,13 +121,17 @@ pub fn resolve(list: &str) -> Result<Vec<SocketAddr>, String> {
     }
 }
 
-/// Asks servers in turn until one answers. No is an answer, too.
+/// Calls `ask` on each server in turn until one responds. An error code counts as a response.
+///
+/// # Errors
+///
+/// Returns the error code of the first response, or the last transport error.
 pub async fn first_answer<T>(
     servers: &[SocketAddr],
     within: Duration,
     ask: impl AsyncFn(&Connection) -> Result<T, WireError>,
 ) -> Result<T, WireError> {
-    let mut last = WireError::Closed("there is no server".to_owned());
+    let mut last = WireError::Closed("no server address was given".to_owned());
     for server in servers {
         let answer = match Connection::open(*server, within).await {
             Ok(connection) => ask(&connection).await,
@@ -118,11 +146,12 @@ pub async fn first_answer<T>(
 }
 
 fn lenient<T: DeserializeOwned>(reply: &Frame) -> Result<T, WireError> {
-    serde_json::from_str(&quote_keys(&String::from_utf8_lossy(&reply.body)))
-        .map_err(|error| WireError::Malformed(format!("what a name server tells: {error}")))
+    serde_json::from_str(&quote_keys(&String::from_utf8_lossy(&reply.body))).map_err(|error| {
+        WireError::Malformed(format!("invalid JSON from the name server: {error}"))
+    })
 }
 
-/// RocketMQ writes maps with numbers as keys the way JavaScript does, without quotes.
+/// Adds quotes to numeric map keys, which RocketMQ writes unquoted.
 fn quote_keys(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 16);
     let mut in_text = false;
@@ -160,7 +189,7 @@ mod tests {
     use crate::wire::sample::{dead, server};
 
     #[test]
-    fn the_routes_text_parses() {
+    fn a_route_parses() {
         let text = r#"{"brokerDatas":[{"brokerAddrs":{"0":"10.0.0.1:10911","1":"10.0.0.2:10911"},"brokerName":"broker-a","cluster":"DefaultCluster","enableActingMaster":false}],"filterServerTable":{},"queueDatas":[{"brokerName":"broker-a","perm":6,"readQueueNums":4,"topicSysFlag":0,"writeQueueNums":4}]}"#;
         let route: Route = serde_json::from_str(text).unwrap();
         assert_eq!(
@@ -185,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_server_that_answers_is_enough_and_no_is_an_answer() {
+    async fn the_first_response_is_used_even_if_it_is_an_error() {
         let dead = dead().await;
         let ask = async |servers: &[SocketAddr]| {
             let within = Duration::from_secs(5);

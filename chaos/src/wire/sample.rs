@@ -1,4 +1,4 @@
-//! A server and a stored message, for tests.
+//! Test fixtures: a stub server and an encoded record.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{FLAG_RESPONSE, Frame, HeaderKind, split};
 
-/// Answers every request as `answer` does.
+/// Starts a server that responds to every request with `answer`.
 pub async fn server(answer: fn(&Frame) -> Frame) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -27,19 +27,19 @@ async fn serve(mut stream: TcpStream, answer: fn(&Frame) -> Frame) {
             let mut reply = answer(&request);
             (reply.opaque, reply.flag) = (request.opaque, FLAG_RESPONSE);
             let bytes = reply.encode(HeaderKind::Json);
-            // The client may be gone.
+            // The client may have disconnected.
             let _closed = stream.write_all(&bytes).await;
         }
     }
 }
 
-/// An address where nobody listens.
+/// Returns an address on which no server listens.
 pub async fn dead() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     listener.local_addr().unwrap()
 }
 
-/// Bytes of a message in queue 3 of topic `T`, printed by the original's own classes.
+/// Returns a record in queue 3 of topic `T`, as encoded by RocketMQ's own classes.
 pub fn record() -> Vec<u8> {
     let hex = "00000065daa320a758932aac0000000300000000000000000000000500000000000003e8\
         000000000000018bcfe568000a00000900000fa00000018bcfe568010a00000100002a9f00000000\

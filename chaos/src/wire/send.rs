@@ -1,5 +1,5 @@
-//! Sending: one message in either spelling of the header fields, or a batch. What the reply means is
-//! `outcome`'s.
+//! Send requests for single messages, in both header formats, and for batches. `outcome` classifies
+//! the responses.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,31 +10,34 @@ use super::frame::Frame;
 use super::record::properties_text;
 use super::{SendOutcome, classify, code};
 
-/// Which request carries the message.
+/// The request type used for a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendForm {
-    /// 10, fields with long names.
+    /// Code 10, with full header field names.
     V1,
-    /// 310, fields with letters.
+    /// Code 310, with one-letter header field names.
     V2,
-    /// 320, the body is a batch.
+    /// Code 320, whose body is a batch.
     Batch,
 }
 
 /// One message to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
+    /// Topic name.
     pub topic: String,
-    /// Negative: any queue.
+    /// Queue id. A negative id lets the broker choose.
     pub queue: i32,
-    /// UNIQ_KEY; equal for all attempts to send one message.
+    /// The `UNIQ_KEY` property. It is the same for all attempts to send one message.
     pub key: String,
+    /// Message body.
     pub body: Bytes,
-    /// More properties (TAGS, KEYS, DELAY, ...).
+    /// Further properties, such as `TAGS`, `KEYS` or `DELAY`.
     pub properties: Vec<(String, String)>,
 }
 
 impl Message {
+    /// Creates a message without further properties.
     pub fn new(topic: &str, queue: i32, key: &str, body: impl Into<Bytes>) -> Message {
         Message {
             topic: topic.to_owned(),
@@ -45,11 +48,13 @@ impl Message {
         }
     }
 
+    /// Adds a property.
     pub fn with_property(mut self, name: &str, value: &str) -> Message {
         self.properties.push((name.to_owned(), value.to_owned()));
         self
     }
 
+    /// Sets the message's tag.
     pub fn with_tag(self, tag: &str) -> Message {
         self.with_property("TAGS", tag)
     }
@@ -64,18 +69,22 @@ impl Message {
     }
 }
 
-/// Header fields of a send that are not the message's.
+/// Parameters of a send that are independent of the message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SendOptions {
+    /// Request type.
     pub form: SendForm,
+    /// Producer group.
     pub group: String,
+    /// The `reconsumeTimes` header field.
     pub reconsume_times: i32,
+    /// The optional `maxReconsumeTimes` header field.
     pub max_reconsume_times: Option<i32>,
-    /// Broker name the client means, if it names one (`n`/`bname`).
+    /// The optional broker name (header field `n` or `bname`).
     pub broker_name: Option<String>,
-    /// Instead of the connection's.
+    /// Overrides the connection's request timeout.
     pub timeout: Option<Duration>,
-    /// When the message was made, instead of now by the wall clock.
+    /// Overrides the born timestamp, which defaults to the current time in milliseconds.
     pub born_ms: Option<i64>,
 }
 
@@ -94,7 +103,7 @@ impl Default for SendOptions {
 }
 
 impl SendOptions {
-    /// The request for a message (or for the batch body in it).
+    /// Builds the request frame. For a batch, the body of `message` comes from [`batch_body`].
     pub fn request(&self, message: &Message) -> Frame {
         let names = match self.form {
             SendForm::V1 => LONG,
@@ -153,7 +162,7 @@ const LONG: [&str; 14] = [
     "bname",
 ];
 
-/// The body of a batch: short records, each with its own properties and key.
+/// Encodes a batch body: one short record per message, with its own key and properties.
 pub fn batch_body(messages: &[Message]) -> Bytes {
     let mut out = BytesMut::new();
     for message in messages {
@@ -175,12 +184,16 @@ fn now_ms() -> i64 {
 }
 
 impl Connection {
-    /// Sends one message (310, or as the options say) and says what became of it.
+    /// Sends one message and classifies the result.
     pub async fn send(&self, message: &Message, options: &SendOptions) -> SendOutcome {
         classify(self.send_reply(message, options).await)
     }
 
-    /// Sends one message and returns the bare reply.
+    /// Sends one message and returns the raw response, whatever its code.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection closes or the request times out.
     pub async fn send_reply(
         &self,
         message: &Message,
@@ -196,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_of_one_is_the_vector_printed_by_the_original() {
+    fn a_batch_of_one_matches_the_test_vector_from_rocketmq() {
         let message = Message::new("T", 0, "", &b"hi"[..])
             .with_property("WAIT", "true")
             .with_tag("A");
@@ -213,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn both_spellings_carry_the_same_values() {
+    fn both_header_formats_carry_the_same_values() {
         let message = Message::new("T", 3, "K", &b"x"[..]);
         let letters = SendOptions::default().request(&message);
         let long = SendOptions {

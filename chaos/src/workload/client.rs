@@ -1,5 +1,5 @@
-//! A client whose requests are recorded: each goes into the history before it is sent, and its end when it is known.
-//! Time is the recorder's, and connections may be of any kind, so that simulations can use it, too.
+//! A client that records each request before sending it, and each outcome when it is known. It uses
+//! the recorder's clock and a pluggable connector, so it also runs in the simulation.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,17 +17,19 @@ use crate::wire::{
     classify,
 };
 
-/// Opens a connection within a time, which is also what its requests wait for their answers.
+/// Opens a connection. The duration is the timeout for connecting and for each request.
 pub type Dial = fn(SocketAddr, Duration) -> BoxFuture<'static, Result<Connection, WireError>>;
 
-/// What all clients of a run share.
+/// The recorder and the connector shared by all clients of a run.
 #[derive(Clone)]
 pub struct Environment {
+    /// Records the history and provides the clock.
     pub recorder: Arc<Recorder>,
+    /// Opens connections.
     pub dial: Dial,
 }
 
-/// Over TCP.
+/// Creates an environment that connects over TCP.
 impl From<&Arc<Recorder>> for Environment {
     fn from(recorder: &Arc<Recorder>) -> Environment {
         Environment {
@@ -37,10 +39,10 @@ impl From<&Arc<Recorder>> for Environment {
     }
 }
 
-/// The group in whose name all clients read.
+/// The consumer group used for all recorded pulls.
 pub(crate) const READERS: &str = "chaos_readers";
 
-/// A client of one node. Used by one task at a time, as one actor.
+/// A recording client of one node. It is one actor in the history, so its requests are sequential.
 pub struct Client {
     actor: String,
     node: Node,
@@ -48,17 +50,17 @@ pub struct Client {
     timeout: Duration,
     environment: Environment,
     link: Arc<Link>,
-    /// How messages are sent.
+    /// Options for all sends.
     pub options: SendOptions,
-    /// Answers may not be older than what was acknowledged before the question.
+    /// Whether offset queries are recorded as linearizable.
     pub linear: bool,
-    /// How long pulls wait for messages.
+    /// Long-polling time of pulls.
     pub hold: Option<Duration>,
 }
 
 impl Client {
-    /// `actor` must be unique in the history. Each request waits up to `timeout` for a connection, and as long for its
-    /// answer.
+    /// Creates a client that connects on first use. `actor` must be unique in the history.
+    /// `timeout` applies separately to connecting and to each request.
     pub fn new(
         actor: &str,
         node: Node,
@@ -79,13 +81,13 @@ impl Client {
         }
     }
 
-    /// Uses a connection that other clients of the node use, too.
+    /// Makes the client share a connection with other clients of the same node.
     pub(super) fn over(mut self, link: &Arc<Link>) -> Client {
         self.link = Arc::clone(link);
         self
     }
 
-    /// Goes to a node, over a new connection where it is another one.
+    /// Switches to `node`. The connection is replaced if the node differs from the current node.
     pub fn visit(&mut self, node: &Node) {
         if self.node != *node {
             self.node = node.clone();
@@ -93,30 +95,39 @@ impl Client {
         }
     }
 
+    /// Returns the current node.
     pub fn node(&self) -> &Node {
         &self.node
     }
 
-    /// Connects ahead of the first request.
+    /// Returns the connection to the node, connecting if necessary.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection cannot be established in time.
     pub async fn connect(&self) -> Result<Arc<Connection>, WireError> {
         let (to, within) = (self.node.address, self.timeout);
         self.link.open(&self.environment, to, within).await
     }
 
-    /// Tells the node that this client is in a consumer group. Not recorded.
+    /// Registers the client in a consumer group with a heartbeat, which is not recorded.
+    ///
+    /// # Errors
+    ///
+    /// Fails if connecting or the heartbeat fails.
     pub async fn join(&mut self, group: &str) -> Result<(), WireError> {
         let consumer = Consumer::new(group, &self.topic, "*", 1);
         let open = self.connect().await?;
         open.heartbeat(&self.actor, &[], &[consumer]).await
     }
 
-    /// Sends one message of this key and a body made from it.
+    /// Sends one message with a 64-byte body derived from `key`.
     pub async fn send(&mut self, queue: i32, key: &str) -> SendOutcome {
         let message = Message::new(&self.topic, queue, key, body(key, 64));
         self.attempt(&message, 1).await
     }
 
-    /// Sends a message for the `number`th time.
+    /// Makes attempt `number` (starting at 1) to send a message.
     pub async fn attempt(&mut self, message: &Message, number: u32) -> SendOutcome {
         let mut options = self.options.clone();
         let within = *options.timeout.get_or_insert(self.timeout);
@@ -130,7 +141,11 @@ impl Client {
         .await
     }
 
-    /// The offset that the queue's next message gets.
+    /// Returns the queue's maximum offset, which the next message will get.
+    ///
+    /// # Errors
+    ///
+    /// Fails if connecting or the request fails. The failure is recorded.
     pub async fn max_offset(&mut self, queue: i32) -> Result<i64, WireError> {
         let call = Call::MaxOffset {
             topic: self.topic.clone(),
@@ -144,7 +159,11 @@ impl Client {
             .await
     }
 
-    /// What the group has committed.
+    /// Returns the group's committed offset.
+    ///
+    /// # Errors
+    ///
+    /// Fails if connecting or the request fails. The failure is recorded.
     pub async fn consumer_offset(
         &mut self,
         group: &str,
@@ -169,7 +188,11 @@ impl Client {
             .await
     }
 
-    /// Commits an offset of a group.
+    /// Commits a consumer offset.
+    ///
+    /// # Errors
+    ///
+    /// Fails if connecting or the request fails. The failure is recorded.
     pub async fn commit(&mut self, group: &str, queue: i32, offset: i64) -> Result<(), WireError> {
         let call = Call::CommitOffset {
             group: group.to_owned(),
@@ -186,7 +209,11 @@ impl Client {
         .await
     }
 
-    /// Pulls from `offset`, as one that may not be shown an old state when `linear`.
+    /// Pulls from `offset`. With `linear`, the checker requires the result to be up to date.
+    ///
+    /// # Errors
+    ///
+    /// Fails if connecting or the request fails. The failure is recorded.
     pub async fn pull(
         &mut self,
         queue: i32,
@@ -218,7 +245,7 @@ impl Client {
             .await
     }
 
-    /// One recorded request.
+    /// Sends one request and records its invocation and outcome.
     async fn exchange<A, T>(
         &self,
         call: Call,
@@ -238,16 +265,16 @@ impl Client {
     }
 }
 
-/// A connection that is opened when somebody needs it, and given up when it fails.
+/// A connection that is opened on demand and discarded when it fails.
 #[derive(Default)]
 pub(super) struct Link {
     slot: Mutex<Option<Arc<Connection>>>,
-    /// When something was answered last, or the connection was opened.
+    /// Time of the last response, or of connecting.
     heard: AtomicU64,
 }
 
-/// A connection that answers nothing for so long is replaced: behind a healed partition TCP may wait for seconds before
-/// it tries again.
+/// A connection without a response for this long is replaced. After a partition heals, TCP may wait
+/// for seconds before it retransmits.
 const SILENT: Duration = Duration::from_millis(400);
 
 impl Link {
@@ -273,7 +300,7 @@ impl Link {
         })
     }
 
-    /// A request has ended at `now`.
+    /// Updates the connection's state after a request completed at `now`.
     fn note(&self, error: Option<&WireError>, now: u64) {
         match error {
             None | Some(WireError::Code { .. } | WireError::Malformed(_)) => {
@@ -281,7 +308,7 @@ impl Link {
             }
             Some(WireError::Closed(_) | WireError::Timeout(_)) => {
                 let silence = now.saturating_sub(self.heard.load(Ordering::Relaxed));
-                // Where it is locked somebody opens a new one already.
+                // If the slot is locked, another client is already reconnecting.
                 if let Ok(mut slot) = self.slot.try_lock() {
                     slot.take_if(|open| {
                         open.closed().is_some() || Duration::from_nanos(silence) > SILENT
@@ -293,7 +320,7 @@ impl Link {
     }
 }
 
-/// An attempt to send, as histories have it.
+/// Builds the history record of a send attempt.
 pub(super) fn call_of(message: &Message, number: u32, node: &Node, within: Duration) -> Call {
     Call::Send {
         topic: message.topic.clone(),
@@ -320,7 +347,8 @@ pub(super) fn end_of_send(outcome: SendOutcome) -> What {
     }
 }
 
-/// How a read or a commit ended. Without a good answer that is unknown, unless nothing was sent or it was refused.
+/// Classifies the result of a read or a commit. An error is an unknown outcome, unless the request
+/// was never sent or was explicitly refused.
 fn ended<A>(
     result: Result<A, WireError>,
     reply: impl FnOnce(&A) -> Reply,

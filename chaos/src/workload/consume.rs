@@ -1,5 +1,5 @@
-//! Consumers while things go wrong: readers that follow every queue on every node, and groups that commit their progress
-//! and ask for it. What the answers prove is the checker's.
+//! Consumer workloads: readers that tail every queue on every node, and consumer groups that commit
+//! and query offsets.
 
 use std::time::Duration;
 
@@ -10,21 +10,25 @@ use super::running::Signals;
 use super::{Client, Environment, Node, Running};
 use crate::wire::WireError;
 
-/// Between two rounds over the queues, and before a node that did not answer is asked again.
+/// Pause between two rounds over the queues, and before reconnecting.
 const READ_EVERY: Duration = Duration::from_millis(20);
 
-/// Readers of one topic, one for each node. What they were shown must stay, and one connection must never be shown an older
-/// state than before.
+/// One tailing reader per node. The checker verifies that their messages are never lost, and that a
+/// connection never sees an older state than before.
 #[derive(Clone, Debug)]
 pub struct Readers {
+    /// The nodes to read from.
     pub nodes: Vec<Node>,
+    /// Topic name.
     pub topic: String,
+    /// Number of queues in the topic.
     pub queues: i32,
+    /// Request timeout.
     pub timeout: Duration,
 }
 
 impl Readers {
-    /// Counts the records that the readers are shown.
+    /// Starts the readers. [`Running::succeeded`] counts the records read.
     pub fn start(&self, environment: impl Into<Environment>) -> Running {
         let environment = environment.into();
         let mut running = Running::new();
@@ -38,7 +42,8 @@ impl Readers {
     async fn follow(self, node: Node, environment: Environment, signals: Signals) {
         let mut next: Vec<i64> = (0..self.queues).map(|_| 0).collect();
         for connection in 1.. {
-            // One actor is one connection: a node that comes back may have less to show at first.
+            // Each connection is a new actor, because a restarted node may serve an older state at
+            // first.
             let actor = format!("tail-{}-{connection}", node.name);
             let (node, environment) = (node.clone(), environment.clone());
             let mut client = Client::new(&actor, node, &self.topic, self.timeout, environment);
@@ -55,7 +60,7 @@ impl Readers {
     }
 }
 
-/// Each queue once.
+/// Pulls once from each queue.
 async fn read_round(
     client: &mut Client,
     next: &mut [i64],
@@ -64,30 +69,34 @@ async fn read_round(
     for (queue, next) in (0..).zip(next) {
         let pulled = client.pull(queue, *next, false).await?;
         signals.count(pulled.records.len() as u64);
-        // A node that is behind sends back; it will catch up.
+        // A lagging node returns a smaller next offset. Keep the position until it catches up.
         *next = pulled.next.max(*next);
     }
     Ok(())
 }
 
-/// Consumer groups, one for each node: each commits at its node and asks at the next one, for its own progress and for the
-/// ends of queues.
+/// One consumer group per node. Each group commits offsets on its node, and queries the next node
+/// for the committed offset and the queue's maximum offset.
 #[derive(Clone, Debug)]
 pub struct Offsets {
+    /// The nodes to use.
     pub nodes: Vec<Node>,
+    /// Topic name.
     pub topic: String,
+    /// Number of queues in the topic.
     pub queues: i32,
+    /// Request timeout.
     pub timeout: Duration,
-    /// Between two rounds of one group.
+    /// Pause between two rounds of one group.
     pub every: Duration,
-    /// No answer may be older than what was committed before.
+    /// Whether the queries must be linearizable.
     pub linear: bool,
-    /// Index of the node to use, where a master alone keeps what consumers commit.
+    /// Index of the only node to use, for brokers in which only the master stores consumer offsets.
     pub master: Option<watch::Receiver<usize>>,
 }
 
 impl Offsets {
-    /// Without a pause worth the name, through all nodes, none of it stale.
+    /// Creates a workload with linearizable queries on all nodes and a pause of 25 ms.
     pub fn new(nodes: Vec<Node>, topic: &str, queues: i32, timeout: Duration) -> Offsets {
         Offsets {
             nodes,
@@ -100,7 +109,7 @@ impl Offsets {
         }
     }
 
-    /// Counts the good answers.
+    /// Starts the consumers. [`Running::succeeded`] counts the successful requests.
     pub fn start(&self, environment: impl Into<Environment>) -> Running {
         let environment = environment.into();
         let mut running = Running::new();
@@ -124,7 +133,8 @@ impl Offsets {
                 asks.visit(master);
             }
             if !known {
-                // Brokers keep the offsets of groups that they have seen. Where it fails, the commit fails, too.
+                // Brokers store offsets only for known groups. If the heartbeat fails, so does the
+                // commit.
                 let _told = commits.join(&group).await;
             }
             offset += 1;
@@ -148,7 +158,11 @@ impl Offsets {
         client
     }
 
-    /// Asks `nodes` once more for what all groups have committed: none may be behind now.
+    /// Makes a final linearizable query of all groups' offsets on each of `nodes`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the first query that fails.
     pub async fn ask_all(
         &self,
         nodes: &[Node],
@@ -168,7 +182,7 @@ impl Offsets {
     }
 }
 
-/// The group that commits at this node.
+/// Returns the name of the consumer group that commits on node `at`.
 pub fn group(at: usize) -> String {
     format!("chaos_offsets_{at}")
 }

@@ -1,7 +1,9 @@
-//! Reads everything that each node has of a topic, into the history. First one more message is sent to each
-//! queue, and all nodes must be ready and show the same ends behind it: a group that has not applied its log yet after
-//! a restart, and a follower that is only behind, must not be taken for ones that lost something. A node that is not
-//! ready would answer, too, but in the leader's words.
+//! Final drains: records the complete content of a topic on each node.
+//!
+//! A node that lags or is still replaying its log must not be mistaken for a node that lost
+//! messages. The drain therefore first sends a barrier message to each queue, and waits until all
+//! nodes are ready and report the same maximum offsets beyond the barriers. Readiness matters
+//! because a node that is not ready forwards reads to the leader.
 
 use std::time::Duration;
 
@@ -12,39 +14,60 @@ use crate::history::{Call, Got, Reply, What};
 use crate::retry::retry;
 use crate::wire::{Message, Pull, SendOutcome, WireError};
 
-/// Why a drain did not come to its end. A run with such an error proves nothing.
+/// An error that aborts a drain and makes the run inconclusive.
 #[derive(Debug, thiserror::Error)]
 pub enum DrainError {
+    /// A queue could not be read.
     #[error("node {node}, queue {queue}: {source}")]
     Wire {
+        /// Node name.
         node: String,
+        /// Queue id.
         queue: i32,
+        /// Error of the last attempt.
         source: WireError,
     },
+    /// The list of nodes is empty.
     #[error("there is no node to read from")]
     NoNodes,
-    #[error("no node takes a message for queue {queue}: {outcome:?}")]
-    Barrier { queue: i32, outcome: SendOutcome },
-    #[error("after {after:?} the nodes still differ, or are not ready: {ends}")]
-    Apart { after: Duration, ends: String },
+    /// No node acknowledged a barrier message in time.
+    #[error("no node accepts the barrier message for queue {queue}: {outcome:?}")]
+    Barrier {
+        /// Queue id.
+        queue: i32,
+        /// Outcome of the last attempt.
+        outcome: SendOutcome,
+    },
+    /// The nodes did not catch up in time.
+    #[error("after {after:?}, the nodes are not ready or their max offsets still differ: {ends}")]
+    Apart {
+        /// How long the drain waited.
+        after: Duration,
+        /// The maximum offsets on each node, as text.
+        ends: String,
+    },
 }
 
-/// Between two looks at a group that is not ready.
+/// Pause between retries.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Reads a topic from all nodes.
+/// Reads a complete topic from all nodes.
 #[derive(Clone, Debug)]
 pub struct Drainer {
+    /// The nodes to read from.
     pub nodes: Vec<Node>,
+    /// Topic name.
     pub topic: String,
+    /// Number of queues in the topic.
     pub queues: i32,
-    /// For one request.
+    /// Request timeout.
     pub timeout: Duration,
-    /// For the nodes to show the same ends, and for each to answer.
+    /// Time allowed for each step: sending the barriers, catching up, and reading one queue.
     pub settle: Duration,
 }
 
 impl Drainer {
+    /// Creates a drainer with a request timeout of 5 s and a `settle` time of 40 s.
     pub fn new(nodes: Vec<Node>, topic: &str, queues: i32) -> Drainer {
         Drainer {
             nodes,
@@ -55,7 +78,12 @@ impl Drainer {
         }
     }
 
-    /// The last drain of a run: sends are over, all nodes are up. Returns the number of records in the queues.
+    /// Records the final drains and returns the number of records in the topic. All sends must have
+    /// ended, and all nodes must be running.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a barrier cannot be sent, the nodes do not catch up, or a queue cannot be read.
     pub async fn drain_all(&self, environment: impl Into<Environment>) -> Result<u64, DrainError> {
         let environment = &environment.into();
         let ends = self.send_barriers(environment).await?;
@@ -72,7 +100,7 @@ impl Drainer {
         Ok(records)
     }
 
-    /// One acknowledged message at the end of each queue; returns the offsets behind them.
+    /// Appends one acknowledged message to each queue, and returns the offsets after them.
     async fn send_barriers(&self, environment: &Environment) -> Result<Vec<i64>, DrainError> {
         let begun = Instant::now();
         let mut ends = Vec::new();
@@ -125,11 +153,12 @@ impl Drainer {
         retry(self.settle, PAUSE, level).await
     }
 
-    /// Max offsets of all queues, as the node itself serves them; none while it passes reads to the leader.
+    /// Returns the node's own maximum offsets, or an empty list while it forwards reads to the
+    /// leader.
     async fn ends(&self, environment: &Environment, node: &Node) -> Result<Vec<i64>, WireError> {
         let connection = (environment.dial)(node.address, self.timeout).await?;
         let mut ends = Vec::new();
-        // Brokers of other makes do not say; they answer for themselves.
+        // Other broker implementations do not report readiness, and always serve reads locally.
         let ready = connection.runtime_info().await?.remove("raftReady");
         if ready.is_some_and(|ready| ready != "true") {
             return Ok(ends);
@@ -156,7 +185,8 @@ impl Drainer {
         };
         let recorder = &environment.recorder;
         let op = recorder.invoke(&actor, call);
-        // An election or a busy machine may fail it; what was read so far is read again.
+        // An election or an overloaded machine may fail the read, which then restarts from the
+        // beginning.
         let read = async || self.read(environment, node, queue).await;
         let (got, min, max) = retry(self.settle, PAUSE, read).await?;
         let records = got.len() as u64;
@@ -186,7 +216,7 @@ impl Drainer {
             .iter()
             .map(|record| got_of(record, &self.topic, queue));
         let got: Vec<Got> = got.collect();
-        // Sends are over, but a record of an unknown send may have arrived since the ends were asked for.
+        // A send with an unknown outcome may have been stored after the maximum offset was queried.
         let max = got
             .last()
             .map_or(ends.max, |last| last.off + 1)

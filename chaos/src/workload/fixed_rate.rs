@@ -1,6 +1,6 @@
-//! The fixed-rate probe: small sends on a schedule, to every node in turn, each with a time limit of its own, and beside every
-//! fifth a question for the end of a queue. The schedule does not wait for answers, so a node that is dead costs its own
-//! attempts and nothing else.
+//! The fixed-rate probe. It sends small messages to the nodes in turn, and queries a queue's
+//! maximum offset with every fifth send. The schedule does not wait for responses, so an
+//! unresponsive node affects only its own attempts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,24 +12,24 @@ use super::client::Link;
 use super::running::{Signals, join_all, resume_panic};
 use super::{Client, Environment, Node, Running};
 
-/// Connections to each node, used in turn.
+/// Number of connections to each node, used in turn.
 const CONNECTIONS: u64 = 2;
-/// One read for so many writes.
+/// Number of writes per read.
 const WRITES_PER_READ: u64 = 5;
 
-/// What to probe, and how.
+/// Parameters of the probe.
 #[derive(Clone, Debug)]
 pub struct FixedRate {
     pub nodes: Vec<Node>,
     pub topic: String,
     pub queues: i32,
-    /// Between two sends, whichever nodes they go to.
+    /// Interval between two sends, across all nodes.
     pub every: Duration,
-    /// What one attempt waits for a connection, and then for its answer.
+    /// Timeout for connecting, and separately for the request.
     pub timeout: Duration,
-    /// Distinguishes keys and actors of several loads in one history.
+    /// Prefix of keys and actor names, which separates workloads in one history.
     pub prefix: String,
-    /// What is read may not be older than what was acknowledged before.
+    /// Whether the reads must be linearizable.
     pub linear: bool,
 }
 
@@ -45,7 +45,7 @@ impl FixedRate {
 
     async fn run(self, environment: Environment, mut signals: Signals) {
         let mut ticks = interval_at(Instant::now() + self.every, self.every);
-        // After a standstill of this process the schedule goes on, it is not made up for.
+        // If this process stalls, skip the missed sends instead of sending a burst.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let nodes = self.nodes.len() as u64;
         let links: Vec<Arc<Link>> = (0..nodes * CONNECTIONS).map(|_| Arc::default()).collect();
@@ -74,7 +74,7 @@ impl FixedRate {
                 let (mut reader, _) = client("read");
                 reader.linear = self.linear;
                 attempts.spawn(async move {
-                    // What became of it is in the history.
+                    // The outcome is recorded in the history.
                     let _recorded = reader.max_offset(queue).await;
                 });
             }

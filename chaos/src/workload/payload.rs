@@ -1,5 +1,5 @@
-//! Message bodies that describe themselves: key and length in front, bytes derived from the key, a CRC at
-//! the end. A damaged, cut or swapped body is seen without knowing what was sent.
+//! Self-verifying message bodies: the key and length, filler bytes derived from the key, and a CRC.
+//! A corrupt, truncated or swapped body can be detected without knowing what was sent.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -7,7 +7,7 @@ use crate::history::Got;
 use crate::rng::Rng;
 use crate::wire::Record;
 
-/// The body of the message `key`: `len` bytes, or more if its header needs them.
+/// Returns the body for `key`. It has `len` bytes, or more if the header and CRC need them.
 pub fn body(key: &str, len: usize) -> Bytes {
     let head = key.len() + 1 + 8;
     let len = len.max(head + 4);
@@ -23,7 +23,7 @@ pub fn body(key: &str, len: usize) -> Bytes {
     out.freeze()
 }
 
-/// The key that a body says it has, if every byte is as it was made; otherwise what is wrong.
+/// Verifies a body and returns its key, or a description of the corruption.
 pub(crate) fn key_of(got: &[u8]) -> Result<String, String> {
     let (key, expected) = header(got).ok_or("no header")?;
     if got.len() != expected {
@@ -36,7 +36,7 @@ pub(crate) fn key_of(got: &[u8]) -> Result<String, String> {
     }
 }
 
-/// Key and length.
+/// Parses the key and the length.
 fn header(got: &[u8]) -> Option<(&str, usize)> {
     let end = got.iter().position(|byte| *byte == 0)?;
     let key = std::str::from_utf8(&got[..end]).ok()?;
@@ -44,14 +44,15 @@ fn header(got: &[u8]) -> Option<(&str, usize)> {
     Some((key, usize::try_from(u64::from_be_bytes(len)).ok()?))
 }
 
-/// FNV-1a, 64 bits: what histories keep of a body.
+/// Returns the 64-bit FNV-1a hash, which histories store instead of a body.
 pub fn hash(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })
 }
 
-/// What the history keeps of a record. One that is not what it says gets a key that nobody sent.
+/// Converts a record for the history. A corrupt or misplaced record gets a key that no client sent,
+/// so the checker reports it.
 pub fn got_of(record: &Record, topic: &str, queue: i32) -> Got {
     let key = match key_of(&record.body) {
         Err(error) => format!("damaged ({error}): {:?}", record.key()),
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_tells_its_key_and_any_damage() {
+    fn a_body_yields_its_key_and_reveals_any_corruption() {
         let made = body("p0-17", 100);
         assert_eq!(made.len(), 100);
         assert_eq!(key_of(&made), Ok("p0-17".to_owned()));

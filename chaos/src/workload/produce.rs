@@ -1,5 +1,5 @@
-//! Producers: each with its own connection and keys, one send at a time, trying the nodes in turn and
-//! retrying an attempt that was not acknowledged with the same key.
+//! The producer workload. Each producer has its own connection and keys, and sends one message at a
+//! time. It retries a failed send on the next node with the same key.
 
 use std::time::Duration;
 
@@ -10,36 +10,41 @@ use super::{Client, Environment, Node, Running, body};
 use crate::rng::Rng;
 use crate::wire::{Message, SendForm};
 
-/// How often the next node is tried when one turned a send away: an election takes a few of these.
+/// Pause before a retry on the next node. An election takes several such pauses.
 const PAUSE: Duration = Duration::from_millis(10);
-/// The stock clients' own.
+/// The default send timeout of RocketMQ's clients.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A load to run.
+/// Parameters of the producer workload.
 #[derive(Clone, Debug)]
 pub struct Producers {
+    /// The nodes to send to.
     pub nodes: Vec<Node>,
+    /// Topic name.
     pub topic: String,
-    /// Queues of the topic; each message names one.
+    /// Number of queues in the topic. Each message goes to a random queue.
     pub queues: i32,
+    /// Number of producers, each with its own connection.
     pub connections: usize,
+    /// Seed for the choice of queues, body lengths and request types.
     pub seed: u64,
-    /// Body lengths, bytes: from the first to below the second.
+    /// Range of body lengths in bytes. The upper bound is exclusive.
     pub body: (usize, usize),
-    /// What the client waits for an answer.
+    /// Request timeout.
     pub timeout: Duration,
-    /// Attempts of one message in all. 1: never retry.
+    /// Maximum attempts per message. 1 disables retries.
     pub attempts: u32,
-    /// Messages of each connection after which it stops by itself.
+    /// Number of messages after which each producer stops.
     pub messages: u64,
-    /// Between two messages of a connection.
+    /// Pause between two messages of one producer.
     pub pace: Duration,
-    /// Distinguishes the keys of several loads in one history.
+    /// Prefix of keys and actor names, which separates workloads in one history.
     pub prefix: String,
 }
 
 impl Producers {
-    /// Four connections, 1 KiB or less, three attempts within 3 s each, until stopped.
+    /// Creates a workload of four producers that run until stopped. Bodies are below 1 KiB, and
+    /// each message gets three attempts of 3 s.
     pub fn new(nodes: Vec<Node>, topic: &str, queues: i32) -> Producers {
         Producers {
             nodes,
@@ -56,7 +61,7 @@ impl Producers {
         }
     }
 
-    /// Starts all connections. Counts the acknowledged messages.
+    /// Starts the producers. [`Running::succeeded`] counts the acknowledged messages.
     pub fn start(&self, environment: impl Into<Environment>) -> Running {
         let environment = environment.into();
         let mut running = Running::new();
@@ -87,7 +92,7 @@ impl Producers {
                 if signals.is_stopped() {
                     return;
                 }
-                // Both spellings of the fields take part.
+                // Exercise both header formats.
                 client.options.form = if rng.percent(20) {
                     SendForm::V1
                 } else {

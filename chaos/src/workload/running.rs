@@ -1,4 +1,4 @@
-//! The tasks of a load: they run until they are told to stop, and count what succeeded.
+//! Manages the tasks of a running workload: stops them and counts their successful operations.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,14 +7,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
 
-/// A load that runs. Its tasks end when it is dropped.
+/// A running workload. Dropping it aborts its tasks.
 pub struct Running {
     tasks: JoinSet<()>,
     stop: watch::Sender<bool>,
     signals: Signals,
 }
 
-/// What each task of a load gets.
+/// The stop signal and the success counter shared by a workload's tasks.
 #[derive(Clone)]
 pub(super) struct Signals {
     stopped: watch::Receiver<bool>,
@@ -27,7 +27,7 @@ impl Signals {
     }
 
     pub async fn stopped(&mut self) {
-        // An error means that the load was dropped, and this task with it.
+        // An error means that the workload was dropped, which also aborts this task.
         let _dropped = self.stopped.wait_for(|stopped| *stopped).await;
     }
 
@@ -57,12 +57,13 @@ impl Running {
         self.tasks.spawn(task(self.signals.clone()));
     }
 
-    /// What succeeded so far: messages acknowledged, records read, questions answered.
+    /// Returns the number of successes so far: acknowledged messages, records read or successful
+    /// requests, depending on the workload.
     pub fn succeeded(&self) -> u64 {
         self.signals.succeeded.load(Ordering::Relaxed)
     }
 
-    /// Waits until `more` have succeeded on top of now; false when `within` passes first.
+    /// Waits for `more` further successes. Returns false if `within` elapses first.
     pub async fn progress(&self, more: u64, within: Duration) -> bool {
         let goal = self.succeeded() + more;
         let reached = async {
@@ -73,20 +74,21 @@ impl Running {
         tokio::time::timeout(within, reached).await.is_ok()
     }
 
-    /// Lets every request that is under way come to its end; returns what succeeded.
+    /// Stops the workload after its in-flight requests complete, and returns the number of
+    /// successes.
     pub async fn stop(self) -> u64 {
         self.stop.send_replace(true);
         self.finish().await
     }
 
-    /// Waits until all tasks have ended by themselves.
+    /// Waits until all tasks finish without being stopped, and returns the number of successes.
     pub async fn finish(mut self) -> u64 {
         join_all(&mut self.tasks).await;
         self.succeeded()
     }
 }
 
-/// Waits for all tasks; a panic of one of them is the caller's.
+/// Waits for all tasks, and propagates a panic of any task.
 pub(super) async fn join_all(tasks: &mut JoinSet<()>) {
     while let Some(ended) = tasks.join_next().await {
         resume_panic(ended);

@@ -1,4 +1,4 @@
-//! Clients of a server that takes every message and has none.
+//! Tests of the workload against a stub server that acknowledges every send and stores nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ async fn node() -> Node {
             .with("msgId", "0")
             .with("queueId", 0)
             .with("queueOffset", 0),
-        // As a follower says it that passes reads to its leader.
+        // The response of a follower that forwards reads to its leader.
         code::RUNTIME_INFO => {
             Frame::request(code::SUCCESS).with_body(r#"{"table":{"raftReady":"false"}}"#)
         }
@@ -44,7 +44,7 @@ async fn a_node_that_is_not_ready_is_not_drained() {
 }
 
 #[tokio::test]
-async fn a_dead_node_is_passed_by_and_nobody_writes_without_nodes() {
+async fn producers_skip_a_dead_node_and_send_nothing_without_nodes() {
     let dead = Node {
         name: "dead".to_owned(),
         address: dead().await,
@@ -61,9 +61,9 @@ async fn a_dead_node_is_passed_by_and_nobody_writes_without_nodes() {
     assert!(drainer.drain_all(&recorder).await.is_err());
 }
 
-/// Whatever is wrong with a record, the checker finds a key that nobody sent.
+/// Any defect in a record results in a key that no client sent, which the checker reports.
 #[test]
-fn a_record_that_is_not_what_it_says_has_a_key_of_its_own() {
+fn a_corrupt_or_misplaced_record_gets_a_distinct_key() {
     let records = decode_records(crate::wire::sample::record().into()).unwrap();
     assert!(got_of(&records[0], "T", 3).key.starts_with("damaged"));
     let mut sent = records[0].clone();
@@ -76,7 +76,7 @@ fn a_record_that_is_not_what_it_says_has_a_key_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_connection_tells_no_answer_from_an_end() {
+async fn a_connection_distinguishes_a_timeout_from_a_close() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let connection = Connection::open(address, Duration::from_millis(50))
@@ -86,7 +86,7 @@ async fn a_connection_tells_no_answer_from_an_end() {
     let silent = connection.request(Frame::request(105)).await;
     assert_eq!(silent, Err(WireError::Timeout(Duration::from_millis(50))));
 
-    // A late answer to nobody, a request of the server's own, then nonsense.
+    // The server sends a late response, a request of its own, and then an invalid frame.
     let mut push = Frame::request(code::NOTIFY_CONSUMERS_CHANGED).with("consumerGroup", "g");
     push.flag = crate::wire::FLAG_ONE_WAY;
     let mut late = Frame::request(code::SUCCESS);

@@ -1,4 +1,4 @@
-//! Making the topic that a load works on.
+//! Creates the topic for a workload.
 
 use std::time::Duration;
 
@@ -9,7 +9,11 @@ use crate::wire::{Connection, Topic, WireError};
 const REQUEST_WITHIN: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Makes a topic by whichever node takes the request, and waits until every node serves it.
+/// Creates a topic through any node, and waits until every node serves it.
+///
+/// # Errors
+///
+/// Returns the last error if some node still does not serve the topic after `within`.
 pub async fn create_topic(
     nodes: &[Node],
     topic: &Topic,

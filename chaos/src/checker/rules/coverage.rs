@@ -1,4 +1,4 @@
-//! I-23: whether enough happened for a verdict to mean anything.
+//! Coverage (I-23): counts the events of a run and compares them with the required minimum.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ pub fn of(events: &[Event], index: &Index<'_>, nodes: &Nodes<'_>) -> Coverage {
             What::Obs { .. } => coverage.observations += 1,
             What::Boot { .. } => coverage.boots += 1,
             What::Dump { .. } => coverage.dumps += 1,
-            // That is what faults did, and none itself.
+            // Quorum loss is a consequence of other faults, not a fault itself.
             What::Start { fault, .. } if fault == QUORUM_LOSS => {}
             What::Start { fault, result, .. } => {
                 let counts = match result {
@@ -84,7 +84,7 @@ fn truncations(nodes: &Nodes<'_>, coverage: &mut Coverage) {
     }
 }
 
-/// Names everything that fell short.
+/// Reports each coverage requirement that was not met.
 pub fn judge(coverage: &Coverage, floor: &Floor, findings: &mut Findings) {
     for (what, have, wanted) in [
         (
@@ -106,19 +106,19 @@ pub fn judge(coverage: &Coverage, floor: &Floor, findings: &mut Findings) {
         ("faults", coverage.faults.values().sum(), floor.faults),
     ] {
         if have < wanted {
-            findings.falls_short(format!("{have} {what}, {wanted} wanted"));
+            findings.falls_short(format!("{have} {what}, {wanted} required"));
         }
     }
     if coverage.faults_indeterminate > 0 {
         findings.falls_short(format!(
-            "nobody knows whether {} faults took hold",
+            "the injection of {} faults had an unknown result",
             coverage.faults_indeterminate
         ));
     }
     for (fault, times) in &coverage.faults_skipped {
         if floor.all_faults && !coverage.faults.contains_key(fault) {
             findings.falls_short(format!(
-                "{fault} was tried {times} times and never brought on"
+                "{fault} was attempted {times} times and never injected"
             ));
         }
     }

@@ -1,4 +1,5 @@
-//! I-12 and I-13: a term has one leader, and a node's term and vote are never taken back.
+//! Election safety (I-12) and vote persistence (I-13): each term has one leader, and a node's term
+//! and vote never regress.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ pub fn check(events: &[Event], nodes: &Nodes<'_>, findings: &mut Findings) {
     }
 }
 
-/// I-12: whoever says that it leads, and whoever is said to.
+/// Checks election safety, using both a node's own role and the leader that each node names.
 fn one_leader(nodes: &Nodes<'_>, findings: &mut Findings) {
     let mut leaders: BTreeMap<u64, (u64, &str)> = BTreeMap::new();
     for (node, view) in nodes.in_time() {
@@ -27,7 +28,7 @@ fn one_leader(nodes: &Nodes<'_>, findings: &mut Findings) {
             if known != leader {
                 findings.add(Invariant::ElectionSafety, || {
                     format!(
-                        "term {term} is led by node {known} to {told_by}, and by node {leader} to {node}"
+                        "the leader of term {term} is node {known} according to {told_by}, but node {leader} according to {node}"
                     )
                 });
             }
@@ -35,16 +36,17 @@ fn one_leader(nodes: &Nodes<'_>, findings: &mut Findings) {
     }
 }
 
-/// What a node had said of its vote.
+/// The vote that a node reported.
 #[derive(Clone, Copy, Default)]
 struct Vote {
     term: u64,
     voted_for: Option<u64>,
-    /// It followed the one it voted for: that vote is final.
+    /// Whether the candidate won the election, which makes the vote final.
     elected: bool,
 }
 
-/// I-13. In one term a vote may go over to the leader that the others elected, once; nothing else changes it.
+/// Checks vote persistence. Within one term, a vote may change only once, and only to the elected
+/// leader.
 fn votes_are_kept(events: &[Event], node: &str, steps: &[Step], findings: &mut Findings) {
     let mut kept = Vote::default();
     for step in steps {
@@ -91,7 +93,7 @@ fn vote_of(view: &View) -> Option<Vote> {
     })
 }
 
-/// The vote in a dumped node's vote file.
+/// Returns the vote from the vote file of a dumped node.
 fn vote_in(event: &Event) -> Option<Vote> {
     let What::Dump { log, .. } = &event.what else {
         return None;

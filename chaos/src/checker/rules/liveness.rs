@@ -1,4 +1,5 @@
-//! I-20 and I-21: a healed group recovers by itself, and a fault that leaves a majority stops nothing.
+//! Liveness: the group recovers without help after all faults end (I-20), and writes continue
+//! during a fault that leaves a majority (I-21).
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use crate::checker::report::Findings;
 use crate::checker::{Invariant, Options};
 use crate::history::{Event, What, nanos};
 
-/// A shorter rest of a fault says nothing about progress.
+/// Progress is checked only if a fault lasts at least this long after the takeover time.
 const JUDGED_FROM_NS: u64 = 2_000_000_000;
 
 pub fn check(
@@ -30,7 +31,7 @@ pub fn check(
         }
     }
     for fault in index.faults.iter().filter(|fault| fault.kept_majority) {
-        // Where faults together cost the majority, nothing was promised.
+        // Progress is not required if overlapping faults caused a loss of the majority.
         let apart = |loss: &Fault<'_>| loss.end <= fault.start || fault.end <= loss.start;
         if index.losses().all(apart) {
             goes_on(fault, index.end, &acks, options, findings);
@@ -47,7 +48,7 @@ fn recovers(
     findings: &mut Findings,
 ) {
     let due = heal.saturating_add(nanos(options.recovers_within));
-    // The next fault or start ends the time in which the group was left alone.
+    // The next fault, start or exit ends the undisturbed period.
     let disturbed = rest
         .iter()
         .find(|event| {
@@ -71,12 +72,12 @@ fn recovers(
         return;
     }
     let what = format!(
-        "{fresh} sends acknowledged (of {} wanted), {}",
+        "{fresh} sends acknowledged ({} required), {}",
         options.recovers_acks,
         if is_level {
-            "all nodes level"
+            "all nodes caught up"
         } else {
-            "the nodes never level"
+            "the nodes never caught up"
         }
     );
     if due <= ended.min(disturbed) {
@@ -89,14 +90,15 @@ fn recovers(
         });
     } else if !rest.iter().any(|event| event.what == What::Heal) {
         findings.falls_short(format!(
-            "the group was left alone for only {} ms after the last healing: {what}",
+            "the group was undisturbed for only {} ms after the last healing: {what}",
             (ended.min(disturbed) - heal) / 1_000_000
         ));
     }
 }
 
-/// When, after healing, all nodes were seen with one leader and everything applied that was known to be
-/// committed at the healing. `None`: no node was observed at all. `Some(None)`: never.
+/// Returns the first time after `heal` at which all nodes agreed on a leader and had applied
+/// everything committed before `heal`. Returns `Some(None)` if that never happened, and `None` if
+/// the history has no observations.
 fn level_at(heal: u64, nodes: &Nodes<'_>) -> Option<Option<u64>> {
     let views = nodes.in_time();
     if views.is_empty() {
@@ -144,7 +146,7 @@ fn goes_on(
     if count < options.goes_on_acks {
         findings.add(Invariant::GoesOn, || {
             format!(
-                "{} left a majority, but only {count} sends were acknowledged in {} ms of it ({} wanted)",
+                "{} left a majority, but only {count} sends were acknowledged in {} ms of the fault ({} required)",
                 fault.name,
                 (end - from) / 1_000_000,
                 options.goes_on_acks

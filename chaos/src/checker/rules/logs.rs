@@ -1,4 +1,5 @@
-//! I-15, I-16, I-17 and I-3 from dumps: the logs as they lie in the nodes' files.
+//! Checks on offline dumps of the nodes' logs: log matching (I-15), leader completeness (I-16),
+//! durability on a majority (I-17), and absence of refused messages (I-3).
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -8,17 +9,18 @@ use crate::checker::nodes::{Nodes, Step};
 use crate::checker::report::Findings;
 use crate::history::{Event, FaultResult, LogDump, NODE, WIPE, What, agreeing};
 
-/// One dump with what is known of its node at that time.
+/// A log dump with the state that its node had reported until then.
 struct Dumped<'a> {
     node: &'a str,
     log: &'a LogDump,
-    /// The last index that the node itself called committed.
+    /// The highest index that the node reported as committed.
     committed: Option<u64>,
-    /// The last term in which it led.
+    /// The last term in which the node was the leader.
     led: Option<u64>,
 }
 
-/// The term of a committed entry, and who has it. (Its content goes with index and term.)
+/// The term of a committed entry, and a node that has the entry. Index and term determine the
+/// content.
 #[derive(Clone, Copy)]
 struct Entry<'a> {
     term: u64,
@@ -62,7 +64,7 @@ fn dumps<'a>(events: &'a [Event], nodes: &Nodes<'a>) -> Vec<Dumped<'a>> {
     dumps
 }
 
-/// I-3: what was refused was not even proposed.
+/// Checks that no refused message was proposed to a log.
 fn refused_is_in_no_log(index: &Index<'_>, dumps: &[Dumped<'_>], findings: &mut Findings) {
     for dump in dumps {
         let keys = dump.log.unsure.iter();
@@ -90,8 +92,8 @@ fn entries(log: &LogDump) -> impl Iterator<Item = (u64, u64, u64)> {
     })
 }
 
-/// I-15: an entry is known by index and term; its content and the term before it are the same in all logs,
-/// hence everything before it is, too.
+/// Checks log matching. Entries with the same index and term must have the same content and the
+/// same preceding term. By induction, the logs are then identical up to those entries.
 fn same_entry_same_prefix(dumps: &[Dumped<'_>], findings: &mut Findings) {
     let mut known: HashMap<(u64, u64), (u64, Option<u64>, &str)> = HashMap::new();
     for dump in dumps {
@@ -119,7 +121,7 @@ fn same_entry_same_prefix(dumps: &[Dumped<'_>], findings: &mut Findings) {
     }
 }
 
-/// I-15: what a node knows to be committed is the same on every other that knows it, too.
+/// Checks that committed entries are the same on all nodes, and returns them by index.
 fn same_committed<'a>(dumps: &[Dumped<'a>], findings: &mut Findings) -> BTreeMap<u64, Entry<'a>> {
     let mut committed: BTreeMap<u64, Entry<'a>> = BTreeMap::new();
     for dump in dumps {
@@ -142,7 +144,7 @@ fn same_committed<'a>(dumps: &[Dumped<'a>], findings: &mut Findings) -> BTreeMap
     committed
 }
 
-/// I-16: whoever led a term has the last entry that was committed in the terms before.
+/// Checks that the leader of a term has the last entry committed in earlier terms.
 fn leaders_have_it(
     dumps: &[Dumped<'_>],
     committed: &BTreeMap<u64, Entry<'_>>,
@@ -171,8 +173,8 @@ fn leaders_have_it(
     }
 }
 
-/// I-17: while all nodes stand still and were read, the last index that any of them had called committed is
-/// in the files of a majority, with the same content.
+/// Checks durability whenever all voters are stopped and dumped. The highest index that any node
+/// reported as committed must be in the files of a majority, with the same content.
 fn on_a_majority(events: &[Event], nodes: &Nodes<'_>, findings: &mut Findings) {
     let count = nodes.voters();
     let mut still: BTreeMap<&str, &LogDump> = BTreeMap::new();
@@ -196,7 +198,8 @@ fn on_a_majority(events: &[Event], nodes: &Nodes<'_>, findings: &mut Findings) {
                 args,
                 result,
             } if fault == WIPE && *result != FaultResult::Skipped && args.contains_key(NODE) => {
-                // A lost disk holds nothing that was promised: such a group is not judged any more.
+                // A wiped disk has lost durable entries, so the check no longer applies to this
+                // group.
                 return;
             }
             What::Dump { node, log } => {
@@ -223,7 +226,7 @@ fn is_on_majority(
         findings.add(Invariant::Quorum, || {
             let ends: Vec<_> = still.iter().map(|(node, log)| (node, log.last())).collect();
             format!(
-                "{told_by} had called index {index} committed, but only {most} of {} nodes have it: {ends:?}",
+                "{told_by} reported index {index} as committed, but only {most} of {} nodes have it: {ends:?}",
                 still.len()
             )
         });

@@ -1,6 +1,9 @@
-//! I-9: consumer offsets. Each (group, topic, queue) is a register: a smaller commit overwrites a bigger
-//! one, and a read that may not be stale returns a commit that no later acknowledged one has replaced. A node without
-//! a majority may tell any that there was, if it says so, but never that there is none.
+//! Consumer offsets (I-9). Each (group, topic, queue) is a register, so a smaller commit overwrites
+//! a larger one.
+//!
+//! A linearizable read must return a commit that no later acknowledged commit has replaced. A node
+//! without a majority may return any earlier commit if it marks the response as stale, but it must
+//! not report that no offset exists.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +12,8 @@ use crate::checker::index::{End, Index, Op};
 use crate::checker::report::Findings;
 use crate::history::{Call, Reply};
 
-/// One attempt to commit. `done` is `u64::MAX` when its end is not known: it may take effect at any time.
+/// One commit attempt. If its outcome is unknown, it may take effect at any later time, and `done`
+/// is `u64::MAX`.
 #[derive(Clone, Copy)]
 struct Write {
     off: i64,
@@ -58,7 +62,7 @@ pub fn check(index: &Index<'_>, findings: &mut Findings) {
             if let Some(why) = impossible(*off, op, linear, known) {
                 findings.add(Invariant::ConsumerOffset, || {
                     format!(
-                        "op {}: node {node} says {off:?} of {register:?}: {why}",
+                        "op {}: node {node} returned {off:?} for {register:?}: {why}",
                         op.id
                     )
                 });
@@ -67,10 +71,10 @@ pub fn check(index: &Index<'_>, findings: &mut Findings) {
     }
 }
 
-/// Why a query cannot have this result.
+/// Returns the reason why `query` cannot have returned `off`, or `None` if the result is valid.
 fn impossible(off: Option<i64>, query: &Op<'_>, linear: bool, writes: &[Write]) -> Option<String> {
-    // The latest that an acknowledged commit began and was complete before the query: whatever ended
-    // before that was replaced.
+    // Find the latest start of a commit that was acknowledged before the query. Every commit that
+    // completed before that time has been overwritten.
     let replaced = writes
         .iter()
         .filter(|write| write.acked && write.done < query.invoke)
@@ -79,15 +83,15 @@ fn impossible(off: Option<i64>, query: &Op<'_>, linear: bool, writes: &[Write]) 
     let Some(off) = off else {
         return replaced
             .filter(|_| linear)
-            .map(|_| "a commit was acknowledged before".to_owned());
+            .map(|_| "a commit was acknowledged before the query".to_owned());
     };
     let begun = |write: &&Write| write.off == off && write.invoke < query.done;
     let Some(_) = writes.iter().find(begun) else {
-        // A broker may answer 0 for a group that never committed.
+        // A broker may return 0 for a group that has never committed.
         return (off != 0 || (replaced.is_some() && linear))
-            .then(|| "nobody had committed that".to_owned());
+            .then(|| "no client committed that offset".to_owned());
     };
     let current = |write: &Write| replaced.is_none_or(|replaced| write.done >= replaced);
     let possible = writes.iter().filter(begun).any(current);
-    (linear && !possible).then(|| "a later commit was acknowledged before".to_owned())
+    (linear && !possible).then(|| "a later commit was acknowledged before the query".to_owned())
 }

@@ -1,5 +1,5 @@
-//! I-7: the log agrees with real time. A message has a higher offset than everything in its queue that was
-//! acknowledged or read before its sending began.
+//! Real-time order (I-7): a message has a higher offset than every message in its queue that was
+//! acknowledged or read before its send began.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +21,14 @@ pub fn check(index: &Index<'_>, options: &Options, findings: &mut Findings) {
         if let Some(floor) = floors.before(&queue, invoke).filter(|floor| off <= *floor) {
             findings.add(Invariant::RealTimeOrder, || {
                 format!(
-                    "{key} is at {queue:?} offset {off}, but offset {floor} was known before its sending began"
+                    "{key} is at {queue:?} offset {off}, but offset {floor} was known before the send began"
                 )
             });
         }
     };
-    // Each place of a message once; a deduplicated retry answers with the place of an earlier attempt, so
-    // only the first attempt that may have stored it sets the time.
+    // Check each location of a message once. A deduplicated retry returns the location of an
+    // earlier attempt, so the time that counts is that of the first attempt that may have stored
+    // the message.
     let mut places: BTreeMap<(Queue<'_>, i64, &str), u64> = BTreeMap::new();
     for message in &index.messages {
         let Some(first) = message.first_invoke() else {

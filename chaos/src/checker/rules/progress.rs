@@ -1,13 +1,14 @@
-//! I-14 and I-19 from observations: what a node committed, applied and made durable does not go back.
+//! Progress (I-14) and durability (I-19), from observations: a node's committed, applied and
+//! durable indexes do not decrease.
 //!
-//! The rules allow for how a node tells its figures: committed, term, role and leader are one reading, the
-//! applied index is read after it, what is appended and durable last. Observations of one node are made one
-//! after the other. After a start the applied index may begin lower, because the log is applied again; but
-//! from when the node says that it is ready, it covers everything that any client was shown by it before.
+//! An observation is not atomic. The node reads the committed index, term, role and leader
+//! together, then the applied index, and finally the appended and durable indexes. Observations of
+//! one node do not overlap. After a restart, the applied index may be lower while the log is
+//! replayed. Once the node reports ready, it must have applied everything that it served before.
 //!
-//! A durable entry that was not committed may be cut by the leader of a later term. It may not be cut when
-//! it was committed, or while the node stays in a term in which it came from that term's leader: then it is
-//! part of the leader's own log.
+//! The leader of a later term may truncate a durable entry that is not committed. An entry must
+//! survive if it is committed, or while the node remains in the term in which it received the entry
+//! from the leader, because the entry is then part of that leader's log.
 
 use crate::checker::index::{Highest, Index};
 use crate::checker::nodes::{Nodes, Step, View};
@@ -22,7 +23,7 @@ pub fn check(
     options: &Options,
     findings: &mut Findings,
 ) {
-    // Positions that each node showed to clients.
+    // The log positions that each node served to clients.
     let shown = index.seen.iter();
     let shown = Highest::build(shown.map(|seen| (seen.node, seen.done, seen.got.pos)));
     for (node, steps) in &nodes.steps {
@@ -43,18 +44,18 @@ pub fn check(
     }
 }
 
-/// What is known of one node.
+/// The state accumulated from the observations of one node.
 struct Kept<'a> {
     node: &'a str,
-    /// Highest position that clients were shown by the processes before this one.
+    /// Highest log position that the node served before its last restart.
     before: Option<i64>,
-    /// Of this process.
+    /// The previous observation of the current process.
     last: Option<View>,
-    /// First appended index seen by this process in this term: (term, index).
+    /// The first appended index observed in the current process and term, as (term, index).
     term_began: Option<(u64, u64)>,
-    /// Durable and committed at once, ever.
+    /// Highest index that was ever both durable and committed.
     safe: Option<u64>,
-    /// Durable in this term and from its leader: (term, index).
+    /// Highest durable index received from the current term's leader, as (term, index).
     firm: Option<(u64, u64)>,
 }
 
@@ -78,7 +79,7 @@ impl<'a> Kept<'a> {
 
     fn view(&mut self, view: &View, findings: &mut Findings) {
         if view.term.is_none() {
-            // An observation of other figures.
+            // This observation has no Raft state.
             return;
         }
         self.order(view, findings);
@@ -105,7 +106,7 @@ impl<'a> Kept<'a> {
         for (name, before, now) in [
             ("committed", last.committed, view.committed),
             ("applied", last.applied, view.applied),
-            ("the log's beginning", last.begins, view.begins),
+            ("the log start", last.begins, view.begins),
             ("the applied position", last.applied_end, view.applied_end),
         ] {
             if now < before {
@@ -118,7 +119,8 @@ impl<'a> Kept<'a> {
                 });
             }
         }
-        // Ready is read last: what was applied is told for certain only by the next observation.
+        // The ready flag is read last, so only the following observation is certain to show the
+        // applied position of a ready node.
         let Some(shows) = view.applied_end.filter(|_| last.ready) else {
             return;
         };
@@ -126,15 +128,14 @@ impl<'a> Kept<'a> {
         if let Some(before) = self.before.filter(|before| shows <= *before) {
             findings.add(Invariant::Progress, || {
                 format!(
-                    "node {} says it is ready and has applied up to position {shows}, but before its start it \
-                     had shown position {before}",
+                    "node {} is ready and has applied up to position {shows}, but it served position {before} before its restart",
                     self.node
                 )
             });
         }
     }
 
-    /// The last durable index that a node in `term` must still have.
+    /// Returns the highest index that the node must still have in `term`.
     fn promised(&self, term: Option<u64>) -> Option<u64> {
         let firm = self.firm.filter(|(known, _)| term == Some(*known));
         self.safe.max(firm.map(|(_, index)| index))
@@ -154,7 +155,7 @@ impl<'a> Kept<'a> {
     }
 
     fn dump(&self, t: u64, log: &LogDump, findings: &mut Findings) {
-        // An empty log begins behind what was given up.
+        // An empty log starts after the last purged entry.
         let has = log.last().or(log.first.checked_sub(1));
         self.still_has(t, Some(log.vote_term), has, findings);
     }
@@ -182,11 +183,11 @@ impl<'a> Kept<'a> {
     }
 }
 
-/// Applied never outruns committed. The two are published by different parts of a node: what was applied
-/// must be committed in the observations from `committed_lag` later on.
+/// Checks that only committed entries are applied. Different parts of a node publish the two
+/// indexes, so the committed index may take up to `committed_lag` to catch up.
 fn committed_follows(node: &str, steps: &[Step], options: &Options, findings: &mut Findings) {
     let lag = nanos(options.committed_lag);
-    // Of this process, not yet due: (due, applied); grows in both.
+    // Applied indexes of the current process that are not due yet, as ascending (due time, index).
     let mut waiting: std::collections::VecDeque<(u64, u64)> = std::collections::VecDeque::new();
     let mut due = 0;
     for step in steps {
@@ -207,7 +208,7 @@ fn committed_follows(node: &str, steps: &[Step], options: &Options, findings: &m
         if view.committed.is_some_and(|committed| committed < due) {
             findings.add(Invariant::Progress, || {
                 format!(
-                    "node {node} had applied index {due}, but knows only {:?} to be committed at {} ms",
+                    "node {node} applied index {due}, but its committed index is only {:?} at {} ms",
                     view.committed,
                     view.t / 1_000_000
                 )

@@ -1,4 +1,5 @@
-//! I-5 and I-6: a queue is one sequence without gaps, the same for everybody, and its ends only grow.
+//! Queue consistency: all readers see the same message at an offset (I-5), offsets have no gaps,
+//! and a queue's minimum and maximum offsets never decrease (I-6).
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -18,12 +19,12 @@ pub fn check(index: &Index<'_>, findings: &mut Findings) {
 struct Value<'a> {
     key: &'a str,
     hash: u64,
-    /// An acknowledgement of an older protocol may name none.
+    /// The log position. An acknowledgement in an older protocol version may not include it.
     pos: Option<i64>,
     told_by: String,
 }
 
-/// I-5.
+/// Checks that all acknowledgements and reads agree on the message at each offset.
 fn one_value(index: &Index<'_>, findings: &mut Findings) {
     let mut values: HashMap<(Queue<'_>, i64), Value<'_>> = HashMap::new();
     for message in &index.messages {
@@ -66,7 +67,7 @@ fn compare<'a>(
     if known.key != value.key || known.hash != value.hash || !same_position {
         findings.add(Invariant::OneValue, || {
             format!(
-                "{place:?} is {} (hash {:x}, position {:?}) to {}, and {} (hash {:x}, position {:?}) to {}",
+                "{place:?} is {} (hash {:x}, position {:?}) according to {}, but {} (hash {:x}, position {:?}) according to {}",
                 known.key,
                 known.hash,
                 known.pos,
@@ -81,7 +82,7 @@ fn compare<'a>(
     known.pos = known.pos.or(value.pos);
 }
 
-/// I-6 within one drain: exactly the offsets from min to max.
+/// Checks that a drain returned exactly the offsets from `min` to `max`.
 fn no_gap(drain: &Drain<'_>, findings: &mut Findings) {
     let mut broken = |what: String| {
         findings.add(Invariant::Dense, || {
@@ -91,16 +92,19 @@ fn no_gap(drain: &Drain<'_>, findings: &mut Findings) {
     let mut next = drain.min;
     for got in drain.got {
         if got.off != next {
-            broken(format!("offset {} where {next} should be", got.off));
+            broken(format!("got offset {}, expected {next}", got.off));
         }
         next = got.off + 1;
     }
     if next != drain.max {
-        broken(format!("ends before {next}, its max is {}", drain.max));
+        broken(format!(
+            "the records end before offset {next}, but the max offset is {}",
+            drain.max
+        ));
     }
 }
 
-/// An answer about a queue's ends.
+/// A response that reports a queue's minimum or maximum offset.
 pub(crate) struct Ends<'a> {
     pub op: &'a Op<'a>,
     pub queue: Queue<'a>,
@@ -144,7 +148,8 @@ pub(crate) fn ends<'a>(op: &'a Op<'a>) -> Option<Ends<'a>> {
     })
 }
 
-/// I-6 over time: per actor and node, and for reads that may not be stale, over all of them.
+/// Checks that the minimum and maximum offsets never decrease: per client and node for all reads,
+/// and across all clients for linearizable reads.
 fn ends_grow(index: &Index<'_>, findings: &mut Findings) {
     let mut answers: Vec<Ends<'_>> = index.reads.iter().filter_map(ends).collect();
     answers.sort_by_key(|ends| ends.op.done);

@@ -1,5 +1,5 @@
-//! I-17 and I-16 from observations: what a leader calls committed is durable on a majority, and the leader
-//! of a later term has it.
+//! Checks on observations: an entry that a leader reports as committed is durable on a majority
+//! (I-17), and the leaders of later terms have it (I-16).
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,9 @@ pub fn check(nodes: &Nodes<'_>, findings: &mut Findings) {
     leaders_have_it(nodes, findings);
 }
 
-/// For each committed index that a leader told of, the nodes that certainly lacked it. A node certainly
-/// lacked it when an observation that was asked for later, in the same term, still shows less durable.
+/// For each committed index that a leader reported, counts the voters that certainly lacked it. A
+/// voter certainly lacked the index if a later observation in the same term shows a lower durable
+/// index.
 fn durable_on_majority(nodes: &Nodes<'_>, findings: &mut Findings) {
     let learners = nodes.learners();
     let voters = nodes.voters();
@@ -35,8 +36,7 @@ fn durable_on_majority(nodes: &Nodes<'_>, findings: &mut Findings) {
         if voters - lacking < majority {
             findings.add(Invariant::Quorum, || {
                 format!(
-                    "{node}, leader of term {:?}, called index {committed} committed, but {lacking} of {} nodes \
-                     did not have it durable",
+                    "{node}, leader of term {:?}, reported index {committed} as committed, but it was not durable on {lacking} of {} nodes",
                     view.term, voters
                 )
             });
@@ -44,8 +44,8 @@ fn durable_on_majority(nodes: &Nodes<'_>, findings: &mut Findings) {
     }
 }
 
-/// What a node showed until its directory was emptied: afterwards it may lack what it had durable, and what was
-/// committed by that.
+/// Returns a node's observations until its directory was wiped. After a wipe, the node may lack
+/// entries that were committed with its acknowledgement.
 fn until_wiped(steps: &[Step]) -> Vec<&View> {
     let before = steps.iter().take_while(|step| !matches!(step, Step::Wiped));
     before
@@ -57,14 +57,14 @@ fn until_wiped(steps: &[Step]) -> Vec<&View> {
 }
 
 fn lacks(views: &[&View], of: &View, committed: u64) -> bool {
-    // The first one after that time may have been asked for before; the second one was not.
+    // The first later observation may have been requested earlier. The second cannot have been.
     let later = views.partition_point(|view| view.t <= of.t) + 1;
     views
         .get(later)
         .is_some_and(|view| view.term == of.term && view.durable < Some(committed))
 }
 
-/// A leader's log holds everything that was known to be committed in an earlier term.
+/// Checks that a leader's log has every entry reported as committed in an earlier term.
 fn leaders_have_it(nodes: &Nodes<'_>, findings: &mut Findings) {
     let mut committed: BTreeMap<u64, (u64, &str)> = BTreeMap::new();
     for (node, view) in nodes.views() {
@@ -90,8 +90,7 @@ fn leaders_have_it(nodes: &Nodes<'_>, findings: &mut Findings) {
         if appended < *index {
             findings.add(Invariant::LeaderCompleteness, || {
                 format!(
-                    "{node} leads term {term} with index {appended} at its end, but {told_by} knew index {index} to \
-                     be committed in an earlier term"
+                    "the log of {node}, leader of term {term}, ends at index {appended}, but {told_by} reported index {index} as committed in an earlier term"
                 )
             });
         }

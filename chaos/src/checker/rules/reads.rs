@@ -1,5 +1,5 @@
-//! I-8: pulls skip nothing and invent no position, reads of the leader see what was acknowledged before
-//! them, and what anybody read stays.
+//! Reads (I-8): pulls skip no message and return valid offsets, linearizable reads see all earlier
+//! acknowledged writes, and a message that was read is never lost.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -30,7 +30,7 @@ pub fn check(index: &Index<'_>, findings: &mut Findings) {
                 if floor.is_some_and(|floor| off.unwrap_or(0) <= floor) {
                     findings.add(Invariant::Reads, || {
                         format!(
-                            "op {}: node {node} says max {off:?} of {topic} {q}, {floor:?} was acknowledged before",
+                            "op {}: node {node} returned max offset {off:?} for {topic} {q}, but {floor:?} was acknowledged earlier",
                             read.id
                         )
                     });
@@ -83,26 +83,26 @@ fn pull(read: &Op<'_>, floors: &Highest<Queue<'_>, u64, i64>, findings: &mut Fin
         let hidden = *code == code::PULL_NOT_FOUND && (*min..=floor).contains(from_off);
         if hidden || *max <= floor {
             broken(format!(
-                "code {code}, max {max}, though offset {floor} was acknowledged before"
+                "code {code}, max {max}, but offset {floor} was acknowledged earlier"
             ));
         }
     }
 }
 
-/// What a successful pull left out or made up.
+/// Describes the first gap or wrong offset in a successful pull, if there is one.
 fn skip(got: &[Got], from_off: i64, next: i64) -> Option<String> {
     let mut expected = from_off;
     for got in got {
         if got.off != expected {
-            return Some(format!("offset {} where {expected} should be", got.off));
+            return Some(format!("got offset {}, expected {expected}", got.off));
         }
         expected = got.off + 1;
     }
     if got.is_empty() {
-        return Some("found, without messages".to_owned());
+        return Some("the pull succeeded without messages".to_owned());
     }
     if next != expected {
-        return Some(format!("goes on at {next} instead of {expected}"));
+        return Some(format!("the next offset is {next}, expected {expected}"));
     }
     None
 }
@@ -123,7 +123,7 @@ fn what_was_read_stays(index: &Index<'_>, findings: &mut Findings) {
             }
             findings.add(Invariant::Reads, || {
                 format!(
-                    "{} was read at {:?} offset {} from node {} (op {}), node {} ends at {} without it",
+                    "{} was read at {:?} offset {} from node {} (op {}), but is missing on node {}, whose max offset is {}",
                     seen.got.key,
                     seen.queue,
                     seen.got.off,

@@ -1,6 +1,6 @@
-//! I-11: what a group without a majority answers. Nothing that was begun without one is acknowledged before it is
-//! back, nothing at all once the lease has run out, every send is answered in time, and a system error says whether
-//! the message was refused or is unknown.
+//! Responses without a majority (I-11). A send that begins after the loss is not acknowledged until
+//! the majority returns, and no send is acknowledged after the lease expires. Every send completes
+//! in time, and a system error states whether the message was refused or its outcome is unknown.
 
 use crate::checker::index::{End, Index, Op};
 use crate::checker::report::Findings;
@@ -8,7 +8,7 @@ use crate::checker::{Invariant, Options};
 use crate::history::{Call, nanos};
 use crate::wire::code;
 
-/// Allowed beyond the client's own time limit.
+/// Time allowed beyond the client's own timeout.
 const GRACE_NS: u64 = 1_000_000_000;
 const WORDS: &str = "in-sync replicas not enough";
 
@@ -27,7 +27,8 @@ pub fn check(index: &Index<'_>, options: &Options, findings: &mut Findings) {
             continue;
         }
         for loss in index.losses() {
-            // What was begun before may have had its majority, and only its answer be late.
+            // A send that began earlier may have reached a majority, with only its response
+            // delayed.
             let begun_without = send.invoke > loss.start;
             let late = send.done > loss.start.saturating_add(lease);
             if (begun_without || late) && send.done < loss.end {
@@ -54,7 +55,7 @@ fn answered_in_time(
         .invoke
         .saturating_add(timeout_ms.saturating_mul(1_000_000))
         .saturating_add(GRACE_NS);
-    // An open send whose deadline the history did not live to see proves nothing.
+    // An open send is not a violation if the history ends before its deadline.
     let late = match send.end {
         End::Open => deadline < index.end,
         _ => send.done > deadline,
@@ -62,7 +63,7 @@ fn answered_in_time(
     if late {
         findings.add(Invariant::Refusal, || {
             format!(
-                "{key} (op {}) had no end within {timeout_ms} ms and the grace of 1 s",
+                "{key} (op {}) did not complete within {timeout_ms} ms plus a grace period of 1 s",
                 send.id
             )
         });
@@ -85,7 +86,7 @@ fn says_why(send: &Op<'_>, key: &str, findings: &mut Findings) {
     if reply == code::SYSTEM_ERROR && !says {
         findings.add(Invariant::Refusal, || {
             format!(
-                "{key} (op {}) got a system error that does not say what became of it: {text:?}",
+                "{key} (op {}) got a system error that does not state whether the message may be stored: {text:?}",
                 send.id
             )
         });

@@ -1,5 +1,5 @@
-//! I-22: what a node's process uses stays within bounds, elections do not run wild, and no process ends by
-//! itself.
+//! Resource bounds (I-22): each node's resource usage and the election rate stay within their
+//! limits, and no process exits unexpectedly.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,7 +20,7 @@ pub fn check(events: &[Event], nodes: &Nodes<'_>, options: &Options, findings: &
         {
             findings.add(Invariant::Bounded, || {
                 format!(
-                    "{node} ended by itself at {} ms: {status}",
+                    "{node} exited unexpectedly at {} ms: {status}",
                     event.t / 1_000_000
                 )
             });
@@ -32,7 +32,7 @@ pub fn check(events: &[Event], nodes: &Nodes<'_>, options: &Options, findings: &
     }
 }
 
-/// The highest of each figure counts, once a node.
+/// Checks the peak of each resource, and reports at most one violation per node and resource.
 fn figures(nodes: &Nodes<'_>, options: &Options, findings: &mut Findings) {
     let mut highest: BTreeMap<(&str, &str), (u64, u64)> = BTreeMap::new();
     for (node, view) in nodes.views() {
@@ -58,7 +58,8 @@ fn figures(nodes: &Nodes<'_>, options: &Options, findings: &mut Findings) {
 }
 
 fn terms(nodes: &Nodes<'_>, limit: u64, findings: &mut Findings) {
-    // When each new term was first seen, of the last minute; once above the limit is enough to be told.
+    // The times at which new terms were first seen in the last minute. Only the first violation is
+    // reported.
     let mut recent: VecDeque<(u64, u64)> = VecDeque::new();
     let mut highest: Option<u64> = None;
     for (_, view) in nodes.in_time() {

@@ -1,5 +1,5 @@
-//! I-10: what is deleted. Nothing where deleting is off; else only a queue's beginning, and only what is
-//! old enough. (That the beginning never comes back is I-6; that deleting happens at all is not judged.)
+//! Retention (I-10): nothing is deleted unless retention is enabled, and then only expired messages
+//! at the start of a queue. This module does not check that expired messages are deleted.
 
 use super::queues::{Ends, ends};
 use crate::checker::index::{Highest, Index};
@@ -16,7 +16,7 @@ pub fn check(index: &Index<'_>, options: &Options, findings: &mut Findings) {
         .collect();
     if !options.retention {
         for (ends, min) in answers.iter().filter(|(_, min)| *min > 0) {
-            deleted(ends, *min, "though nothing is ever deleted", findings);
+            deleted(ends, *min, "but retention is disabled", findings);
         }
         return;
     }
@@ -34,15 +34,15 @@ fn deleted(ends: &Ends<'_>, min: i64, why: &str, findings: &mut Findings) {
     });
 }
 
-/// A message that was sent less than `kept_for` before the answer is not in front of the beginning.
+/// Checks that no message younger than `kept_for` lies below a queue's minimum offset.
 fn young_are_kept(
     index: &Index<'_>,
     answers: &[(Ends<'_>, i64)],
     kept_for: u64,
     findings: &mut Findings,
 ) {
-    // By offset: when the sending began. Offsets grow with time, but not strictly: the youngest of all in front of an
-    // offset counts.
+    // Send times by offset. They do not strictly increase with the offset, so use the latest send
+    // time of all messages below an offset.
     let sent = index.messages.iter().flat_map(|message| {
         let acks = message.attempts.iter().filter_map(|attempt| attempt.ack());
         acks.filter_map(|ack| Some((ack.queue, ack.off, message.first_invoke()?)))
@@ -52,7 +52,7 @@ fn young_are_kept(
         let youngest = sent.before(&ends.queue, *min);
         if let Some(t) = youngest.filter(|t| ends.op.done < t.saturating_add(kept_for)) {
             let age = ends.op.done.saturating_sub(t) / 1_000_000;
-            let why = format!("though a message in front of it is at most {age} ms old");
+            let why = format!("but a deleted message is at most {age} ms old");
             deleted(ends, *min, &why, findings);
         }
     }

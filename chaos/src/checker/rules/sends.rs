@@ -1,4 +1,6 @@
-//! I-1 to I-4: what became of sent messages. Joins attempts with everything that was read.
+//! Outcomes of sends, checked against all reads: no acknowledged message is lost (I-1), no message
+//! appears without being sent (I-2), refused messages are absent (I-3), and no message is
+//! duplicated (I-4).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -15,7 +17,7 @@ pub fn check(index: &Index<'_>, options: &Options, findings: &mut Findings) {
 
 type Acknowledged<'a> = (&'a Message<'a>, &'a Op<'a>, Ack<'a>);
 
-/// I-1, against every last drain.
+/// Checks that every acknowledged message is in every final drain of its queue.
 fn acknowledged_are_there(index: &Index<'_>, findings: &mut Findings) {
     let mut by_queue: BTreeMap<Queue<'_>, Vec<Acknowledged<'_>>> = BTreeMap::new();
     for message in &index.messages {
@@ -70,12 +72,12 @@ fn are_in<'a>(
     }
 }
 
-/// I-2 and I-3.
+/// Checks that every record that was read was sent and was not refused.
 fn read_were_sent(index: &Index<'_>, findings: &mut Findings) {
     for seen in &index.seen {
         let Some(message) = index.message(&seen.got.key) else {
             findings.add(Invariant::NoPhantom, || {
-                format!("nobody sent what is at {}", place(seen))
+                format!("no client sent the record at {}", place(seen))
             });
             continue;
         };
@@ -91,7 +93,7 @@ fn read_were_sent(index: &Index<'_>, findings: &mut Findings) {
             continue;
         };
         let wrong = if seen.got.hash != message.hash {
-            "with other bytes than were sent"
+            "with different bytes than were sent"
         } else if !message.meant_for(seen.queue) {
             "in a queue it was not sent to"
         } else if first > seen.done {
@@ -112,7 +114,7 @@ fn place(seen: &Seen<'_>) -> String {
     )
 }
 
-/// I-4.
+/// Checks that no message is stored more often than allowed.
 fn once(index: &Index<'_>, options: &Options, findings: &mut Findings) {
     let mut places: HashMap<&str, BTreeSet<(Queue<'_>, i64)>> = HashMap::new();
     for seen in &index.seen {
@@ -134,11 +136,11 @@ fn once(index: &Index<'_>, options: &Options, findings: &mut Findings) {
         } else {
             may_have_stored
         };
-        // A message of which every attempt failed is I-3's.
+        // `read_were_sent` reports stored messages whose attempts were all refused.
         if places.len() > allowed && may_have_stored > 0 {
             findings.add(Invariant::AtMostOnce, || {
                 format!(
-                    "{} is there {} times, {allowed} allowed: {places:?}",
+                    "{} is stored {} times, {allowed} allowed: {places:?}",
                     message.key,
                     places.len()
                 )
@@ -148,7 +150,7 @@ fn once(index: &Index<'_>, options: &Options, findings: &mut Findings) {
         if !options.deduplication && distinct < acks.len() {
             findings.add(Invariant::AtMostOnce, || {
                 format!(
-                    "two attempts to send {} were given one place: {acks:?}",
+                    "two attempts to send {} were acknowledged with the same offset: {acks:?}",
                     message.key
                 )
             });

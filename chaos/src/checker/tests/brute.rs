@@ -1,5 +1,5 @@
-//! The checker against a search: on small histories of one queue, it must call exactly those good that some
-//! order of appends, in agreement with real time, explains.
+//! Compares the checker with an exhaustive search. On small histories of one queue, the checker
+//! must pass exactly the histories that some order of appends, consistent with real time, explains.
 
 use proptest::prelude::*;
 
@@ -24,11 +24,11 @@ struct Send {
 #[derive(Clone, Debug)]
 struct Small {
     sends: Vec<Send>,
-    /// What the drain finds: indexes into `sends`, or a stranger.
+    /// The drained log, as indexes into `sends`. An index out of range is a phantom message.
     log: Vec<usize>,
 }
 
-/// Is there an order of appends that gives this log? Tries every order of every subset.
+/// Returns whether any order of appends produces this log, trying every order of every subset.
 fn explained(small: &Small) -> bool {
     fn extend(small: &Small, order: &mut Vec<usize>) -> bool {
         if *order == small.log && complete(small, order) {
@@ -102,15 +102,15 @@ fn history(small: &Small) -> Vec<Event> {
     events
 }
 
-/// One send: times, the moment it is appended (if it is), and how it ends.
+/// One send: its start, duration, append time and outcome.
 type Seed = (u64, u64, u64, u8);
 
-/// A good history from `seeds`, then `damage` to it.
+/// Builds a valid history from `seeds`, and then applies the mutations in `damage`.
 fn small(seeds: Vec<Seed>, damage: Vec<(u8, usize, usize)>) -> Small {
     let mut points = Vec::new();
     let mut sends = Vec::new();
     for (at, (invoke, length, point, end)) in seeds.into_iter().enumerate() {
-        // Odd and even, so that no end and no beginning fall together.
+        // Starts are odd and completions are even, so they never coincide.
         let (invoke, done) = (2 * invoke + 1, 2 * (invoke + length));
         let outcome = match end {
             0 => Outcome::Fail,
@@ -153,7 +153,7 @@ fn hurt(sends: &mut [Send], log: &mut Vec<usize>, kind: u8, a: usize, b: usize) 
         4 => sends[a % n].outcome = Outcome::Fail,
         5 => sends[a % n].outcome = Outcome::Info,
         6 => sends[a % n].outcome = Outcome::Ok((b % (len + 1)) as i64),
-        // Two messages change places consistently.
+        // Swap two messages, and also their acknowledged offsets.
         7 if len > 0 => {
             let (a, b) = (a % len, b % len);
             log.swap(a, b);

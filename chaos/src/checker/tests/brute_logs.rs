@@ -1,5 +1,5 @@
-//! The checker of logs against the definition: of any two logs with an entry of one index and term, all
-//! before it is the same.
+//! Compares the log check with the definition of log matching: two logs that have an entry with the
+//! same index and term are identical up to that entry.
 
 use proptest::prelude::*;
 
@@ -39,7 +39,7 @@ fn dump(at: usize, log: &Log) -> Event {
     }
 }
 
-/// A log whose terms never fall.
+/// Generates a log with non-decreasing terms.
 fn log() -> impl Strategy<Value = Log> {
     prop::collection::vec((0u64..3, 0u64..2), 0..5).prop_map(|mut log| {
         log.sort_by_key(|(term, _)| *term);
@@ -55,7 +55,7 @@ proptest! {
         first in log(),
         others in prop::collection::vec((log(), 0usize..6, any::<bool>()), 1..3),
     ) {
-        // Related logs mostly: a part of the first, and then something else.
+        // Related logs share a prefix with the first log and then diverge.
         let mut logs = vec![first.clone()];
         for (other, kept, related) in others {
             let mut log = first.clone();

@@ -1,7 +1,8 @@
-//! A good history for the checker's own tests, and the hands to change it with.
+//! A valid history for the checker's tests, and helpers that mutate it.
 //!
-//! `good.jsonl` is what `chaos run leader-kill` recorded, cut down: one queue with every third message and all that were
-//! retried, offsets of the first seconds, a tenth of the observations with the figures that the checker reads.
+//! `good.jsonl` is a shortened recording of `chaos run leader-kill`. It keeps one queue with every
+//! third message and all retried messages, the consumer offsets of the first seconds, and a tenth
+//! of the observations with only the values that the checker reads.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,7 @@ pub fn set(table: &mut Table, name: &str, value: impl ToString) {
 }
 
 pub fn number(table: &Table, name: &str) -> u64 {
-    table[name].parse().expect("a figure")
+    table[name].parse().expect("a number")
 }
 
 pub fn start(fault: &str, args: &[(&str, &str)], result: FaultResult) -> What {
@@ -49,7 +50,7 @@ pub fn end(fault: &str) -> What {
 }
 
 impl History {
-    /// Place of the last event of a kind.
+    /// Returns the index of the last matching event.
     pub fn last(&self, is: impl Fn(&Event) -> bool) -> usize {
         self.0.iter().rposition(is).expect("such an event")
     }
@@ -58,20 +59,20 @@ impl History {
         self.0.iter().position(is).expect("such an event")
     }
 
-    /// Time and place of the healing.
+    /// Returns the time and the index of the heal event.
     pub fn healing(&self) -> (u64, usize) {
         let at = self.first(|event| event.what == What::Heal);
         (self.0[at].t, at)
     }
 
-    /// Puts something in front of the event at a place, at the same time.
+    /// Inserts an event before the event at index `at`, with the same time.
     pub fn insert(&mut self, at: usize, what: What) {
         let (t, op) = (self.0[at].t, 1 << 40);
         let a = "nem".to_owned();
         self.0.insert(at, Event { t, a, op, what });
     }
 
-    /// Adds something so many seconds after the last event.
+    /// Appends an event `seconds` after the last event.
     pub fn push(&mut self, seconds: u64, what: What) {
         let last = self.0.len() - 1;
         self.insert(last, what);
@@ -83,13 +84,13 @@ impl History {
         self.0.retain(|event| !is(&event.what));
     }
 
-    /// Removes operations with all that became of them.
+    /// Removes the matching operations and their outcomes.
     pub fn remove_calls(&mut self, is: impl Fn(&Call) -> bool) {
         let ops = self.ops(is);
         self.0.retain(|event| !ops.contains_key(&event.op));
     }
 
-    /// Operations of a kind, by number.
+    /// Returns the matching operations, by operation id.
     pub fn ops(&self, is: impl Fn(&Call) -> bool) -> BTreeMap<u64, Call> {
         let calls = self.0.iter().filter_map(|event| match &event.what {
             What::Invoke(call) if is(call) => Some((event.op, call.clone())),
@@ -98,13 +99,13 @@ impl History {
         calls.collect()
     }
 
-    /// Place of the last successful end of an operation of a kind.
+    /// Returns the index of the last successful response to a matching operation.
     pub fn last_answer(&self, is: impl Fn(&Call) -> bool) -> usize {
         let ops = self.ops(is);
         self.last(|event| ops.contains_key(&event.op) && matches!(event.what, What::Ok(_)))
     }
 
-    /// Changes what drains of a node have read; of all nodes and their files where none is named.
+    /// Changes the drained records of the node `of`, or of all nodes if `of` is empty.
     pub fn drains(&mut self, of: &str, mut change: impl FnMut(&mut Vec<Got>, &mut i64)) {
         let ops = self
             .ops(|call| matches!(call, Call::Drain { node, .. } if of.is_empty() || node == of));
@@ -118,7 +119,7 @@ impl History {
         }
     }
 
-    /// Place of the last observation of a node.
+    /// Returns the index of a node's last observation.
     pub fn last_view(&self, of: &str) -> usize {
         self.last(|event| matches!(&event.what, What::Obs { node, .. } if node == of))
     }
@@ -126,11 +127,11 @@ impl History {
     pub fn table(&mut self, at: usize) -> &mut Table {
         match &mut self.0[at].what {
             What::Obs { table, .. } => table,
-            other => panic!("{other:?} is no observation"),
+            other => panic!("{other:?} is not an observation"),
         }
     }
 
-    /// Changes all observations from a place on.
+    /// Changes all observations from index `from` onwards.
     pub fn views(&mut self, from: usize, mut change: impl FnMut(&str, &mut Table)) {
         for event in &mut self.0[from..] {
             if let What::Obs { node, table } = &mut event.what {
@@ -139,7 +140,8 @@ impl History {
         }
     }
 
-    /// Starts a node anew behind its last observation; it then says the same again, but for `change`.
+    /// Restarts a node after its last observation, and repeats that observation with `change`
+    /// applied.
     pub fn restart(&mut self, node: &str, change: impl Fn(&mut Table)) {
         let last = self.last_view(node);
         let mut again = self.0[last].clone();
@@ -148,7 +150,7 @@ impl History {
         };
         set(table, "bootTimestamp", "another");
         change(table);
-        // What was applied is told for certain only by the second one.
+        // The checker trusts the applied position only from the second observation on.
         self.0.splice(last + 1..last + 1, [again.clone(), again]);
         let node = node.to_owned();
         self.insert(last + 1, What::Boot { node });

@@ -1,11 +1,11 @@
-//! How much memory a long history takes to check. Not part of an ordinary run: `cargo test -p
-//! quorumlog-chaos --release -- --ignored --nocapture five_million`.
+//! Measures the checker's memory use on a long history. Run it with `cargo test -p quorumlog-chaos
+//! --release -- --ignored --nocapture five_million`.
 
 use crate::checker::{Options, check};
 use crate::history::sample::{drain, drained, event, got, send, stored};
 use crate::history::{Event, What};
 
-/// Sends and their acknowledgements, then a last drain from three nodes.
+/// Builds a history of acknowledged sends, followed by a final drain of three nodes.
 fn long(sends: u64) -> Vec<Event> {
     let mut events = Vec::new();
     let mut log = Vec::new();
@@ -22,7 +22,7 @@ fn long(sends: u64) -> Vec<Event> {
     events
 }
 
-/// A figure of this process in MiB.
+/// Returns a value from `/proc/self/status`, in MiB.
 fn mib(name: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("Linux");
     let line = status.lines().find_map(|line| line.strip_prefix(name));

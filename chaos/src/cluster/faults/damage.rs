@@ -1,8 +1,9 @@
-//! What time, firmware and operators do to files: flipped bits, torn tails, zeros, garbage, missing and swapped
-//! files, directories rolled back. Where to aim is read by `offline`.
+//! File corruption: flipped bits, torn writes, zeros, garbage, missing or swapped files, and
+//! rolled-back directories. The `offline` reader locates the targets.
 //!
-//! A segment `log/<first position, 20 digits>.seg` is a header of four blocks, then entries. An entry is a frame of
-//! 56 bytes, with its index at 32 and its position at 40, and its payload.
+//! A segment `log/<first position, 20 digits>.seg` consists of a header of four blocks, followed by
+//! entries. An entry is a 56-byte frame, with the index at byte 32 and the position at byte 40,
+//! followed by the payload.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -15,20 +16,20 @@ use crate::cluster::host::tool;
 use crate::offline;
 use crate::rng::Rng;
 
-/// Bytes in front of the first entry.
+/// Size of the segment header.
 pub const HEADER_BYTES: u64 = offline::SEGMENT_HEADER_BYTES as u64;
-/// Bytes in front of a payload.
+/// Size of the frame that precedes an entry's payload.
 pub const FRAME_BYTES: u64 = 56;
-/// A slot of a vote file lies at the start of a block.
+/// File offsets of the two slots of a vote file.
 const VOTE_SLOTS: [u64; 2] = [0, 4096];
 
 type Result<T> = std::result::Result<T, ClusterError>;
 
-/// An entry as it lies in its file.
+/// The location of an entry in its segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub index: u64,
-    /// File offsets of frame and payload.
+    /// File range of the frame and the payload.
     pub bytes: Range<u64>,
 }
 
@@ -36,36 +37,35 @@ pub struct Entry {
 #[derive(Clone, Debug)]
 pub struct Segment {
     pub path: PathBuf,
-    /// Position of its first entry.
+    /// Log position of the segment's first entry.
     pub first: u64,
 }
 
 impl Segment {
-    /// Where a position of the log lies in the file.
+    /// Converts a log position to a file offset.
     pub fn offset(&self, position: u64) -> u64 {
         HEADER_BYTES + position.saturating_sub(self.first)
     }
 }
 
-/// The segment that is written to, as an offline reader finds it.
+/// The active (last) segment, as read offline.
 #[derive(Clone, Debug)]
 pub struct Active {
     pub segment: Segment,
-    /// Its whole entries.
+    /// The segment's valid entries.
     pub entries: Vec<Entry>,
-    /// File offset of the byte up to which the file says that it is durable: what is before it may never be cut, what
-    /// is after it may.
+    /// File offset of the durable mark. Recovery may truncate data after it, but never before it.
     pub durable: u64,
 }
 
-/// Everything in a node's files.
+/// Reads a node's data directory offline.
 pub fn read_node(dir: &Path) -> Result<offline::NodeFiles> {
     let unreadable =
         |error: offline::OfflineError| ClusterError::wrong("offline", error.to_string());
     offline::read(dir).map_err(unreadable)
 }
 
-/// The segment that a node writes to.
+/// Reads a node's active segment.
 pub fn active(dir: &Path) -> Result<Active> {
     let files = read_node(dir)?;
     let segment = last_segment(dir)?;
@@ -91,7 +91,7 @@ fn unfit(path: &Path, what: &str) -> ClusterError {
     ClusterError::wrong(path.display().to_string(), what)
 }
 
-/// The segments of a node's directory, oldest first.
+/// Returns the segments in a node's data directory, oldest first.
 pub fn segments(dir: &Path) -> Result<Vec<Segment>> {
     let files = files_ending(&dir.join("log"), ".seg")?.into_iter();
     let segment = |path: PathBuf| {
@@ -101,7 +101,7 @@ pub fn segments(dir: &Path) -> Result<Vec<Segment>> {
     Ok(files.filter_map(segment).collect())
 }
 
-/// The segment that is written to.
+/// Returns the newest segment in a node's data directory.
 pub fn last_segment(dir: &Path) -> Result<Segment> {
     segments(dir)?
         .pop()
@@ -112,44 +112,44 @@ fn writable(path: &Path) -> Result<File> {
     Ok(File::options().read(true).write(true).open(path)?)
 }
 
-/// Writes over the bytes at `offset`; the file does not become longer than it must.
+/// Overwrites the bytes at `offset`, extending the file only if necessary.
 pub fn overwrite(path: &Path, offset: u64, bytes: &[u8]) -> Result<()> {
     Ok(writable(path)?.write_all_at(bytes, offset)?)
 }
 
-/// Some bytes of a file.
+/// Reads a range of a file.
 pub fn read(path: &Path, range: Range<u64>) -> Result<Vec<u8>> {
     let mut bytes = vec![0; usize::try_from(range.end - range.start).expect("fits memory")];
     File::open(path)?.read_exact_at(&mut bytes, range.start)?;
     Ok(bytes)
 }
 
-/// Turns one bit of the byte at `offset` around.
+/// Flips one bit of the byte at `offset`.
 pub fn flip_bit(path: &Path, offset: u64, bit: u32) -> Result<()> {
     let byte = read(path, offset..offset + 1)?[0];
     overwrite(path, offset, &[byte ^ (1 << (bit % 8))])
 }
 
-/// Ends the file before the byte at `len`.
+/// Truncates the file to `len` bytes.
 pub fn truncate(path: &Path, len: u64) -> Result<()> {
     Ok(writable(path)?.set_len(len)?)
 }
 
-/// Puts zeros over a range.
+/// Overwrites a range with zeros.
 pub fn zero(path: &Path, range: Range<u64>) -> Result<()> {
     let len = usize::try_from(range.end - range.start).expect("fits memory");
     overwrite(path, range.start, &vec![0; len])
 }
 
-/// Puts random bytes over a range.
+/// Overwrites a range with random bytes.
 pub fn garbage(path: &Path, range: Range<u64>, seed: u64) -> Result<()> {
     let mut rng = Rng::new(seed);
     let bytes: Vec<u8> = range.clone().map(|_| rng.below(256) as u8).collect();
     overwrite(path, range.start, &bytes)
 }
 
-/// Writes `count` more entries behind the last one, each a copy of it under the next index and position whose
-/// checksum is wrong: entries of which not every byte reached the disk. Returns the file offset of their end.
+/// Appends `count` torn entries after `last`, and returns the file offset of their end. Each is a
+/// copy of `last` with the next index and position, so its checksum is wrong.
 pub fn append_torn(segment: &Segment, last: &Entry, count: u64) -> Result<u64> {
     let mut bytes = read(&segment.path, last.bytes.clone())?;
     let mut at = last.bytes.end;
@@ -162,18 +162,18 @@ pub fn append_torn(segment: &Segment, last: &Entry, count: u64) -> Result<u64> {
     Ok(at)
 }
 
-/// What is found where the log should go on.
+/// The form of a torn write: the content that replaces the end of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tear {
-    /// The file ends.
+    /// The file is truncated.
     End,
     Zeros,
     Garbage,
-    /// Whole older entries.
+    /// Stale data: complete older entries.
     Recycled,
-    /// A sector of zeros, then what was written.
+    /// One sector of zeros, followed by the written data.
     LostSector,
-    /// A long hole, then garbage.
+    /// A long run of zeros, followed by garbage.
     Hole,
 }
 
@@ -190,8 +190,8 @@ const SECTOR: u64 = 512;
 /// Length of a hole.
 const HOLE: u64 = 20_000;
 
-/// Tears a segment from the byte at `from` on; `end` is the end of its last entry. What the file is allocated
-/// beyond that stays.
+/// Tears a segment from file offset `from`. `end` is the end of its last entry. Only [`Tear::End`]
+/// removes the file's preallocated space.
 pub fn tear(segment: &Segment, how: Tear, from: u64, end: u64, seed: u64) -> Result<()> {
     let path = &segment.path;
     match how {
@@ -211,10 +211,10 @@ pub fn tear(segment: &Segment, how: Tear, from: u64, end: u64, seed: u64) -> Res
     }
 }
 
-/// What became of a vote file.
+/// A kind of damage to a vote file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoteDamage {
-    /// A bit of one of its two slots: the other one counts.
+    /// A flipped bit in one of the two slots. The other slot remains valid.
     OneSlot,
     BothSlots,
     Empty,
@@ -234,7 +234,7 @@ pub fn damage_vote(dir: &Path, how: VoteDamage) -> Result<()> {
     }
 }
 
-/// Files directly below `dir` whose name ends with `ending`, sorted.
+/// Returns the sorted paths of the files directly in `dir` whose names end with `ending`.
 pub fn files_ending(dir: &Path, ending: &str) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for file in fs_err::read_dir(dir)? {
@@ -248,7 +248,7 @@ pub fn files_ending(dir: &Path, ending: &str) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Copies a directory as it is; holes stay holes.
+/// Copies a directory, preserving attributes and holes.
 pub fn copy_dir(from: &Path, to: &Path) -> Result<()> {
     let copy = tool("cp", "-a --sparse=always -T").arg(from).arg(to);
     copy.run()
@@ -260,13 +260,13 @@ pub fn wipe_dir(dir: &Path) -> Result<()> {
     Ok(fs_err::create_dir(dir)?)
 }
 
-/// Puts an older copy in place of a directory's content.
+/// Replaces a directory's content with an older copy.
 pub fn roll_back_dir(dir: &Path, older: &Path) -> Result<()> {
     wipe_dir(dir)?;
     copy_dir(older, dir)
 }
 
-/// Exchanges two directories by way of a name that is free.
+/// Swaps two directories, using the unused path `free` as a temporary name.
 pub fn swap_dirs(one: &Path, other: &Path, free: &Path) -> Result<()> {
     for (from, to) in [(one, free), (other, one), (free, other)] {
         fs_err::rename(from, to)?;

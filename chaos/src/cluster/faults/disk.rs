@@ -1,6 +1,8 @@
-//! A node's own disk, and what can go wrong with it as a whole: power cut, standstill, full, read-only, slow.
-//! A file system on a loop device over a sparse image; needs root. What is wrong inside files is `damage`'s,
-//! failures of single system calls are `inject`'s, and the disk whose sync fails once is `fsync_fail_disk`'s.
+//! A separate disk for a node, and faults of the whole disk: power cut, stall, no space, read-only
+//! and slow. A disk is a file system on a loop device backed by a sparse image, and requires root.
+//!
+//! See `damage` for file corruption, `inject` for failing system calls, and `fsync_fail_disk` for
+//! one-time fsync failures.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,17 +14,22 @@ use crate::cluster::host::cgroup::Cgroup;
 use crate::cluster::host::{owner, tool};
 use crate::cluster::{Cluster, ClusterError};
 
-/// XFS refuses to be made smaller than 300 MiB; the image is sparse.
+/// Size of the sparse image. XFS requires at least 300 MiB.
 const IMAGE_BYTES: u64 = 640 << 20;
-/// The file that takes the room away.
+/// Name of the file that fills the disk.
 const BALLAST: &str = "ballast";
 
-/// A temporary directory for the disks of one run. Its name has the run's process id, so that the disks of a
-/// program that died can be found.
+/// A temporary directory for the disks of one run. Its name includes the process id, so that the
+/// disks of a killed run can be found.
 #[derive(Debug)]
 pub struct DiskHome(tempfile::TempDir);
 
 impl DiskHome {
+    /// Creates the directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be created.
     pub fn create() -> Result<DiskHome, ClusterError> {
         let prefix = owner::name("disks-");
         let dir = tempfile::Builder::new().prefix(&prefix).tempdir();
@@ -31,12 +38,13 @@ impl DiskHome {
         ))
     }
 
+    /// Returns the path of the directory.
     pub fn path(&self) -> &Path {
         self.0.path()
     }
 }
 
-/// A disk for each node of a cluster.
+/// One disk for each node of a cluster.
 #[derive(Debug, Default)]
 pub struct Disks {
     all: Vec<Disk>,
@@ -44,7 +52,11 @@ pub struct Disks {
 }
 
 impl Disks {
-    /// `make`: [`Disk::create`] or [`Disk::create_direct`].
+    /// Creates `nodes` disks by calling `make`, which is usually [`Disk::create`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if any disk cannot be created.
     pub fn create(
         nodes: usize,
         kind: Kind,
@@ -58,15 +70,15 @@ impl Disks {
         })
     }
 
-    /// Cuts the power of nodes: at one moment nothing runs any more, and nothing more reaches the disks. The
-    /// disks have power again when this returns; the nodes do not run.
+    /// Simulates a power cut: the nodes stop, and no further write reaches their disks. On return,
+    /// the disks are mounted again and the nodes are not running.
     pub(crate) fn cut_power(
         &self,
         cluster: &mut Cluster,
         nodes: &[usize],
     ) -> Result<(), ClusterError> {
         for at in nodes {
-            // A node that stands still cannot notice that its disk fails and say so.
+            // Pause the node first, so that it cannot notice and report the disk failure.
             if !cluster[*at].is_paused {
                 cluster.pause(*at)?;
             }
@@ -85,7 +97,11 @@ impl std::ops::Deref for Disks {
     }
 }
 
-/// Unmounts and removes the disks of programs that are dead; returns the directories.
+/// Unmounts and removes the disks of killed runs, and returns their directories.
+///
+/// # Errors
+///
+/// Fails if a disk cannot be unmounted or removed.
 pub fn remove_leftover_disks() -> Result<Vec<String>, ClusterError> {
     let mut removed = Vec::new();
     for path in owner::leftovers(&std::env::temp_dir()) {
@@ -99,7 +115,7 @@ pub fn remove_leftover_disks() -> Result<Vec<String>, ClusterError> {
 fn unmount_below(dir: &Path) -> Result<(), ClusterError> {
     let mounts = fs_err::read_to_string("/proc/self/mounts")?;
     let points = mounts.lines().filter_map(|line| line.split(' ').nth(1));
-    // A disk may stand on another mount: the newest first.
+    // A disk may depend on another mount, so unmount the newest first.
     for point in points
         .rev()
         .filter(|point| Path::new(point).starts_with(dir))
@@ -109,31 +125,36 @@ fn unmount_below(dir: &Path) -> Result<(), ClusterError> {
     Ok(())
 }
 
-/// Which file system. XFS is the stricter one: what was not synced is gone after a power cut, while ext4
-/// saves some that forget to sync before a rename.
+/// The file system of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
+    /// XFS, which strictly loses data that was not fsynced before a power cut.
     Xfs,
+    /// ext4, which can mask a missing fsync before a rename.
     Ext4,
 }
 
-/// One mounted file system. Unmounted when dropped.
+/// A mounted file system, which is unmounted on drop.
 #[derive(Debug)]
 pub struct Disk {
     image: PathBuf,
     mount: PathBuf,
     kind: Kind,
-    /// Reads and writes of the loop device go past the page cache, so that limits of its speed are felt.
+    /// Whether the loop device bypasses the page cache, which I/O throttling requires.
     direct: bool,
 }
 
 impl Disk {
-    /// Makes an image `dir/NAME.img` and mounts it at `dir/NAME`.
+    /// Creates the image `dir/NAME.img` and mounts it at `dir/NAME`.
+    ///
+    /// # Errors
+    ///
+    /// Fails without root, loop devices or the file system's tools.
     pub fn create(dir: &Path, name: &str, kind: Kind) -> Result<Disk, ClusterError> {
         Disk::make(dir, name, kind, false)
     }
 
-    /// As [`Disk::create`], for [`Disk::limit`].
+    /// Like [`Disk::create`], but with direct I/O, which [`Disk::limit`] requires.
     pub(crate) fn create_direct(dir: &Path, name: &str, kind: Kind) -> Result<Disk, ClusterError> {
         Disk::make(dir, name, kind, true)
     }
@@ -149,7 +170,7 @@ impl Disk {
         File::create(&disk.image)?.set_len(IMAGE_BYTES)?;
         let make = match kind {
             Kind::Xfs => tool("mkfs.xfs", "-q"),
-            // No room that only root may use: a full disk is full for everybody.
+            // Reserve no blocks for root, so that a full disk is full for every user.
             Kind::Ext4 => tool("mkfs.ext4", "-q -m 0"),
         };
         make.arg(&disk.image).run()?;
@@ -157,12 +178,13 @@ impl Disk {
         Ok(disk)
     }
 
-    /// The node's directory on it. Not the mount point itself, whose `lost+found` is nobody's.
+    /// Returns the node's data directory. It is a subdirectory, because the mount point contains
+    /// `lost+found`.
     pub fn store(&self) -> PathBuf {
         self.mount.join("store")
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     pub fn path(&self) -> &Path {
         &self.mount
     }
@@ -171,31 +193,39 @@ impl Disk {
         let losetup = if self.direct { "--direct-io=on" } else { "" };
         let options = match self.kind {
             Kind::Xfs => "",
-            // What most distributions mount with; the default would go on after an error.
+            // Most distributions use this option. By default, ext4 continues after an error.
             Kind::Ext4 => "-o errors=remount-ro",
         };
         mount_image(&self.image, losetup, |_| Ok(()), options, &self.mount)
     }
 
-    /// From here on nothing reaches the disk, not even its journal; every later write and sync fails.
+    /// Shuts the file system down without flushing its journal. All later writes and fsyncs fail.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `xfs_io` fails.
     pub fn cut(&self) -> Result<(), ClusterError> {
         tool("xfs_io", "-x -c shutdown").arg(&self.mount).run()
     }
 
-    /// Power is back: the file system recovers from what had reached the disk. No process may have files
-    /// open here.
+    /// Remounts the file system, which recovers from the data that reached the disk. No process may
+    /// have open files on it.
     pub(crate) fn power_on(&self) -> Result<(), ClusterError> {
         tool("umount", "").arg(&self.mount).run()?;
         self.mount()
     }
 
-    /// Every write and sync waits until the guard is dropped; reads go on.
+    /// Blocks all writes and fsyncs until the guard is dropped. Reads continue.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `fsfreeze` fails.
     pub fn freeze(&self) -> Result<Frozen, ClusterError> {
         tool("fsfreeze", "-f").arg(&self.mount).run()?;
         Ok(Frozen(self.mount.clone()))
     }
 
-    /// The device reports an error, and the file system goes read-only by itself (ext4).
+    /// Triggers a file system error, which makes ext4 remount itself read-only.
     pub(crate) fn fail_read_only(&self) -> Result<(), ClusterError> {
         let trigger = Path::new("/sys/fs/ext4")
             .join(self.device()?.file_name().unwrap_or_default())
@@ -203,18 +233,30 @@ impl Disk {
         Ok(fs_err::write(&trigger, "1\n")?)
     }
 
-    /// Takes the room away: about `leave` bytes stay free.
+    /// Fills the disk until about `leave` bytes are free.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the ballast file cannot be allocated.
     pub fn fill(&self, leave: u64) -> Result<(), ClusterError> {
         fill(&self.mount, leave)
     }
 
-    /// Gives back what [`Disk::fill`] took.
+    /// Frees the space taken by [`Disk::fill`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the ballast file cannot be removed.
     pub fn empty(&self) -> Result<(), ClusterError> {
         empty(&self.mount)
     }
 
-    /// From here on `pid` writes with at most `operations` writes and `bytes` a second; the disk must be
-    /// made by [`Disk::create_direct`]. Ends when the guard is dropped.
+    /// Throttles the process `pid` to `operations` writes and `bytes` bytes per second until the
+    /// guard is dropped. The disk must use direct I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the blkio cgroup cannot be set up.
     pub fn limit(&self, pid: u32, operations: u64, bytes: u64) -> Result<Cgroup, ClusterError> {
         let name = self.device()?;
         let name = name.file_name().unwrap_or_default();
@@ -233,12 +275,12 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // A scenario that failed may leave it busy or unmounted; the lazy form covers both well enough.
+        // A failed scenario may leave the disk busy or unmounted. A lazy unmount tolerates both.
         let _ended = tool("umount", "-l").arg(&self.mount).run();
     }
 }
 
-/// Bytes that can be written to the file system at `mount`.
+/// Returns the free space of the file system at `mount`, in bytes.
 pub(crate) fn free_bytes(mount: &Path) -> Result<u64, ClusterError> {
     let stat = statvfs(mount).map_err(|error| ClusterError::io("free space")(error.into()))?;
     Ok(stat.f_bavail * stat.f_frsize)
@@ -247,7 +289,7 @@ pub(crate) fn free_bytes(mount: &Path) -> Result<u64, ClusterError> {
 pub(crate) fn fill(mount: &Path, leave: u64) -> Result<(), ClusterError> {
     let path = mount.join(BALLAST);
     let file = File::options().create(true).append(true).open(&path)?;
-    // The file system keeps a little for itself, so ask for ever smaller pieces.
+    // The file system needs some space for metadata, so retry with smaller allocations.
     let mut piece = free_bytes(mount)?.saturating_sub(leave);
     while piece >= 4096 && free_bytes(mount)? > leave {
         let len = file.metadata()?.len();
@@ -268,12 +310,12 @@ pub(crate) fn empty(mount: &Path) -> Result<(), ClusterError> {
     }
 }
 
-/// A file system that stands still while this lives.
+/// A guard that keeps a file system frozen until it is dropped.
 #[derive(Debug)]
 pub struct Frozen(PathBuf);
 
 impl Frozen {
-    /// Lets it go on, and says when that fails.
+    /// Thaws the file system. Unlike dropping the guard, this reports a failure.
     pub(crate) fn thaw(self) -> Result<(), ClusterError> {
         let path = self.0.clone();
         std::mem::forget(self);
@@ -287,7 +329,7 @@ impl Drop for Frozen {
     }
 }
 
-/// Mounts an image; `prepare` is given its loop device before.
+/// Mounts an image, after calling `prepare` with its loop device.
 pub(crate) fn mount_image(
     image: &Path,
     losetup: &str,
@@ -299,7 +341,7 @@ pub(crate) fn mount_image(
     let device = attach.output()?.trim().to_owned();
     let mounted =
         prepare(&device).and_then(|()| tool("mount", options).arg(&device).arg(mount).run());
-    // In use now, so it goes away with the mount, also when this program dies.
+    // The device is in use, so it is detached on unmount, even if this process is killed.
     tool("losetup", "-d").arg(&device).run()?;
     mounted
 }

@@ -1,5 +1,6 @@
-//! The disk of fsyncgate: a sync fails once, the kernel drops the pages it could not write, and the next sync
-//! succeeds. An ext4 over a sparse image on a tmpfs that is too small for it; needs root.
+//! A disk that reproduces "fsyncgate": an fsync fails once, the kernel drops the unwritten pages,
+//! and the next fsync succeeds. It is an ext4 file system in a sparse image on a tmpfs that is too
+//! small for the image, and requires root.
 
 use std::path::{Path, PathBuf};
 
@@ -7,10 +8,10 @@ use super::disk::mount_image;
 use crate::cluster::ClusterError;
 use crate::cluster::host::tool;
 
-/// Size that the file system believes to have.
+/// The apparent size of the file system.
 const IMAGE_BYTES: u64 = 300 << 20;
 
-/// Mounted at [`FsyncFailDisk::path`]; taken apart when dropped.
+/// The disk, mounted at [`FsyncFailDisk::path`] and unmounted on drop.
 #[derive(Debug)]
 pub struct FsyncFailDisk {
     backing: PathBuf,
@@ -18,7 +19,7 @@ pub struct FsyncFailDisk {
 }
 
 impl FsyncFailDisk {
-    /// Makes it below `dir`; `real_bytes` is what can really be stored.
+    /// Creates the disk under `dir`. `real_bytes` is the capacity of the backing tmpfs.
     pub fn create(dir: &Path, name: &str, real_bytes: u64) -> Result<FsyncFailDisk, ClusterError> {
         let disk = FsyncFailDisk {
             backing: dir.join(format!("{name}.tmpfs")),
@@ -33,8 +34,7 @@ impl FsyncFailDisk {
             .run()?;
         let image = disk.backing.join("img");
         fs_err::File::create(&image)?.set_len(IMAGE_BYTES)?;
-        // Without a journal: its blocks would be as unreal as those of the files, and a journal that fails
-        // turns the file system read-only instead.
+        // Use no journal: its writes would fail too, which would make the file system read-only.
         tool(
             "mkfs.ext4",
             "-q -m 0 -b 4096 -O ^has_journal -E lazy_itable_init=1",
@@ -46,7 +46,8 @@ impl FsyncFailDisk {
     }
 
     fn mount(&self) -> Result<(), ClusterError> {
-        // A page at a time: of a longer write the loop device would count the part that found room as the whole.
+        // Write one page at a time. The loop device would report a partial longer write as
+        // complete.
         let page_wise = |device: &str| {
             let name = device.rsplit('/').next().unwrap_or_default();
             let longest = format!("/sys/block/{name}/queue/max_sectors_kb");
@@ -56,23 +57,25 @@ impl FsyncFailDisk {
         mount_image(&image, "", page_wise, "-o errors=continue", &self.mount)
     }
 
-    /// What is only in the page cache is gone, as after a power cut. No process may have files open here.
+    /// Discards data that is only in the page cache, as a power cut does. No process may have open
+    /// files on the disk.
     pub fn forget_cache(&self) -> Result<(), ClusterError> {
         tool("umount", "").arg(&self.mount).run()?;
         self.mount()
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     pub fn path(&self) -> &Path {
         &self.mount
     }
 
-    /// From here on no block that was never written can be: syncs of such fail once each, then lie.
+    /// Makes writes to new blocks fail. An fsync of such blocks fails once, and then falsely
+    /// succeeds.
     pub fn start_failing(&self) -> Result<(), ClusterError> {
         super::disk::fill(&self.backing, 0)
     }
 
-    /// The disk stores again what it is given.
+    /// Makes writes succeed again.
     pub fn stop_failing(&self) -> Result<(), ClusterError> {
         super::disk::empty(&self.backing)
     }

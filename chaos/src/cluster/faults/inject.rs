@@ -1,5 +1,5 @@
-//! Failures of single system calls of a running process, by strace: an error, a delay, a kill
-//! at the nth call. Ends when the guard is dropped; the process then goes on untouched.
+//! Injects faults into individual system calls of a process with strace: an error, a delay, or a
+//! kill at the nth call. Dropping the guard ends the fault and detaches from the process.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -13,31 +13,31 @@ use crate::cluster::{ClusterError, Launch};
 const ATTACHED_WITHIN: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(5);
 
-/// What happens to a call.
+/// The effect on a matching system call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// It is not made and returns this error, by name: `EIO`.
+    /// The call is skipped and returns the named error, such as `EIO`.
     Error(&'static str),
-    /// It is made, and comes back late.
+    /// The call is executed, and its return is delayed.
     Linger(Duration),
     /// The process is killed when it makes the call.
     Kill,
 }
 
-/// Which calls fail, and how.
+/// A fault for selected system calls.
 #[derive(Clone, Debug)]
 pub struct SyscallFault {
-    /// As strace names them, with commas between: `fdatasync`, `pwrite64,pwritev`.
+    /// Comma-separated system call names, such as `fdatasync` or `pwrite64,pwritev`.
     pub calls: String,
     pub effect: Effect,
-    /// `1` the first, `3+` from the third on, `1+2` every other one.
+    /// Which calls are affected: `1` the first, `3+` from the third on, `1+2` every second call.
     pub when: String,
-    /// Only calls on these files; empty: on any.
+    /// Restricts the fault to calls on these files. If empty, all files match.
     pub files: Vec<PathBuf>,
 }
 
 impl SyscallFault {
-    /// Every call of these.
+    /// Creates a fault that affects every call in `calls`.
     pub fn new(calls: &str, effect: Effect) -> SyscallFault {
         SyscallFault {
             calls: calls.to_owned(),
@@ -47,19 +47,20 @@ impl SyscallFault {
         }
     }
 
-    /// Only some of them, see [`SyscallFault::when`].
+    /// Sets [`SyscallFault::when`].
     pub fn when(mut self, when: &str) -> SyscallFault {
         self.when = when.to_owned();
         self
     }
 
-    /// Only on this file; more than one may be named.
+    /// Adds a file to [`SyscallFault::files`].
     pub fn on(mut self, file: &Path) -> SyscallFault {
         self.files.push(file.to_owned());
         self
     }
 
-    /// Starts a node with the fault in place; calls are counted from its start, all threads together.
+    /// Returns launch settings that start a node with the fault active. Calls are counted from the
+    /// start, across all threads.
     pub fn launch(&self) -> Launch {
         // `-D`: the tracer is the grandchild, so that signals reach the node itself.
         let strace = ["strace", "-D", "-f", "-qqq", "-o", "/dev/null"].map(str::to_owned);
@@ -88,8 +89,8 @@ impl SyscallFault {
         arguments
     }
 
-    /// Puts the fault into a running process. Returns when all of its threads are watched, or when it has ended
-    /// by the fault already.
+    /// Injects the fault into a running process. Blocks until all its threads are traced, or the
+    /// fault has killed it.
     pub fn inject(&self, pid: u32) -> Result<Injected, ClusterError> {
         let mut command = Command::new("strace");
         command
@@ -106,7 +107,7 @@ impl SyscallFault {
         while !is_traced(pid) {
             let ended = injected.strace.try_wait().ok().flatten();
             if ended.is_some_and(|status| status.success()) {
-                // The fault took hold at once, and the process is no more.
+                // The fault took effect immediately and killed the process.
                 return Ok(injected);
             }
             if ended.is_some() || begun.elapsed() > ATTACHED_WITHIN {
@@ -122,14 +123,14 @@ impl SyscallFault {
     }
 }
 
-/// Are all threads of the process being traced?
+/// Returns whether all threads of the process are traced.
 fn is_traced(pid: u32) -> bool {
     let traced = |thread: Task| thread.status().is_ok_and(|status| status.tracerpid != 0);
     let threads = process(pid).and_then(|process| Ok(process.tasks()?));
     threads.is_ok_and(|threads| threads.flatten().all(traced))
 }
 
-/// A fault in place while this lives.
+/// A guard that keeps a system call fault active until it is dropped.
 #[derive(Debug)]
 pub struct Injected {
     strace: Child,
@@ -151,7 +152,7 @@ impl Drop for Injected {
         if let Ok(Some(_)) = self.strace.try_wait() {
             return;
         }
-        // By a signal that it can handle, strace lets the process go first.
+        // On SIGINT, strace detaches from the process before it exits.
         let pid = rustix::process::Pid::from_child(&self.strace);
         let _asked = rustix::process::kill_process(pid, rustix::process::Signal::INT);
         let begun = Instant::now();
@@ -171,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_is_not_there_is_named() {
+    fn the_error_names_a_missing_process() {
         let fault = SyscallFault::new("write", Effect::Error("EIO"));
         // Process ids are below 2^22.
         let error = fault.inject(1 << 30).unwrap_err().to_string();

@@ -1,5 +1,5 @@
-//! Limits of memory, processor time and writes for one process, by cgroups of version 1. Names carry the process id,
-//! so that what a killed run left behind is found and removed by the next one.
+//! Limits the memory, CPU time and disk writes of a process with cgroup v1. Cgroup names include
+//! the process id, so that the next run can remove those of a killed run.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -8,24 +8,24 @@ use super::owner;
 use crate::cluster::ClusterError;
 
 const ROOT: &str = "/sys/fs/cgroup";
-/// A cgroup cannot be removed before its processes are really gone.
+/// Time allowed for a cgroup to become empty, which its removal requires.
 const EMPTIES_WITHIN: Duration = Duration::from_secs(5);
 
-/// One cgroup of one controller; removed when dropped. Its processes must have ended, or have moved.
+/// A cgroup of one controller. On drop, its processes are moved out and it is removed.
 pub struct Cgroup {
     path: PathBuf,
 }
 
 impl Cgroup {
-    /// A cgroup that limits memory: whatever is touched from now on counts, and beyond `bytes` the process is
-    /// killed.
+    /// Creates a memory cgroup. A process is killed when the memory that it touches after joining
+    /// exceeds `bytes`.
     pub fn memory(name: &str, bytes: u64) -> Result<Cgroup, ClusterError> {
         let cgroup = Cgroup::create("memory", name)?;
         cgroup.write("memory.limit_in_bytes", &bytes.to_string())?;
         Ok(cgroup)
     }
 
-    /// A cgroup that gives `percent` of one processor, in slices of 100 ms.
+    /// Creates a cgroup with a quota of `percent` of one CPU, in periods of 100 ms.
     pub fn processor(name: &str, percent: u32) -> Result<Cgroup, ClusterError> {
         let cgroup = Cgroup::create("cpu", name)?;
         cgroup.write("cpu.cfs_period_us", "100000")?;
@@ -33,7 +33,8 @@ impl Cgroup {
         Ok(cgroup)
     }
 
-    /// A cgroup of one process whose writes to a device, `MAJOR:MINOR`, are slow: so many, and so many bytes, a second.
+    /// Creates a cgroup that limits writes to `device` (`MAJOR:MINOR`) to `operations` and `bytes`
+    /// per second.
     pub fn writes(
         pid: u32,
         device: &str,
@@ -53,12 +54,12 @@ impl Cgroup {
         Ok(Cgroup { path })
     }
 
-    /// Moves a process in.
+    /// Moves a process into the cgroup.
     pub fn take(&self, pid: u32) -> Result<(), ClusterError> {
         self.write("cgroup.procs", &pid.to_string())
     }
 
-    /// Processes that were killed because the memory was used up.
+    /// Returns the number of out-of-memory kills in the cgroup.
     pub fn oom_kills(&self) -> Result<u64, ClusterError> {
         let path = self.path.join("memory.oom_control");
         let text = fs_err::read_to_string(&path)?;
@@ -88,7 +89,7 @@ fn release(path: &Path) {
         let pids = fs_err::read_to_string(path.join("cgroup.procs")).unwrap_or_default();
         for pid in pids.lines() {
             if let Some(parent) = &parent {
-                // One that has ended meanwhile cannot be moved.
+                // This fails for a process that has just exited.
                 let _gone = fs_err::write(parent, pid);
             }
         }
@@ -96,7 +97,7 @@ fn release(path: &Path) {
     }
 }
 
-/// Removes the cgroups of runs that are no longer alive; returns their names.
+/// Removes the cgroups of killed runs, and returns their paths.
 pub(crate) fn remove_leftovers() -> Vec<String> {
     let mut removed = Vec::new();
     for controller in ["memory", "cpu", "blkio"] {

@@ -1,22 +1,23 @@
-//! Everything that can outlive this program has its process id in the name, so that the next one finds it.
+//! Names for resources that can outlive this process. They include the process id, so that a later
+//! run can find and remove them.
 
 use std::path::{Path, PathBuf};
 
 const PREFIX: &str = "qlog";
 
-/// A name for something of this process.
+/// Returns the name for a resource owned by this process.
 pub fn name(what: &str) -> String {
     format!("{PREFIX}{}-{what}", std::process::id())
 }
 
-/// What lies in a directory and has its name from a process that is gone. Nothing where there is no directory.
+/// Returns the entries of `dir` whose owner has exited. A missing directory has none.
 pub fn leftovers(dir: &Path) -> Vec<PathBuf> {
     let entries = fs_err::read_dir(dir).into_iter().flatten().flatten();
     let dead = entries.filter(|entry| is_of_a_dead_run(&entry.file_name().to_string_lossy()));
     dead.map(|entry| entry.path()).collect()
 }
 
-/// Whether a name was given by a process that is gone.
+/// Returns whether `name` belongs to a process that has exited.
 pub fn is_of_a_dead_run(name: &str) -> bool {
     let owner = name
         .strip_prefix(PREFIX)
@@ -30,9 +31,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_of_processes_that_are_gone_are_leftovers() {
+    fn only_names_of_exited_processes_are_leftovers() {
         assert!(!is_of_a_dead_run(&name("x")));
-        // Above the largest process id of Linux.
+        // This number exceeds the largest Linux process id.
         assert!(is_of_a_dead_run("qlog4194305-0-n1"));
         for other in ["qlog4194305", "other4194305-x", "qlog-x", "qlogx-1"] {
             assert!(!is_of_a_dead_run(other), "{other}");

@@ -1,5 +1,5 @@
-//! How long the clients' own program stood still: on a machine that is too busy a client's time limit ends late,
-//! and that says nothing of the group.
+//! Measures stalls of the harness process itself. On an overloaded machine, client timeouts fire
+//! late, which must not be blamed on the group under test.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 const EVERY: Duration = Duration::from_millis(20);
 
-/// Measures until it is stopped.
+/// A background task that measures timer lag until it is stopped.
 pub struct TimerLag {
     task: JoinHandle<Duration>,
     stop: watch::Sender<bool>,
@@ -32,10 +32,10 @@ impl TimerLag {
         TimerLag { task, stop }
     }
 
-    /// The longest time by which a timer was late.
+    /// Stops the task and returns the longest delay of a timer.
     pub async fn stop(self) -> Duration {
         self.stop.send_replace(true);
-        // It neither panics nor is it cancelled.
+        // The task never panics and is never cancelled.
         self.task.await.unwrap_or(Duration::MAX)
     }
 }

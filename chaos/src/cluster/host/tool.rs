@@ -1,4 +1,5 @@
-//! Programs of the system (ip, nft, mount ...), run to their end, with their words as the error.
+//! Runs system commands such as `ip`, `nft` and `mount`, and reports their standard error on
+//! failure.
 
 use std::io::Write as _;
 use std::process::Stdio;
@@ -11,7 +12,7 @@ pub struct Command {
     input: Vec<u8>,
 }
 
-/// Prepares a call of `program`; `words` are its arguments, separated by spaces.
+/// Prepares a call of `program`. `words` contains its space-separated arguments.
 pub fn tool(program: &str, words: &str) -> Command {
     let mut command = std::process::Command::new(program);
     command.args(words.split_whitespace());
@@ -22,30 +23,38 @@ pub fn tool(program: &str, words: &str) -> Command {
 }
 
 impl Command {
-    /// One more argument, taken as it is.
+    /// Adds one argument without splitting it.
     pub fn arg(mut self, arg: impl AsRef<std::ffi::OsStr>) -> Command {
         self.command.arg(arg);
         self
     }
 
-    /// More arguments, separated by spaces.
+    /// Adds space-separated arguments.
     pub fn words(mut self, words: &str) -> Command {
         self.command.args(words.split_whitespace());
         self
     }
 
-    /// What the program reads from its standard input.
+    /// Sets the program's standard input.
     pub fn input(mut self, input: &str) -> Command {
         self.input = input.as_bytes().to_vec();
         self
     }
 
-    /// Runs it. Any exit status but 0 is an error.
+    /// Runs the command, blocking until it exits.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the command cannot start or exits with a non-zero status.
     pub fn run(self) -> Result<(), ClusterError> {
         self.output().map(drop)
     }
 
-    /// The same, for its standard output.
+    /// Runs the command, blocking until it exits, and returns its standard output.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the command cannot start or exits with a non-zero status.
     pub fn output(mut self) -> Result<String, ClusterError> {
         let text = format!("{:?}", self.command).replace('"', "");
         let mut child = self
@@ -56,7 +65,7 @@ impl Command {
             .spawn()
             .map_err(ClusterError::io(format!("`{text}` cannot be started")))?;
         if let Some(mut stdin) = child.stdin.take() {
-            // A program that does not read its input says more by its exit status.
+            // If the program does not read its input, its exit status is the more useful error.
             let _unread = stdin.write_all(&self.input);
         }
         let output = child

@@ -1,4 +1,4 @@
-//! What a process takes and holds, as the kernel says it, and its limit of open files.
+//! Reads a process's resource usage and state from `/proc`, and sets its open file limit.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,24 +8,34 @@ use procfs::process::{ClearRefs, FDTarget, Process};
 use super::tool;
 use crate::cluster::ClusterError;
 
-/// A process as the kernel describes it.
+/// Opens the `/proc` entry of a process.
+///
+/// # Errors
+///
+/// Fails if the process does not exist.
 pub fn process(pid: u32) -> Result<Process, ClusterError> {
     Ok(Process::new(pid.cast_signed())?)
 }
 
-/// What a process holds now.
+/// The current resource usage of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// Bytes.
+    /// Resident memory in bytes.
     pub resident: u64,
-    /// The most bytes that were resident since [`reset_peak`].
+    /// Peak resident memory in bytes, since the start or the last reset.
     pub peak: u64,
+    /// Number of threads.
     pub threads: u64,
-    /// Open descriptors.
+    /// Number of open file descriptors.
     pub fds: u64,
 }
 
 impl Usage {
+    /// Reads the usage of the process `pid`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process's `/proc` entry cannot be read.
     pub fn of(pid: u32) -> Result<Usage, ClusterError> {
         let process = process(pid)?;
         let status = process.status()?;
@@ -38,12 +48,12 @@ impl Usage {
     }
 }
 
-/// Lets the most memory that a process had resident be measured from now on.
+/// Resets the peak resident memory of a process.
 pub(crate) fn reset_peak(pid: u32) -> Result<(), ClusterError> {
     Ok(process(pid)?.clear_refs(ClearRefs::PeakRSS)?)
 }
 
-/// Processor time that a process has used so far, all threads together.
+/// Returns the CPU time that all threads of a process have used.
 pub(crate) fn processor_time(pid: u32) -> Result<Duration, ClusterError> {
     let stat = process(pid)?.stat()?;
     let ticks = stat.utime + stat.stime;
@@ -52,7 +62,7 @@ pub(crate) fn processor_time(pid: u32) -> Result<Duration, ClusterError> {
     ))
 }
 
-/// Sets how many files a running process may have open; the hard limit stays. Returns the old one.
+/// Sets the soft open file limit of a running process, and returns the previous limit.
 pub(crate) fn limit_files(pid: u32, limit: u64) -> Result<u64, ClusterError> {
     let of_process = format!("--pid={pid}");
     let old = tool("prlimit", "--nofile --output=SOFT --noheadings").arg(&of_process);
@@ -61,15 +71,23 @@ pub(crate) fn limit_files(pid: u32, limit: u64) -> Result<u64, ClusterError> {
     Ok(old)
 }
 
-/// Whether no thread of a process does anything: each is stopped, has ended, or waits for the disk (and stops when that
-/// has answered).
+/// Returns whether no thread of a process can run: each is stopped, has exited, or is in
+/// uninterruptible disk sleep, after which a pending SIGSTOP stops it.
+///
+/// # Errors
+///
+/// Fails if the process's `/proc` entry cannot be read.
 pub fn stands_still(pid: u32) -> Result<bool, ClusterError> {
     let mut threads = process(pid)?.tasks()?.flatten();
-    // One that has ended between the two calls does nothing.
+    // A thread that exits between the two calls makes this false, and the caller retries.
     Ok(threads.all(|thread| thread.stat().is_ok_and(|stat| "TtDZX".contains(stat.state))))
 }
 
-/// Regular files that a process has open.
+/// Returns the paths that a process has open, excluding those under `/dev`.
+///
+/// # Errors
+///
+/// Fails if the process's `/proc` entry cannot be read.
 pub fn open_files(pid: u32) -> Result<Vec<PathBuf>, ClusterError> {
     let files = process(pid)?.fd()?.flatten();
     let paths = files.filter_map(|file| match file.target {
@@ -79,7 +97,11 @@ pub fn open_files(pid: u32) -> Result<Vec<PathBuf>, ClusterError> {
     Ok(paths.filter(|path| !path.starts_with("/dev")).collect())
 }
 
-/// Processes that a process has started and that live.
+/// Returns the ids of a process's child processes.
+///
+/// # Errors
+///
+/// Fails if the process's `/proc` entry cannot be read.
 pub fn children(pid: u32) -> Result<Vec<u32>, ClusterError> {
     let threads = process(pid)?.tasks()?.flatten();
     Ok(threads
@@ -92,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_seen_to_work_to_open_files_and_to_start_others() {
+    fn cpu_time_memory_open_files_and_children_are_reported() {
         let me = std::process::id();
         let before = processor_time(me).unwrap();
         let begun = std::time::Instant::now();

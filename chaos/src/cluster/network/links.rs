@@ -1,11 +1,15 @@
-//! The links themselves: bandwidth, packets that come twice, connections that are reset.
+//! Link faults: bandwidth limits, duplicated packets and connection resets.
 
 use super::netns::Network;
 use super::switch::End;
 use crate::cluster::ClusterError;
 
 impl Network {
-    /// Limits what goes to and comes from a node. `rate` as `tc` writes it (`1mbit`).
+    /// Limits the bandwidth to and from node `at`. `rate` uses the syntax of `tc`, such as `1mbit`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `tc` fails.
     pub fn limit(&self, at: usize, rate: &str) -> Result<(), ClusterError> {
         let shape = |device: &str| {
             format!("qdisc replace dev {device} root tbf rate {rate} burst 16kb latency 200ms")
@@ -15,11 +19,15 @@ impl Network {
         self.nodes[at].tool("tc", &shape("eth0")).run()
     }
 
-    /// Has every packet from one node to another come twice.
+    /// Duplicates every packet from node `from` to node `to`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `tc` fails.
     pub fn duplicate(&self, from: usize, to: usize) -> Result<(), ClusterError> {
         let (port, other) = (End::Node(from).port(), End::Node(to).port());
         let ingress = format!("qdisc add dev {port} ingress");
-        // There already when another destination was given before.
+        // The qdisc already exists if an earlier call named another destination.
         let _there = self.switch.tool("tc", &ingress).run();
         let address = Network::address(to);
         let filter = format!("filter add dev {port} parent ffff: protocol ip u32");
@@ -27,11 +35,15 @@ impl Network {
         self.switch.tool("tc", &filter).words(&matching).run()
     }
 
-    /// Ends all cuts, limits and duplicates.
+    /// Removes all partitions, bandwidth limits and packet duplication.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the partition rules cannot be removed.
     pub fn heal(&self) -> Result<(), ClusterError> {
         for (at, node) in self.nodes.iter().enumerate() {
             let port = End::Node(at).port();
-            // Each fails where there is nothing to end.
+            // Each command fails harmlessly if there is nothing to remove.
             let _none = node.tool("tc", "qdisc del dev eth0 root").run();
             for kind in ["root", "ingress"] {
                 let end = format!("qdisc del dev {port} {kind}");
@@ -41,15 +53,15 @@ impl Network {
         self.mend()
     }
 
-    /// Resets every connection of a node from or to `port`, at this end. Returns how many there were.
+    /// Resets every connection of node `at` from or to `port`, and returns their number.
     pub(crate) fn reset_connections(&self, at: usize, port: u16) -> Result<usize, ClusterError> {
         let kill = self.nodes[at].tool("ss", "-H -n -K state established");
         let of_port = format!("( sport = :{port} or dport = :{port} )");
         Ok(kill.arg(of_port).output()?.lines().count())
     }
 
-    /// How often the kernels of all nodes send a packet again before they give a connection up: 15 unless set,
-    /// which is many minutes.
+    /// Sets `tcp_retries2` on all nodes: the number of retransmissions before the kernel drops a
+    /// connection. The default of 15 takes many minutes.
     pub(crate) fn set_tcp_retries(&self, retries: u32) -> Result<(), ClusterError> {
         for node in &self.nodes {
             node.set("ipv4/tcp_retries2", &retries.to_string())?;

@@ -1,6 +1,6 @@
-//! Network namespaces: one for each node, one for the clients, and one with the bridge between them. Nothing
-//! of the host's network is touched. Names carry the process id, so that what a killed run left behind is
-//! found and removed by the next one.
+//! Network namespaces: one per node, one for the clients, and one for the bridge that connects
+//! them. The host's network is never changed. Names include the process id, so that the next run
+//! can remove those of a killed run.
 
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd as _;
@@ -14,15 +14,15 @@ use crate::cluster::ClusterError;
 use crate::cluster::host::owner;
 use crate::cluster::host::tool::{Command, tool};
 
-/// Where `ip netns` keeps its handles.
+/// The directory in which `ip netns` keeps its namespace files.
 const HANDLES: &str = "/run/netns";
-/// Which network of this process.
+/// Counter that makes the network names of this process unique.
 static NETWORKS: AtomicU32 = AtomicU32::new(0);
 
-/// Port of the bridge that leads to the clients.
+/// The bridge port that leads to the clients.
 pub const CLIENT_PORT: &str = "pc";
 
-/// One namespace; removed when dropped.
+/// A network namespace, which is removed on drop.
 pub struct Namespace(Handle);
 
 impl Namespace {
@@ -35,17 +35,25 @@ impl Namespace {
         Ok(namespace)
     }
 
-    /// One that is connected to nothing, for a trial.
+    /// Creates an unconnected namespace for a probe.
+    ///
+    /// # Errors
+    ///
+    /// Fails without root or `ip`.
     pub fn scratch() -> Result<Namespace, ClusterError> {
         Namespace::create(unique("trial"))
     }
 
-    /// As `ip netns` names it.
+    /// Returns the name used by `ip netns`.
     pub fn name(&self) -> &str {
         &self.0.name
     }
 
-    /// Another handle of the same namespace; it removes nothing.
+    /// Returns a handle for entering the namespace. Dropping it does not remove the namespace.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file descriptor cannot be duplicated.
     pub fn handle(&self) -> Result<Handle, ClusterError> {
         Ok(Handle {
             name: self.0.name.clone(),
@@ -53,13 +61,21 @@ impl Namespace {
         })
     }
 
-    /// Moves the calling thread into the namespace, for good. Sockets that it opens and processes that it
-    /// starts from then on are inside.
+    /// Moves the calling thread into the namespace permanently. Sockets and processes that the
+    /// thread creates afterwards belong to the namespace.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `setns` fails.
     pub fn enter(&self) -> Result<(), ClusterError> {
         self.0.enter()
     }
 
-    /// Runs `work` on a thread of its own inside the namespace.
+    /// Runs `work` on a new thread inside the namespace, and blocks until it returns.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the namespace cannot be entered or `work` fails.
     pub fn run<T: Send>(
         &self,
         work: impl FnOnce() -> Result<T, ClusterError> + Send,
@@ -76,18 +92,26 @@ impl Namespace {
         })
     }
 
-    /// Prepares a call of a program inside.
+    /// Prepares a command that runs inside the namespace.
     pub fn tool(&self, program: &str, words: &str) -> Command {
         let inside = tool("ip", "netns exec").arg(self.name());
         inside.arg(program).words(words)
     }
 
-    /// `ip` with these words, inside.
+    /// Runs `ip` with the space-separated arguments `words` inside the namespace.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `ip` fails.
     pub fn ip(&self, words: &str) -> Result<(), ClusterError> {
         tool("ip", "-n").arg(self.name()).words(words).run()
     }
 
-    /// Sets a variable below `/proc/sys/net`, which is the namespace's own.
+    /// Sets a sysctl under `/proc/sys/net` for this namespace.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the sysctl cannot be written.
     pub fn set(&self, variable: &str, value: &str) -> Result<(), ClusterError> {
         let path = format!("/proc/sys/net/{variable}");
         self.run(|| fs_err::write(&path, value).map_err(ClusterError::io(path.clone())))
@@ -96,34 +120,46 @@ impl Namespace {
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        // Its processes are gone by now; one that is not keeps only itself alive.
+        // Removing the name is safe even if a process is still in the namespace.
         let _removed = tool("ip", "netns del").arg(self.name()).run();
     }
 }
 
-/// A way into a namespace, for threads that live on their own.
+/// An owned handle with which a detached thread can enter a namespace.
 pub struct Handle {
     name: String,
     file: File,
 }
 
 impl Handle {
-    /// As [`Namespace::enter`].
+    /// Moves the calling thread into the namespace, like [`Namespace::enter`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if `setns` fails.
     pub fn enter(&self) -> Result<(), ClusterError> {
         move_into_link_name_space(self.file.as_fd(), Some(LinkNameSpaceType::Network))
             .map_err(|error| ClusterError::io(format!("entering {}", self.name))(error.into()))
     }
 }
 
-/// All namespaces of one group. Node `at` has the address [`Network::address`] and sits behind port `p{at}`
-/// of the bridge `br` in `switch`.
+/// The namespaces of one group. Node `at` has the address [`Network::address`], and is attached to
+/// port `p{at}` of the bridge `br`.
 pub struct Network {
+    /// One namespace per node.
     pub nodes: Vec<Namespace>,
+    /// The clients' namespace.
     pub clients: Namespace,
+    /// The namespace that contains the bridge.
     pub switch: Namespace,
 }
 
 impl Network {
+    /// Creates and connects the namespaces for `nodes` nodes.
+    ///
+    /// # Errors
+    ///
+    /// Fails without root or `ip`.
     pub fn create(nodes: usize) -> Result<Network, ClusterError> {
         let prefix = unique("");
         let name = |what: &str| format!("{prefix}{what}");
@@ -150,10 +186,10 @@ impl Network {
         Ok(network)
     }
 
-    /// Address of the clients.
+    /// The clients' IP address.
     pub const CLIENTS: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 200);
 
-    /// Address of a node. Every network has the same ones: they end at its own bridge.
+    /// Returns the IP address of node `at`. Networks are isolated, so all use the same addresses.
     pub fn address(at: usize) -> Ipv4Addr {
         Ipv4Addr::new(10, 99, 0, u8::try_from(at + 1).unwrap_or(u8::MAX))
     }
@@ -164,7 +200,7 @@ fn unique(what: &str) -> String {
     owner::name(&format!("{number}-{what}"))
 }
 
-/// A cable from the namespace's `eth0` to a port of the bridge.
+/// Connects the namespace's `eth0` to a bridge port with a veth pair.
 fn attach(
     switch: &Namespace,
     node: &Namespace,
@@ -181,7 +217,8 @@ fn attach(
     Ok(())
 }
 
-/// Removes the namespaces of runs that are no longer alive; returns their handles. Their nodes were ended before.
+/// Removes the namespaces of killed runs, and returns their paths. Their nodes must already be
+/// dead.
 pub(crate) fn remove_leftovers() -> Result<Vec<String>, ClusterError> {
     let mut removed = Vec::new();
     for handle in owner::leftovers(Path::new(HANDLES)) {

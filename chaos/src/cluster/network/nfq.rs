@@ -1,6 +1,6 @@
-//! Packets held in user space: delay, jitter (which reorders), loss. The kernel gives each packet that
-//! arrives at a node from the given sources to a thread in the node's namespace, which gives it back later,
-//! or not at all. Holding a packet is exact to about a millisecond.
+//! Packet delay, jitter and loss, implemented in user space with NFQUEUE. The kernel passes each
+//! packet from the selected sources to a thread in the receiving node's namespace, which releases
+//! the packet later or drops it. Delays are accurate to about one millisecond.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,30 +15,30 @@ use crate::cluster::ClusterError;
 use crate::cluster::host::tool::tool;
 use crate::rng::Rng;
 
-/// Which of a namespace's queues.
+/// The NFQUEUE number used in each namespace.
 const NUMBER: u16 = 7;
-/// Packets that may wait: a second of delay at full speed.
+/// Queue capacity, enough for one second of delay at full speed.
 const PACKETS_MAX: u32 = 100_000;
-/// Between two looks at the queue when it is empty.
+/// Polling interval while the queue is empty.
 const LOOK_EVERY: Duration = Duration::from_micros(300);
 
-/// What happens to each packet.
+/// The faults applied to each packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Treatment {
-    /// It is lost in so many of 100 cases.
+    /// Probability of loss, in percent.
     pub loss_percent: usize,
-    /// It is held for this long ...
+    /// Fixed delay.
     pub delay: Duration,
-    /// ... and for a random time up to this on top: later packets overtake it.
+    /// Maximum additional random delay, which reorders packets.
     pub jitter: Duration,
 }
 
-/// A queue at work. Dropping it lets all packets pass again, the held ones at once.
+/// An active packet queue. Dropping it releases the held packets and ends the fault.
 pub struct Queued {
     stop: Arc<AtomicBool>,
     counts: Arc<Counts>,
     thread: Option<JoinHandle<()>>,
-    /// Takes the rules away.
+    /// The namespace from which `rules` are removed on drop.
     namespace: String,
     rules: Vec<String>,
 }
@@ -51,24 +51,24 @@ struct Counts {
 }
 
 impl Queued {
-    /// Packets given back so far.
+    /// Returns the number of packets released so far.
     pub fn passed(&self) -> u64 {
         self.counts.passed.load(Ordering::Relaxed)
     }
 
-    /// Packets dropped so far.
+    /// Returns the number of packets dropped so far.
     pub fn lost(&self) -> u64 {
         self.counts.lost.load(Ordering::Relaxed)
     }
 
-    /// Packets that a later one overtook.
+    /// Returns the number of packets that were released after a later packet.
     pub(crate) fn overtaken(&self) -> u64 {
         self.counts.overtaken.load(Ordering::Relaxed)
     }
 }
 
 impl Network {
-    /// Treats every packet that arrives at node `at` from the nodes `from`.
+    /// Applies `treatment` to every packet that node `at` receives from the nodes `from`.
     pub(crate) fn treat(
         &self,
         at: usize,
@@ -91,7 +91,7 @@ impl Network {
             .name(format!("packets-n{at}"))
             .spawn(move || match handle.enter().and_then(|()| open()) {
                 Ok(queue) => {
-                    // The caller waits for it.
+                    // The caller waits for this result.
                     let _waiting = ready.send(Ok(()));
                     work.run(queue);
                 }
@@ -99,7 +99,7 @@ impl Network {
                     let _waiting = ready.send(Err(error));
                 }
             })
-            .map_err(ClusterError::io("a thread for packets"))?;
+            .map_err(ClusterError::io("cannot start the packet thread"))?;
         let mut queued = Queued {
             stop,
             counts,
@@ -107,7 +107,7 @@ impl Network {
             namespace: node.name().to_owned(),
             rules: Vec::new(),
         };
-        let gone = || ClusterError::wrong("a thread for packets", "has ended");
+        let gone = || ClusterError::wrong("the packet thread", "exited unexpectedly");
         begun.recv().map_err(|_| gone())??;
         for source in from {
             let rule = format!(
@@ -124,7 +124,7 @@ impl Network {
 impl Drop for Queued {
     fn drop(&mut self) {
         for rule in &self.rules {
-            // Fails only when the namespace is gone.
+            // This fails only if the namespace no longer exists.
             let _removed = tool("ip", "netns exec")
                 .arg(&self.namespace)
                 .words("iptables-legacy -w -D")
@@ -133,13 +133,13 @@ impl Drop for Queued {
         }
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // A panic there was printed; there is nothing to be saved.
+            // A panic in the thread has already been printed.
             let _ended = thread.join();
         }
     }
 }
 
-/// Tries everything once, for `chaos doctor`; to be called inside a namespace.
+/// Probes NFQUEUE support for `chaos doctor`. It must be called inside a namespace.
 pub(crate) fn trial() -> Result<(), ClusterError> {
     let rule = format!("INPUT -s 10.99.0.1 -j NFQUEUE --queue-num {NUMBER} --queue-bypass");
     open()?;
@@ -151,7 +151,7 @@ fn open() -> Result<Queue, ClusterError> {
     let mut queue = Queue::open().map_err(io())?;
     queue.bind(NUMBER).map_err(io())?;
     queue.set_queue_max_len(NUMBER, PACKETS_MAX).map_err(io())?;
-    // Only whether a packet passes is decided here, not what is in it.
+    // The verdict does not depend on the content, so copy only the headers.
     queue.set_copy_range(NUMBER, 64).map_err(io())?;
     queue.set_recv_gso(NUMBER, true).map_err(io())?;
     queue.set_nonblocking(true);
@@ -167,7 +167,7 @@ struct Work {
 
 impl Work {
     fn run(mut self, mut queue: Queue) {
-        // By the time at which they are given back; the number keeps equal times apart.
+        // Held packets by release time. The sequence number breaks ties.
         let mut held: BTreeMap<(Instant, u64), Message> = BTreeMap::new();
         let mut number = 0;
         let mut newest_given = 0;
@@ -190,7 +190,7 @@ impl Work {
             {
                 let ((_, number), mut packet) = first.remove_entry();
                 packet.set_verdict(Verdict::Accept);
-                // Fails only for a packet that the kernel has given up.
+                // This fails only if the kernel has already dropped the packet.
                 let _gone = queue.verdict(packet);
                 self.counts.passed.fetch_add(1, Ordering::Relaxed);
                 if number < newest_given {

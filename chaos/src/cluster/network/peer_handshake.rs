@@ -1,5 +1,5 @@
-//! A client of the port between the nodes, written from the format alone: the hello with which a node begins, any
-//! other frame, and what comes back.
+//! An independent client of the peer port. It builds handshakes and arbitrary frames, and
+//! classifies the response.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,40 +7,40 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// What the nodes speak. With another one a hello is turned away whatever else is wrong with it.
+/// The peer protocol version. A hello with another version is rejected before any other check.
 pub const VERSION: u16 = 5;
-/// Both sides have two seconds for the handshake.
+/// Longer than the nodes' handshake timeout of 2 s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 pub const HELLO: u8 = 1;
 const WELCOME: u8 = 2;
 const REJECT: u8 = 3;
 const HEADER_BYTES: usize = 22;
-/// A rejection is short; more is not read.
+/// Maximum payload that is read. Rejections are short.
 const PAYLOAD_MAX: usize = 4096;
 
-/// Who the caller says it is.
+/// The identity that a caller claims in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello<'a> {
     pub version: u16,
     pub group: &'a str,
-    /// Ids of nodes; numbers below 251 are one byte.
+    /// Node ids of the sender and the receiver. Ids below 251 are encoded as one byte.
     pub from: u8,
     pub to: u8,
 }
 
-/// What the node answered.
+/// A node's response to a handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     Welcome,
-    /// With its reason.
+    /// A rejection with its reason.
     Reject(String),
-    /// It closed the connection, without a word or with something else.
+    /// The node closed the connection or sent an unexpected frame.
     Closed,
     Silence,
 }
 
 impl Hello<'_> {
-    /// The hello as a frame: magic, version, group, sender, receiver, and which start of the sender it is.
+    /// Encodes the hello: magic, version, group, sender, receiver and the sender's start id.
     pub fn frame(&self) -> Vec<u8> {
         let mut payload = b"qlogpeer".to_vec();
         payload.extend(self.version.to_le_bytes());
@@ -51,8 +51,8 @@ impl Hello<'_> {
     }
 }
 
-/// A frame of this kind: length of what follows the checksum, CRC-32C of all the rest, kind, flags, group, request
-/// id, payload.
+/// Encodes a frame: length of the part after the checksum, CRC-32C of all other bytes, kind, flags,
+/// group, request id, payload.
 pub fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     let length = u32::to_le_bytes((HEADER_BYTES - 8 + payload.len()) as u32);
     let rest = [&[kind], &[0; 13][..], payload].concat();
@@ -60,11 +60,12 @@ pub fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     [&length[..], &crc.to_le_bytes(), &rest].concat()
 }
 
-/// Sends bytes to a node's peer port and reads its answer; the connection is given back when it was welcomed.
+/// Sends bytes to a peer port and reads the response. Also returns the connection if the node
+/// accepted the handshake.
 pub async fn call(to: SocketAddr, bytes: &[u8]) -> (Answer, Option<TcpStream>) {
     let exchange = async {
         let mut stream = TcpStream::connect(to).await.ok()?;
-        // The node may close while it is still being written to.
+        // The node may close the connection during the write.
         let _closed = stream.write_all(bytes).await;
         let mut header = [0; HEADER_BYTES];
         stream.read_exact(&mut header).await.ok()?;

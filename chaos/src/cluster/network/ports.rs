@@ -1,5 +1,6 @@
-//! Free ports for nodes: blocks of eight, below the range that outgoing connections take theirs from (a
-//! restarted node must find its port free again), never given out twice by one process.
+//! Allocates blocks of eight free loopback ports for nodes. The blocks lie below the ephemeral port
+//! range, so that a restarted node finds its ports still free. A process does not reuse a block
+//! until it has tried all others.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,14 +10,14 @@ use crate::cluster::ClusterError;
 
 const FIRST: u32 = 12_000;
 const BLOCKS: u32 = 2_000;
-/// A node also listens below its first port, for the VIP channel.
+/// A node also listens two ports below its first port, for the VIP channel.
 const BELOW: u16 = 2;
 const BLOCK: u16 = BELOW + 8;
 
 static GIVEN: AtomicU32 = AtomicU32::new(0);
 
-/// The first port of eight that are all free. Processes begin at different places, so that test runs side
-/// by side do not meet.
+/// Returns the first of eight free ports. Each process starts its search at a different block, so
+/// that concurrent test runs rarely collide.
 pub fn block() -> Result<u16, ClusterError> {
     let start = start();
     for _ in 0..BLOCKS {

@@ -1,5 +1,5 @@
-//! A TCP proxy that flips single bits: damage that the kernel's checksums do not see, because it is done
-//! between two connections.
+//! A TCP proxy that flips single bits. TCP checksums cannot detect this corruption, because it
+//! happens between two connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use tokio::task::JoinSet;
 use crate::cluster::ClusterError;
 use crate::rng::Rng;
 
-/// Chunks below this are left alone: a flip shall hit more than a sign of life.
+/// Minimum size of a corrupted chunk, so that a flip does not hit only a heartbeat.
 const CHUNK_MIN: usize = 64;
 
-/// A proxy in front of one address. Dropping it ends its connections.
+/// A proxy for one address. Dropping it closes its connections.
 pub struct Proxy {
     shared: Arc<Shared>,
     _task: JoinSet<()>,
 }
 
 struct Shared {
-    /// Flips still to be done.
+    /// Number of pending flips.
     armed: AtomicU64,
     flipped: AtomicU64,
     connections: AtomicU64,
@@ -32,7 +32,7 @@ struct Shared {
 }
 
 impl Proxy {
-    /// Listens at `listen` and passes everything on to `to`.
+    /// Listens on `listen` and forwards all connections to `to`.
     pub async fn start(
         listen: SocketAddr,
         to: SocketAddr,
@@ -60,7 +60,7 @@ impl Proxy {
         self.shared.armed.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Takes back what was ordered and has not been done.
+    /// Cancels the pending flips.
     pub fn disarm(&self) {
         self.shared.armed.store(0, Ordering::Relaxed);
     }
@@ -69,7 +69,7 @@ impl Proxy {
         self.shared.flipped.load(Ordering::Relaxed)
     }
 
-    /// Connections so far.
+    /// Returns the number of connections accepted so far.
     pub fn connections(&self) -> u64 {
         self.shared.connections.load(Ordering::Relaxed)
     }
@@ -77,7 +77,7 @@ impl Proxy {
 
 async fn accept(listener: TcpListener, to: SocketAddr, shared: Arc<Shared>) {
     let mut passing = JoinSet::new();
-    // A failed accept ends the proxy; the nodes behind it are then cut off, which a scenario sees.
+    // A failed accept ends the proxy. The scenario then notices that the node is unreachable.
     while let Ok((client, _)) = listener.accept().await {
         while passing.try_join_next().is_some() {}
         shared.connections.fetch_add(1, Ordering::Relaxed);
@@ -90,10 +90,10 @@ async fn accept(listener: TcpListener, to: SocketAddr, shared: Arc<Shared>) {
     }
 }
 
-/// Until either side closes; then both are closed.
+/// Forwards both directions until either side closes, and then closes both.
 async fn pass_both(client: TcpStream, server: TcpStream, shared: &Shared) {
     for stream in [&client, &server] {
-        // Only latency depends on it.
+        // A failure affects only latency.
         let _late = stream.set_nodelay(true);
     }
     let (from_client, to_client) = client.into_split();
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_bit_is_flipped_for_each_order_and_none_without() {
+    async fn each_request_flips_exactly_one_bit() {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let to = server.local_addr().unwrap();
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -1,9 +1,9 @@
-//! The place where a group runs: loopback, which needs no rights, or network namespaces, in which the network
-//! itself can be hurt.
+//! The network in which a group runs: loopback, which needs no privileges, or network namespaces,
+//! which allow network faults.
 //!
-//! A socket belongs to the namespace of the thread that opens it. So the clients of a group in namespaces run
-//! on a runtime whose every thread has entered the clients' namespace ([`Site::block_on`]); no program has to
-//! be started again inside.
+//! A socket belongs to the namespace of the thread that opens it. With namespaces, the clients
+//! therefore run on a runtime whose threads have all entered the clients' namespace
+//! ([`Site::block_on`]). This avoids restarting the program inside the namespace.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -11,29 +11,33 @@ use super::netns::{Namespace, Network};
 use super::ports;
 use crate::cluster::ClusterError;
 
-/// Which kind of place.
+/// The kind of network in which a group runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Placement {
-    /// 127.0.0.1 with free ports.
+    /// 127.0.0.1, with free ports for each node.
     Loopback,
-    /// A network namespace for each node, with a bridge between them. Needs root.
+    /// One network namespace per node, connected by a bridge. Requires root.
     Namespaces,
 }
 
-/// A place for one group.
+/// The addresses, ports and namespaces of one group.
 pub struct Site {
     network: Option<Network>,
     /// First port of each node.
     ports: Vec<u16>,
 }
 
-/// First port of every node that has an address of its own.
+/// First port of a node in its own namespace.
 const FIRST_PORT: u16 = 10_911;
-/// Threads that run clients.
+/// Number of worker threads of the clients' runtime.
 const CLIENT_THREADS: usize = 2;
 
 impl Site {
-    /// Makes the place for `nodes` nodes.
+    /// Allocates the ports or namespaces for `nodes` nodes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no ports are free or the namespaces cannot be created.
     pub fn create(placement: Placement, nodes: usize) -> Result<Site, ClusterError> {
         match placement {
             Placement::Loopback => Ok(Site {
@@ -49,6 +53,7 @@ impl Site {
         }
     }
 
+    /// Returns the kind of network.
     pub fn placement(&self) -> Placement {
         match self.network {
             None => Placement::Loopback,
@@ -56,12 +61,12 @@ impl Site {
         }
     }
 
-    /// Nodes that it has room for.
+    /// Returns the number of nodes.
     pub fn nodes(&self) -> usize {
         self.ports.len()
     }
 
-    /// Address of a node.
+    /// Returns the IP address of node `at`.
     pub fn address(&self, at: usize) -> IpAddr {
         match self.network {
             None => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -69,18 +74,22 @@ impl Site {
         }
     }
 
-    /// The first of eight ports of a node.
+    /// Returns the first of the eight ports of node `at`.
     pub fn first_port(&self, at: usize) -> u16 {
         self.ports[at]
     }
 
-    /// The namespaces, when there are some.
+    /// Returns the namespaces, or `None` on loopback.
     pub fn network(&self) -> Option<&Network> {
         self.network.as_ref()
     }
 
-    /// Runs `work` on a runtime whose threads are where the clients are, and ends the runtime. Not to be
+    /// Runs `work` on a new runtime whose threads are in the clients' network. It must not be
     /// called from within another runtime.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the namespace cannot be entered or the runtime cannot be started.
     pub fn block_on<T: Send>(
         &self,
         work: impl AsyncFnOnce() -> T + Send,
@@ -92,7 +101,7 @@ impl Site {
         clients.run(|| Ok(runtime(Some(clients))?.block_on(work())))
     }
 
-    /// Starts `work`, which starts a process, in a node's namespace.
+    /// Runs `work`, which starts a process, in the namespace of node `at`.
     pub(crate) fn at_node<T: Send>(
         &self,
         at: usize,
@@ -115,7 +124,7 @@ fn runtime(inside: Option<&Namespace>) -> Result<tokio::runtime::Runtime, Cluste
         let handle = namespace.handle()?;
         builder.on_thread_start(move || {
             if let Err(error) = handle.enter() {
-                // A client outside would measure another network.
+                // A client outside the namespace would measure the wrong network.
                 panic!("a client thread cannot enter its namespace: {error}");
             }
         });

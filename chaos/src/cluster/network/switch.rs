@@ -1,21 +1,23 @@
-//! What the bridge between the namespaces lets through: every pair, each direction for itself. The nodes
-//! cannot notice; their cables stay plugged in. Addresses are still resolved (ARP passes), so that a cut of
-//! one direction stays one.
+//! Network partitions, implemented as nftables rules on the bridge. Each direction between two
+//! endpoints can be cut separately. The links stay up, so the nodes see only packet loss. ARP is
+//! not filtered, so that a one-way cut does not become a two-way cut.
 
 use std::fmt::Write as _;
 
 use super::netns::{CLIENT_PORT, Network};
 use crate::cluster::ClusterError;
 
-/// An end of a path through the bridge.
+/// An endpoint of a path through the bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
+    /// The node with this index.
     Node(usize),
+    /// The clients.
     Clients,
 }
 
 impl End {
-    /// The bridge's port that leads there.
+    /// Returns the name of the endpoint's bridge port.
     pub fn port(self) -> String {
         match self {
             End::Node(at) => format!("p{at}"),
@@ -24,36 +26,36 @@ impl End {
     }
 }
 
-/// Packets from the first to the second are dropped.
+/// A one-way cut: packets from the first endpoint to the second are dropped.
 pub type Cut = (End, End);
 
-/// Both directions between two ends.
+/// Returns the cuts for both directions between two endpoints.
 pub fn both(a: End, b: End) -> [Cut; 2] {
     [(a, b), (b, a)]
 }
 
-/// A node cut off from all other nodes, in both directions; clients still reach it.
+/// Returns the cuts that isolate node `at` from all other nodes. Clients can still reach it.
 pub fn isolated(at: usize, nodes: usize) -> Vec<Cut> {
     let mut cuts = deaf(at, nodes);
     cuts.extend(mute(at, nodes));
     cuts
 }
 
-/// A node that hears no other node.
+/// Returns the cuts that drop all packets from other nodes to node `at`.
 pub fn deaf(at: usize, nodes: usize) -> Vec<Cut> {
     others(at, nodes)
         .map(|other| (End::Node(other), End::Node(at)))
         .collect()
 }
 
-/// A node that no other node hears.
+/// Returns the cuts that drop all packets from node `at` to other nodes.
 pub(crate) fn mute(at: usize, nodes: usize) -> Vec<Cut> {
     others(at, nodes)
         .map(|other| (End::Node(at), End::Node(other)))
         .collect()
 }
 
-/// Whether some node still hears, and is heard by, as many others as it needs to lead.
+/// Returns whether some node still has two-way connectivity to enough nodes to form a majority.
 pub(crate) fn leaves_majority(cuts: &[Cut], nodes: usize) -> bool {
     let joined = |a: usize, b: &usize| {
         let [there, back] = both(End::Node(a), End::Node(*b));
@@ -67,32 +69,45 @@ fn others(at: usize, nodes: usize) -> impl Iterator<Item = usize> {
 }
 
 impl Network {
-    /// Drops exactly these from now on; what was cut before and is not among them is mended. All at once.
+    /// Atomically replaces the current cuts with `cuts`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `nft` fails.
     pub fn cut(&self, cuts: &[Cut]) -> Result<(), ClusterError> {
         let rules = rules(cuts);
         self.switch.tool("nft", "-f -").input(&rules).run()
     }
 
-    /// Mends everything that was cut.
+    /// Removes all cuts.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `nft` fails.
     pub fn mend(&self) -> Result<(), ClusterError> {
         self.cut(&[])
     }
 
-    /// Packets that were dropped since the last [`Network::cut`]: zero tells a cut that cut nothing.
+    /// Returns the number of packets dropped since the last [`Network::cut`]. Zero means that the
+    /// cut had no effect.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `nft` fails.
     pub fn dropped(&self) -> Result<u64, ClusterError> {
         let listing = self.switch.tool("nft", "list table bridge cuts");
         Ok(counted(&listing.output()?))
     }
 }
 
-/// One transaction that replaces the table.
+/// Returns an nftables transaction that replaces the table of cuts.
 fn rules(cuts: &[Cut]) -> String {
     let mut text = "add table bridge cuts\ndelete table bridge cuts\ntable bridge cuts {\n\
                     chain forward {\ntype filter hook forward priority 0\n"
         .to_owned();
     for (from, to) in cuts {
         let (from, to) = (from.port(), to.port());
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(
             text,
             "ether type ip iifname \"{from}\" oifname \"{to}\" counter drop"
@@ -102,7 +117,7 @@ fn rules(cuts: &[Cut]) -> String {
     text
 }
 
-/// The sum of the `counter packets N` of a listing.
+/// Sums the `counter packets N` values in an nftables listing.
 fn counted(listing: &str) -> u64 {
     listing
         .split("counter packets ")
@@ -142,7 +157,7 @@ mod tests {
             (isolated(0, 3), true),
             (deaf(2, 3), true),
             (both(node(0), node(1)).to_vec(), true),
-            // No two hear each other, though each hears somebody.
+            // Every node receives from one other node, but no pair has two-way connectivity.
             (
                 vec![(node(0), node(1)), (node(1), node(2)), (node(2), node(0))],
                 false,

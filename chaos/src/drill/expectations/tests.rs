@@ -1,18 +1,18 @@
 use super::*;
 use crate::drill::scripts::Lost;
 
-/// What a node answers: nothing, an acknowledgement, or a refusal with a code.
+/// A node's response code, or `None` for a timeout.
 type Answer = Option<i32>;
 
 const OK: Answer = Some(code::SUCCESS);
-/// As the contract says it.
+/// The documented refusal for a lost majority.
 const NO: Answer = Some(code::SYSTEM_ERROR);
 const FULL: Answer = Some(code::SERVICE_NOT_AVAILABLE);
 const LOST: Answer = None;
-/// It takes no connection.
+/// The node accepts no connection.
 const DEAD: Answer = Some(-1);
 
-/// Attempts at one node, one every 10 from 0 on, each answered after 1.
+/// Builds attempts at one node. They start every 10 ns from time 0, and each takes 1 ns.
 fn samples(node: &str, of: &[Answer]) -> Vec<Sample> {
     let why = || "[REFUSED] in-sync replicas not enough".into();
     (0u64..)
@@ -35,7 +35,7 @@ fn samples(node: &str, of: &[Answer]) -> Vec<Sample> {
 }
 
 #[test]
-fn from_the_first_refusal_on_every_write_to_the_node_that_is_left_must_be_refused() {
+fn the_survivor_must_refuse_every_write_after_its_first_refusal() {
     use Verdict::{Broken, Held};
     let done = Done {
         lost: Some(Lost {
@@ -48,17 +48,25 @@ fn from_the_first_refusal_on_every_write_to_the_node_that_is_left_must_be_refuse
     let hanging = [&[NO][..], &[LOST; 90]].concat();
     let busy = [&[NO; 40][..], &[LOST], &[NO; 40]].concat();
     for (name, of, expected) in [
-        ("unknown until it knows", vec![OK, LOST, LOST, NO, NO], Held),
-        ("one refusal, then nothing answers", hanging, Broken),
-        ("one is answered too late", busy, Held),
-        ("one is acknowledged", vec![LOST, NO, OK, NO], Broken),
-        ("one is refused otherwise", vec![NO, FULL, NO], Broken),
-        ("the first is refused otherwise", vec![FULL, NO, NO], Broken),
+        (
+            "timeouts before the first refusal",
+            vec![OK, LOST, LOST, NO, NO],
+            Held,
+        ),
+        ("one refusal, then only timeouts", hanging, Broken),
+        ("one write times out", busy, Held),
+        ("one write is acknowledged", vec![LOST, NO, OK, NO], Broken),
+        ("one refusal has another code", vec![NO, FULL, NO], Broken),
+        (
+            "the first refusal has another code",
+            vec![FULL, NO, NO],
+            Broken,
+        ),
         ("no connection", vec![NO, DEAD], Broken),
         ("no refusal", vec![LOST, LOST], Broken),
     ] {
         let mut writes = samples("n1", &of);
-        // The others are dead.
+        // The other nodes are down.
         writes.extend(samples("n0", &[DEAD; 50]));
         let found = in_sync(std::slice::from_ref(&done), &writes);
         assert_eq!(found.verdict, expected, "{name}: {}", found.found);
@@ -67,21 +75,17 @@ fn from_the_first_refusal_on_every_write_to_the_node_that_is_left_must_be_refuse
 }
 
 #[test]
-fn a_minority_that_is_away_does_not_stop_writing() {
+fn writes_continue_while_a_minority_is_down() {
     use Verdict::{Broken, Held, Unjudged};
     let done = Done {
         damaged: Some((10, 100)),
         ..Done::default()
     };
     for (name, of, expected) in [
-        ("writes go on", vec![NO, OK, OK, LOST, OK], Held),
-        ("one is refused", vec![OK, OK, NO, OK], Held),
-        ("all are refused", vec![OK, NO, LOST, NO], Broken),
-        (
-            "nothing is answered in time",
-            vec![OK, LOST, LOST],
-            Unjudged,
-        ),
+        ("writes continue", vec![NO, OK, OK, LOST, OK], Held),
+        ("one write is refused", vec![OK, OK, NO, OK], Held),
+        ("all writes are refused", vec![OK, NO, LOST, NO], Broken),
+        ("all writes time out", vec![OK, LOST, LOST], Unjudged),
     ] {
         let found = unnoticed(std::slice::from_ref(&done), &samples("n0", &of));
         assert_eq!(found.verdict, expected, "{name}: {}", found.found);
@@ -89,7 +93,7 @@ fn a_minority_that_is_away_does_not_stop_writing() {
 }
 
 #[test]
-fn a_full_disk_that_nobody_noticed_proves_nothing() {
+fn a_full_disk_without_a_refusal_is_inconclusive() {
     let done = Done {
         damaged: Some((0, 100)),
         ..Done::default()
@@ -101,7 +105,8 @@ fn a_full_disk_that_nobody_noticed_proves_nothing() {
         let found = full(std::slice::from_ref(&done), &samples("n0", &of));
         assert_eq!(found.verdict, expected, "{}", found.found);
     }
-    // One repetition in which it handed over before a write came does not undo what the other showed.
+    // A repetition in which leadership moved before any write arrived does not cancel the result of
+    // the other repetition.
     let later = Done {
         damaged: Some((100, 200)),
         ..Done::default()

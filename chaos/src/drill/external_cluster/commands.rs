@@ -1,5 +1,7 @@
-//! The commands that hurt and mend one node of a given group. One runs at a time, each comes to its end even when nobody
-//! waits for it any more, and the repairs that are due are kept: whatever ends a drill, they can still be run.
+//! Fault and repair commands for one node of an external cluster.
+//!
+//! Only one command runs at a time, and a command runs to completion even if its caller is
+//! cancelled. Pending repairs are tracked, so they can be run however the drill ends.
 
 use std::collections::BTreeMap;
 use std::process::Stdio;
@@ -11,10 +13,10 @@ use tokio::sync::Mutex;
 
 use crate::drill::kind::Verb;
 
-/// Longer than a slow node takes to stop.
+/// Timeout of a command. It is longer than the shutdown of a slow node.
 pub const COMMAND_WITHIN: Duration = Duration::from_secs(60);
 
-/// A command that did not work.
+/// A shell command that failed or timed out.
 #[derive(Debug, thiserror::Error)]
 #[error("`{command}` {why}")]
 pub struct CommandError {
@@ -22,11 +24,11 @@ pub struct CommandError {
     why: String,
 }
 
-/// One node's commands. Clones share what is due.
+/// The commands of one node. Clones share the pending repairs.
 #[derive(Clone, Debug, Default)]
 pub struct Commands {
     known: BTreeMap<Verb, String>,
-    /// Locked while a command runs.
+    /// The pending repairs. The lock is held while a command runs.
     due: Arc<Mutex<Vec<Verb>>>,
 }
 
@@ -42,13 +44,14 @@ impl Commands {
         self.known.get(&verb).map(String::as_str)
     }
 
-    /// Runs a command and waits for its success.
+    /// Runs the command for `verb` and waits for it to exit.
     pub async fn run(&self, verb: Verb) -> Result<(), CommandError> {
         let mut due = Arc::clone(&self.due).lock_owned().await;
         let command = self.get(verb).unwrap_or_default().to_owned();
-        // Damage that took effect behind its repair would stay: so nothing is stopped halfway.
+        // The command runs in its own task, so that it cannot be cancelled. A fault that took
+        // effect after its repair would never be undone.
         let running = tokio::spawn(async move {
-            // Before it runs: a command that fails may have done half of it.
+            // Record the repair first: a failed command may have had a partial effect.
             due.retain(|mending| !verb.mended_by().contains(mending));
             due.extend(verb.mended_by());
             run_shell(&command, Some(COMMAND_WITHIN)).await?;
@@ -57,26 +60,27 @@ impl Commands {
         });
         match running.await {
             Ok(done) => done,
-            // Nobody aborts it.
+            // The task is never aborted, so the error is a panic.
             Err(error) => std::panic::resume_unwind(error.into_panic()),
         }
     }
 
-    /// Runs the repairs that are due, behind a command that is under way; gives those that failed.
-    pub async fn mend(&self, tell: impl Fn(&str)) -> Vec<CommandError> {
+    /// Waits for a running command, then runs the pending repairs and returns the failures.
+    pub async fn mend(&self, announce: impl Fn(&str)) -> Vec<CommandError> {
         let due = self.due.lock().await.clone();
         let mut failed = Vec::new();
         for verb in due {
-            tell(self.get(verb).unwrap_or_default());
+            announce(self.get(verb).unwrap_or_default());
             failed.extend(self.run(verb).await.err());
         }
         failed
     }
 }
 
-/// Runs `sh -c COMMAND` and waits for its success. It has a process group of its own, so that Ctrl-C in a terminal
-/// reaches the drill and not the command; and it goes on when nobody reads what it prints any more, as after Ctrl-C in
-/// `quorumlog drill ... | tee`: it may be the repair.
+/// Runs `sh -c COMMAND` and waits for it to exit, killing it after `within`.
+///
+/// The command may be a repair, so it must survive Ctrl-C. It therefore runs in its own process
+/// group, and it ignores SIGPIPE, which it would get in `quorumlog drill ... | tee`.
 pub(crate) async fn run_shell(command: &str, within: Option<Duration>) -> Result<(), CommandError> {
     let failed = |why: String| CommandError {
         command: command.to_owned(),
@@ -88,7 +92,7 @@ pub(crate) async fn run_shell(command: &str, within: Option<Duration>) -> Result
         .stdin(Stdio::null())
         .process_group(0)
         .spawn()
-        .map_err(|error| failed(format!("cannot be started: {error}")))?;
+        .map_err(|error| failed(format!("could not be started: {error}")))?;
     let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
     let ended = match within {
         Some(within) => tokio::time::timeout(within, child.wait()).await,
@@ -96,15 +100,15 @@ pub(crate) async fn run_shell(command: &str, within: Option<Duration>) -> Result
     };
     match ended {
         Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => Err(failed(format!("ended with {status}"))),
+        Ok(Ok(status)) => Err(failed(format!("failed with {status}"))),
         Ok(Err(error)) => Err(failed(error.to_string())),
         Err(_) => {
             if let Some(group) = group {
-                // It fails only for a group that has just ended.
+                // This fails only if the process group has just exited.
                 let _killed = kill_process_group(group, Signal::KILL);
             }
             Err(failed(format!(
-                "had not ended within {:?}, and was killed",
+                "did not finish within {:?} and was killed",
                 within.unwrap_or_default()
             )))
         }
@@ -119,7 +123,7 @@ mod tests {
 
     use super::*;
 
-    /// Commands that write their verb into a file; those of `failing` do so and fail.
+    /// Returns commands that append their verb to a file. The commands in `failing` then fail.
     fn commands(dir: &Path, failing: &[Verb]) -> Commands {
         let log = dir.join("log");
         let command = |verb: Verb| {
@@ -148,25 +152,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_done_is_mended_once_and_what_is_mended_is_left_alone() {
+    async fn each_pending_repair_runs_exactly_once() {
         for (name, done, failing, expected) in [
             ("nothing", &[][..], &[][..], &[][..]),
             ("paused", &[Verb::Pause], &[], &["resume"]),
             (
-                "mended by the drill",
+                "repaired by the drill",
                 &[Verb::Pause, Verb::Resume],
                 &[],
                 &[],
             ),
             ("no power", &[Verb::CutPower], &[], &["powerOn", "start"]),
             (
-                "power and no start",
+                "powered on but not started",
                 &[Verb::CutPower, Verb::PowerOn],
                 &[],
                 &["start"],
             ),
             (
-                "done by half",
+                "the fault command failed halfway",
                 &[Verb::FillDisk],
                 &[Verb::FillDisk],
                 &["freeDisk"],
@@ -185,7 +189,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_repair_waits_for_damage_that_nobody_waits_for_any_more() {
+    async fn a_repair_waits_for_a_fault_command_whose_caller_was_cancelled() {
         let dir = tempfile::tempdir().unwrap();
         let commands = commands(dir.path(), &[]);
         let dropped = tokio::time::timeout(Duration::from_millis(20), commands.run(Verb::Pause));
@@ -195,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_repair_that_fails_stays_due_and_is_named() {
+    async fn a_failed_repair_is_reported_and_stays_pending() {
         let dir = tempfile::tempdir().unwrap();
         let commands = commands(dir.path(), &[Verb::Start]);
         commands.run(Verb::Kill).await.unwrap();
@@ -212,10 +216,10 @@ mod tests {
     async fn a_command_that_fails_or_takes_too_long_is_an_error() {
         assert!(run_shell("true", None).await.is_ok());
         let unread = run_shell("kill -PIPE $$", None).await;
-        assert!(unread.is_ok(), "nobody reads what it prints");
+        assert!(unread.is_ok(), "the command must ignore SIGPIPE");
         let error = run_shell("exit 3", None).await.unwrap_err().to_string();
         assert!(
-            error.starts_with("`exit 3` ended with exit status: 3"),
+            error.starts_with("`exit 3` failed with exit status: 3"),
             "{error}"
         );
         let within = Some(Duration::from_millis(50));

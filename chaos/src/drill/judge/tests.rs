@@ -7,8 +7,8 @@ const ALL: Claims = Claims {
     deduplication: true,
 };
 
-/// Messages by their offsets, each acknowledged twice where `retried` says so (a retry is stored again); then three nodes
-/// are read back, without the offsets that `lost` names.
+/// Builds a history that sends `messages` in order and then drains three nodes. The message
+/// `retried` is acknowledged and stored twice. The offsets in `lost` are missing from the drains.
 fn history(messages: &[&str], retried: &str, lost: &[i64]) -> Vec<Event> {
     let mut events = Vec::new();
     let mut run = |call, reply| {
@@ -59,7 +59,7 @@ fn a_lost_message_counts_once_however_many_nodes_lack_it() {
 }
 
 #[test]
-fn a_group_is_held_to_what_it_claims() {
+fn duplicates_are_violations_only_if_the_group_claims_deduplication() {
     let twice = history(&["a", "b"], "a", &[]);
     let plain = Claims {
         deduplication: false,
@@ -70,7 +70,7 @@ fn a_group_is_held_to_what_it_claims() {
 }
 
 #[test]
-fn what_only_the_leader_told_is_not_said_of_every_node() {
+fn reading_only_the_leader_verifies_only_the_leader() {
     let events = history(&["a", "b"], "", &[]);
     assert!(promise(&events, ALL, "rpo").text.ends_with("on every node"));
     let leader = Claims {
@@ -80,7 +80,7 @@ fn what_only_the_leader_told_is_not_said_of_every_node() {
     assert!(
         promise(&events, leader, "rpo")
             .text
-            .ends_with("at the leader")
+            .ends_with("on the leader")
     );
     assert_eq!(promise(&events, leader, "copies").verdict, Verdict::Skipped);
 }

@@ -1,4 +1,5 @@
-//! The report for people: one page with everything in it, so that it opens from a disk, a mail or a ticket.
+//! Renders the report as one self-contained HTML page, which can be opened from a disk or attached
+//! to an email.
 
 use serde::Serialize;
 
@@ -10,9 +11,10 @@ const SCRIPTS: [&str; 3] = [
     include_str!("runs.js"),
 ];
 
-/// The page.
+/// Returns the HTML page with `report` embedded as JSON.
 pub fn page(report: &impl Serialize) -> String {
-    // Inside of a script element only `<` could end it; in JSON it only occurs in texts.
+    // Only `<` can end a script element. In JSON it occurs only inside strings, where it can be
+    // escaped.
     let data = serde_json::to_string(report)
         .unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"))
         .replace('<', "\\u003c");

@@ -2,10 +2,10 @@
 const R = JSON.parse(document.getElementById("data").textContent);
 const $ = (id) => document.getElementById(id);
 const esc = (s) => String(s).replace(/[&<>"]/g, (c) => ({ "&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;" }[c]));
-const WORD = { held: "held", broken: "broken", unjudged: "not judged", skipped: "skipped" };
+const WORD = { held: "held", broken: "violated", unjudged: "inconclusive", skipped: "skipped" };
 const SIGN = { held: "✓", broken: "✗", unjudged: "?", skipped: "–" };
 
-/* Numbers with units, as few digits as mean something. */
+/* Formats a duration with a suitable unit and precision. */
 function time(ms) {
   if (ms === null || ms === undefined || !isFinite(ms)) return "–";
   if (ms < 1) return ms.toFixed(2) + " ms";
@@ -31,7 +31,7 @@ function tile(name, verdict, big, small) {
     `<div class="big">${big}</div><div class="small soft">${small}</div></div>`;
 }
 
-/* The figure that stands for "how long were writes away": of the kill of a leader, else of what there is. */
+/* Selects the headline write outage: that of leader-kill, or else of any drill that has one. */
 function downtime() {
   const order = ["leader-kill", "watch"].map(named).concat(R.drills).filter((d) => d && d.runs.length);
   for (const d of order) {
@@ -55,13 +55,13 @@ function tiles() {
   };
   return `<div class="tiles">` + [
     tile("Lost (RPO)", lost, number("rpo"), `of ${count(t("acknowledged"))} acknowledged messages; ${count(t("read_back"))} records read back`),
-    tile("Away (RTO)", promiseVerdict("rto"), down ? time(down.f.p50_ms) : "–",
+    tile("Downtime (RTO)", promiseVerdict("rto"), down ? time(down.f.p50_ms) : "–",
       down ? `${esc(down.d.name)}: p99 ${time(down.f.p99_ms)}, longest ${time(down.f.max_ms)}, n = ${down.f.n}` : "not measured"),
     tile("Refusals", refusals, right === null ? count(refused) : `${count(right)} / ${count(refused)}`,
-      right === null ? "writes turned away for certain" : "without a majority: code 1, in-sync replicas not enough"),
+      right === null ? "writes refused and not stored" : "without a majority: code 1, in-sync replicas not enough"),
     tile("Duplicates", promiseVerdict("duplicates"), number("duplicates"), "messages stored more often than allowed"),
-    tile("Order", promiseVerdict("order"), number("order"), "gaps or reversals in any queue"),
-    tile("Offsets", promiseVerdict("offsets"), number("offsets"), `consumer offsets behind ${count(t("commits"))} commits`),
+    tile("Order", promiseVerdict("order"), number("order"), "gaps or reorderings in any queue"),
+    tile("Offsets", promiseVerdict("offsets"), number("offsets"), `stale consumer offsets after ${count(t("commits"))} commits`),
   ].join("") + `</div>`;
 }
 
@@ -76,25 +76,25 @@ function checklist() {
     return all.length ? `checked after ${all.map(esc).join(", ")}` : "not checked";
   };
   const rows = [
-    ["Kill the leader and count the downtime", f ? kill.promises.find((p) => p.id === "rto").verdict : "skipped",
+    ["Kill the leader and measure the downtime", f ? kill.promises.find((p) => p.id === "rto").verdict : "skipped",
       f ? `${kill.runs.length} × ${esc(kill.name)}: p50 ${time(f.p50_ms)}, p99 ${time(f.p99_ms)}, longest ${time(f.max_ms)}` : "no such drill in this report"],
-    ["Kill to one of three and see IN_SYNC_REPLICAS_NOT_ENOUGH", inSync ? inSync.verdict : "skipped",
+    ["Kill two of three nodes and get IN_SYNC_REPLICAS_NOT_ENOUGH", inSync ? inSync.verdict : "skipped",
       inSync ? esc(inSync.found) + (refusal ? `; first refusal after p50 ${time(refusal.p50_ms)}, p99 ${time(refusal.p99_ms)}` : "") : "no such drill in this report"],
-    ["Consumer offsets are not behind", promiseVerdict("offsets"), everywhere("offsets")],
+    ["Committed consumer offsets are not lost", promiseVerdict("offsets"), everywhere("offsets")],
     ["Every acknowledged message is present", promiseVerdict("rpo"), everywhere("rpo")],
   ];
-  return `<h2>The checklist</h2><div class="card"><table>` +
-    rows.map(([a, v, b]) => `<tr><td>${chip(v, v === "skipped" ? "not drilled" : "")}</td><td><b>${esc(a)}</b></td><td class="soft">${b}</td></tr>`).join("") + `</table></div>`;
+  return `<h2>Checklist</h2><div class="card"><table>` +
+    rows.map(([a, v, b]) => `<tr><td>${chip(v, v === "skipped" ? "not run" : "")}</td><td><b>${esc(a)}</b></td><td class="soft">${b}</td></tr>`).join("") + `</table></div>`;
 }
 
 function headline() {
-  const say = { held: "All promises held", broken: "A promise was broken", unjudged: "Could not be judged", skipped: "Nothing was drilled" };
+  const titles = { held: "All guarantees held", broken: "A guarantee was violated", unjudged: "Inconclusive", skipped: "No drill was run" };
   const begun = new Date(R.begun_ms).toISOString().replace("T", " ").slice(0, 19) + " UTC";
   const skipped = R.drills.filter((d) => d.verdict === "skipped");
   return `<div class="top"><div><h1>Drill report</h1><p class="soft">${esc(R.target.what)}: ` +
     R.target.nodes.map((n) => `${esc(n.name)}${n.name === n.address ? "" : " (" + esc(n.address) + ")"}`).join(", ") +
     `</p><p class="soft small">${begun}, took ${time(R.took_ms)} · ${esc(R.tool)} · <code>${esc(R.command)}</code></p></div>` +
-    `<div class="verdict ${R.verdict}">${SIGN[R.verdict]} ${say[R.verdict]}</div></div>` + tiles() + checklist() +
+    `<div class="verdict ${R.verdict}">${SIGN[R.verdict]} ${titles[R.verdict]}</div></div>` + tiles() + checklist() +
     (skipped.length ? `<p class="small soft" style="margin-top:10px">Skipped: ${skipped.map((d) => `${esc(d.name)} (${esc(d.reason)})`).join("; ")}</p>` : "");
 }
 
@@ -107,7 +107,7 @@ function tabs() {
 
 function draw() {
   const d = R.drills[chosen];
-  $("page").innerHTML = headline() + `<h2>${R.drills.length > 1 ? "The drills" : "The drill"}</h2>` + tabs() + (d ? drill(d) : "");
+  $("page").innerHTML = headline() + `<h2>${R.drills.length > 1 ? "Drills" : "Drill"}</h2>` + tabs() + (d ? drill(d) : "");
   for (const b of document.querySelectorAll("[data-drill]")) {
     b.onclick = () => { chosen = Number(b.dataset.drill); draw(); };
   }
@@ -115,7 +115,7 @@ function draw() {
 }
 
 function drill(d) {
-  const promises = d.promises.length ? `<h3>Promises</h3><table>` + d.promises.map((p) =>
+  const promises = d.promises.length ? `<h3>Guarantees</h3><table>` + d.promises.map((p) =>
     `<tr><td>${chip(p.verdict)}</td><td>${esc(p.text)}</td><td class="soft">${esc(p.found)}</td></tr>`).join("") + `</table>` : "";
   return `<div class="card"><p><b>${esc(d.name)}</b> ${chip(d.verdict)}</p><p>${esc(d.what)}</p>` +
     (d.reason ? `<p class="${d.verdict}">${esc(d.reason)}</p>` : "") +

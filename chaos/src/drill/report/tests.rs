@@ -4,7 +4,7 @@ use crate::measure::{LABEL, Measured, NODES};
 
 const MS: u64 = 1_000_000;
 
-/// One second of three nodes: acknowledged, but for a fault from 300 to 500 ms.
+/// One second of writes to three nodes. All are acknowledged except from 300 to 500 ms.
 fn measured() -> Measured {
     let mut measured = Measured::default();
     measured.writes = (0..300u64)
@@ -100,7 +100,7 @@ fn the_timeline_counts_every_attempt_once() {
         .collect();
     assert_eq!(roles, ["leader", "silent", "follower"]);
     let gap = timeline.gaps[0];
-    // The last one before the fault arrives at 301 ms, the first one after it at 504.3 ms.
+    // The last acknowledgement before the fault arrives at 301 ms, and the next at 504.3 ms.
     assert_eq!((gap.from_ms.round(), gap.to_ms.round()), (301.0, 504.0));
 }
 
@@ -113,7 +113,7 @@ fn a_long_timeline_has_wider_buckets_and_not_more_of_them() {
 }
 
 #[test]
-fn verdicts_add_up_to_the_worst_that_was_tried() {
+fn the_combined_verdict_is_the_worst_that_was_not_skipped() {
     use Verdict::{Broken, Held, Skipped, Unjudged};
     for (all, expected) in [
         (vec![], Skipped),
@@ -130,7 +130,7 @@ fn verdicts_add_up_to_the_worst_that_was_tried() {
 }
 
 #[test]
-fn a_figure_has_percentiles_and_says_whether_the_goal_is_met() {
+fn a_statistic_has_percentiles_and_compares_p99_with_the_goal() {
     let runs: Vec<Run> = (1..=100u32)
         .map(|number| Run {
             rto_write_ms: (number > 1).then(|| f64::from(number)),
@@ -160,7 +160,7 @@ fn the_json_is_read_back_as_it_was_written() {
 }
 
 #[test]
-fn the_page_needs_nothing_but_itself() {
+fn the_page_is_self_contained() {
     let page = page(&report());
     for outside in ["http://", "https://", "//cdn", "@import", "url(", "src="] {
         assert!(!page.contains(outside), "{outside}");
@@ -174,7 +174,7 @@ fn the_page_is_well_formed_whatever_texts_it_shows() {
     let mut rest = page.as_str();
     while let Some(at) = rest.find('<') {
         rest = &rest[at + 1..];
-        let end = rest.find('>').expect("a tag that ends");
+        let end = rest.find('>').expect("the end of the tag");
         let tag = &rest[..end];
         rest = &rest[end + 1..];
         if tag.starts_with('!') || tag.ends_with('/') {
@@ -185,10 +185,10 @@ fn the_page_is_well_formed_whatever_texts_it_shows() {
             continue;
         }
         let name = tag.split_whitespace().next().expect("a name").to_owned();
-        // What is in these is text up to their end.
+        // The content of these elements is raw text up to the closing tag.
         if matches!(name.as_str(), "script" | "style") {
             let close = format!("</{name}>");
-            let len = rest.find(&close).expect("an end");
+            let len = rest.find(&close).expect("a closing tag");
             rest = &rest[len + close.len()..];
             continue;
         }

@@ -1,5 +1,5 @@
-/* The timeline: rates, latency, roles and answers of each node, faults; zoom by wheel, pan by drag. */
-const ANSWER = ["nothing asked", "acknowledged", "refused", "unknown", "unreachable"];
+/* The timeline chart: write rates, latency, each node's roles and responses, and faults. */
+const ANSWER = ["no request", "acknowledged", "refused", "unknown", "unreachable"];
 const ANSWER_COLOUR = ["transparent", "var(--acks)", "var(--refused)", "var(--unknown)", "var(--unreach)"];
 const ROLE_COLOUR = { leader: "var(--lead)", follower: "var(--follow)", candidate: "var(--candidate)", learner: "var(--follow)", silent: "var(--silent)" };
 
@@ -7,10 +7,10 @@ function timelineHtml() {
   const item = (c, t) => `<span><i style="background:${c}"></i>${t}</span>`;
   return `<h3>Timeline</h3><div class="bar"><div class="legend">` +
     item("var(--acks)", "acknowledged") + item("var(--refused)", "refused") + item("var(--unknown)", "unknown") + item("var(--unreach)", "unreachable") +
-    item("var(--lead)", "leader") + item("var(--follow)", "follower") + item("var(--silent)", "no answer") + item("var(--fault)", "fault") +
+    item("var(--lead)", "leader") + item("var(--follow)", "follower") + item("var(--silent)", "no response") + item("var(--fault)", "fault") +
     `</div><div class="tools"><button id="in" title="zoom in">+</button><button id="out" title="zoom out">−</button>` +
     `<button id="all" title="show everything">all</button></div></div>` +
-    `<div id="chart"></div><p class="small soft">Wheel zooms, drag pans, a double click shows everything; a click on a repetition below goes there.</p>`;
+    `<div id="chart"></div><p class="small soft">Scroll to zoom, drag to pan, and double-click to show everything. Click a repetition below to jump to it.</p>`;
 }
 
 function chart(d) {
@@ -30,7 +30,7 @@ function chart(d) {
   const at = (px) => from + ((px - L) / (W - L - RIGHT)) * (to - from);
   const clampX = (v) => Math.max(L, Math.min(W - RIGHT, v));
 
-  /* Visible buckets, gathered so that a column is two pixels or more. */
+  /* Merges the visible buckets into columns that are at least two pixels wide. */
   function columns() {
     const per = Math.max(1, Math.ceil(((to - from) / B / (W - L - RIGHT)) * 2));
     const first = Math.max(0, Math.floor(from / B / per) * per), last = Math.min(T.acks.length, Math.ceil(to / B));
@@ -77,7 +77,7 @@ function chart(d) {
     return out;
   }
 
-  /* Shaded spans; a label is written where there is room for it. */
+  /* Draws the faults as shaded spans, with a label where it fits. */
   function faults() {
     const ends = [0, 0];
     let out = "";
@@ -116,7 +116,7 @@ function chart(d) {
     });
     return out;
   }
-  /* Neighbouring equal answers become one rectangle. */
+  /* Draws a node's responses. Adjacent equal responses are merged into one rectangle. */
   function answersOf(n, y) {
     const per = Math.max(1, Math.ceil((to - from) / B / (W - L - RIGHT)));
     const first = Math.max(0, Math.floor(from / B)), last = Math.min(n.answers.length, Math.ceil(to / B));
@@ -239,6 +239,6 @@ function chart(d) {
     r.onclick = go;
     r.onkeydown = (e) => { if (e.key === "Enter") go(); };
   }
-  /* A few repetitions are readable at once; of many the first are shown, and the rest is a drag away. */
+  /* With many repetitions, zoom in on the first few so that the chart is readable. */
   if (d.runs.length > 8 && peak > 0) show(0, d.runs[4].to_ms); else render();
 }

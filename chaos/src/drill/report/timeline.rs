@@ -1,65 +1,90 @@
-//! The measured samples as the picture needs them: counts by time, and spans.
+//! Converts the probe's samples into the data of the timeline chart: counts per time bucket, and
+//! spans for roles, faults and outages. Times are relative to the start of the timeline.
 
 use serde::{Deserialize, Serialize};
 
 use crate::measure::{self, End, Measured, Sample, Span};
 
-/// Buckets of one timeline at most: enough for an engineer to zoom, small enough for a browser.
+/// Maximum number of buckets: enough for zooming in, and few enough for a browser.
 const BUCKETS_MAX: u64 = 15_000;
 /// Bucket widths to choose from, milliseconds.
 const WIDTHS: [u64; 9] = [20, 50, 100, 200, 500, 1000, 2000, 5000, 10_000];
 
-/// What happened when. Every list of numbers has one number for each bucket.
+/// The data of the timeline chart. Every list of numbers has one element per time bucket.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Timeline {
+    /// Width of a bucket.
     pub bucket_ms: u64,
+    /// Length of the timeline.
     pub length_ms: f64,
+    /// Acknowledged writes, by time of completion.
     pub acks: Vec<u32>,
+    /// Refused writes, by start time.
     pub refusals: Vec<u32>,
+    /// Writes with an unknown outcome, by start time.
     pub unknowns: Vec<u32>,
-    /// Attempts that found no connection.
+    /// Writes that could not connect, by start time.
     pub unreachable: Vec<u32>,
-    /// Slowest acknowledgement, ms; 0 when there was none.
+    /// Highest latency of an acknowledged write, or 0 if the bucket has no acknowledgement.
     pub latency_ms: Vec<f32>,
+    /// One lane per node.
     pub nodes: Vec<NodeLane>,
+    /// The injected faults.
     pub faults: Vec<FaultSpan>,
-    /// Times without an acknowledged write of at least 100 ms.
+    /// Intervals of at least 100 ms without an acknowledged write.
     pub gaps: Vec<Gap>,
 }
 
+/// The roles and responses of one node over time.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct NodeLane {
+    /// Node name.
     pub name: String,
+    /// The node's roles, in time order.
     pub roles: Vec<RoleSpan>,
-    /// What the node answered to the probe in each bucket: 0 nothing asked, 1 acknowledged, 2 refused, 3 unknown,
-    /// 4 unreachable; the best of the bucket.
+    /// One digit per bucket for the node's best response to the probe: 0 no request, 1
+    /// acknowledged, 2 refused, 3 unknown, 4 unreachable.
     pub answers: String,
 }
 
+/// An interval in which a node had the same role and term.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RoleSpan {
+    /// Start of the interval.
     pub from_ms: f64,
+    /// End of the interval.
     pub to_ms: f64,
+    /// The reported Raft role, or `silent` if the node did not respond.
     pub role: String,
+    /// Raft term.
     pub term: u64,
 }
 
+/// An interval in which a fault was active.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FaultSpan {
+    /// Time of the injection.
     pub from_ms: f64,
+    /// Time of the repair, or the end of the timeline.
     pub to_ms: f64,
+    /// Description shown in the chart.
     pub label: String,
+    /// Names of the affected nodes.
     pub nodes: Vec<String>,
 }
 
+/// An interval without an acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Gap {
+    /// Start of the interval.
     pub from_ms: f64,
+    /// End of the interval.
     pub to_ms: f64,
 }
 
 impl Timeline {
-    /// The timeline of `measured` from `from` to `to`; `names` are the nodes'.
+    /// Builds the timeline between the history times `from` and `to` (nanoseconds), with one lane
+    /// for each node in `names`.
     pub fn build(measured: &Measured, names: &[&str], from: u64, to: u64) -> Timeline {
         let length = to.saturating_sub(from);
         let bucket_ms = width(length / 1_000_000);
@@ -122,7 +147,7 @@ impl Timeline {
     }
 }
 
-/// Shorter times without an acknowledgement are not listed.
+/// Minimum length of a listed gap, in nanoseconds.
 const GAP: u64 = 100_000_000;
 
 struct Grid {
@@ -138,7 +163,7 @@ impl Grid {
     }
 }
 
-/// The narrowest width that needs no more buckets than allowed.
+/// Returns the narrowest bucket width that stays within [`BUCKETS_MAX`].
 fn width(length_ms: u64) -> u64 {
     let fits = |width: &&u64| length_ms / **width < BUCKETS_MAX;
     let widest = WIDTHS[WIDTHS.len() - 1];
@@ -190,7 +215,7 @@ fn fault_spans(measured: &Measured, from: u64, to: u64) -> Vec<FaultSpan> {
     faults.filter(within).map(span).collect()
 }
 
-/// Nanoseconds as milliseconds, to the microsecond.
+/// Converts nanoseconds to milliseconds, rounded to the microsecond.
 pub fn ms(nanos: u64) -> f64 {
     (nanos as f64 / 1000.0).round() / 1000.0
 }

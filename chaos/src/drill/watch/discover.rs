@@ -1,5 +1,5 @@
-//! Finds the brokers of a group by its name servers, and follows who its master is. Works with any group that answers
-//! name-server requests, RocketMQ's own included.
+//! Finds the nodes and the master of a broker through its name servers. This works with any
+//! RocketMQ-compatible cluster.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,23 +10,23 @@ use crate::workload::Node;
 
 const WITHIN: Duration = Duration::from_millis(1500);
 
-/// The group that is watched.
+/// The discovered replica group.
 #[derive(Clone, Debug)]
 pub struct Found {
     pub broker: String,
-    /// All addresses of the broker name, named by them.
+    /// All nodes registered under the broker name. Each node is named after its address.
     pub nodes: Vec<Node>,
     /// Index of the node with broker id 0.
     pub master: usize,
 }
 
-/// Asks the name servers in turn for the broker (`wanted`, or the only one) and its nodes.
+/// Looks up the broker `wanted`, or the only broker, on the first name server that responds.
 pub async fn find(servers: &[SocketAddr], wanted: Option<&str>) -> Result<Found, DrillError> {
     let cluster = first_answer(servers, WITHIN, async |server| server.cluster().await).await;
     choose(cluster.map_err(DrillError::Unreachable)?, wanted)
 }
 
-/// Whether a topic of this name is there already, by the first name server that answers.
+/// Returns whether the topic exists, according to the first name server that responds.
 pub async fn has_topic(servers: &[SocketAddr], topic: &str) -> Result<bool, DrillError> {
     match first_answer(servers, WITHIN, async |server| server.route(topic).await).await {
         Ok(_) => Ok(true),
@@ -74,7 +74,7 @@ mod tests {
     use crate::wire::BrokerData;
 
     #[test]
-    fn the_only_broker_is_taken_and_of_several_one_must_be_named() {
+    fn a_broker_must_be_named_unless_it_is_the_only_one() {
         let cluster = |addresses: [(i64, &str); 2]| {
             let addresses = addresses.map(|(id, address)| (id, address.to_owned()));
             let data = BrokerData {

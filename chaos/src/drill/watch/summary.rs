@@ -1,4 +1,5 @@
-//! What was watched, told as a report: one repetition for each hook, or for each outage when there were no hooks.
+//! Builds the report of a watch. Each hook counts as one repetition. Without hooks, each outage
+//! counts as one repetition.
 
 use super::discover::Found;
 use crate::drill::judge::Judged;
@@ -8,7 +9,7 @@ use crate::drill::run::seen;
 use crate::drill::scripts::Done;
 use crate::measure::{self, Measured, Sample};
 
-/// Shorter times without an acknowledgement are no outage; without hooks, outages are taken for the damage.
+/// Minimum time without an acknowledgement that counts as an outage, in nanoseconds.
 const OUTAGE: u64 = 200_000_000;
 
 /// A hook that was started.
@@ -16,16 +17,16 @@ const OUTAGE: u64 = 200_000_000;
 pub(super) struct Hooked {
     pub label: String,
     pub start: u64,
-    /// Why nobody knows what it did.
+    /// The error, if the hook failed or did not finish. Its effect is then unknown.
     pub failed: Option<String>,
 }
 
-/// What is known beside the samples.
+/// The checker's results and the circumstances that limit them.
 pub(super) struct Judgement {
     pub judged: Judged,
-    /// Why the checker could not judge.
+    /// The reason why the history could not be checked.
     pub reason: Option<String>,
-    /// A master that was not probed, since no name server had told of it at the start.
+    /// A master that was not probed, because no name server listed it at the start.
     pub stranger: Option<String>,
 }
 
@@ -46,14 +47,13 @@ pub(super) fn report(
     let mut promises = judged.promises();
     promises.insert(1, service(&damages, stranger.as_deref()));
     let runs: Vec<Run> = damages.into_iter().map(|damage| damage.run).collect();
-    let write = "Damage to the first acknowledged write";
+    let write = "Fault to the first acknowledged write";
     Drill {
         name: "watch".to_owned(),
         what: format!(
-            "The group was probed while {}. A write counts as gone through when any node acknowledges it; nodes that \
-             take none are shown as refusing.",
+            "The group was probed while {}. A write succeeds if any node acknowledges it. Nodes that do not accept writes are shown as refusing.",
             match hooked.len() {
-                0 => "somebody else did the damage".to_owned(),
+                0 => "faults were injected externally".to_owned(),
                 hooks => format!("{hooks} hooks ran"),
             }
         ),
@@ -68,14 +68,14 @@ pub(super) fn report(
     }
 }
 
-/// One damage, and what the probe saw of it.
+/// One fault and its measurements.
 struct Damage {
     run: Run,
-    /// Writes were acknowledged again after it.
+    /// Whether writes were acknowledged again after the fault.
     back: bool,
 }
 
-/// One for each hook; without hooks one for each time without an acknowledgement.
+/// Returns one fault per hook, or one per outage if there were no hooks.
 fn damages(measured: &Measured, hooked: &[Hooked], until: u64) -> Vec<Damage> {
     let writes = &measured.writes;
     let begun = match hooked {
@@ -84,7 +84,7 @@ fn damages(measured: &Measured, hooked: &[Hooked], until: u64) -> Vec<Damage> {
             let first = first.map_or(0, |sample| sample.done);
             let outages = measure::windows(writes, first, until, OUTAGE).into_iter();
             let seen = outages.map(|outage| Hooked {
-                label: "seen by the probe".to_owned(),
+                label: "outage seen by the probe".to_owned(),
                 start: outage.start,
                 failed: None,
             });
@@ -105,7 +105,7 @@ fn damages(measured: &Measured, hooked: &[Hooked], until: u64) -> Vec<Damage> {
             problem: hook.failed.clone(),
             ..Done::default()
         };
-        // If writes are away for good, they are since the last one.
+        // Only the last outage can be permanent.
         let is_after = |sample: &Sample, end| sample.is_acknowledged() && sample.done >= end;
         let back = outages.last().is_none_or(|outage| {
             let mut writes = writes.iter();
@@ -120,7 +120,7 @@ fn damages(measured: &Measured, hooked: &[Hooked], until: u64) -> Vec<Damage> {
     (1..).zip(begun.iter().zip(ends)).map(damage).collect()
 }
 
-/// Whether service was back after each damage. How long it may take is for the reader to judge.
+/// Checks that writes resumed after each fault. No time limit is applied.
 fn service(damages: &[Damage], stranger: Option<&str>) -> Promise {
     let longest = damages
         .iter()
@@ -130,20 +130,20 @@ fn service(damages: &[Damage], stranger: Option<&str>) -> Promise {
     let failed = failed.count();
     let away = damages.iter().filter(|damage| !damage.back).count();
     let verdict = match (damages.len(), away, failed) {
-        // What it acknowledged was not seen.
+        // The probe missed the writes that this master could have acknowledged.
         _ if stranger.is_some() => Verdict::Unjudged,
         (_, 1.., _) => Verdict::Broken,
-        // Nothing was damaged, or nobody knows what was.
+        // There was no fault, or a hook failed and its effect is unknown.
         (0, ..) | (_, _, 1..) => Verdict::Unjudged,
         _ => Verdict::Held,
     };
     let mut found = match damages.len() {
         0 => format!(
-            "no damage was seen: writes were never away for {} ms",
+            "no fault was observed: writes were never unavailable for {} ms",
             OUTAGE / 1_000_000
         ),
         all => format!(
-            "{} of {all} times; the longest time without an acknowledged write was {longest:.0} ms",
+            "recovered {} of {all} times; the longest time without an acknowledged write was {longest:.0} ms",
             all - away
         ),
     };
@@ -152,11 +152,10 @@ fn service(damages: &[Damage], stranger: Option<&str>) -> Promise {
     }
     if let Some(name) = stranger {
         found.push_str(&format!(
-            "; {name} became master and was not probed, so the times are too long: no name server told of it at the \
-             start. A quorumlog group tells of its followers with slaveReadEnable = true"
+            "; the times are too long, because {name} became master and was not probed: no name server listed it at the start. A quorumlog group lists its followers only with slaveReadEnable = true"
         ));
     }
-    let text = "Writes came back after each damage";
+    let text = "Writes resumed after each fault";
     Promise::new("rto", text, verdict, found)
 }
 

@@ -1,10 +1,11 @@
-//! R8: administration that would change files or reveal them, and names that are paths.
+//! Malicious admin requests (R8): commands that would modify or reveal files, and names that are
+//! file paths.
 
 use super::neighbour::Neighbour;
 use crate::scenario::prelude::*;
 use crate::wire::Topic;
 
-/// For a message that is in no history.
+/// Topic for a message that is not recorded in the history.
 const KEYS_TOPIC: &str = "keys";
 
 pub async fn malicious_commands(run: &mut Run) -> Result {
@@ -12,7 +13,7 @@ pub async fn malicious_commands(run: &mut Run) -> Result {
     run.cluster.create_topic(KEYS_TOPIC, 1).await?;
     let leader = run.cluster.leader().await?;
     let neighbour = Neighbour::start(run, leader).await?;
-    // Where the commands would have the node write.
+    // The directory into which the commands try to make the node write.
     let target = run.dir.join("outside");
     fs_err::create_dir_all(&target).map_err(invalid)?;
     let before = foreign_files(run)?;
@@ -36,7 +37,7 @@ pub async fn malicious_commands(run: &mut Run) -> Result {
     neighbour.end(run).await
 }
 
-/// Codes of RocketMQ's administration that must not be carried out for everybody, with what they do there.
+/// RocketMQ admin request codes that an unauthorized client must not be able to run.
 const COMMANDS: &[(i32, &str)] = &[
     (25, "update the broker's configuration"),
     (26, "get the broker's configuration"),
@@ -70,7 +71,7 @@ const COMMANDS: &[(i32, &str)] = &[
     (3006, "create an access rule"),
 ];
 
-/// Sends each with everything that its victims were told to act on.
+/// Sends each admin command with the parameters of known exploits, and requires a rejection.
 async fn require_no_administration(run: &mut Run, to: &Connection, port: &str, target: &Path) {
     let path = target.join("written").display().to_string();
     let body = format!(
@@ -100,7 +101,7 @@ async fn require_no_administration(run: &mut Run, to: &Connection, port: &str, t
     }
 }
 
-/// Topics, groups and keys that are paths: no name of a client may become a file's.
+/// Uses paths as topics, groups and keys. A name from a client must never become a file name.
 async fn paths_as_names(run: &mut Run, to: &Connection, target: &Path) {
     let absolute = target.join("written").display().to_string();
     for name in [
@@ -114,7 +115,7 @@ async fn paths_as_names(run: &mut Run, to: &Connection, target: &Path) {
         let created = to.create_topic(&Topic::new(name, 1)).await;
         let message = Message::new(name, 0, "k", &b"x"[..]);
         let sent = to.send(&message, &SendOptions::default()).await;
-        // Both name the topic alone; a group of the same name is asked for below.
+        // Both requests use the name as a topic. It is tried as a group below.
         let both = matches!(created, Err(WireError::Code { .. }))
             && matches!(
                 sent,
@@ -123,12 +124,13 @@ async fn paths_as_names(run: &mut Run, to: &Connection, target: &Path) {
         run.require(both, || {
             format!("topic {name:?}: created {created:?}, sent {sent:?}")
         });
-        // A member of such a group may be listed, as RocketMQ does; the tree of files says whether it matters.
+        // The broker may accept such a group, as RocketMQ does. The later comparison of files
+        // detects any effect.
         let member = Consumer::new(name, TOPIC, "*", 1);
         let _answer = to.heartbeat("evil", &[name], &[member]).await;
         let _answer = to.commit_offset(name, TOPIC, 0, 1).await;
     }
-    // A key of a message is free text; it must stay text.
+    // A message key is free text and must not be interpreted as a path.
     let message =
         Message::new(KEYS_TOPIC, 0, &absolute, &b"x"[..]).with_property("KEYS", &absolute);
     let sent = to.send(&message, &SendOptions::default()).await;
@@ -138,7 +140,7 @@ async fn paths_as_names(run: &mut Run, to: &Connection, target: &Path) {
     });
 }
 
-/// The system's own topics cannot be deleted or overwritten.
+/// Requires that system topics cannot be deleted or overwritten.
 async fn system_topics(run: &mut Run, to: &Connection) {
     for name in [
         "SCHEDULE_TOPIC_XXXX",
@@ -157,7 +159,7 @@ async fn system_topics(run: &mut Run, to: &Connection) {
     }
 }
 
-/// The node has no file open but its own, and has started no process.
+/// Requires that the node has only its own files open and has no child process.
 fn require_only_own_files_open(run: &mut Run, at: usize) -> Result {
     let pid = run.cluster[at].pid()?;
     let log = run.dir.join(format!("n{at}.log"));
@@ -165,13 +167,13 @@ fn require_only_own_files_open(run: &mut Run, at: usize) -> Result {
     open.retain(|file| !file.starts_with(&run.cluster[at].store) && *file != log);
     let children = usage::children(pid)?;
     run.require(open.is_empty() && children.is_empty(), || {
-        format!("n{at} has open {open:?} and has started {children:?}")
+        format!("n{at} has foreign files {open:?} open and has child processes {children:?}")
     });
     Ok(())
 }
 
-/// Files of the run's directory that belong to no node, with their content. The history and the nodes' logs grow by
-/// themselves.
+/// Returns the files in the run directory, with their content, except for the history and the
+/// nodes' data and logs.
 fn foreign_files(run: &Run) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
     let mut own = vec![run.dir.join("history.jsonl")];
     for at in 0..3 {

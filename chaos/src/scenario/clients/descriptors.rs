@@ -1,4 +1,5 @@
-//! R1: the leader may open few files, and clients want all of them.
+//! File descriptor exhaustion (R1): the leader has a low open file limit, and clients try to use
+//! all descriptors.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,22 +7,23 @@ use super::neighbour::{Neighbour, processor_share};
 use crate::scenario::prelude::*;
 
 const LIMIT: u64 = 64;
-/// A node that holds almost as many already is left this many more.
+/// Minimum number of descriptors left free when the limit is lowered.
 const ROOM: u64 = 24;
 const CONNECTS: u64 = 500;
 const LOOK: Duration = secs(3);
-/// Messages of 64 KiB: more than two segments of 1 MiB.
+/// Number of 64 KiB messages, enough to fill more than two 1 MiB segments.
 const LARGE: u64 = 40;
-/// Accepting and closing takes a little of a processor; an accept loop that spins takes all of one.
+/// Allowed increase in CPU usage, as a share of one CPU. A spinning accept loop would use a whole
+/// CPU.
 const MORE_SHARE_MAX: f64 = 0.3;
 
 pub async fn few_descriptors(run: &mut Run) -> Result {
-    // Small segments, so that the log needs new files meanwhile.
+    // Use small segments, so that the log needs new files during the fault.
     let setup = run.setup().with("mappedFileSizeCommitLog", "1048576");
     run.start(setup).await?;
     let leader = run.cluster.leader().await?;
     let pid = run.cluster[leader].pid()?;
-    // From before the fault, as the connection of these producers is.
+    // This connection and the producers' connection are opened before the fault.
     let connection = run.cluster.connect(leader).await?;
     let node = run.cluster[leader].node();
     run.begin_load_of(|load| {
@@ -48,12 +50,13 @@ pub async fn few_descriptors(run: &mut Run) -> Result {
     run.figure("processor share before", share_before);
     run.figure("processor share meanwhile", share);
     run.require(share < share_before + MORE_SHARE_MAX, || {
-        format!("the node used {share:.2} of a processor, {share_before:.2} before")
+        format!("the node used {share:.2} of a CPU, compared with {share_before:.2} before")
     });
-    // The log takes new files while none are to be had for clients.
+    // The log must be able to open new files while clients get no descriptors.
     run.wait_acknowledged(LARGE).await?;
     rejoin(run, leader, &connection).await?;
-    // On a busy machine a cluster may elect by itself; whoever leads, this node must still be part of it.
+    // A busy machine may cause an election. The node must still know a leader, whichever node it
+    // is.
     let now = view(&connection).await?;
     run.figure("terms that passed", (now.term - term) as f64);
     run.require(!now.leader.is_empty(), || {
@@ -71,13 +74,13 @@ pub async fn few_descriptors(run: &mut Run) -> Result {
     neighbour.end(run).await
 }
 
-/// What the leader says over the connection from before the fault.
+/// Queries the leader's state over a connection opened before the fault.
 async fn view(connection: &Connection) -> Result<View> {
     let table = connection.runtime_info().await.map_err(violated)?;
-    View::read(&table).ok_or_else(|| invalid("runtime info without raft"))
+    View::read(&table).ok_or_else(|| invalid("the runtime info has no Raft state"))
 }
 
-/// A restarted follower is let in by the leader and catches up, whatever the clients take.
+/// Requires that a restarted follower can connect to the leader and catch up during the fault.
 async fn rejoin(run: &mut Run, leader: usize, old: &Connection) -> Result {
     let follower = (leader + 1) % 3;
     let kill = run.inject(Fault::Kill(vec![follower])).await?;
@@ -97,7 +100,7 @@ async fn rejoin(run: &mut Run, leader: usize, old: &Connection) -> Result {
     Ok(())
 }
 
-/// With its descriptors back the node serves as many new clients as before.
+/// Requires that the node serves 100 new clients after its limit is restored.
 async fn recovers(run: &mut Run, leader: usize) -> Result {
     let begun = Instant::now();
     let mut open = Vec::new();
@@ -120,7 +123,8 @@ async fn recovers(run: &mut Run, leader: usize) -> Result {
     Ok(())
 }
 
-/// Clients that connect and come again whenever they are turned away, until this is dropped; counts connections.
+/// Starts clients that reconnect whenever they are disconnected, until the tasks are dropped.
+/// `made` counts their connections.
 fn storm(to: SocketAddr, made: &Arc<AtomicU64>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     for _ in 0..CONNECTS {
@@ -129,7 +133,7 @@ fn storm(to: SocketAddr, made: &Arc<AtomicU64>) -> JoinSet<()> {
             loop {
                 if let Ok(mut stream) = TcpStream::connect(to).await {
                     made.fetch_add(1, Ordering::Relaxed);
-                    // Nothing was asked, so anything that comes is the end.
+                    // No request was sent, so the read returns only when the connection closes.
                     let _end = stream.read(&mut [0; 1]).await;
                 }
                 sleep(secs(1)).await;

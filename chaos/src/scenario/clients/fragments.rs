@@ -1,5 +1,5 @@
-//! R6: many connections whose requests arrive one byte at a time, each between those of the others. That each message is
-//! stored as it was sent is the checker's to judge.
+//! Fragmented requests (R6): many connections send their requests one byte at a time, interleaved.
+//! The checker verifies that each message is stored intact.
 
 use super::neighbour::Neighbour;
 use super::{message, send_until_stored};
@@ -29,7 +29,7 @@ pub async fn one_byte_fragments(run: &mut Run) -> Result {
         let mut client = Client::new(&actor, node[0].clone(), TOPIC, ANSWER_WITHIN, environment);
         for number in 0..REQUESTS {
             let message = message(&format!("{actor}-{number}"), number, 64 + id * 7);
-            // A busy machine's cluster may elect meanwhile: the same message again.
+            // A busy machine may cause an election, so retry the message.
             send_until_stored(&mut client, &message, &node).await?;
         }
         Ok(())
@@ -37,11 +37,11 @@ pub async fn one_byte_fragments(run: &mut Run) -> Result {
     let sent: Vec<Result> = join_all(clients).await;
     sent.into_iter().collect::<Result>()?;
     drop(fault);
-    neighbour.goes_on("beside the fragments").await?;
+    neighbour.goes_on("during the fragmented requests").await?;
     neighbour.end(run).await
 }
 
-/// A connection that sends byte by byte.
+/// Opens a connection that sends one byte at a time.
 async fn connect(
     to: SocketAddr,
     within: Duration,

@@ -1,15 +1,16 @@
-//! R2: connections that do nothing, that trickle, and that stop in the middle of a frame.
+//! Idle and slow clients (R2): connections that send nothing, send very slowly, or stop in the
+//! middle of a frame.
 
 use super::neighbour::{Neighbour, bounded_growth};
 use crate::scenario::prelude::*;
 
 const TRICKLE_EVERY: Duration = secs(10);
-/// The server gives up a connection without a byte, and a frame that does not end, after 120 s.
+/// The server's timeout for an idle connection and for an incomplete frame.
 const CLOSED_AFTER: Duration = secs(120);
 const GRACE: Duration = secs(30);
 const BYTES_PER_CONNECTION_MAX: u64 = 64 * 1024;
 
-/// What a connection does.
+/// The behaviour of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Idle,
@@ -17,7 +18,7 @@ enum Kind {
     HalfAFrame,
 }
 
-/// How many there are of each kind.
+/// Number of connections of each kind.
 const KINDS: [(Kind, usize); 3] = [
     (Kind::Idle, 2000),
     (Kind::Trickling, 100),
@@ -36,7 +37,7 @@ pub async fn idle_clients(run: &mut Run) -> Result {
         .await
         .map_err(violated)?;
     let cluster = &run.cluster;
-    // Connections wait in the backlog until the node takes them.
+    // Connections wait in the backlog until the node accepts them.
     wait_until(PATIENCE, async || match cluster[leader].usage() {
         Ok(usage) if usage.fds >= ALL => Ok(()),
         open => Err(format!(
@@ -67,14 +68,14 @@ pub async fn idle_clients(run: &mut Run) -> Result {
         });
     }
     run.require(early == 0, || {
-        format!("{early} were closed long before their time")
+        format!("{early} connections were closed long before the timeout")
     });
     clients.shutdown().await;
     drop(fault);
     neighbour.end(run).await
 }
 
-/// Connects all of them; each task ends when the server closes its connection.
+/// Opens all connections. Each task ends when the server closes its connection.
 async fn connect_all(to: SocketAddr) -> std::io::Result<JoinSet<Kind>> {
     let message = Message::new("neighbour", 0, "half", vec![7; 2000]);
     let request = SendOptions::default().request(&message);

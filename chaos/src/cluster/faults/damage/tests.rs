@@ -1,8 +1,8 @@
-//! Damage to files that are made here.
+//! Tests of the corruption helpers on synthetic files.
 
 use super::*;
 
-/// A segment at position 1000 with an entry of 66 bytes, one without a payload, and one of 2056 bytes, in a longer file.
+/// Creates a segment at position 1000 with entries of 66, 56 and 2056 bytes, in a longer file.
 fn example(dir: &Path) -> (Segment, Vec<Entry>) {
     let path = dir.join("segment");
     fs_err::write(&path, vec![7; 32_288]).unwrap();
@@ -16,7 +16,7 @@ fn example(dir: &Path) -> (Segment, Vec<Entry>) {
 }
 
 #[test]
-fn damage_is_where_it_was_wanted_and_nowhere_else() {
+fn damage_affects_only_the_requested_range() {
     let dir = tempfile::tempdir().unwrap();
     let (segment, _) = example(dir.path());
     let whole = fs_err::read(&segment.path).unwrap();
@@ -39,7 +39,7 @@ fn damage_is_where_it_was_wanted_and_nowhere_else() {
 }
 
 #[test]
-fn torn_entries_follow_the_last_one_and_their_checksum_is_that_of_another() {
+fn torn_entries_follow_the_last_entry_and_keep_its_checksum() {
     let dir = tempfile::tempdir().unwrap();
     let (segment, entries) = example(dir.path());
     assert_eq!(append_torn(&segment, &entries[0], 2).unwrap(), 16582);
@@ -50,7 +50,7 @@ fn torn_entries_follow_the_last_one_and_their_checksum_is_that_of_another() {
 }
 
 #[test]
-fn a_vote_file_can_be_hurt_in_every_way() {
+fn every_kind_of_vote_damage_is_applied() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("vote");
     for (how, flipped) in [(VoteDamage::OneSlot, 1), (VoteDamage::BothSlots, 2)] {

@@ -4,7 +4,7 @@ use crate::measure::acknowledged_at;
 const MS: u64 = 1_000_000;
 
 #[test]
-fn service_is_away_only_when_no_write_is_acknowledged_any_more() {
+fn recovery_fails_only_if_the_last_outage_never_ends() {
     let dense = |from: u64| (from..=2000).step_by(10);
     let until = 2001 * MS;
     for (name, at, expected) in [
@@ -14,12 +14,12 @@ fn service_is_away_only_when_no_write_is_acknowledged_any_more() {
             (2, Verdict::Held),
         ),
         (
-            "one that is over and one that lasts",
+            "one temporary and one permanent outage",
             (0..500).chain(1200..1300).step_by(10).collect(),
             (2, Verdict::Broken),
         ),
         (
-            "one that lasts",
+            "one permanent outage",
             (0..1000).step_by(10).collect(),
             (1, Verdict::Broken),
         ),
@@ -39,7 +39,7 @@ fn service_is_away_only_when_no_write_is_acknowledged_any_more() {
 }
 
 #[test]
-fn a_hook_that_failed_is_in_the_report_and_proves_nothing() {
+fn a_failed_hook_is_reported_and_inconclusive() {
     let measured = acknowledged_at((0..=2000).step_by(10));
     let hook = |ms: u64, failed: Option<&str>| Hooked {
         label: "hook: x".to_owned(),
