@@ -24,7 +24,7 @@ mod scripts;
 mod watch;
 
 pub use error::DrillError;
-pub use external_cluster::{Given, GivenError};
+pub use external_cluster::{ExternalCluster, ExternalClusterError};
 pub use group::Group;
 pub use kind::{Kind, Verb};
 pub use phase::{PROBE_TIMEOUT, Settings};

@@ -10,6 +10,7 @@
 //! The crate shares no code with the broker or its log, so a bug in their codecs cannot be masked
 //! by the same bug in the checker.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
 // Many fault helpers are called only by the scenarios.
 #![cfg_attr(not(feature = "harness"), allow(dead_code, unused_imports))]
 

@@ -213,7 +213,8 @@ fn coverage(records: &[Record]) {
         records.iter().map(|record| count(&record.coverage)).sum()
     };
     println!(
-        "coverage: {} faults, {} leader changes, {} truncations, {} acknowledged, {} refused, {} unknown",
+        "coverage: {} faults, {} leader changes, {} truncations, {} acknowledged, {} refused, \
+         {} unknown",
         sum(|c| c.faults.values().sum()),
         sum(|c| c.leader_changes),
         sum(|c| c.truncations),

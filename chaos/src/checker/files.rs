@@ -12,7 +12,7 @@ pub fn compare_files(nodes: &[NodeFiles]) -> Vec<Violation> {
     let mut found = Vec::new();
     for node in nodes {
         nothing_durable_is_damaged(node, &mut found);
-        queues_are_what_the_log_says(node, &mut found);
+        indexes_match_the_log(node, &mut found);
     }
     found
 }
@@ -49,7 +49,7 @@ fn nothing_durable_is_damaged(node: &NodeFiles, found: &mut Vec<Violation>) {
 }
 
 /// Checks [`Invariant::QueueView`]: each index file equals a replay of its segment.
-fn queues_are_what_the_log_says(node: &NodeFiles, found: &mut Vec<Violation>) {
+fn indexes_match_the_log(node: &NodeFiles, found: &mut Vec<Violation>) {
     let Some(replayed) = &node.replayed else {
         return;
     };
@@ -90,7 +90,8 @@ fn queues_are_what_the_log_says(node: &NodeFiles, found: &mut Vec<Violation>) {
         if keys != index.keys {
             let (has, says) = (index.keys.len(), keys.len());
             let what = format!(
-                "the {has} keys in the index of the segment at {} on {} differ from the {says} keys of its messages",
+                "the {has} keys in the index of the segment at {} on {} differ from the {says} \
+                 keys of its messages",
                 index.segment,
                 name(node)
             );

@@ -49,7 +49,7 @@ pub enum Invariant {
     /// I-20: After all faults end, the group elects one leader, catches up and acknowledges writes.
     Recovers,
     /// I-21: Writes continue during a fault that leaves a majority available.
-    GoesOn,
+    WritesContinue,
     /// I-22: Memory, file descriptors, threads and elections are bounded. No process exits
     /// unexpectedly or panics.
     Bounded,
@@ -78,7 +78,7 @@ impl fmt::Display for Invariant {
             Invariant::QueueView => "I-18 queues match the log",
             Invariant::Durable => "I-19 durable entries survive",
             Invariant::Recovers => "I-20 recovers after healing",
-            Invariant::GoesOn => "I-21 writes continue during a fault",
+            Invariant::WritesContinue => "I-21 writes continue during a fault",
             Invariant::Bounded => "I-22 bounded",
         })
     }

@@ -62,7 +62,7 @@ impl View {
 #[derive(Clone, Debug)]
 pub enum Step {
     /// A new process started, as shown by [`What::Boot`] or by a new `bootTimestamp`.
-    Life {
+    Restart {
         t: u64,
     },
     View(Box<View>),
@@ -83,7 +83,7 @@ pub struct Nodes<'a> {
 
 /// The processes of one node seen so far.
 #[derive(Default)]
-struct Lives<'a> {
+struct Processes<'a> {
     stamps: BTreeSet<&'a str>,
     last: Option<&'a str>,
     /// A boot was recorded, and the new process has not been observed yet.
@@ -93,17 +93,17 @@ struct Lives<'a> {
 impl<'a> Nodes<'a> {
     pub fn build(events: &'a [Event]) -> Nodes<'a> {
         let mut nodes = Nodes::default();
-        let mut lives: BTreeMap<&str, Lives<'_>> = BTreeMap::new();
+        let mut processes: BTreeMap<&str, Processes<'_>> = BTreeMap::new();
         for (at, event) in events.iter().enumerate() {
             let t = event.t;
             match &event.what {
                 What::Boot { node } => {
-                    lives.entry(node).or_default().booted = true;
-                    nodes.push(node, Step::Life { t });
+                    processes.entry(node).or_default().booted = true;
+                    nodes.push(node, Step::Restart { t });
                 }
                 What::Obs { node, table } => {
-                    let lives = lives.entry(node).or_default();
-                    nodes.view(node, t, table, lives);
+                    let processes = processes.entry(node).or_default();
+                    nodes.view(node, t, table, processes);
                 }
                 What::Dump { node, .. } => nodes.push(node, Step::Dump { t, at }),
                 What::Start {
@@ -126,20 +126,20 @@ impl<'a> Nodes<'a> {
         node: &'a str,
         t: u64,
         table: &'a BTreeMap<String, String>,
-        lives: &mut Lives<'a>,
+        processes: &mut Processes<'a>,
     ) {
         if let Some(stamp) = table.get("bootTimestamp") {
             let stamp = stamp.as_str();
-            let new = lives.stamps.insert(stamp);
-            if !new && (lives.last != Some(stamp) || lives.booted) {
+            let new = processes.stamps.insert(stamp);
+            if !new && (processes.last != Some(stamp) || processes.booted) {
                 // This is a late response from a process that has already exited.
                 return;
             }
-            let first = lives.last.replace(stamp).is_none();
-            if new && !first && !std::mem::take(&mut lives.booted) {
-                self.push(node, Step::Life { t });
+            let first = processes.last.replace(stamp).is_none();
+            if new && !first && !std::mem::take(&mut processes.booted) {
+                self.push(node, Step::Restart { t });
             }
-            lives.booted = false;
+            processes.booted = false;
         }
         self.push(node, Step::View(Box::new(View::of(t, table))));
     }
@@ -209,7 +209,7 @@ mod tests {
         let steps = nodes.steps["n0"].iter();
         steps
             .map(|step| match step {
-                Step::Life { .. } => 'L',
+                Step::Restart { .. } => 'L',
                 Step::View(_) => 'v',
                 Step::Wiped => 'w',
                 Step::Dump { .. } => 'd',

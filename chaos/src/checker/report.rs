@@ -42,7 +42,7 @@ impl Findings {
         }
     }
 
-    pub(super) fn falls_short(&mut self, why: String) {
+    pub(super) fn add_shortfall(&mut self, why: String) {
         self.short.push(why);
     }
 

@@ -485,7 +485,9 @@ fn recovery_and_bounds() {
         }
     });
     // Nothing is acknowledged during a fault of one minute.
-    breaks(&[GoesOn], |h, _| pause(h, 60, FaultResult::Installed));
+    breaks(&[WritesContinue], |h, _| {
+        pause(h, 60, FaultResult::Installed)
+    });
     // The fault is too short to be checked.
     breaks(&[], |h, _| pause(h, 6, FaultResult::Installed));
     // The fault was skipped.

@@ -32,7 +32,8 @@ pub enum ClusterError {
     },
     /// The server binary does not exist.
     #[error(
-        "no server binary at {path}; build it with `cargo build -p quorumlog`, or pass another path to --server"
+        "no server binary at {path}; build it with `cargo build -p quorumlog`, or pass another \
+         path to --server"
     )]
     NoServer {
         /// The configured path.

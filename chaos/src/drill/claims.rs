@@ -21,7 +21,7 @@ pub struct Claims {
 
 const WITHIN: Duration = Duration::from_secs(5);
 
-type Told = BTreeMap<String, String>;
+type RuntimeInfo = BTreeMap<String, String>;
 
 impl Claims {
     /// Queries all nodes. A setting counts as enabled only if every node reports it.
@@ -33,30 +33,30 @@ impl Claims {
                 open.runtime_info().await.ok()
             }
         };
-        let told = futures_util::future::join_all(nodes.iter().map(ask)).await;
+        let infos = futures_util::future::join_all(nodes.iter().map(ask)).await;
         Claims::read(
-            &told
+            &infos
                 .into_iter()
                 .map(Option::unwrap_or_default)
                 .collect::<Vec<_>>(),
         )
     }
 
-    fn read(told: &[Told]) -> Claims {
+    fn read(infos: &[RuntimeInfo]) -> Claims {
         let all = |key: &str| {
-            let says = |table: &Told| table.get(key).is_some_and(|value| value == "true");
-            !told.is_empty() && told.iter().all(says)
+            let enabled = |table: &RuntimeInfo| table.get(key).is_some_and(|value| value == "true");
+            !infos.is_empty() && infos.iter().all(enabled)
         };
         Claims {
-            quorumlog: told.iter().any(|table| table.contains_key("raftRole")),
-            every_node: all("slaveReadEnable") && told.iter().all(|t| others(t) < told.len()),
+            quorumlog: infos.iter().any(|table| table.contains_key("raftRole")),
+            every_node: all("slaveReadEnable") && infos.iter().all(|t| others(t) < infos.len()),
             deduplication: all("brokerDeduplication"),
         }
     }
 }
 
 /// Returns the number of other replicas that a node lists. Only the leader lists any.
-fn others(table: &Told) -> usize {
+fn others(table: &RuntimeInfo) -> usize {
     let replicas = table.get("raftReplicas").map_or("", String::as_str);
     replicas.split(';').filter(|one| !one.is_empty()).count()
 }
@@ -65,7 +65,7 @@ fn others(table: &Told) -> usize {
 mod tests {
     use super::*;
 
-    fn node(replicas: &str, reads: &str, deduplication: &str) -> Told {
+    fn node(replicas: &str, reads: &str, deduplication: &str) -> RuntimeInfo {
         [
             ("raftRole", "follower"),
             ("raftReplicas", replicas),
@@ -80,7 +80,7 @@ mod tests {
     fn a_setting_is_claimed_only_if_every_node_reports_it() {
         let others = "2:17:9;3::;";
         let follower = || node("", "true", "true");
-        for (name, told, expected) in [
+        for (name, infos, expected) in [
             (
                 "all three nodes report all settings",
                 vec![node(others, "true", "true"), follower(), follower()],
@@ -107,12 +107,12 @@ mod tests {
             ),
             (
                 "one node does not respond",
-                vec![node(others, "true", "true"), follower(), Told::new()],
+                vec![node(others, "true", "true"), follower(), RuntimeInfo::new()],
                 (true, false, false),
             ),
             (
                 "another broker implementation",
-                vec![Told::new(); 3],
+                vec![RuntimeInfo::new(); 3],
                 (false, false, false),
             ),
             ("no nodes", vec![], (false, false, false)),
@@ -121,7 +121,7 @@ mod tests {
                 quorumlog,
                 every_node,
                 deduplication,
-            } = Claims::read(&told);
+            } = Claims::read(&infos);
             assert_eq!((quorumlog, every_node, deduplication), expected, "{name}");
         }
     }

@@ -19,7 +19,7 @@ pub enum DrillError {
     Command(#[from] CommandError),
     /// The nodes did not all respond, agree on a leader and catch up in time.
     #[error("the group is not healthy after {within:?}: {why}")]
-    NotWhole {
+    NotHealthy {
         /// How long the drill waited.
         within: Duration,
         /// The condition that was not met.
@@ -44,7 +44,8 @@ pub enum DrillError {
     Offsets(#[from] WireError),
     /// The name server addresses could not be resolved.
     #[error(
-        "invalid name server address: {0}. Use --namesrv HOST:PORT, and separate several addresses with `;`"
+        "invalid name server address: {0}. Use --namesrv HOST:PORT, and separate several \
+         addresses with `;`"
     )]
     NameServer(String),
     /// No name server responded.
@@ -58,7 +59,8 @@ pub enum DrillError {
     NoMaster(String),
     /// The topic chosen by the operator already exists.
     #[error(
-        "topic {0} already exists, and messages from other producers cannot be checked; pass a new name to --topic, or omit the option"
+        "topic {0} already exists, and messages from other producers cannot be checked; pass a \
+         new name to --topic, or omit the option"
     )]
     TopicExists(String),
     /// The group acknowledged no write within this time, before any fault was injected.

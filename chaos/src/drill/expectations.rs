@@ -17,8 +17,10 @@ mod tests;
 pub fn promises(kind: Kind, runs: &[Run], done: &[Done], writes: &[Sample]) -> Vec<Promise> {
     let mut promises = vec![service(kind, runs)];
     match kind {
-        Kind::MajorityLoss => promises.extend([unnoticed(done, writes), in_sync(done, writes)]),
-        Kind::FollowerLag => promises.push(unnoticed(done, writes)),
+        Kind::MajorityLoss => {
+            promises.extend([writes_continue(done, writes), in_sync(done, writes)])
+        }
+        Kind::FollowerLag => promises.push(writes_continue(done, writes)),
         Kind::DiskFull => promises.push(full(done, writes)),
         _ => {}
     }
@@ -45,7 +47,8 @@ fn service(kind: Kind, runs: &[Run]) -> Promise {
     let found = match problem {
         Some(problem) => problem.clone(),
         None => format!(
-            "{} of {} repetitions recovered; the slowest took {away:.0} ms, and every node rejoined",
+            "{} of {} repetitions recovered; the slowest took {away:.0} ms, and every node \
+             rejoined",
             runs.len(),
             runs.len()
         ),
@@ -58,7 +61,7 @@ fn service(kind: Kind, runs: &[Run]) -> Promise {
 }
 
 /// Checks that writes continue while a minority of the nodes is down.
-fn unnoticed(done: &[Done], writes: &[Sample]) -> Promise {
+fn writes_continue(done: &[Done], writes: &[Sample]) -> Promise {
     let times: Vec<Counts> = done
         .iter()
         .filter_map(|done| done.damaged)
@@ -117,12 +120,14 @@ fn in_sync(done: &[Done], writes: &[Sample]) -> Promise {
         _ => Verdict::Held,
     };
     let mut found = format!(
-        "after the first refusal, {right} of {} writes were refused with the expected code and remark",
+        "after the first refusal, {right} of {} writes were refused with the expected code and \
+         remark",
         sum.total()
     );
     if right < sum.total() {
         found.push_str(&format!(
-            "; {} were acknowledged, {} were refused with another error, {} timed out, {} could not connect",
+            "; {} were acknowledged, {} were refused with another error, {} timed out, {} could \
+             not connect",
             sum.acknowledged,
             sum.refused - right,
             sum.unknown,
@@ -160,7 +165,8 @@ fn full(done: &[Done], writes: &[Sample]) -> Promise {
     let mut found = format!("{all} writes refused with code 14");
     if none > 0 {
         found.push_str(&format!(
-            "; no refusal in {none} of {} repetitions: the leader had already transferred leadership, or its disk was not full enough",
+            "; no refusal in {none} of {} repetitions: the leader had already transferred \
+             leadership, or its disk was not full enough",
             refused.len()
         ));
     }

@@ -18,7 +18,7 @@ use commands::{CommandError, Commands};
 /// An externally managed replica group. Clones share the pending repairs, so one clone can repair a
 /// fault that another injected.
 #[derive(Clone, Debug)]
-pub struct Given {
+pub struct ExternalCluster {
     /// The nodes, sorted by name.
     pub nodes: Vec<Node>,
     commands: Vec<Commands>,
@@ -26,7 +26,7 @@ pub struct Given {
 
 /// An error in loading the description of an external cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum GivenError {
+pub enum ExternalClusterError {
     /// The file could not be read.
     #[error(transparent)]
     Read(#[from] std::io::Error),
@@ -50,20 +50,20 @@ pub enum GivenError {
     },
 }
 
-impl Given {
+impl ExternalCluster {
     /// Reads a file of `NODE.address = HOST:PORT` and `NODE.VERB = COMMAND` lines. Lines that start
     /// with `#` are comments.
     ///
     /// # Errors
     ///
     /// Fails if the file is unreadable, invalid or incomplete.
-    pub fn read(path: &Path) -> Result<Given, GivenError> {
+    pub fn read(path: &Path) -> Result<ExternalCluster, ExternalClusterError> {
         let text = fs_err::read_to_string(path)?;
-        Given::parse(path, &text)
+        ExternalCluster::parse(path, &text)
     }
 
-    fn parse(path: &Path, text: &str) -> Result<Given, GivenError> {
-        let lacks = |why: String| GivenError::Lacks {
+    fn parse(path: &Path, text: &str) -> Result<ExternalCluster, ExternalClusterError> {
+        let lacks = |why: String| ExternalClusterError::Lacks {
             path: path.to_owned(),
             why,
         };
@@ -74,7 +74,7 @@ impl Given {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            let wrong = |why: String| GivenError::Line {
+            let wrong = |why: String| ExternalClusterError::Line {
                 path: path.to_owned(),
                 line: at + 1,
                 why,
@@ -87,7 +87,7 @@ impl Given {
                 entry.1.insert(verb(key).map_err(wrong)?, value.to_owned());
             }
         }
-        let mut given = Given {
+        let mut external = ExternalCluster {
             nodes: Vec::new(),
             commands: Vec::new(),
         };
@@ -97,14 +97,17 @@ impl Given {
                     "{name} has no address; add `{name}.address = HOST:PORT`"
                 ))
             })?;
-            given.nodes.push(Node { name, address });
-            given.commands.push(Commands::new(commands));
+            external.nodes.push(Node { name, address });
+            external.commands.push(Commands::new(commands));
         }
-        if given.nodes.len() < 3 {
-            let why = format!("{} nodes; a drill needs three or more", given.nodes.len());
+        if external.nodes.len() < 3 {
+            let why = format!(
+                "{} nodes; a drill needs three or more",
+                external.nodes.len()
+            );
             return Err(lacks(why));
         }
-        Ok(given)
+        Ok(external)
     }
 
     /// Returns the command of node `at` for `verb`, if the file defines it.
@@ -123,14 +126,16 @@ impl Given {
 
     /// Runs the repairs that an interrupted drill left pending, and returns the failures with their
     /// node names. `announce` is called with the node name and the command before each repair.
-    pub async fn mend(&self, announce: impl Fn(&str, &str)) -> Vec<(String, CommandError)> {
+    pub async fn repair(&self, announce: impl Fn(&str, &str)) -> Vec<(String, CommandError)> {
         let announce = &announce;
         let all = self.nodes.iter().zip(&self.commands);
-        let mended = all.map(|(node, commands)| async move {
-            let failed = commands.mend(|command| announce(&node.name, command)).await;
+        let repaired = all.map(|(node, commands)| async move {
+            let failed = commands
+                .repair(|command| announce(&node.name, command))
+                .await;
             failed.into_iter().map(|error| (node.name.clone(), error))
         });
-        let failed = futures_util::future::join_all(mended).await;
+        let failed = futures_util::future::join_all(repaired).await;
         failed.into_iter().flatten().collect()
     }
 }
@@ -165,18 +170,18 @@ fn verb(key: &str) -> Result<Verb, String> {
 mod tests {
     use super::*;
 
-    fn parse(text: &str) -> Result<Given, String> {
-        Given::parse(Path::new("f"), text).map_err(|error| error.to_string())
+    fn parse(text: &str) -> Result<ExternalCluster, String> {
+        ExternalCluster::parse(Path::new("f"), text).map_err(|error| error.to_string())
     }
 
     #[test]
     fn nodes_and_their_commands_are_read() {
         let text = "# a group\n n0.address = 127.0.0.1:1\nn1.address=127.0.0.1:2\n\
                     n2.address=127.0.0.1:3\nn1.kill = kill -9 $(cat a=b)\n";
-        let given = parse(text).unwrap();
-        assert_eq!(given.nodes[2].address.port(), 3);
-        assert_eq!(given.command(1, Verb::Kill), Some("kill -9 $(cat a=b)"));
-        assert_eq!(given.command(0, Verb::Kill), None);
+        let external = parse(text).unwrap();
+        assert_eq!(external.nodes[2].address.port(), 3);
+        assert_eq!(external.command(1, Verb::Kill), Some("kill -9 $(cat a=b)"));
+        assert_eq!(external.command(0, Verb::Kill), None);
     }
 
     #[test]

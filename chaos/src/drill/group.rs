@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::DrillError;
-use super::external_cluster::Given;
+use super::external_cluster::ExternalCluster;
 use super::kind::{Kind, Verb};
 use crate::cluster::disk::{Disk, Disks, Frozen, Kind as FileSystem};
 use crate::cluster::switch::isolated;
@@ -19,7 +19,7 @@ use crate::workload::Node;
 
 /// Free space left on a filled disk. It is less than the broker's disk reserve.
 const LEFT_BYTES: u64 = 1 << 20;
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A replica group into which a drill can inject faults.
 pub struct Group {
@@ -28,12 +28,12 @@ pub struct Group {
 }
 
 enum How {
-    Own(Box<Throwaway>),
-    Given(Given),
+    Own(Box<Temporary>),
+    ExternalCluster(ExternalCluster),
 }
 
 /// A temporary group. The fields are dropped in order, and no drop may block on a later field.
-struct Throwaway {
+struct Temporary {
     /// Dropped first: a node cannot exit while its file system is frozen.
     frozen: Option<Frozen>,
     cluster: Cluster,
@@ -76,7 +76,7 @@ impl Group {
         let cluster = Cluster::start(site, &setup).await?;
         Ok(Group {
             nodes: cluster.nodes(),
-            how: How::Own(Box::new(Throwaway {
+            how: How::Own(Box::new(Temporary {
                 frozen: None,
                 cluster,
                 disks,
@@ -86,17 +86,17 @@ impl Group {
     }
 
     /// Wraps an external cluster, whose faults are injected by the operator's commands.
-    pub fn given(given: Given) -> Group {
+    pub fn external(external: ExternalCluster) -> Group {
         Group {
-            nodes: given.nodes.clone(),
-            how: How::Given(given),
+            nodes: external.nodes.clone(),
+            how: How::ExternalCluster(external),
         }
     }
 
     /// Returns whether shell commands inject the faults. The exact time of such a fault is unknown:
     /// it lies between the start and the end of the command.
     pub(crate) fn by_commands(&self) -> bool {
-        matches!(self.how, How::Given(_))
+        matches!(self.how, How::ExternalCluster(_))
     }
 
     /// Returns the nodes of the group.
@@ -118,9 +118,9 @@ impl Group {
 
     fn lacks_verb(&self, verb: Verb) -> Option<String> {
         match &self.how {
-            How::Given(given) => {
+            How::ExternalCluster(external) => {
                 let lacking =
-                    (0..self.nodes.len()).find(|at| given.command(*at, verb).is_none())?;
+                    (0..self.nodes.len()).find(|at| external.command(*at, verb).is_none())?;
                 let node = &self.nodes[lacking].name;
                 Some(format!(
                     "the group file does not define `{node}.{}`",
@@ -156,8 +156,8 @@ impl Group {
     pub async fn act(&mut self, verb: Verb, nodes: &[usize]) -> Result<(), DrillError> {
         match &mut self.how {
             How::Own(own) => Ok(own.act(verb, nodes).await?),
-            How::Given(given) => {
-                let all = nodes.iter().map(|at| given.run(*at, verb));
+            How::ExternalCluster(external) => {
+                let all = nodes.iter().map(|at| external.run(*at, verb));
                 for done in futures_util::future::join_all(all).await {
                     done?;
                 }
@@ -176,12 +176,12 @@ impl Group {
     }
 
     /// Waits until all nodes respond, agree on a leader and lag by at most [`LAG_MAX`] entries.
-    pub(crate) async fn wait_whole(&self, within: Duration) -> Result<(), DrillError> {
-        let whole = async || match apart(&self.views().await) {
+    pub(crate) async fn wait_healthy(&self, within: Duration) -> Result<(), DrillError> {
+        let healthy = async || match why_unhealthy(&self.views().await) {
             None => Ok(()),
-            Some(why) => Err(DrillError::NotWhole { within, why }),
+            Some(why) => Err(DrillError::NotHealthy { within, why }),
         };
-        retry(within, LOOK, whole).await
+        retry(within, POLL_INTERVAL, healthy).await
     }
 
     async fn views(&self) -> Views {
@@ -203,10 +203,10 @@ impl Group {
 }
 
 /// Number of log entries by which a healthy node may lag under load.
-const LEVEL: u64 = 300;
+const LAG_MAX: u64 = 300;
 
 /// Returns the reason why the group is not healthy, or `None` if it is.
-fn apart(views: &Views) -> Option<String> {
+fn why_unhealthy(views: &Views) -> Option<String> {
     if let Some((at, _)) = views.iter().find(|(_, view)| view.is_none()) {
         return Some(format!("node {at} does not respond"));
     }
@@ -221,14 +221,14 @@ fn apart(views: &Views) -> Option<String> {
         .unwrap_or(0);
     let behind = views
         .iter()
-        .find(|(_, view)| applied(view) + LEVEL < furthest);
+        .find(|(_, view)| applied(view) + LAG_MAX < furthest);
     behind.map(|(at, view)| {
         let lag = furthest - applied(view);
         format!("node {at} is {lag} entries behind")
     })
 }
 
-impl Throwaway {
+impl Temporary {
     async fn act(&mut self, verb: Verb, nodes: &[usize]) -> Result<(), ClusterError> {
         match verb {
             Verb::Kill => return self.cluster.kill(nodes),
@@ -250,7 +250,7 @@ impl Throwaway {
                 Verb::Pause => self.cluster.pause(at)?,
                 Verb::Resume => self.cluster.resume(at)?,
                 Verb::Isolate => network()?.cut(&isolated(at, self.cluster.len()))?,
-                Verb::Heal => network()?.mend()?,
+                Verb::Heal => network()?.remove_cuts()?,
                 Verb::FillDisk => self.disks[at].fill(LEFT_BYTES)?,
                 Verb::FreeDisk => self.disks[at].empty()?,
                 Verb::StallDisk => self.frozen = Some(self.disks[at].freeze()?),

@@ -17,7 +17,7 @@ const LEASE: Duration = Duration::from_millis(400);
 #[derive(Clone, Debug, Default)]
 pub struct Judged {
     /// Number of histories checked.
-    pub stretches: u32,
+    pub phases: u32,
     pub totals: Totals,
     /// The claims against which the last history was checked.
     claims: Option<Claims>,
@@ -29,14 +29,15 @@ pub struct Judged {
 }
 
 /// Maximum number of violations per family that the report describes.
-const TOLD: usize = 3;
+const EXAMPLES_MAX: usize = 3;
 
 /// Invariant families: the id and the text of each guarantee.
 pub const FAMILIES: [(&str, &str); 6] = [
     ("rpo", "Every acknowledged message is stored on every node"),
     (
         "refusals",
-        "A refused message never appears, and every error response states whether the message may be stored",
+        "A refused message never appears, and every error response states whether the message \
+         may be stored",
     ),
     ("duplicates", "No message is stored twice"),
     (
@@ -69,7 +70,7 @@ pub fn judge(events: &[Event], claims: Claims, judged: &mut Judged) -> bool {
         ..Options::default()
     };
     let report = checker::check(events, &options);
-    judged.stretches += 1;
+    judged.phases += 1;
     judged.claims = Some(claims);
     judged.lost += report.lost as u64;
     let totals = &mut judged.totals;
@@ -83,12 +84,12 @@ pub fn judge(events: &[Event], claims: Claims, judged: &mut Judged) -> bool {
         *judged.counts.entry(family(*invariant)).or_default() += *count as u64;
     }
     for violation in &report.violations {
-        let told = judged
+        let examples = judged
             .evidence
             .entry(family(violation.invariant))
             .or_default();
-        if told.len() < TOLD {
-            told.push(format!("{}: {}", violation.invariant, violation.evidence));
+        if examples.len() < EXAMPLES_MAX {
+            examples.push(format!("{}: {}", violation.invariant, violation.evidence));
         }
     }
     report.is_green()
@@ -136,7 +137,7 @@ impl Judged {
             .claims
             .is_some_and(|claims| claims.quorumlog && !claims.every_node)
         {
-            promises.push(copies_unread());
+            promises.push(replicas_unchecked());
         }
         promises
     }
@@ -182,10 +183,12 @@ impl Judged {
         } = self.totals;
         let what = match id {
             "rpo" => format!(
-                "{wrong} of {acknowledged} acknowledged messages missing; {read_back} records read back"
+                "{wrong} of {acknowledged} acknowledged messages missing; {read_back} records \
+                 read back"
             ),
             "refusals" => format!(
-                "{wrong} of {refused} refusals incorrect; {unknown} attempts had an unknown outcome, and {unknown_found} of them were stored"
+                "{wrong} of {refused} refusals incorrect; {unknown} attempts had an unknown \
+                 outcome, and {unknown_found} of them were stored"
             ),
             "duplicates" => format!("{wrong} messages stored more often than allowed"),
             "order" => format!("{wrong} gaps or reorderings"),
@@ -202,9 +205,10 @@ impl Judged {
 }
 
 /// Returns the skipped guarantee for a group in which only the leader serves reads.
-fn copies_unread() -> Promise {
+fn replicas_unchecked() -> Promise {
     let text = "Every acknowledged message is also stored on every other node";
-    let found = "the other nodes were not checked, because not all of them serve reads from their own files. To check them, set slaveReadEnable = true";
+    let found = "the other nodes were not checked, because not all of them serve reads from \
+        their own files. To check them, set slaveReadEnable = true";
     Promise::new("copies", text, Verdict::Skipped, found.to_owned())
 }
 

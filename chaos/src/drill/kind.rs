@@ -43,7 +43,7 @@ impl Verb {
     }
 
     /// Returns the actions that undo this fault, in order. The list is empty for a repair.
-    pub(crate) fn mended_by(self) -> &'static [Verb] {
+    pub(crate) fn repaired_by(self) -> &'static [Verb] {
         match self {
             Verb::Kill | Verb::Stop => &[Verb::Start],
             Verb::Pause => &[Verb::Resume],
@@ -118,7 +118,7 @@ impl Kind {
     /// Returns the actions that every node must support: the fault and its repairs.
     pub fn needs(self) -> Vec<Verb> {
         let damage = self.damage();
-        [&[damage], damage.mended_by()].concat()
+        [&[damage], damage.repaired_by()].concat()
     }
 
     /// Returns whether the drill measures the longest gap between acknowledgements instead of the

@@ -83,7 +83,7 @@ impl Meter {
 }
 
 /// The nodes and the topic that a phase runs against.
-pub struct Ground {
+pub struct PhaseTarget {
     pub nodes: Vec<Node>,
     /// Index of the current master, for brokers such as RocketMQ in which only the master stores
     /// consumer offsets.
@@ -94,8 +94,8 @@ pub struct Ground {
 }
 
 /// A running phase: its clients, observer and history.
-pub struct Stretch {
-    ground: Ground,
+pub struct Phase {
+    target: PhaseTarget,
     path: PathBuf,
     pub recorder: Arc<Recorder>,
     clients: Vec<Running>,
@@ -103,18 +103,18 @@ pub struct Stretch {
     observer: JoinSet<()>,
 }
 
-impl Stretch {
+impl Phase {
     /// Starts all clients, recording to `history-{name}.jsonl` in the output directory.
     pub fn begin(
-        ground: Ground,
+        target: PhaseTarget,
         name: &str,
         settings: &Settings,
         meter: &Meter,
-    ) -> Result<Stretch, DrillError> {
+    ) -> Result<Phase, DrillError> {
         let path = settings.out.join(format!("history-{name}.jsonl"));
         let recorder = meter.recorder(&path)?;
-        let (nodes, topic) = (ground.nodes.clone(), &ground.topic);
-        let quorumlog = ground.claims.quorumlog;
+        let (nodes, topic) = (target.nodes.clone(), &target.topic);
+        let quorumlog = target.claims.quorumlog;
         let probe = FixedRate {
             nodes: nodes.clone(),
             topic: topic.clone(),
@@ -134,12 +134,12 @@ impl Stretch {
         let offsets = Offsets {
             every: Duration::from_millis(100),
             linear: quorumlog,
-            master: ground.master.clone(),
+            master: target.master.clone(),
             ..Offsets::new(nodes.clone(), topic, QUEUES, CLIENT_WITHIN)
         };
         // Only quorumlog nodes report their Raft state.
         let observed = nodes.into_iter().filter(|_| quorumlog).map(Observed::from);
-        Ok(Stretch {
+        Ok(Phase {
             clients: vec![
                 probe.start(&recorder),
                 producers.start(&recorder),
@@ -147,7 +147,7 @@ impl Stretch {
             ],
             offsets,
             observer: observe_all(observed.collect(), &recorder),
-            ground,
+            target,
             path,
             recorder,
         })
@@ -172,12 +172,12 @@ impl Stretch {
         judged: &mut Judged,
         keep: bool,
     ) -> Result<(), DrillError> {
-        let Ground {
+        let PhaseTarget {
             nodes,
             claims,
             topic,
             ..
-        } = self.ground;
+        } = self.target;
         let pick = |all| {
             if all {
                 nodes.clone()

@@ -103,7 +103,7 @@ pub struct Drill {
 /// The result of checking one guarantee.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Promise {
-    /// Stable identifier: `rpo`, `copies`, `rto`, `in_sync`, `unnoticed`, `full`, `refusals`,
+    /// Stable identifier: `rpo`, `copies`, `rto`, `in_sync`, `writes_continue`, `full`, `refusals`,
     /// `duplicates`, `order`, `offsets` or `reads`.
     pub id: String,
     /// The statement of the guarantee.

@@ -9,7 +9,7 @@ use super::kind::Kind;
 use super::phase::Settings;
 use super::report::timeline::Timeline;
 use super::report::{self, Drill, Figure, Run, answers, ms};
-use super::scene::Scene;
+use super::scene::DrillState;
 use super::scripts::{self, Done, From, Lost};
 use crate::measure::{self, Measured, Sample};
 use crate::rng::Rng;
@@ -42,7 +42,7 @@ pub async fn drill(
             group: Some(group),
         };
     }
-    let mut scene = Scene::new(group, &kind.name(), settings);
+    let mut scene = DrillState::new(group, &kind.name(), settings);
     let (mut runs, mut done) = (Vec::new(), Vec::new());
     let outcome = repeat(kind, &mut scene, |run, what| {
         progress(&run);
@@ -50,7 +50,7 @@ pub async fn drill(
         done.push(what);
     })
     .await;
-    let whole = outcome.is_ok() && runs.iter().all(|run| run.problem.is_none());
+    let healthy = outcome.is_ok() && runs.iter().all(|run| run.problem.is_none());
     let reason = outcome.err().map(|error| error.to_string());
     let until = done.last().map_or(0, |done| done.until);
     let names: Vec<&str> = scene.group.names().collect();
@@ -75,7 +75,7 @@ pub async fn drill(
     });
     Drilled {
         drill,
-        group: whole.then_some(scene.group),
+        group: healthy.then_some(scene.group),
     }
 }
 
@@ -91,7 +91,7 @@ pub fn skipped(kind: Kind, reason: String) -> Drill {
 
 async fn repeat(
     kind: Kind,
-    scene: &mut Scene,
+    scene: &mut DrillState,
     mut ended: impl FnMut(Run, Done),
 ) -> Result<(), DrillError> {
     let mut rng = Rng::new(scene.settings.seed);

@@ -8,16 +8,16 @@ use super::claims::Claims;
 use super::error::DrillError;
 use super::group::Group;
 use super::judge::Judged;
-use super::phase::{Ground, Meter, Settings, Stretch, create_topic, new_topic};
+use super::phase::{Meter, Phase, PhaseTarget, Settings, create_topic, new_topic};
 use crate::history::Recorder;
 
 /// Repetitions per phase. They produce a few tens of thousands of messages.
-const RUNS_PER_STRETCH: u32 = 15;
+const RUNS_PER_PHASE: u32 = 15;
 /// Time allowed for all nodes to rejoin and catch up.
-pub const WHOLE_WITHIN: Duration = Duration::from_secs(60);
+pub const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
 
 /// A running drill: the group, the measurements and the current phase.
-pub struct Scene {
+pub struct DrillState {
     pub group: Group,
     pub settings: Settings,
     pub judged: Judged,
@@ -25,42 +25,42 @@ pub struct Scene {
     pub recorder: Arc<Recorder>,
     name: String,
     pub meter: Meter,
-    stretch: Option<Stretch>,
+    phase: Option<Phase>,
     /// Number of repetitions started.
     runs: u32,
 }
 
-impl Scene {
-    pub fn new(group: Group, name: &str, settings: &Settings) -> Scene {
-        Scene {
+impl DrillState {
+    pub fn new(group: Group, name: &str, settings: &Settings) -> DrillState {
+        DrillState {
             group,
             settings: settings.clone(),
             judged: Judged::default(),
             recorder: Arc::new(Recorder::in_memory(|| 0)),
             name: name.to_owned(),
             meter: Meter::start(),
-            stretch: None,
+            phase: None,
             runs: 0,
         }
     }
 
     /// Prepares the next repetition, starting a new phase if necessary.
     pub async fn ready(&mut self) -> Result<(), DrillError> {
-        if self.runs.is_multiple_of(RUNS_PER_STRETCH) {
+        if self.runs.is_multiple_of(RUNS_PER_PHASE) {
             self.finish().await?;
-            self.begin(self.runs / RUNS_PER_STRETCH + 1).await?;
+            self.begin(self.runs / RUNS_PER_PHASE + 1).await?;
         }
         self.runs += 1;
         Ok(())
     }
 
     async fn begin(&mut self, number: u32) -> Result<(), DrillError> {
-        self.group.wait_whole(WHOLE_WITHIN).await?;
+        self.group.wait_healthy(HEALTHY_WITHIN).await?;
         let name = format!("{}-{number}", self.name);
         let nodes = self.group.nodes().to_vec();
         let topic = new_topic(&name);
         create_topic(&nodes, &topic).await?;
-        let ground = Ground {
+        let target = PhaseTarget {
             claims: Claims::of(&nodes).await,
             master: None,
             nodes,
@@ -68,20 +68,20 @@ impl Scene {
         };
         let mut settings = self.settings.clone();
         settings.seed = settings.seed.wrapping_add(u64::from(number));
-        let stretch = Stretch::begin(ground, &name, &settings, &self.meter)?;
-        self.recorder = Arc::clone(&stretch.recorder);
-        self.stretch = Some(stretch);
+        let phase = Phase::begin(target, &name, &settings, &self.meter)?;
+        self.recorder = Arc::clone(&phase.recorder);
+        self.phase = Some(phase);
         Ok(())
     }
 
     /// Ends the current phase and checks its history. The group must be healthy.
     pub async fn finish(&mut self) -> Result<(), DrillError> {
-        let Some(mut stretch) = self.stretch.take() else {
+        let Some(mut phase) = self.phase.take() else {
             return Ok(());
         };
-        stretch.stop_clients().await;
+        phase.stop_clients().await;
         let leader = self.group.leader().await?;
         let keep = self.settings.keep_histories;
-        stretch.judge(leader, &mut self.judged, keep).await
+        phase.judge(leader, &mut self.judged, keep).await
     }
 }

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::error::DrillError;
 use super::kind::{Kind, Verb};
-use super::scene::{Scene, WHOLE_WITHIN};
+use super::scene::{DrillState, HEALTHY_WITHIN};
 use crate::history::QUORUM_LOSS;
 use crate::measure::{LABEL, NODES};
 
@@ -65,13 +65,13 @@ pub struct Done {
 }
 
 /// Interval at which the samples are polled.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long the probe keeps measuring after the service has recovered.
 const AFTERWARDS: Duration = Duration::from_millis(250);
 const MS: Duration = Duration::from_millis(1);
 
 /// Runs one repetition of a drill.
-pub async fn run(kind: Kind, scene: &mut Scene) -> Result<Done, DrillError> {
+pub async fn run(kind: Kind, scene: &mut DrillState) -> Result<Done, DrillError> {
     let all: Vec<usize> = (0..scene.group.nodes().len()).collect();
     let leader = scene.group.leader().await?;
     match kind {
@@ -109,7 +109,7 @@ pub async fn run(kind: Kind, scene: &mut Scene) -> Result<Done, DrillError> {
 /// writes to resume before the repair, or after it if the service cannot recover earlier.
 async fn strike(
     kind: Kind,
-    scene: &mut Scene,
+    scene: &mut DrillState,
     nodes: &[usize],
     who: &str,
     hold: Duration,
@@ -149,7 +149,7 @@ async fn strike(
 }
 
 /// Kills a minority of followers, then the remaining followers, and restarts them all.
-async fn majority_loss(scene: &mut Scene, leader: usize) -> Result<Done, DrillError> {
+async fn majority_loss(scene: &mut DrillState, leader: usize) -> Result<Done, DrillError> {
     let kind = Kind::MajorityLoss;
     let count = scene.group.nodes().len();
     let others: Vec<usize> = (0..count).filter(|at| *at != leader).collect();
@@ -183,7 +183,7 @@ async fn majority_loss(scene: &mut Scene, leader: usize) -> Result<Done, DrillEr
     Ok(done)
 }
 
-fn names(scene: &Scene, nodes: &[usize]) -> String {
+fn names(scene: &DrillState, nodes: &[usize]) -> String {
     let all = scene.group.nodes();
     let names: Vec<&str> = nodes.iter().map(|at| all[*at].name.as_str()).collect();
     names.join(", ")
@@ -191,7 +191,7 @@ fn names(scene: &Scene, nodes: &[usize]) -> String {
 
 /// Injects a fault and records it in the history.
 async fn damage(
-    scene: &mut Scene,
+    scene: &mut DrillState,
     verb: Verb,
     nodes: &[usize],
     who: &str,
@@ -219,17 +219,17 @@ async fn damage(
 
 /// Repairs a fault and waits until the group is healthy.
 async fn repair(
-    scene: &mut Scene,
+    scene: &mut DrillState,
     damage: Verb,
     nodes: &[usize],
     done: &mut Done,
 ) -> Result<(), DrillError> {
     let begun = scene.meter.now();
-    for verb in damage.mended_by() {
+    for verb in damage.repaired_by() {
         scene.group.act(*verb, nodes).await?;
     }
     scene.recorder.fault_end(&damage.key());
-    match scene.group.wait_whole(WHOLE_WITHIN).await {
+    match scene.group.wait_healthy(HEALTHY_WITHIN).await {
         Ok(()) => done.rejoin = Some(scene.meter.now() - begun),
         Err(error) => {
             let ends = scene.group.unexpected_ends();
@@ -241,7 +241,7 @@ async fn repair(
 
 /// Waits for the acknowledgement of a write that began at or after `since`. Returns a description
 /// of the problem if the drill's limit is exceeded.
-async fn wait_acknowledged(kind: Kind, scene: &Scene, since: u64) -> Option<String> {
+async fn wait_acknowledged(kind: Kind, scene: &DrillState, since: u64) -> Option<String> {
     let within = Duration::from_secs_f64(kind.recovers_within_ms() / 1000.0);
     let begun = Instant::now();
     // Wait beyond the limit, so that the report can show the actual recovery time.
@@ -253,7 +253,7 @@ async fn wait_acknowledged(kind: Kind, scene: &Scene, since: u64) -> Option<Stri
             let late = begun.elapsed() > within;
             return late.then(|| format!("no write was acknowledged within {within:?}"));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     Some(format!("no write was acknowledged within {:?}", within * 3))
 }

@@ -18,7 +18,7 @@ use super::claims::Claims;
 use super::error::DrillError;
 use super::external_cluster::commands::run_shell;
 use super::judge::Judged;
-use super::phase::{Ground, Meter, Settings, Stretch, create_topic, new_topic};
+use super::phase::{Meter, Phase, PhaseTarget, Settings, create_topic, new_topic};
 use super::report::Drill;
 use crate::history::Recorder;
 use crate::measure::{LABEL, ROLE};
@@ -86,22 +86,22 @@ pub async fn watch(
     };
     create_topic(&found.nodes[found.master..=found.master], &topic).await?;
     let (masters, master) = watch::channel(found.master);
-    let ground = Ground {
+    let target = PhaseTarget {
         nodes: found.nodes.clone(),
         master: (!quorumlog).then(|| master.clone()),
         claims,
         topic,
     };
     let meter = Meter::start();
-    let mut stretch = Stretch::begin(ground, "watch-1", &what.settings, &meter)?;
-    let recorder = Arc::clone(&stretch.recorder);
-    let stranger = Arc::new(OnceLock::new());
+    let mut phase = Phase::begin(target, "watch-1", &what.settings, &meter)?;
+    let recorder = Arc::clone(&phase.recorder);
+    let unprobed_master = Arc::new(OnceLock::new());
     let mut tasks = JoinSet::new();
     tasks.spawn(follow(
         servers,
         found.clone(),
         masters,
-        Arc::clone(&stranger),
+        Arc::clone(&unprobed_master),
         (!quorumlog).then(|| Arc::clone(&recorder)),
     ));
     let served = wait_service(&meter).await;
@@ -114,19 +114,19 @@ pub async fn watch(
     }
     // The ordinary clients may take seconds to stop, which must not count as an outage.
     let until = meter.now();
-    stretch.stop_clients().await;
+    phase.stop_clients().await;
     if !served {
         return Err(DrillError::NoService(SERVICE_WITHIN));
     }
     progress("reading all messages back");
     let mut judged = Judged::default();
     let leader = *master.borrow();
-    let judgement = stretch.judge(leader, &mut judged, true).await;
+    let judgement = phase.judge(leader, &mut judged, true).await;
     tasks.shutdown().await;
     let judgement = summary::Judgement {
         judged,
         reason: judgement.err().map(|error| error.to_string()),
-        stranger: stranger.get().cloned(),
+        unprobed_master: unprobed_master.get().cloned(),
     };
     let drill = meter.look(|measured| summary::report(&found, measured, &hooked, until, judgement));
     Ok(Watched {
@@ -137,14 +137,14 @@ pub async fn watch(
     })
 }
 
-/// Polls the name servers for the current master. `stranger` is set to the first master that is not
+/// Polls the name servers for the current master. `unprobed_master` is set to the first master that is not
 /// among the probed nodes. If `record` is given, the roles are written to the history, for brokers
 /// that do not report their own role.
 async fn follow(
     servers: Vec<SocketAddr>,
     found: Found,
     masters: watch::Sender<usize>,
-    stranger: Arc<OnceLock<String>>,
+    unprobed_master: Arc<OnceLock<String>>,
     record: Option<Arc<Recorder>>,
 ) {
     loop {
@@ -154,7 +154,7 @@ async fn follow(
                 Some(at) => {
                     masters.send_if_modified(|master| std::mem::replace(master, at) != at);
                 }
-                None => drop(stranger.get_or_init(|| master.clone())),
+                None => drop(unprobed_master.get_or_init(|| master.clone())),
             }
             if let Some(recorder) = &record {
                 for node in &found.nodes {

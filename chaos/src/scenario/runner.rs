@@ -35,7 +35,7 @@ const LIMITS: Limits = Limits {
 const GOES_ON_ACKS: usize = 20;
 
 /// Words of the checker for a send that its client did not end in time.
-const NO_END: &str = "had no end within";
+const NO_END: &str = "did not complete within";
 
 /// Why a run could not even be recorded.
 #[derive(Debug, thiserror::Error)]
@@ -160,7 +160,7 @@ fn judge(scenario: &Scenario, seed: u64, dir: &Path, left: Left, events: &[Event
         let text = format!("{}: {}", each.invariant, each.evidence);
         let of_time = match each.invariant {
             Invariant::Refusal => each.evidence.contains(NO_END),
-            Invariant::Recovers | Invariant::GoesOn => true,
+            Invariant::Recovers | Invariant::WritesContinue => true,
             _ => false,
         };
         if of_time {

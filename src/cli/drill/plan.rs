@@ -3,14 +3,18 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use quorumlog_chaos::drill::{Given, Kind};
+use quorumlog_chaos::drill::{ExternalCluster, Kind};
 
 use super::print_line;
 use crate::cli::CliError;
 
 /// Reads the cluster file and prints the plan. Returns the cluster only if `yes` confirms the plan.
-pub(super) fn confirm(file: &Path, kinds: &[Kind], yes: bool) -> Result<Option<Given>, CliError> {
-    let given = Given::read(file).map_err(|error| CliError::new(error.to_string()))?;
+pub(super) fn confirm(
+    file: &Path,
+    kinds: &[Kind],
+    yes: bool,
+) -> Result<Option<ExternalCluster>, CliError> {
+    let given = ExternalCluster::read(file).map_err(|error| CliError::new(error.to_string()))?;
     print_line(format_args!("{}", text(&given, kinds)));
     if yes {
         return Ok(Some(given));
@@ -22,7 +26,7 @@ pub(super) fn confirm(file: &Path, kinds: &[Kind], yes: bool) -> Result<Option<G
 }
 
 /// Formats the plan: each drill, and every command that the drill may run.
-fn text(given: &Given, kinds: &[Kind]) -> String {
+fn text(given: &ExternalCluster, kinds: &[Kind]) -> String {
     let mut text = String::from("Target nodes:");
     for node in &given.nodes {
         // Writing to a `String` cannot fail.
@@ -69,7 +73,7 @@ mod tests {
         }
         lines += "n0.start = start-0\n";
         std::fs::write(&file, lines).unwrap();
-        let given = Given::read(&file).unwrap();
+        let given = ExternalCluster::read(&file).unwrap();
         let text = text(&given, &[Kind::LeaderKill]);
         for expected in [
             "kill of n2 may run: kill-2",

@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use quorumlog_chaos::cluster::{Placement, Site, disk, remove_leftovers};
 use quorumlog_chaos::drill::report::{Drill, Place};
-use quorumlog_chaos::drill::{DrillError, Drilled, Given, Group, Kind, Settings, drill, skipped};
+use quorumlog_chaos::drill::{
+    DrillError, Drilled, ExternalCluster, Group, Kind, Settings, drill, skipped,
+};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -51,7 +53,7 @@ pub(super) fn on_temporary_cluster(
 
 /// Runs the drills on an existing cluster. The operator must have confirmed the plan.
 pub(super) fn on_external_cluster(
-    given: Given,
+    given: ExternalCluster,
     kinds: &[Kind],
     settings: &Settings,
 ) -> Result<Vec<Drill>, CliError> {
@@ -59,7 +61,7 @@ pub(super) fn on_external_cluster(
     let target = given.clone();
     let work = async {
         let mut drills = Vec::new();
-        let mut group = Some(Group::given(given));
+        let mut group = Some(Group::external(given));
         for kind in kinds {
             let Some(now) = group.take() else {
                 let reason = "the cluster did not recover from the previous drill".to_owned();
@@ -80,12 +82,14 @@ pub(super) fn on_external_cluster(
 
 /// Undoes the faults that an interrupted or failed drill left behind, and prints the commands that
 /// failed. Write errors are ignored, because the terminal may be closed.
-async fn restore(given: &Given) {
+async fn restore(given: &ExternalCluster) {
     let print_line = |line: String| {
         let _ = writeln!(std::io::stderr(), "{line}");
     };
     let failed = given
-        .mend(|node, command| print_line(format!("restoring {node} (up to one minute): {command}")))
+        .repair(|node, command| {
+            print_line(format!("restoring {node} (up to one minute): {command}"))
+        })
         .await;
     for (node, error) in failed {
         print_line(format!(

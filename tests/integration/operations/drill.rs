@@ -198,6 +198,6 @@ async fn followers_that_answer_no_reads_are_not_said_to_have_everything() {
         found.unwrap_or_else(|| panic!("no {id}\n{}", text(&output)))
     };
     assert_eq!(promise("rpo").verdict, Verdict::Held, "{}", text(&output));
-    assert!(promise("rpo").text.ends_with("at the leader"));
+    assert!(promise("rpo").text.ends_with("on the leader"));
     assert_eq!(promise("copies").verdict, Verdict::Skipped);
 }

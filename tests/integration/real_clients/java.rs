@@ -106,7 +106,7 @@ async fn isolate_leader(cluster: &mut Cluster) -> Result<()> {
     network.cut(&isolated(leader, 3))?;
     sleep(CUT_FOR).await;
     assert!(network.dropped()? > 0, "the cut has cut nothing");
-    network.mend()?;
+    network.remove_cuts()?;
     cluster.wait_serving().await
 }
 

@@ -78,7 +78,7 @@ fn truncations(nodes: &Nodes<'_>, coverage: &mut Coverage) {
                     last = Some(appended);
                 }
                 Step::Dump { .. } => {}
-                Step::Life { .. } | Step::Wiped => last = None,
+                Step::Restart { .. } | Step::Wiped => last = None,
             }
         }
     }
@@ -106,18 +106,18 @@ pub fn judge(coverage: &Coverage, floor: &Floor, findings: &mut Findings) {
         ("faults", coverage.faults.values().sum(), floor.faults),
     ] {
         if have < wanted {
-            findings.falls_short(format!("{have} {what}, {wanted} required"));
+            findings.add_shortfall(format!("{have} {what}, {wanted} required"));
         }
     }
     if coverage.faults_indeterminate > 0 {
-        findings.falls_short(format!(
+        findings.add_shortfall(format!(
             "the injection of {} faults had an unknown result",
             coverage.faults_indeterminate
         ));
     }
     for (fault, times) in &coverage.faults_skipped {
         if floor.all_faults && !coverage.faults.contains_key(fault) {
-            findings.falls_short(format!(
+            findings.add_shortfall(format!(
                 "{fault} was attempted {times} times and never injected"
             ));
         }

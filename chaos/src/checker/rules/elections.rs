@@ -24,11 +24,12 @@ fn one_leader(nodes: &Nodes<'_>, findings: &mut Findings) {
         };
         let own = view.id.filter(|_| view.leads);
         for leader in [own, view.leader].into_iter().flatten() {
-            let (known, told_by) = *leaders.entry(term).or_insert((leader, node));
+            let (known, reported_by) = *leaders.entry(term).or_insert((leader, node));
             if known != leader {
                 findings.add(Invariant::ElectionSafety, || {
                     format!(
-                        "the leader of term {term} is node {known} according to {told_by}, but node {leader} according to {node}"
+                        "the leader of term {term} is node {known} according to {reported_by}, \
+                         but node {leader} according to {node}"
                     )
                 });
             }
@@ -57,7 +58,7 @@ fn votes_are_kept(events: &[Event], node: &str, steps: &[Step], findings: &mut F
                 kept = Vote::default();
                 continue;
             }
-            Step::Life { .. } => continue,
+            Step::Restart { .. } => continue,
         };
         let Some(vote) = vote else { continue };
         if vote.term < kept.term {

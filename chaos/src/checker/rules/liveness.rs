@@ -34,7 +34,7 @@ pub fn check(
         // Progress is not required if overlapping faults caused a loss of the majority.
         let apart = |loss: &Fault<'_>| loss.end <= fault.start || fault.end <= loss.start;
         if index.losses().all(apart) {
-            goes_on(fault, index.end, &acks, options, findings);
+            writes_continue(fault, index.end, &acks, options, findings);
         }
     }
 }
@@ -64,17 +64,17 @@ fn recovers(
         .iter()
         .filter(|(done, invoke)| *invoke >= heal && *done <= until)
         .count();
-    let level = level_at(heal, nodes);
-    let is_level = level
+    let level = caught_up_at(heal, nodes);
+    let caught_up = level
         .as_ref()
         .is_none_or(|level| level.is_some_and(|t| t <= until));
-    if fresh >= options.recovers_acks && is_level {
+    if fresh >= options.recovers_acks && caught_up {
         return;
     }
     let what = format!(
         "{fresh} sends acknowledged ({} required), {}",
         options.recovers_acks,
-        if is_level {
+        if caught_up {
             "all nodes caught up"
         } else {
             "the nodes never caught up"
@@ -89,7 +89,7 @@ fn recovers(
             )
         });
     } else if !rest.iter().any(|event| event.what == What::Heal) {
-        findings.falls_short(format!(
+        findings.add_shortfall(format!(
             "the group was undisturbed for only {} ms after the last healing: {what}",
             (ended.min(disturbed) - heal) / 1_000_000
         ));
@@ -99,7 +99,7 @@ fn recovers(
 /// Returns the first time after `heal` at which all nodes agreed on a leader and had applied
 /// everything committed before `heal`. Returns `Some(None)` if that never happened, and `None` if
 /// the history has no observations.
-fn level_at(heal: u64, nodes: &Nodes<'_>) -> Option<Option<u64>> {
+fn caught_up_at(heal: u64, nodes: &Nodes<'_>) -> Option<Option<u64>> {
     let views = nodes.in_time();
     if views.is_empty() {
         return None;
@@ -113,14 +113,14 @@ fn level_at(heal: u64, nodes: &Nodes<'_>) -> Option<Option<u64>> {
         .filter(|(_, view)| view.t > heal && view.term.is_some())
     {
         now.insert(node, view);
-        if now.len() == observed.len() && are_level(&now, committed) {
+        if now.len() == observed.len() && are_caught_up(&now, committed) {
             return Some(Some(view.t));
         }
     }
     Some(None)
 }
 
-fn are_level(now: &BTreeMap<&str, &View>, committed: Option<u64>) -> bool {
+fn are_caught_up(now: &BTreeMap<&str, &View>, committed: Option<u64>) -> bool {
     let leaders: Vec<&&View> = now.values().filter(|view| view.leads).collect();
     let [leader] = leaders[..] else { return false };
     now.values().all(|view| {
@@ -128,7 +128,7 @@ fn are_level(now: &BTreeMap<&str, &View>, committed: Option<u64>) -> bool {
     })
 }
 
-fn goes_on(
+fn writes_continue(
     fault: &Fault<'_>,
     last: u64,
     acks: &[(u64, u64)],
@@ -144,9 +144,10 @@ fn goes_on(
     let behind = acks.partition_point(|(done, _)| *done < end);
     let count = behind - first;
     if count < options.goes_on_acks {
-        findings.add(Invariant::GoesOn, || {
+        findings.add(Invariant::WritesContinue, || {
             format!(
-                "{} left a majority, but only {count} sends were acknowledged in {} ms of the fault ({} required)",
+                "{} left a majority, but only {count} sends were acknowledged in {} ms of the \
+                 fault ({} required)",
                 fault.name,
                 (end - from) / 1_000_000,
                 options.goes_on_acks

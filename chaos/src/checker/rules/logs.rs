@@ -47,7 +47,7 @@ fn dumps<'a>(events: &'a [Event], nodes: &Nodes<'a>) -> Vec<Dumped<'a>> {
                     led = led.max(view.term.filter(|_| view.leads));
                 }
                 Step::Wiped => (committed, led) = (None, None),
-                Step::Life { .. } => {}
+                Step::Restart { .. } => {}
                 Step::Dump { at, .. } => {
                     if let What::Dump { log, .. } = &events[*at].what {
                         dumps.push(Dumped {
@@ -183,11 +183,13 @@ fn on_a_majority(events: &[Event], nodes: &Nodes<'_>, findings: &mut Findings) {
         match &event.what {
             What::Obs { node, table } => {
                 still.remove(node.as_str());
-                let told = table
+                let reported = table
                     .get("raftCommitted")
                     .and_then(|text| text.parse().ok());
-                if let Some(told) = told.filter(|told| committed.is_none_or(|(c, _)| *told > c)) {
-                    committed = Some((told, node));
+                if let Some(reported) =
+                    reported.filter(|reported| committed.is_none_or(|(c, _)| *reported > c))
+                {
+                    committed = Some((reported, node));
                 }
             }
             What::Boot { node } => {
@@ -205,9 +207,9 @@ fn on_a_majority(events: &[Event], nodes: &Nodes<'_>, findings: &mut Findings) {
             What::Dump { node, log } => {
                 still.insert(node, log);
                 if still.len() == count
-                    && let Some((index, told_by)) = committed
+                    && let Some((index, reported_by)) = committed
                 {
-                    is_on_majority(&still, index, told_by, findings);
+                    is_on_majority(&still, index, reported_by, findings);
                 }
             }
             _ => {}
@@ -218,7 +220,7 @@ fn on_a_majority(events: &[Event], nodes: &Nodes<'_>, findings: &mut Findings) {
 fn is_on_majority(
     still: &BTreeMap<&str, &LogDump>,
     index: u64,
-    told_by: &str,
+    reported_by: &str,
     findings: &mut Findings,
 ) {
     let most = agreeing(still.values().copied(), index);
@@ -226,7 +228,8 @@ fn is_on_majority(
         findings.add(Invariant::Quorum, || {
             let ends: Vec<_> = still.iter().map(|(node, log)| (node, log.last())).collect();
             format!(
-                "{told_by} reported index {index} as committed, but only {most} of {} nodes have it: {ends:?}",
+                "{reported_by} reported index {index} as committed, but only {most} of {} nodes \
+                 have it: {ends:?}",
                 still.len()
             )
         });

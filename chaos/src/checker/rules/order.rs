@@ -21,7 +21,8 @@ pub fn check(index: &Index<'_>, options: &Options, findings: &mut Findings) {
         if let Some(floor) = floors.before(&queue, invoke).filter(|floor| off <= *floor) {
             findings.add(Invariant::RealTimeOrder, || {
                 format!(
-                    "{key} is at {queue:?} offset {off}, but offset {floor} was known before the send began"
+                    "{key} is at {queue:?} offset {off}, but offset {floor} was known before \
+                     the send began"
                 )
             });
         }

@@ -31,7 +31,7 @@ pub fn check(
         for step in steps {
             match step {
                 Step::View(view) => history.view(view, findings),
-                Step::Life { t } => history.restart(shown.before(node, *t)),
+                Step::Restart { t } => history.restart(shown.before(node, *t)),
                 Step::Wiped => history = Kept::new(node),
                 Step::Dump { t, at } => {
                     if let What::Dump { log, .. } = &events[*at].what {
@@ -83,7 +83,7 @@ impl<'a> Kept<'a> {
             return;
         }
         self.order(view, findings);
-        self.within_life(view, findings);
+        self.within_process(view, findings);
         self.durable(view, findings);
         self.last = Some(view.clone());
     }
@@ -101,7 +101,7 @@ impl<'a> Kept<'a> {
         }
     }
 
-    fn within_life(&self, view: &View, findings: &mut Findings) {
+    fn within_process(&self, view: &View, findings: &mut Findings) {
         let Some(last) = &self.last else { return };
         for (name, before, now) in [
             ("committed", last.committed, view.committed),
@@ -128,7 +128,8 @@ impl<'a> Kept<'a> {
         if let Some(before) = self.before.filter(|before| shows <= *before) {
             findings.add(Invariant::Progress, || {
                 format!(
-                    "node {} is ready and has applied up to position {shows}, but it served position {before} before its restart",
+                    "node {} is ready and has applied up to position {shows}, but it served \
+                     position {before} before its restart",
                     self.node
                 )
             });
@@ -146,7 +147,8 @@ impl<'a> Kept<'a> {
         if has < promised {
             findings.add(Invariant::Durable, || {
                 format!(
-                    "node {} had reported index {promised:?} durable, but has only {has:?} at {} ms",
+                    "node {} had reported index {promised:?} durable, but has only {has:?} at \
+                     {} ms",
                     self.node,
                     t / 1_000_000
                 )
@@ -208,7 +210,8 @@ fn committed_follows(node: &str, steps: &[Step], options: &Options, findings: &m
         if view.committed.is_some_and(|committed| committed < due) {
             findings.add(Invariant::Progress, || {
                 format!(
-                    "node {node} applied index {due}, but its committed index is only {:?} at {} ms",
+                    "node {node} applied index {due}, but its committed index is only {:?} at \
+                     {} ms",
                     view.committed,
                     view.t / 1_000_000
                 )

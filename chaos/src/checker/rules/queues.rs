@@ -21,7 +21,7 @@ struct Value<'a> {
     hash: u64,
     /// The log position. An acknowledgement in an older protocol version may not include it.
     pos: Option<i64>,
-    told_by: String,
+    reported_by: String,
 }
 
 /// Checks that all acknowledgements and reads agree on the message at each offset.
@@ -34,7 +34,7 @@ fn one_value(index: &Index<'_>, findings: &mut Findings) {
                 key: message.key,
                 hash: message.hash,
                 pos: ack.pos,
-                told_by: format!("the acknowledgement of op {}", attempt.id),
+                reported_by: format!("the acknowledgement of op {}", attempt.id),
             };
             compare(&mut values, (ack.queue, ack.off), value, findings);
         }
@@ -44,7 +44,7 @@ fn one_value(index: &Index<'_>, findings: &mut Findings) {
             key: &seen.got.key,
             hash: seen.got.hash,
             pos: Some(seen.got.pos),
-            told_by: format!("node {} in op {}", seen.node, seen.op),
+            reported_by: format!("node {} in op {}", seen.node, seen.op),
         };
         compare(&mut values, (seen.queue, seen.got.off), value, findings);
     }
@@ -67,15 +67,16 @@ fn compare<'a>(
     if known.key != value.key || known.hash != value.hash || !same_position {
         findings.add(Invariant::OneValue, || {
             format!(
-                "{place:?} is {} (hash {:x}, position {:?}) according to {}, but {} (hash {:x}, position {:?}) according to {}",
+                "{place:?} is {} (hash {:x}, position {:?}) according to {}, but {} (hash {:x}, \
+                 position {:?}) according to {}",
                 known.key,
                 known.hash,
                 known.pos,
-                known.told_by,
+                known.reported_by,
                 value.key,
                 value.hash,
                 value.pos,
-                value.told_by
+                value.reported_by
             )
         });
     }

@@ -36,7 +36,8 @@ fn durable_on_majority(nodes: &Nodes<'_>, findings: &mut Findings) {
         if voters - lacking < majority {
             findings.add(Invariant::Quorum, || {
                 format!(
-                    "{node}, leader of term {:?}, reported index {committed} as committed, but it was not durable on {lacking} of {} nodes",
+                    "{node}, leader of term {:?}, reported index {committed} as committed, but \
+                     it was not durable on {lacking} of {} nodes",
                     view.term, voters
                 )
             });
@@ -84,13 +85,14 @@ fn leaders_have_it(nodes: &Nodes<'_>, findings: &mut Findings) {
         let (Some(term), Some(appended)) = (view.term, view.appended) else {
             continue;
         };
-        let Some((_, (index, told_by))) = committed.range(..term).next_back() else {
+        let Some((_, (index, reported_by))) = committed.range(..term).next_back() else {
             continue;
         };
         if appended < *index {
             findings.add(Invariant::LeaderCompleteness, || {
                 format!(
-                    "the log of {node}, leader of term {term}, ends at index {appended}, but {told_by} reported index {index} as committed in an earlier term"
+                    "the log of {node}, leader of term {term}, ends at index {appended}, but \
+                     {reported_by} reported index {index} as committed in an earlier term"
                 )
             });
         }

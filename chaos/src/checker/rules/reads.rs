@@ -30,7 +30,8 @@ pub fn check(index: &Index<'_>, findings: &mut Findings) {
                 if floor.is_some_and(|floor| off.unwrap_or(0) <= floor) {
                     findings.add(Invariant::Reads, || {
                         format!(
-                            "op {}: node {node} returned max offset {off:?} for {topic} {q}, but {floor:?} was acknowledged earlier",
+                            "op {}: node {node} returned max offset {off:?} for {topic} {q}, \
+                             but {floor:?} was acknowledged earlier",
                             read.id
                         )
                     });
@@ -39,7 +40,7 @@ pub fn check(index: &Index<'_>, findings: &mut Findings) {
             _ => {}
         }
     }
-    what_was_read_stays(index, findings);
+    read_messages_survive(index, findings);
 }
 
 fn pull(read: &Op<'_>, floors: &Highest<Queue<'_>, u64, i64>, findings: &mut Findings) {
@@ -107,7 +108,7 @@ fn skip(got: &[Got], from_off: i64, next: i64) -> Option<String> {
     None
 }
 
-fn what_was_read_stays(index: &Index<'_>, findings: &mut Findings) {
+fn read_messages_survive(index: &Index<'_>, findings: &mut Findings) {
     let mut seen_by_queue: BTreeMap<Queue<'_>, Vec<&Seen<'_>>> = BTreeMap::new();
     for seen in &index.seen {
         seen_by_queue.entry(seen.queue).or_default().push(seen);
@@ -123,7 +124,8 @@ fn what_was_read_stays(index: &Index<'_>, findings: &mut Findings) {
             }
             findings.add(Invariant::Reads, || {
                 format!(
-                    "{} was read at {:?} offset {} from node {} (op {}), but is missing on node {}, whose max offset is {}",
+                    "{} was read at {:?} offset {} from node {} (op {}), but is missing on node \
+                     {}, whose max offset is {}",
                     seen.got.key,
                     seen.queue,
                     seen.got.off,

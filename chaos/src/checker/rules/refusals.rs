@@ -22,7 +22,7 @@ pub fn check(index: &Index<'_>, options: &Options, findings: &mut Findings) {
             continue;
         };
         answered_in_time(index, send, key, *timeout_ms, findings);
-        says_why(send, key, findings);
+        states_outcome(send, key, findings);
         if !matches!(send.end, End::Ok(_)) {
             continue;
         }
@@ -70,7 +70,7 @@ fn answered_in_time(
     }
 }
 
-fn says_why(send: &Op<'_>, key: &str, findings: &mut Findings) {
+fn states_outcome(send: &Op<'_>, key: &str, findings: &mut Findings) {
     let (reply, text) = match send.end {
         End::Fail { code, remark } => (code, remark),
         End::Info {
@@ -86,7 +86,8 @@ fn says_why(send: &Op<'_>, key: &str, findings: &mut Findings) {
     if reply == code::SYSTEM_ERROR && !says {
         findings.add(Invariant::Refusal, || {
             format!(
-                "{key} (op {}) got a system error that does not state whether the message may be stored: {text:?}",
+                "{key} (op {}) got a system error that does not state whether the message may \
+                 be stored: {text:?}",
                 send.id
             )
         });

@@ -65,7 +65,8 @@ fn are_in<'a>(
         lost.insert(message.key);
         findings.add(Invariant::NoLoss, || {
             format!(
-                "{} was acknowledged at {:?} offset {} (op {}), but node {} has {found:?} there (min {}, max {})",
+                "{} was acknowledged at {:?} offset {} (op {}), but node {} has {found:?} there \
+                 (min {}, max {})",
                 message.key, ack.queue, ack.off, attempt.id, drain.node, drain.min, drain.max
             )
         });

@@ -50,7 +50,7 @@ impl Network {
                 let _none = self.switch.tool("tc", &end).run();
             }
         }
-        self.mend()
+        self.remove_cuts()
     }
 
     /// Resets every connection of node `at` from or to `port`, and returns their number.

@@ -84,7 +84,7 @@ impl Network {
     /// # Errors
     ///
     /// Fails if `nft` fails.
-    pub fn mend(&self) -> Result<(), ClusterError> {
+    pub fn remove_cuts(&self) -> Result<(), ClusterError> {
         self.cut(&[])
     }
 

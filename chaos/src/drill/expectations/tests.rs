@@ -87,7 +87,7 @@ fn writes_continue_while_a_minority_is_down() {
         ("all writes are refused", vec![OK, NO, LOST, NO], Broken),
         ("all writes time out", vec![OK, LOST, LOST], Unjudged),
     ] {
-        let found = unnoticed(std::slice::from_ref(&done), &samples("n0", &of));
+        let found = writes_continue(std::slice::from_ref(&done), &samples("n0", &of));
         assert_eq!(found.verdict, expected, "{name}: {}", found.found);
     }
 }

@@ -52,10 +52,10 @@ impl Commands {
         // effect after its repair would never be undone.
         let running = tokio::spawn(async move {
             // Record the repair first: a failed command may have had a partial effect.
-            due.retain(|mending| !verb.mended_by().contains(mending));
-            due.extend(verb.mended_by());
+            due.retain(|repair| !verb.repaired_by().contains(repair));
+            due.extend(verb.repaired_by());
             run_shell(&command, Some(COMMAND_WITHIN)).await?;
-            due.retain(|mending| *mending != verb);
+            due.retain(|repair| *repair != verb);
             Ok(())
         });
         match running.await {
@@ -66,7 +66,7 @@ impl Commands {
     }
 
     /// Waits for a running command, then runs the pending repairs and returns the failures.
-    pub async fn mend(&self, announce: impl Fn(&str)) -> Vec<CommandError> {
+    pub async fn repair(&self, announce: impl Fn(&str)) -> Vec<CommandError> {
         let due = self.due.lock().await.clone();
         let mut failed = Vec::new();
         for verb in due {
@@ -182,7 +182,7 @@ mod tests {
                 let _may_fail = commands.run(*verb).await;
             }
             for _ in 0..2 {
-                assert!(commands.mend(|_| ()).await.is_empty(), "{name}");
+                assert!(commands.repair(|_| ()).await.is_empty(), "{name}");
             }
             assert_eq!(log(dir.path())[done.len()..], *expected, "{name}");
         }
@@ -194,7 +194,7 @@ mod tests {
         let commands = commands(dir.path(), &[]);
         let dropped = tokio::time::timeout(Duration::from_millis(20), commands.run(Verb::Pause));
         assert!(dropped.await.is_err());
-        assert!(commands.mend(|_| ()).await.is_empty());
+        assert!(commands.repair(|_| ()).await.is_empty());
         assert_eq!(log(dir.path()), ["pause", "resume"]);
     }
 
@@ -204,7 +204,7 @@ mod tests {
         let commands = commands(dir.path(), &[Verb::Start]);
         commands.run(Verb::Kill).await.unwrap();
         for _ in 0..2 {
-            let failed = commands.mend(|_| ()).await;
+            let failed = commands.repair(|_| ()).await;
             let [error] = failed.as_slice() else {
                 panic!("{failed:?}");
             };

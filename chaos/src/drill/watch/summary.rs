@@ -27,7 +27,7 @@ pub(super) struct Judgement {
     /// The reason why the history could not be checked.
     pub reason: Option<String>,
     /// A master that was not probed, because no name server listed it at the start.
-    pub stranger: Option<String>,
+    pub unprobed_master: Option<String>,
 }
 
 pub(super) fn report(
@@ -40,18 +40,19 @@ pub(super) fn report(
     let Judgement {
         judged,
         reason,
-        stranger,
+        unprobed_master,
     } = judgement;
     let names: Vec<&str> = found.nodes.iter().map(|node| node.name.as_str()).collect();
     let damages = damages(measured, hooked, until);
     let mut promises = judged.promises();
-    promises.insert(1, service(&damages, stranger.as_deref()));
+    promises.insert(1, service(&damages, unprobed_master.as_deref()));
     let runs: Vec<Run> = damages.into_iter().map(|damage| damage.run).collect();
     let write = "Fault to the first acknowledged write";
     Drill {
         name: "watch".to_owned(),
         what: format!(
-            "The group was probed while {}. A write succeeds if any node acknowledges it. Nodes that do not accept writes are shown as refusing.",
+            "The group was probed while {}. A write succeeds if any node acknowledges it. Nodes \
+             that do not accept writes are shown as refusing.",
             match hooked.len() {
                 0 => "faults were injected externally".to_owned(),
                 hooks => format!("{hooks} hooks ran"),
@@ -121,7 +122,7 @@ fn damages(measured: &Measured, hooked: &[Hooked], until: u64) -> Vec<Damage> {
 }
 
 /// Checks that writes resumed after each fault. No time limit is applied.
-fn service(damages: &[Damage], stranger: Option<&str>) -> Promise {
+fn service(damages: &[Damage], unprobed_master: Option<&str>) -> Promise {
     let longest = damages
         .iter()
         .filter_map(|damage| damage.run.write_gap_ms)
@@ -131,7 +132,7 @@ fn service(damages: &[Damage], stranger: Option<&str>) -> Promise {
     let away = damages.iter().filter(|damage| !damage.back).count();
     let verdict = match (damages.len(), away, failed) {
         // The probe missed the writes that this master could have acknowledged.
-        _ if stranger.is_some() => Verdict::Unjudged,
+        _ if unprobed_master.is_some() => Verdict::Unjudged,
         (_, 1.., _) => Verdict::Broken,
         // There was no fault, or a hook failed and its effect is unknown.
         (0, ..) | (_, _, 1..) => Verdict::Unjudged,
@@ -143,16 +144,19 @@ fn service(damages: &[Damage], stranger: Option<&str>) -> Promise {
             OUTAGE / 1_000_000
         ),
         all => format!(
-            "recovered {} of {all} times; the longest time without an acknowledged write was {longest:.0} ms",
+            "recovered {} of {all} times; the longest time without an acknowledged write was \
+             {longest:.0} ms",
             all - away
         ),
     };
     if failed > 0 {
         found.push_str(&format!("; {failed} hooks failed"));
     }
-    if let Some(name) = stranger {
+    if let Some(name) = unprobed_master {
         found.push_str(&format!(
-            "; the times are too long, because {name} became master and was not probed: no name server listed it at the start. A quorumlog group lists its followers only with slaveReadEnable = true"
+            "; the times are too long, because {name} became master and was not probed: no name \
+             server listed it at the start. A quorumlog group lists its followers only with \
+             slaveReadEnable = true"
         ));
     }
     let text = "Writes resumed after each fault";

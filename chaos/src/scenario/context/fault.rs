@@ -117,7 +117,7 @@ impl Run {
                 if self.network()?.dropped()? == 0 {
                     self.fault_indeterminate(&fault.name, "no packet was dropped");
                 }
-                self.network()?.mend()?;
+                self.network()?.remove_cuts()?;
             }
         }
         fault.held = None;

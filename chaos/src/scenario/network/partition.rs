@@ -102,7 +102,7 @@ pub async fn bridge(run: &mut Run) -> Result {
         if leader_in_the_middle {
             // The other two have nothing to say to each other, unless one of them asks for votes: no packet need be
             // dropped.
-            run.network()?.mend()?;
+            run.network()?.remove_cuts()?;
             drop(cut);
         } else {
             run.end(cut).await?;
@@ -134,7 +134,7 @@ pub async fn flapping(run: &mut Run) -> Result {
         let leader = run.cluster.leader().await?;
         let cut = run.inject(Fault::Cut(isolated(leader, 3))).await?;
         sleep(ms(200)).await;
-        run.network()?.mend()?;
+        run.network()?.remove_cuts()?;
         drop(cut);
         sleep(ms(200)).await;
     }
@@ -144,7 +144,7 @@ pub async fn flapping(run: &mut Run) -> Result {
         let _cut = run.inject(Fault::Cut(cuts)).await?;
         sleep(ms(50 + run.rng.below(350) as u64)).await;
     }
-    run.network()?.mend()?;
+    run.network()?.remove_cuts()?;
     run.wait_acknowledged_within(50, RECOVERS_WITHIN).await?;
     Ok(run.cluster.wait_serving().await?)
 }

@@ -137,7 +137,8 @@ async fn holds_little(run: &mut Run, at: usize) -> Result {
     let (cluster, before) = (&run.cluster, run.fds_at_start);
     let fds = wait_until(CONNECTIONS_END_WITHIN, async || match cluster[at].usage() {
         Ok(Usage { fds, .. }) if fds > before + MORE_FDS => Err(format!(
-            "n{at} has {fds} open files, {before} at the start; at most {MORE_FDS} more are explained"
+            "n{at} has {fds} open files, {before} at the start; at most {MORE_FDS} more are \
+             explained"
         )),
         _ => Ok(()),
     });
