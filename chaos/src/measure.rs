@@ -64,7 +64,7 @@ impl Sample {
     /// Returns whether the attempt was refused for lack of a majority, with the documented code and
     /// remark.
     pub(crate) fn is_refused_by_the_gate(&self) -> bool {
-        matches!(&self.end, End::Refused { code: code::SYSTEM_ERROR, why } if why.starts_with(GATE_WORDS))
+        matches!(&self.end, End::Refused { code: code::SYSTEM_ERROR, why } if why.starts_with(NO_MAJORITY_REMARK))
     }
 
     /// Returns the latency of the attempt.
@@ -74,7 +74,7 @@ impl Sample {
 }
 
 /// The documented remark for a write that is refused for lack of a majority.
-const GATE_WORDS: &str = "[REFUSED] in-sync replicas not enough";
+const NO_MAJORITY_REMARK: &str = "[REFUSED] in-sync replicas not enough";
 
 /// Builds samples of writes that were acknowledged at the given times, in milliseconds.
 #[cfg(test)]

@@ -88,9 +88,9 @@ fn indexes_match_the_log(node: &NodeFiles, found: &mut Vec<Violation>) {
         let offset = |position: u32| position.wrapping_sub(index.segment as u32);
         keys.sort_by_key(|(hash, position, _)| (*hash, offset(*position)));
         if keys != index.keys {
-            let (has, says) = (index.keys.len(), keys.len());
+            let (actual, expected) = (index.keys.len(), keys.len());
             let what = format!(
-                "the {has} keys in the index of the segment at {} on {} differ from the {says} \
+                "the {actual} keys in the index of the segment at {} on {} differ from the {expected} \
                  keys of its messages",
                 index.segment,
                 name(node)
@@ -135,9 +135,9 @@ fn difference(node: &NodeFiles, index: &IndexFile, rebuilt: &[Row]) -> String {
         })
         .collect::<Vec<_>>()
     };
-    let (has, says) = (short(&index.rows), short(rebuilt));
+    let (actual, expected) = (short(&index.rows), short(rebuilt));
     format!(
-        "the index of the segment at {} on {} has {has:?}, but the log has {says:?}",
+        "the index of the segment at {} on {} has {actual:?}, but the log has {expected:?}",
         index.segment,
         name(node)
     )

@@ -21,14 +21,14 @@ pub enum ClusterError {
     #[error(transparent)]
     File(#[from] std::io::Error),
     /// A system command exited with an error.
-    #[error("`{command}` failed ({status}): {said}. Run `chaos doctor` to check this machine")]
+    #[error("`{command}` failed ({status}): {stderr}. Run `chaos doctor` to check this machine")]
     Tool {
         /// The command line.
         command: String,
         /// Its exit status.
         status: ExitStatus,
         /// Its standard error output.
-        said: String,
+        stderr: String,
     },
     /// The server binary does not exist.
     #[error(
@@ -111,7 +111,7 @@ impl ClusterError {
 
     /// Returns whether the group under test caused the error, rather than the machine or the
     /// harness.
-    pub(crate) fn is_the_groups(&self) -> bool {
+    pub(crate) fn is_group_failure(&self) -> bool {
         matches!(
             self,
             ClusterError::Ended { .. }

@@ -7,7 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::ClusterError;
 use super::host::cgroup;
-use super::host::owner::is_of_a_dead_run;
+use super::host::owner::is_orphaned;
 use super::host::process::OWNER;
 use super::network::netns;
 
@@ -30,8 +30,8 @@ fn end_nodes() -> Vec<String> {
         // The environment is unreadable for other users' processes and for exited processes.
         let environment = process.environ().unwrap_or_default();
         let owner = environment.get(OsStr::new(OWNER));
-        let of_a_dead_run = owner.is_some_and(|owner| is_of_a_dead_run(&owner.to_string_lossy()));
-        let pid = Pid::from_raw(process.pid()).filter(|_| of_a_dead_run);
+        let orphaned = owner.is_some_and(|owner| is_orphaned(&owner.to_string_lossy()));
+        let pid = Pid::from_raw(process.pid()).filter(|_| orphaned);
         if pid.is_some_and(|pid| kill_process(pid, Signal::KILL).is_ok()) {
             ended.push(format!("process {}", process.pid()));
         }

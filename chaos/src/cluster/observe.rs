@@ -70,7 +70,7 @@ async fn observe(observed: Observed, recorder: Arc<Recorder>) {
 /// a node of another group at this address, whose state must not be attributed to this node.
 fn is_of(group: &mut Option<String>, table: &BTreeMap<String, String>) -> bool {
     match table.get("raftGroup") {
-        Some(said) => group.get_or_insert_with(|| said.clone()) == said,
+        Some(reported) => group.get_or_insert_with(|| reported.clone()) == reported,
         None => true,
     }
 }
@@ -92,10 +92,10 @@ mod tests {
 
     #[test]
     fn responses_from_a_node_of_another_group_are_ignored() {
-        let says = |group: &str| BTreeMap::from([("raftGroup".to_string(), group.to_string())]);
+        let report = |group: &str| BTreeMap::from([("raftGroup".to_string(), group.to_string())]);
         let mut group = None;
-        for (said, counts) in [("g", true), ("g", true), ("foreign", false), ("g", true)] {
-            assert_eq!(is_of(&mut group, &says(said)), counts, "{said}");
+        for (reported, counts) in [("g", true), ("g", true), ("foreign", false), ("g", true)] {
+            assert_eq!(is_of(&mut group, &report(reported)), counts, "{reported}");
         }
         assert!(is_of(&mut group, &BTreeMap::new()));
     }

@@ -1,4 +1,4 @@
-//! Who leads and how far a node is, as the nodes themselves say it in their runtime info.
+//! The Raft state that nodes report in their runtime info, and the leader that follows from it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,38 +10,51 @@ use crate::wire::{Connection, WireError};
 
 const VIEW_WITHIN: Duration = Duration::from_secs(1);
 
-/// What a node says of the group.
+/// The Raft state that one node reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
+    /// Whether the node considers itself the leader.
     pub leads: bool,
+    /// The node's current term.
     pub term: u64,
-    /// Id of the leader it knows, empty when it knows none.
+    /// Id of the leader that the node knows, or an empty string if it knows no leader.
     pub leader: String,
-    /// Whether it answers from its own state; a node that is not ready passes requests to the leader.
+    /// Whether the node serves requests from its own state. A node that is not ready forwards them
+    /// to the leader.
     pub ready: bool,
+    /// Index of the last appended entry.
     pub appended: Option<u64>,
+    /// Index of the last fsynced entry.
     pub durable: Option<u64>,
+    /// Index of the last entry known to be committed.
     pub committed: Option<u64>,
+    /// Index of the last applied entry.
     pub applied: Option<u64>,
 }
 
 impl View {
-    /// Asks a node.
+    /// Queries the node at `address`. `within` is the timeout for connecting and for the request.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails or the response has no Raft state.
     pub async fn of(address: SocketAddr, within: Duration) -> Result<View, WireError> {
         let connection = Connection::open(address, within).await?;
         let table = connection.runtime_info().await?;
         View::read(&table)
-            .ok_or_else(|| WireError::Malformed("runtime info without raft figures".to_owned()))
+            .ok_or_else(|| WireError::Malformed("the runtime info has no Raft state".to_owned()))
     }
 
-    /// Reads a table of runtime info; `None` when it lacks the role or the term.
+    /// Parses a runtime info table. Returns `None` if the role, term or leader field is missing.
     pub fn read(table: &BTreeMap<String, String>) -> Option<View> {
         let index = |name: &str| table.get(name).and_then(|text| text.parse().ok());
         Some(View {
             leads: table.get("raftRole")?.eq_ignore_ascii_case("leader"),
             term: index("raftTerm")?,
             leader: table.get("raftLeader")?.clone(),
-            ready: table.get("raftReady").is_some_and(|said| said == "true"),
+            ready: table
+                .get("raftReady")
+                .is_some_and(|reported| reported == "true"),
             appended: index("raftAppended"),
             durable: index("raftDurable"),
             committed: index("raftCommitted"),
@@ -50,16 +63,17 @@ impl View {
     }
 }
 
-/// What nodes say of the group; a place and an address each.
+/// The index and the state of each queried node. The state is `None` if the node did not respond.
 pub type Views = Vec<(usize, Option<View>)>;
 
-/// Asks nodes, all at once.
+/// Queries the nodes concurrently.
 pub async fn views(nodes: impl IntoIterator<Item = (usize, SocketAddr)>) -> Views {
     let ask = async |(at, address)| (at, View::of(address, VIEW_WITHIN).await.ok());
     join_all(nodes.into_iter().map(ask)).await
 }
 
-/// The node that leads in the highest term, if any: an older leader may not know yet.
+/// Returns the node that claims leadership in the highest term. A former leader may not know yet
+/// that it was replaced.
 pub fn newest_leader(views: &[(usize, Option<View>)]) -> Option<usize> {
     views
         .iter()
@@ -69,17 +83,17 @@ pub fn newest_leader(views: &[(usize, Option<View>)]) -> Option<usize> {
         .map(|(at, _)| *at)
 }
 
-/// The leader, when all agree on its term and name.
+/// Returns the leader if all nodes responded and agree on its term and id.
 pub fn agreed_leader(views: &[(usize, Option<View>)]) -> Option<usize> {
     let leader = newest_leader(views)?;
-    let (_, Some(said)) = views.iter().find(|(at, _)| *at == leader)? else {
+    let (_, Some(reported)) = views.iter().find(|(at, _)| *at == leader)? else {
         return None;
     };
     views
         .iter()
         .all(|(_, view)| {
             view.as_ref()
-                .is_some_and(|view| view.term == said.term && view.leader == said.leader)
+                .is_some_and(|view| view.term == reported.term && view.leader == reported.leader)
         })
         .then_some(leader)
 }
@@ -115,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_that_claim_to_lead_the_newer_one_leads() {
+    fn the_leader_with_the_higher_term_wins() {
         let views = [(0, view("leader", 4, "1")), (1, view("leader", 5, "2"))];
         assert_eq!(
             (agreed_leader(&views), newest_leader(&views)),

@@ -67,14 +67,17 @@ fn writes_continue(done: &[Done], writes: &[Sample]) -> Promise {
         .filter_map(|done| done.damaged)
         .map(|(from, to)| measure::counts(writes, from, to))
         .collect();
-    let silent = times.iter().filter(|time| time.acknowledged == 0);
-    let refused = silent.clone().filter(|time| time.refused > 0).count();
-    let silent = silent.count();
+    let without_result = times.iter().filter(|time| time.acknowledged == 0);
+    let refused = without_result
+        .clone()
+        .filter(|time| time.refused > 0)
+        .count();
+    let without_result = without_result.count();
     let verdict = match times.as_slice() {
         _ if refused > 0 => Verdict::Broken,
         // The probe's timeout is short, so timeouts alone are inconclusive.
         [] => Verdict::Unjudged,
-        _ if silent > 0 => Verdict::Unjudged,
+        _ if without_result > 0 => Verdict::Unjudged,
         _ => Verdict::Held,
     };
     let sum = sum(&times);
@@ -82,9 +85,9 @@ fn writes_continue(done: &[Done], writes: &[Sample]) -> Promise {
         "{} writes acknowledged and {} refused during the fault",
         sum.acknowledged, sum.refused
     );
-    if silent > 0 {
+    if without_result > 0 {
         found.push_str(&format!(
-            "; {silent} of {} repetitions without an acknowledgement",
+            "; {without_result} of {} repetitions without an acknowledgement",
             times.len()
         ));
     }
@@ -108,7 +111,7 @@ fn in_sync(done: &[Done], writes: &[Sample]) -> Promise {
             measure::counts_from_refusal(writes, &lost.survivor, from, lost.until)
         })
         .collect();
-    let silent = losses.iter().filter(|loss| loss.is_none()).count();
+    let without_result = losses.iter().filter(|loss| loss.is_none()).count();
     let all: Vec<Counts> = losses.iter().copied().flatten().collect();
     let sum = sum(&all);
     let right = sum.refused_by_contract;
@@ -116,7 +119,7 @@ fn in_sync(done: &[Done], writes: &[Sample]) -> Promise {
     let wrong = sum.total() - right - late;
     let verdict = match losses.as_slice() {
         [] => Verdict::Unjudged,
-        _ if silent > 0 || wrong > 0 || late * LATE_ONE_OF > sum.total() => Verdict::Broken,
+        _ if without_result > 0 || wrong > 0 || late * LATE_ONE_OF > sum.total() => Verdict::Broken,
         _ => Verdict::Held,
     };
     let mut found = format!(
@@ -134,8 +137,8 @@ fn in_sync(done: &[Done], writes: &[Sample]) -> Promise {
             sum.unreachable
         ));
     }
-    if silent > 0 {
-        found.push_str(&format!("; {silent} repetitions without a refusal"));
+    if without_result > 0 {
+        found.push_str(&format!("; {without_result} repetitions without a refusal"));
     }
     let text =
         "Without a majority every write is refused with IN_SYNC_REPLICAS_NOT_ENOUGH (code 1)";

@@ -26,7 +26,7 @@ fn samples(of: &[(u64, u64, Short)]) -> Vec<Sample> {
             done: *done,
             end: match how {
                 OK => End::Good,
-                NO => refused(1, GATE_WORDS),
+                NO => refused(1, NO_MAJORITY_REMARK),
                 LOST => End::Unknown {
                     code: 0,
                     why: "".into(),
@@ -127,7 +127,7 @@ fn refusals_match_the_contract_only_with_its_code_and_remark() {
         (5, 6, LOST),
         (6, 6, DEAD),
     ]);
-    of[1].end = refused(14, GATE_WORDS);
+    of[1].end = refused(14, NO_MAJORITY_REMARK);
     of[2].end = refused(1, "");
     let all = counts(&of, 0, 10);
     let expected = Counts {

@@ -30,7 +30,7 @@ fn message(key: &str, number: usize, len: usize) -> Message {
 /// Sends a message to `nodes` in turn until it is acknowledged.
 async fn send_until_stored(client: &mut Client, message: &Message, nodes: &[Node]) -> Result {
     let mut number = 0;
-    wait_until(PATIENCE, async || {
+    wait_until(PROGRESS_TIMEOUT, async || {
         client.visit(&nodes[number % nodes.len()]);
         number += 1;
         match client.attempt(message, number as u32).await {

@@ -1,5 +1,5 @@
-//! What a scenario works with: the cluster, its load, the history, seeded choices, and what it finds. What hurts
-//! the cluster and ends again is `fault`'s.
+//! The state of a running scenario: its cluster, workloads, history, random generator and findings.
+//! `fault` adds fault injection, and `evidence` adds assertions on the history.
 
 mod evidence;
 pub mod fault;
@@ -24,16 +24,16 @@ use crate::retry::retry;
 use crate::rng::Rng;
 use crate::workload::{Client, FixedRate, Offsets, Producers, Readers, Running};
 
-/// The topic of every scenario's load, and its queues.
+/// The topic of every scenario's workload. It has `QUEUES` queues.
 pub const TOPIC: &str = "chaos";
 pub const QUEUES: i32 = 4;
-/// How long a load may take to make progress where nothing hinders it. Generous: machines are busy.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-/// From a fault to the next acknowledged messages, at most. The goal is 3 s; machines are busy.
+/// Time allowed for progress on a healthy cluster. It is generous, because test machines are busy.
+pub const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time allowed from a fault to the next acknowledgements. The goal on an idle machine is 3 s.
 pub const RECOVERS_WITHIN: Duration = Duration::from_secs(15);
-/// What clients wait for an answer.
+/// Request timeout of the clients.
 pub const CLIENT_LIMIT: Duration = Duration::from_secs(3);
-/// How long a leader may believe in its majority, as the configuration names it.
+/// The configuration key that bounds the leader's lease.
 const ELECTION_TIMEOUT: &str = "raftElectionTimeoutMax";
 const STEADY_EVERY: Duration = Duration::from_millis(20);
 const READ_WITHIN: Duration = Duration::from_secs(1);
@@ -44,39 +44,40 @@ type Undo = Box<dyn FnOnce() -> Result<(), ClusterError>>;
 /// One run of a scenario.
 pub struct Run {
     pub seed: u64,
-    /// Every choice of the scenario comes from here.
+    /// The source of all random choices in the scenario.
     pub rng: Rng,
     /// The run's directory.
     pub dir: PathBuf,
     pub server: PathBuf,
     pub site: Arc<Site>,
     pub recorder: Arc<Recorder>,
-    /// What the checker may assume of the configuration.
+    /// The guarantees and limits against which the history is checked.
     pub options: checker::Options,
-    /// Without nodes until [`Run::start`].
+    /// The cluster. It has no nodes until [`Run::start`].
     pub cluster: Cluster,
-    /// One for each node where the scenario asked for them.
+    /// One disk per node, if the scenario created disks.
     pub disks: Disks,
     pub(super) loads: Vec<Running>,
-    /// Also those that were stopped: their keys are taken.
+    /// Number of workloads started, including stopped workloads. It makes their keys unique.
     pub(super) loads_made: usize,
     pub(super) reading: Option<Running>,
     pub(super) committing: Option<Running>,
-    /// Writes into the history what the nodes say of themselves.
+    /// The tasks that record the nodes' status reports in the history.
     pub(super) observer: JoinSet<()>,
     pub(super) undo: Vec<Undo>,
     pub(super) kept: Vec<Box<dyn Any>>,
     pub(super) timer_lag: Option<TimerLag>,
-    /// A fault was done.
-    pub(super) is_hurt: bool,
+    /// Whether any fault has been injected.
+    pub(super) has_faults: bool,
     pub(super) found: Found,
-    /// Most descriptors of a node before the first fault.
+    /// The highest number of open file descriptors of any node before the first fault.
     pub(super) fds_at_start: u64,
-    /// Of all nodes, once they stand still.
+    /// The files of all nodes, read after they were stopped.
     pub(super) files: Vec<NodeFiles>,
 }
 
-/// Asks again until there is an answer. What the last try lacked is the reason when that takes too long.
+/// Retries `ask` until it succeeds. After `within`, fails with [`ScenarioError::Late`] and the last
+/// error.
 pub async fn wait_until<T, E: Display>(
     within: Duration,
     ask: impl AsyncFnMut() -> Result<T, E>,
@@ -86,7 +87,7 @@ pub async fn wait_until<T, E: Display>(
 }
 
 impl Run {
-    /// The usual setup in the run's directory, on the run's disks where there are some.
+    /// Returns the default setup, using the run's directory and its disks if it has any.
     pub fn setup(&self) -> Setup {
         Setup {
             recorder: Some(Arc::clone(&self.recorder)),
@@ -95,8 +96,8 @@ impl Run {
         }
     }
 
-    /// With timers three times as long, for scenarios in which the leader must stay: a busy machine alone moves no
-    /// leadership then.
+    /// Returns a setup with three times the default Raft timeouts, so that a busy machine alone
+    /// causes no election. It is for scenarios in which the leader must not change.
     pub fn long_timeouts(&self) -> Setup {
         self.setup()
             .with("raftHeartbeatInterval", "150")
@@ -104,8 +105,8 @@ impl Run {
             .with(ELECTION_TIMEOUT, "900")
     }
 
-    /// Starts the cluster, creates the topic, and begins to observe, to read from every node, and to commit and
-    /// ask for offsets.
+    /// Starts the cluster and creates the topic. Also starts the observer, a reader on every node,
+    /// and the consumer offset workload.
     pub async fn start(&mut self, setup: Setup) -> Result {
         let timeout = setup.value(ELECTION_TIMEOUT);
         if let Some(ms) = timeout.and_then(|ms| ms.parse().ok()) {
@@ -130,36 +131,37 @@ impl Run {
         Ok(())
     }
 
-    /// Starts the cluster under the usual load, with `acknowledged` messages behind it.
+    /// Starts the cluster and the default workload, and waits for `acknowledged` messages.
     pub async fn start_loaded(&mut self, setup: Setup, acknowledged: u64) -> Result {
         self.start(setup).await?;
         self.begin_load();
         self.wait_acknowledged(acknowledged).await
     }
 
-    /// The network between the nodes; scenarios placed in namespaces have one.
+    /// Returns the network namespaces, if the scenario runs in them.
     pub fn network(&self) -> Result<&Network> {
         let network = self.site.network();
         network.ok_or_else(|| invalid("the scenario is not placed in namespaces"))
     }
 
-    /// A recorded client of one node; `actor` must be unique in the run.
+    /// Returns a recording client of node `at`. `actor` must be unique in the run.
     pub fn client(&self, actor: &str, at: usize) -> Client {
         let node = self.cluster[at].node();
         Client::new(actor, node, TOPIC, CLIENT_LIMIT, &self.recorder)
     }
 
-    /// The history so far.
+    /// Returns the history recorded so far.
     pub fn events(&self) -> Result<Vec<Event>> {
         Ok(self.recorder.events()?)
     }
 
-    /// Starts the usual load over all nodes. It runs until the end of the run, or until [`Run::stop_load`].
+    /// Starts the default producer workload on all nodes. It runs until [`Run::stop_load`] or the
+    /// end of the run.
     pub fn begin_load(&mut self) {
         self.begin_load_of(|_| {});
     }
 
-    /// The same with changes.
+    /// Like [`Run::begin_load`], with parameters modified by `change`.
     pub fn begin_load_of(&mut self, change: impl FnOnce(&mut Producers)) {
         let mut load = Producers::new(self.cluster.nodes(), TOPIC, QUEUES);
         load.seed = self.rng.next_u64();
@@ -169,8 +171,8 @@ impl Run {
         self.loads.push(load.start(&self.recorder));
     }
 
-    /// Sends to one node every 20 ms from now on, and asks it for the ends of queues, whatever becomes of what came before.
-    /// The scenario stops it.
+    /// Starts a probe that sends to node `at` every 20 ms and queries its maximum offsets, without
+    /// waiting for responses. The scenario must stop the probe.
     pub fn begin_steady(&mut self, at: usize) -> Running {
         let steady = FixedRate {
             nodes: vec![self.cluster[at].node()],
@@ -185,41 +187,42 @@ impl Run {
         steady.start(&self.recorder)
     }
 
-    /// Acknowledged messages of the load that was begun last.
+    /// Returns the number of acknowledged messages of the latest workload.
     pub fn acknowledged(&self) -> u64 {
         self.loads.last().map_or(0, Running::succeeded)
     }
 
-    /// Messages of that load that are acknowledged within a time from now.
+    /// Waits for `time`, and returns the number of messages of the latest workload acknowledged
+    /// meanwhile.
     pub async fn acknowledged_in(&self, time: Duration) -> u64 {
         let before = self.acknowledged();
         sleep(time).await;
         self.acknowledged() - before
     }
 
-    /// Waits until the load that was begun last has `more` messages acknowledged: call it only where the cluster must
-    /// make progress.
+    /// Waits until `more` further messages of the latest workload are acknowledged. Call this only
+    /// when the cluster must make progress.
     pub async fn wait_acknowledged(&mut self, more: u64) -> Result {
-        self.wait_acknowledged_within(more, PATIENCE).await
+        self.wait_acknowledged_within(more, PROGRESS_TIMEOUT).await
     }
 
-    /// The same, soon after a fault.
+    /// Like [`Run::wait_acknowledged`], with an explicit timeout.
     pub async fn wait_acknowledged_within(&mut self, more: u64, within: Duration) -> Result {
         let Some(load) = self.loads.last() else {
-            return Err(invalid("there is no load to make progress"));
+            return Err(invalid("no workload is running"));
         };
         if load.progress(more, within).await {
             return Ok(());
         }
         let text = format!("fewer than {more} messages were acknowledged within {within:?}");
-        Err(if self.is_hurt {
+        Err(if self.has_faults {
             ScenarioError::Late(text)
         } else {
             invalid(format!("before any fault: {text}"))
         })
     }
 
-    /// Stops all loads; each attempt comes to its end.
+    /// Stops all producer workloads after their in-flight sends complete.
     pub async fn stop_load(&mut self) {
         for load in self.loads.drain(..) {
             load.stop().await;
@@ -231,96 +234,100 @@ impl Run {
         self.recorder.now()
     }
 
-    /// Records that no majority is left: call it when the last node that it needed is certainly gone.
+    /// Records the loss of the majority and returns the time. Call this once the majority is
+    /// certainly lost.
     pub fn quorum_lost(&self) -> u64 {
         self.recorder.fault_start(QUORUM_LOSS, &[]);
         self.now()
     }
 
-    /// Records that a majority may be there again: call it before anything is healed.
+    /// Records that a majority may be available again and returns the time. Call this before
+    /// repairing any fault.
     pub fn quorum_back(&self) -> u64 {
         let now = self.now();
         self.recorder.fault_end(QUORUM_LOSS);
         now
     }
 
-    /// Notes a violation when `holds` is false, and goes on.
+    /// Records a violation if `holds` is false. The scenario continues.
     pub fn require(&mut self, holds: bool, text: impl FnOnce() -> String) {
         if !holds {
             self.found.violations.push(text());
         }
     }
 
-    /// Notes that something took too long when `holds` is false, and goes on.
+    /// Records an exceeded time limit if `holds` is false. The scenario continues.
     pub fn require_in_time(&mut self, holds: bool, text: impl FnOnce() -> String) {
         if !holds {
             self.found.late.push(text());
         }
     }
 
-    /// Requires that no running node holds more memory than this.
+    /// Requires that the resident memory of every node is below `max` bytes.
     pub fn require_resident_below(&mut self, max: u64) -> Result {
         for at in 0..self.cluster.len() {
             let resident = self.cluster[at].usage()?.resident;
             self.require(resident < max, || {
-                format!("n{at} holds {resident} bytes, at most {max} are explained")
+                format!("n{at} uses {resident} bytes of memory, the limit is {max}")
             });
         }
         Ok(())
     }
 
-    /// A number for the report; a name may come many times.
-    pub fn figure(&mut self, name: impl ToString, value: f64) {
+    /// Records a measurement for the report. A name may be used repeatedly.
+    pub fn measurement(&mut self, name: impl ToString, value: f64) {
         let values = self.found.figures.entry(name.to_string());
         values.or_default().push(value);
     }
 
-    /// A time for the report, in milliseconds.
-    pub fn figure_ms(&mut self, until: impl Display, took: Duration) {
-        self.figure(format!("ms until {until}"), took.as_millis() as f64);
+    /// Records a duration for the report, in milliseconds.
+    pub fn measurement_ms(&mut self, until: impl Display, took: Duration) {
+        self.measurement(format!("ms until {until}"), took.as_millis() as f64);
     }
 
-    /// Has `undo` done when the run is healed, whatever happens until then; the last one first.
+    /// Registers `undo` to run when the run is healed or aborted. The actions run in reverse order.
     pub fn on_heal(&mut self, undo: impl FnOnce() -> Result<(), ClusterError> + 'static) {
         self.undo.push(Box::new(undo));
     }
 
-    /// Keeps a thing until the cluster's processes are gone (the disks they write to).
+    /// Keeps a resource, such as a disk, alive until the cluster's processes have exited.
     pub fn keep(&mut self, thing: impl Any) {
         self.kept.push(Box::new(thing));
     }
 
-    /// The last index that a node has durable, as it says itself.
+    /// Returns the durable index that node `at` reports.
     pub async fn durable(&self, at: usize) -> Option<u64> {
         self.cluster.view(at).await?.durable
     }
 
-    /// Waits until a node has what the leader has now.
+    /// Waits until node `at` reaches the leader's current durable index.
     pub async fn catches_up(&self, at: usize, within: Duration) -> Result {
         let leader = self.cluster.leader().await?;
         let goal = self.durable(leader).await;
         wait_until(within, async || match self.durable(at).await {
             has if has >= goal => Ok(()),
-            has => Err(format!("n{at} has entry {has:?} of {goal:?}")),
+            has => Err(format!(
+                "n{at} has entry {has:?}, but the leader has {goal:?}"
+            )),
         })
         .await
     }
 
-    /// A running node that does not lead, by the run's own choice.
+    /// Returns a random running follower.
     pub async fn some_follower(&mut self) -> Result<usize> {
         let followers = self.cluster.followers().await?;
         let at = self.rng.below(followers.len());
         let follower = followers.get(at).copied();
-        follower.ok_or_else(|| invalid("no node follows"))
+        follower.ok_or_else(|| invalid("no follower is running"))
     }
 }
 
 impl Drop for Run {
     fn drop(&mut self) {
-        // The processes first, then what they stand on.
+        // Kill the processes before removing their disks.
         self.cluster.end_all();
         for undo in self.undo.drain(..).rev() {
-            // Only a run that was broken off comes here with something to undo; it has its error already.
+            // Only an aborted run has actions left, and it has already recorded its error.
             let _undone = undo();
         }
         self.kept.clear();

@@ -7,19 +7,19 @@ use super::storage::directory::Lack;
 use super::{Fault, Run, clients, kinds, operator, storage};
 use crate::cluster::switch::isolated;
 
-/// Starts the cluster with [`Run::start`], hurts it, and checks what only the scenario knows. Returns with the faults over or
-/// not: the runner heals, drains and checks the history afterwards.
+/// Runs a scenario: it starts the cluster, injects faults and checks its own properties. Faults may
+/// still be active on return. The runner then heals the cluster, drains it and checks the history.
 pub async fn perform(name: &str, run: &mut Run) -> Result {
     match name {
         "leader-kill" => kill::leader_kill(run).await,
-        "follower-kill" => kill::hurt_followers(run, |at| Fault::Kill(vec![at])).await,
+        "follower-kill" => kill::fault_followers(run, |at| Fault::Kill(vec![at])).await,
         "kill-all" => kill::kill_all(run).await,
         "kill-while-starting" => kill::kill_while_starting(run).await,
         "syscall-kill" => syscall::syscall_kill(run, 2, 1).await,
         "syscall-kill-each" => syscall::syscall_kill(run, 12, 3).await,
         "leader-pause" => pause::leader_pause(run, &[500, 2_000, 6_000]).await,
         "leader-pause-long" => pause::leader_pause(run, &[10_000, 60_000]).await,
-        "follower-pause" => kill::hurt_followers(run, |at| Fault::Pause(vec![at])).await,
+        "follower-pause" => kill::fault_followers(run, |at| Fault::Pause(vec![at])).await,
         "majority-pause" => pause::majority_pause(run).await,
         "pause-all" => pause::pause_all(run).await,
         "leader-stutter" => pause::leader_stutter(run).await,
@@ -29,7 +29,7 @@ pub async fn perform(name: &str, run: &mut Run) -> Result {
         "starved-leader" => starve::starved_leader(run).await,
         "dead-core" => starve::dead_core(run).await,
         "leader-isolated" => partition::leader_isolated(run).await,
-        "follower-isolated" => kill::hurt_followers(run, |at| Fault::Cut(isolated(at, 3))).await,
+        "follower-isolated" => kill::fault_followers(run, |at| Fault::Cut(isolated(at, 3))).await,
         "leader-one-way" => partition::one_way(run, true).await,
         "follower-one-way" => partition::one_way(run, false).await,
         "bridge" => partition::bridge(run).await,
@@ -59,9 +59,9 @@ pub async fn perform(name: &str, run: &mut Run) -> Result {
         "flip-helix" => storage::damage::different_entries(run).await,
         "flip-on-majority" => storage::damage::in_active(run, 2).await,
         "hundred-flips" => storage::rot::flips(run, 100).await,
-        "index-damage" => storage::beside::index(run).await,
-        "vote-damage" => storage::beside::vote(run).await,
-        "checkpoint-damage" => storage::beside::checkpoint(run).await,
+        "index-damage" => storage::auxiliary::index(run).await,
+        "vote-damage" => storage::auxiliary::vote(run).await,
+        "checkpoint-damage" => storage::auxiliary::checkpoint(run).await,
         "wiped-directory" => storage::directory::lacking(run, Lack::Everything).await,
         "missing-newest-segment" => storage::directory::lacking(run, Lack::NewestSegment).await,
         "lost-directory-others-up" => storage::directory::others_up(run).await,
@@ -114,6 +114,6 @@ pub async fn perform(name: &str, run: &mut Run) -> Result {
         "kill-in-pop" => kinds::consumers::pop(run, false).await,
         "kill-in-pop-orderly" => kinds::consumers::pop(run, true).await,
         "kill-in-orderly" => kinds::consumers::orderly(run).await,
-        _ => Err(invalid(format!("{name} has no code"))),
+        _ => Err(invalid(format!("scenario {name} is not implemented"))),
     }
 }

@@ -6,16 +6,16 @@ use crate::workload::DrainError;
 
 pub type Result<T = (), E = ScenarioError> = std::result::Result<T, E>;
 
-/// What ends a scenario early.
+/// An error that ends a scenario early.
 #[derive(Debug, thiserror::Error)]
 pub enum ScenarioError {
     /// A property does not hold.
     #[error("{0}")]
     Violated(String),
-    /// Something took too long. Not a violation where the machine itself stood still.
+    /// A time limit was exceeded. This is a violation unless the harness itself stalled.
     #[error("{0}")]
     Late(String),
-    /// The run proves nothing.
+    /// The run is inconclusive.
     #[error("{0}")]
     Invalid(String),
     #[error(transparent)]

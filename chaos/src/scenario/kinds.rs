@@ -1,4 +1,5 @@
-//! K1 to K7: each kind of message and consumer, with the leader killed at each of its steps.
+//! Scenarios for each message type and consumer type (K1 to K7), with the leader killed at each
+//! protocol step.
 
 pub mod consumers;
 mod steps;

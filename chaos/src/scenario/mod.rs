@@ -1,7 +1,10 @@
-//! Scenarios: what is done to a cluster, under which load, and what must be seen. `catalogue` has
-//! them all, one file per family their code; `context` is what a scenario works with, `fault` the faults that end and undo themselves,
-//! `evidence` reads the history while it runs, `runner` and `finish` start, heal, drain and check, `verdict`
-//! decides what a run proved.
+//! Fault-injection scenarios for developers. A scenario starts a cluster under load, injects faults
+//! and asserts a property. The runner then heals the cluster, drains it and runs the checker.
+//!
+//! - `catalogue` lists the scenarios, and `dispatch` maps their names to code.
+//! - `process`, `network`, `storage`, `clients`, `kinds` and `operator` implement them.
+//! - `context` holds the state of a run and injects the faults.
+//! - `runner` executes a run, and `verdict` decides its result.
 
 mod catalogue;
 mod clients;

@@ -1,4 +1,5 @@
-//! What operators do to a group under load: voters changed (O1), leadership handed over (O2), topics made and deleted (O9), a backup (O10).
+//! Operator actions under load: membership changes (O1), leadership transfers (O2), creating and
+//! deleting topics (O9), and backup and restore (O10).
 
 use super::prelude::*;
 use crate::cluster::tool;
@@ -6,13 +7,14 @@ use crate::measure::unavailable;
 use crate::wire::Topic;
 use crate::workload::got_of;
 
-/// `mqadmin electMaster`.
+/// The request code of `mqadmin electMaster`.
 const ELECT_MASTER: i32 = 1002;
-/// Without an acknowledgement around one hand-over, at most. The goal on a quiet machine is 500 ms.
-const AWAY_MAX: Duration = secs(3);
-const AWAY: Duration = ms(250);
+/// Allowed write outage around one leadership transfer. The goal on an idle machine is 500 ms.
+const OUTAGE_MAX: Duration = secs(3);
+const OUTAGE_MIN: Duration = ms(250);
 
-/// Runs `quorumlog voter`, and hurts the leader as soon as it has begun so many steps of the change.
+/// Runs `quorumlog voter`, and kills or pauses the leader once it has begun `steps` steps of the
+/// membership change.
 async fn change_voter(run: &mut Run, change: &str, at: usize, steps: usize) -> Result {
     let begun = |run: &Run| -> usize {
         let logs = run.cluster.iter().flat_map(|node| node.log_text());
@@ -34,7 +36,7 @@ async fn change_voter(run: &mut Run, change: &str, at: usize, steps: usize) -> R
         0 => Fault::Kill(vec![leader]),
         _ => Fault::Pause(vec![leader]),
     };
-    // `Run::end` would wait for a node that is no member.
+    // `Run::end` cannot be used, because it would wait for the removed node.
     let fault = run.inject(fault).await?;
     sleep(secs(2)).await;
     if run.cluster[leader].is_paused {
@@ -65,7 +67,10 @@ pub async fn voters(run: &mut Run) -> Result {
         sleep(secs(3)).await;
         let after = run.cluster.leader_and_term().await?;
         run.require_in_time(before == after, || {
-            format!("beside the removed n{at} leader and term went from {before:?} to {after:?}")
+            format!(
+                "the removed n{at} disturbed the group: leader and term changed from \
+                {before:?} to {after:?}"
+            )
         });
         run.cluster.kill(&[at])?;
         super::storage::wipe(run, at)?;
@@ -76,7 +81,8 @@ pub async fn voters(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// Asks the leader to hand over, and lets the load go on for 2 s; whether it said that it has.
+/// Asks the leader to transfer leadership to node `to`, and lets the workload run for 2 s. Returns
+/// whether the leader reported success.
 pub(super) async fn hand_over(
     run: &mut Run,
     to: usize,
@@ -103,27 +109,33 @@ pub async fn hand_overs(run: &mut Run) -> Result {
     for fault in [Fault::Pause, Fault::Kill] {
         let to = run.some_follower().await?;
         let fault = run.inject(fault(vec![to])).await?;
-        let is_done = hand_over(run, to, "hand-over to a silent node", &mut spans).await?;
-        run.require(!is_done, || format!("the silent n{to} is said to lead"));
+        let is_done = hand_over(run, to, "hand-over to an unreachable node", &mut spans).await?;
+        run.require(!is_done, || {
+            format!("the transfer to the unreachable n{to} was reported as successful")
+        });
         if run.cluster[to].is_paused {
             run.cluster.resume(to)?;
-            hand_over(run, to, "hand-over to a node behind", &mut spans).await?;
+            hand_over(run, to, "hand-over to a lagging node", &mut spans).await?;
         }
         run.end(fault).await?;
     }
     run.stop_load().await;
     let events = run.events()?;
     for (name, from, until) in spans {
-        let away = unavailable(&events, from, until, AWAY);
-        run.figure(format!("ms away in a {name}"), away.as_millis() as f64);
-        run.require_in_time(away <= AWAY_MAX, || {
-            format!("away for {away:?} in a {name}")
+        let outage = unavailable(&events, from, until, OUTAGE_MIN);
+        run.measurement(
+            format!("ms unavailable in a {name}"),
+            outage.as_millis() as f64,
+        );
+        run.require_in_time(outage <= OUTAGE_MAX, || {
+            format!("writes were unavailable for {outage:?} in a {name}")
         });
     }
     Ok(())
 }
 
-/// Makes and deletes topics until a request fails. Notes of each whether it must exist; `None`: nobody knows.
+/// Creates and deletes topics until a request fails. Records whether each topic must exist, or
+/// `None` if that is unknown.
 async fn churn(to: &Connection, topics: &mut BTreeMap<String, Option<bool>>) {
     for _ in 0..200 {
         let name = format!("churn-{}", topics.len());
@@ -138,7 +150,7 @@ async fn churn(to: &Connection, topics: &mut BTreeMap<String, Option<bool>>) {
     }
 }
 
-/// Waits until all name servers route the same topics, and those that they must.
+/// Waits until all name servers agree on which topics exist, consistently with `topics`.
 async fn routes_converge(
     run: &Run,
     apart: SocketAddr,
@@ -146,7 +158,7 @@ async fn routes_converge(
 ) -> Result {
     let mut servers = Vec::new();
     for at in 0..3 {
-        run.catches_up(at, PATIENCE).await?;
+        run.catches_up(at, PROGRESS_TIMEOUT).await?;
         servers.push(run.cluster.connect_name_server(at).await?);
     }
     servers.push(
@@ -185,7 +197,7 @@ async fn routes_converge(
     Ok(())
 }
 
-/// Starts a name server that knows only what the nodes register.
+/// Starts a standalone name server, which knows only what the nodes register.
 fn start_name_server(run: &mut Run) -> Result<SocketAddr> {
     let site = Site::create(Placement::Loopback, 1)?;
     let address = SocketAddr::new(site.address(0), site.first_port(0));
@@ -212,7 +224,7 @@ pub async fn topics(run: &mut Run) -> Result {
             run.inject(fault).await
         });
         run.wait_acknowledged(100).await?;
-        // The old leader knows this topic, and misses its end.
+        // Delete a topic that the old leader knows, so that it misses the deletion.
         if let Some((name, exists)) = topics.iter_mut().find(|(_, exists)| **exists == Some(true)) {
             let next = run.cluster.connect(run.cluster.leader().await?).await?;
             *exists = next.delete_topic(name).await.ok().map(|()| false);
@@ -222,11 +234,12 @@ pub async fn topics(run: &mut Run) -> Result {
     }
     let kill = run.inject(Fault::Kill(vec![0, 1, 2])).await?;
     run.end(kill).await?;
-    run.figure("topics", topics.len() as f64);
+    run.measurement("topics", topics.len() as f64);
     routes_converge(run, apart, &mut topics).await
 }
 
-/// Copies the directory of a running node as docs/durability.md says: the log last.
+/// Copies the directory of a running node with the log last, as
+/// `docs/runbooks.md#back-up-and-restore` describes.
 fn back_up(run: &Run, at: usize, to: &Path) -> Result {
     fs_err::create_dir_all(to)?;
     damage::wipe_dir(to)?;
@@ -248,7 +261,7 @@ pub async fn backup(run: &mut Run) -> Result {
     let ends = join_all((0..QUEUES).map(|queue| leader.max_offset(TOPIC, queue))).await;
     let dir = run.dir.join("restored");
     let copying = run.fault("backup", dir.display());
-    // A file may be renamed under the copy.
+    // Retry, because a file may be renamed during the copy.
     wait_until(RECOVERS_WITHIN, async || {
         back_up(run, at, &dir.join(format!("n{at}")))
     })
@@ -271,7 +284,7 @@ pub async fn backup(run: &mut Run) -> Result {
             Ok(before.map(|record| got_of(record, TOPIC, queue)).collect())
         };
         let (had, has) = (read(&leader).await?, read(&copy).await?);
-        run.figure("messages of a restored queue", has.len() as f64);
+        run.measurement("messages of a restored queue", has.len() as f64);
         run.require(had == has && !has.is_empty(), || {
             format!("the restored queue {queue} differs")
         });

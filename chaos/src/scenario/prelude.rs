@@ -14,7 +14,7 @@ pub(super) use tokio::time::sleep;
 
 pub(super) use super::context::fault::{Active, Fault};
 pub(super) use super::context::{
-    CLIENT_LIMIT, PATIENCE, QUEUES, RECOVERS_WITHIN, Run, TOPIC, wait_until,
+    CLIENT_LIMIT, PROGRESS_TIMEOUT, QUEUES, RECOVERS_WITHIN, Run, TOPIC, wait_until,
 };
 pub(super) use super::error::{Result, ScenarioError};
 pub(super) use super::error::{invalid, violated};

@@ -1,36 +1,36 @@
-//! What a node answers when it has no majority: a definite refusal, soon, and nothing else.
+//! Assertions on a node without a majority: it must soon refuse every send with a definite refusal.
 
 use super::prelude::*;
 
-/// `raftElectionTimeoutMax`, for which a leader may believe in its majority.
+/// The default `raftElectionTimeoutMax`, which bounds the leader's lease.
 pub const LEASE: Duration = Duration::from_millis(300);
-/// Beyond the lease: a round trip, and what a busy machine adds. The goal is 100 ms.
+/// Margin beyond the lease for a round trip on a busy machine. The goal is 100 ms.
 const GRACE: Duration = Duration::from_millis(1_200);
-/// A node without a leader holds a send for this long (`writeHoldTimeout`) before it refuses it.
+/// How long a node without a leader holds a send before refusing it (`writeHoldTimeout`).
 const HOLD: Duration = Duration::from_millis(1_000);
-/// A follower passes sends on until it takes its link to the leader for dead; until then what became of them is
-/// unknown to it.
+/// A follower forwards sends until it considers its link to the leader dead. Until then, their
+/// outcome is unknown.
 const LINK_IS_DEAD_AFTER: Duration = Duration::from_millis(2_500);
 
-/// Times, from the loss of the majority on.
+/// Time limits for refusals.
 #[derive(Clone, Copy)]
 pub struct Bounds {
-    /// For the first refusal.
+    /// From the loss of the majority to the first refusal.
     first: Duration,
-    /// What is begun later is refused, nothing else.
+    /// From the loss of the majority until every new send must be refused.
     certain_from: Duration,
-    /// For each such send to be answered.
+    /// Latency of each such refusal.
     each: Duration,
 }
 
-/// Of a node that led: from the lease on (and what a busy machine adds) each send is refused by the gate.
+/// Limits for a former leader, which must refuse every send once its lease has expired.
 pub const OF_LEADER: Bounds = Bounds {
     first: LEASE.saturating_add(GRACE),
     certain_from: LEASE.saturating_add(GRACE),
     each: HOLD.saturating_add(GRACE),
 };
 
-/// Of a node that followed, and cannot know at once that its leader is out of reach.
+/// Limits for a follower, which needs time to detect that the leader is unreachable.
 const OF_FOLLOWER: Bounds = Bounds {
     first: LINK_IS_DEAD_AFTER
         .saturating_add(GRACE)
@@ -39,8 +39,9 @@ const OF_FOLLOWER: Bounds = Bounds {
     each: CLIENT_LIMIT,
 };
 
-/// A fault leaves no majority for a while: each of `asked` must refuse meanwhile, and the cluster go on soon after.
-/// Returns from when to when.
+/// Injects a fault that removes the majority for `time`. Each node in `asked` must refuse sends
+/// meanwhile, and the cluster must recover soon afterwards. Returns the start and end of the
+/// interval without a majority.
 pub async fn without_majority(
     run: &mut Run,
     fault: Fault,
@@ -74,7 +75,8 @@ pub async fn without_majority(
     Ok((lost, back))
 }
 
-/// A steady load ran at a node that had no majority from `lost` to `back`: it must have been refused.
+/// Requires that node `at`, which had no majority from `lost` to `back`, refused the probe's sends
+/// within `bounds`.
 pub fn require_refusals(
     run: &mut Run,
     at: usize,
@@ -89,12 +91,12 @@ pub fn require_refusals(
     let Some(first) = refusals.map(|sent| sent.done).min() else {
         let count = all.len();
         run.require(false, || {
-            format!("{name} refused nothing of {count} sends without a majority")
+            format!("{name} refused none of {count} sends without a majority")
         });
         return Ok(());
     };
     let first = Duration::from_nanos(first - lost);
-    run.figure_ms("the first refusal", first);
+    run.measurement_ms("the first refusal", first);
     run.require_in_time(first <= bounds.first, || {
         let most = bounds.first;
         format!("{name} refused for the first time after {first:?}, at most {most:?} are allowed")
@@ -106,7 +108,7 @@ pub fn require_refusals(
         }
         let fits = sent.is_refused_by_the_gate() && sent.took() <= bounds.each;
         run.require(fits, || {
-            format!("without a majority a send to {name} ended so: {sent:?}")
+            format!("a send to {name} without a majority was not refused in time: {sent:?}")
         });
     }
     Ok(())

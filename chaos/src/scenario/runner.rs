@@ -1,4 +1,5 @@
-//! Runs one scenario: its directory, its place, the scenario itself, then heal, drain, check, and the verdict.
+//! Runs one scenario: prepares its directory and network, runs it, heals and drains the cluster,
+//! checks the history, and decides the verdict.
 
 mod finish;
 
@@ -23,52 +24,63 @@ use crate::measure::{Measured, recovery};
 use crate::offline::NodeFiles;
 use crate::rng::Rng;
 
-/// What a node may use at any time (I-22). Generous: a node that leaks or runs wild goes far beyond. What must have gone
-/// again at the end is `finish`'s.
+/// Resource limits that apply at all times. They are generous and catch only leaks and runaway
+/// behaviour. `finish` applies stricter limits at the end of a run.
 const LIMITS: Limits = Limits {
     rss_bytes: Some(2 << 30),
     fds: Some(10_000),
     threads: Some(1_000),
     terms_per_minute: Some(200),
 };
-/// What a fault that leaves a majority must let through once others have taken over (I-21): little, for busy machines.
-const GOES_ON_ACKS: usize = 20;
+/// Acknowledgements required after the takeover during a fault that leaves a majority. The number
+/// is low to allow for busy machines.
+const ACKS_DURING_FAULT: usize = 20;
 
-/// Words of the checker for a send that its client did not end in time.
-const NO_END: &str = "did not complete within";
+/// Text in the checker's evidence that identifies a send that did not complete in time.
+const TIMEOUT_EVIDENCE: &str = "did not complete within";
 
-/// Why a run could not even be recorded.
+/// An error that prevents a run from being executed or recorded.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    #[error("there is no scenario {name}; `chaos list` names them")]
-    NoScenario { name: String },
+    /// No scenario has this name.
+    #[error("unknown scenario {name}; run `chaos list` to see all scenarios")]
+    NoScenario {
+        /// The requested name.
+        name: String,
+    },
+    /// The run's directory or result file could not be written.
     #[error(transparent)]
     Io(#[from] std::io::Error),
+    /// The history could not be written or read.
     #[error(transparent)]
     History(#[from] HistoryError),
+    /// The run's network or runtime could not be set up.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
 }
 
-/// Runs scenarios against one server program.
+/// Runs scenarios against one server binary.
 pub struct Runner {
+    /// Path of the server binary.
     pub server: PathBuf,
-    /// Each run makes a directory below this.
+    /// Output directory. Each run creates a subdirectory.
     pub out: PathBuf,
-    /// Only these may be skipped for want of a facility, when given.
+    /// If set, only these scenarios may be skipped for a missing facility. Any other skip is
+    /// inconclusive.
     pub allow_skip: Option<Vec<String>>,
     facilities: BTreeMap<Facility, Result<(), Missing>>,
 }
 
-/// What one run left behind for the verdict.
+/// The results of a run that are needed for its verdict.
 struct Left {
     found: Found,
     options: Options,
-    /// What the nodes have in their files after the run.
+    /// The nodes' files after the run.
     files: Vec<NodeFiles>,
 }
 
 impl Runner {
+    /// Creates a runner. The arguments set the fields of the same names.
     pub fn new(server: PathBuf, out: PathBuf, allow_skip: Option<Vec<String>>) -> Runner {
         Runner {
             server,
@@ -78,7 +90,13 @@ impl Runner {
         }
     }
 
-    /// Runs a scenario once and writes `result.json`.
+    /// Runs a scenario once and writes `result.json`. It blocks, and must not be called from within
+    /// an async runtime.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the run cannot be set up or recorded. A violation is reported in the [`Record`],
+    /// not as an error.
     pub fn run(&mut self, scenario: &Scenario, seed: u64) -> Result<Record, RunError> {
         let begun = Instant::now();
         let dir = self.out.join(format!("{}-{seed}", scenario.name));
@@ -104,7 +122,7 @@ impl Runner {
         allowed.is_none_or(|names| names.iter().any(|name| name == scenario))
     }
 
-    /// What the machine lacks for a scenario.
+    /// Describes the first facility that the scenario needs and the machine lacks.
     fn missing(&mut self, scenario: &Scenario) -> Option<String> {
         for facility in &scenario.needs {
             let probed = self
@@ -155,11 +173,11 @@ async fn run_and_finish(scenario: &Scenario, run: &mut Run) -> Left {
 fn judge(scenario: &Scenario, seed: u64, dir: &Path, left: Left, events: &[Event]) -> Record {
     let report = checker::judge(events, &left.options, &left.files);
     let mut found = left.found;
-    found.doubts.extend(report.short);
+    found.inconclusive.extend(report.short);
     for each in &report.violations {
         let text = format!("{}: {}", each.invariant, each.evidence);
         let of_time = match each.invariant {
-            Invariant::Refusal => each.evidence.contains(NO_END),
+            Invariant::Refusal => each.evidence.contains(TIMEOUT_EVIDENCE),
             Invariant::Recovers | Invariant::WritesContinue => true,
             _ => false,
         };
@@ -181,7 +199,8 @@ fn judge(scenario: &Scenario, seed: u64, dir: &Path, left: Left, events: &[Event
     }
 }
 
-/// Recovery after each fault, by its name, milliseconds. A fault after which nothing was acknowledged has none.
+/// Returns the write recovery times in milliseconds, by fault name. A fault that was followed by no
+/// acknowledgement is omitted.
 fn recoveries(events: &[Event]) -> BTreeMap<String, Vec<u64>> {
     let mut recoveries: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     let writes = Measured::of(events).writes;
@@ -200,7 +219,7 @@ fn recoveries(events: &[Event]) -> BTreeMap<String, Vec<u64>> {
     recoveries
 }
 
-/// An empty directory: what an earlier run of the same seed left goes.
+/// Creates an empty directory, removing the files of an earlier run with the same seed.
 fn remake(dir: &Path) -> std::io::Result<()> {
     match fs_err::remove_dir_all(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
@@ -229,7 +248,7 @@ impl Run {
             recorder: Arc::clone(recorder),
             options: Options {
                 limits: LIMITS,
-                goes_on_acks: GOES_ON_ACKS,
+                goes_on_acks: ACKS_DURING_FAULT,
                 ..Options::default()
             },
             cluster: Cluster::empty(site),
@@ -242,7 +261,7 @@ impl Run {
             undo: Vec::new(),
             kept: Vec::new(),
             timer_lag: None,
-            is_hurt: false,
+            has_faults: false,
             found: Found::default(),
             fds_at_start: 0,
             files: Vec::new(),
@@ -260,7 +279,7 @@ mod tests {
             let allowed = allowed.map(|name| vec![name.to_owned()]);
             Runner::new(PathBuf::new(), PathBuf::new(), allowed).may_skip("a")
         };
-        // As CI has it: `--allow-skip ""`.
+        // CI passes `--allow-skip ""`.
         assert_eq!(
             [None, Some("a"), Some("b"), Some("")].map(may_skip),
             [true, true, false, false]
@@ -268,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_history_lacks_leaves_the_run_invalid() {
+    fn insufficient_coverage_makes_the_run_inconclusive() {
         let scenario = &crate::scenario::find("leader-kill").unwrap();
         for (wanted, verdict) in [(0, Verdict::Held), (1, Verdict::Unjudged)] {
             let mut options = Options::default();

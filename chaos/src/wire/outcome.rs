@@ -52,7 +52,7 @@ impl SendOutcome {
 }
 
 /// Remark prefixes of `SYSTEM_BUSY` responses to requests that were rejected before processing.
-const TURNED_AWAY: [&str; 2] = ["[REJECTREQUEST]", "[OVERLOAD]"];
+const REJECTED_PREFIXES: [&str; 2] = ["[REJECTREQUEST]", "[OVERLOAD]"];
 
 /// Classifies the response to a send, or the error that prevented a response.
 pub fn classify(reply: Result<Frame, WireError>) -> SendOutcome {
@@ -108,7 +108,9 @@ fn means_not_stored(reply: i32, remark: &str) -> bool {
         | code::NO_PERMISSION
         | code::TOPIC_NOT_EXIST
         | code::INVALID_PARAMETER => true,
-        code::SYSTEM_BUSY => TURNED_AWAY.iter().any(|prefix| remark.starts_with(prefix)),
+        code::SYSTEM_BUSY => REJECTED_PREFIXES
+            .iter()
+            .any(|prefix| remark.starts_with(prefix)),
         _ => false,
     }
 }

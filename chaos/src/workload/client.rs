@@ -270,12 +270,12 @@ impl Client {
 pub(super) struct Link {
     slot: Mutex<Option<Arc<Connection>>>,
     /// Time of the last response, or of connecting.
-    heard: AtomicU64,
+    last_response: AtomicU64,
 }
 
 /// A connection without a response for this long is replaced. After a partition heals, TCP may wait
 /// for seconds before it retransmits.
-const SILENT: Duration = Duration::from_millis(400);
+const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(400);
 
 impl Link {
     async fn open(
@@ -291,7 +291,7 @@ impl Link {
             }
             let open = Arc::new((environment.dial)(to, within).await?);
             let now = environment.recorder.now();
-            self.heard.store(now, Ordering::Relaxed);
+            self.last_response.store(now, Ordering::Relaxed);
             Ok(Arc::clone(slot.insert(open)))
         };
         timeout(within, opening).await.unwrap_or_else(|_| {
@@ -304,14 +304,15 @@ impl Link {
     fn note(&self, error: Option<&WireError>, now: u64) {
         match error {
             None | Some(WireError::Code { .. } | WireError::Malformed(_)) => {
-                self.heard.fetch_max(now, Ordering::Relaxed);
+                self.last_response.fetch_max(now, Ordering::Relaxed);
             }
             Some(WireError::Closed(_) | WireError::Timeout(_)) => {
-                let silence = now.saturating_sub(self.heard.load(Ordering::Relaxed));
+                let silence = now.saturating_sub(self.last_response.load(Ordering::Relaxed));
                 // If the slot is locked, another client is already reconnecting.
                 if let Ok(mut slot) = self.slot.try_lock() {
                     slot.take_if(|open| {
-                        open.closed().is_some() || Duration::from_nanos(silence) > SILENT
+                        open.closed().is_some()
+                            || Duration::from_nanos(silence) > UNRESPONSIVE_AFTER
                     });
                 }
             }

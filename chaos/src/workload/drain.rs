@@ -87,7 +87,7 @@ impl Drainer {
     pub async fn drain_all(&self, environment: impl Into<Environment>) -> Result<u64, DrainError> {
         let environment = &environment.into();
         let ends = self.send_barriers(environment).await?;
-        self.wait_level(environment, &ends).await?;
+        self.wait_caught_up(environment, &ends).await?;
         let mut records = 0;
         for (at, node) in self.nodes.iter().enumerate() {
             for queue in 0..self.queues {
@@ -132,7 +132,7 @@ impl Drainer {
         Ok(ends)
     }
 
-    async fn wait_level(
+    async fn wait_caught_up(
         &self,
         environment: &Environment,
         at_least: &[i64],

@@ -1,5 +1,5 @@
 //! Self-verifying message bodies: the key and length, filler bytes derived from the key, and a CRC.
-//! A corrupt, truncated or swapped body can be detected without knowing what was sent.
+//! A corrupt, truncated or swapped body can be detected without a copy of the original.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

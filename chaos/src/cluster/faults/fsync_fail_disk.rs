@@ -59,7 +59,7 @@ impl FsyncFailDisk {
 
     /// Discards data that is only in the page cache, as a power cut does. No process may have open
     /// files on the disk.
-    pub fn forget_cache(&self) -> Result<(), ClusterError> {
+    pub fn drop_page_cache(&self) -> Result<(), ClusterError> {
         tool("umount", "").arg(&self.mount).run()?;
         self.mount()
     }

@@ -13,12 +13,12 @@ pub fn name(what: &str) -> String {
 /// Returns the entries of `dir` whose owner has exited. A missing directory has none.
 pub fn leftovers(dir: &Path) -> Vec<PathBuf> {
     let entries = fs_err::read_dir(dir).into_iter().flatten().flatten();
-    let dead = entries.filter(|entry| is_of_a_dead_run(&entry.file_name().to_string_lossy()));
+    let dead = entries.filter(|entry| is_orphaned(&entry.file_name().to_string_lossy()));
     dead.map(|entry| entry.path()).collect()
 }
 
 /// Returns whether `name` belongs to a process that has exited.
-pub fn is_of_a_dead_run(name: &str) -> bool {
+pub fn is_orphaned(name: &str) -> bool {
     let owner = name
         .strip_prefix(PREFIX)
         .and_then(|rest| rest.split_once('-'))
@@ -32,11 +32,11 @@ mod tests {
 
     #[test]
     fn only_names_of_exited_processes_are_leftovers() {
-        assert!(!is_of_a_dead_run(&name("x")));
+        assert!(!is_orphaned(&name("x")));
         // This number exceeds the largest Linux process id.
-        assert!(is_of_a_dead_run("qlog4194305-0-n1"));
+        assert!(is_orphaned("qlog4194305-0-n1"));
         for other in ["qlog4194305", "other4194305-x", "qlog-x", "qlogx-1"] {
-            assert!(!is_of_a_dead_run(other), "{other}");
+            assert!(!is_orphaned(other), "{other}");
         }
     }
 }

@@ -75,7 +75,7 @@ impl Command {
             return Err(ClusterError::Tool {
                 command: text,
                 status: output.status,
-                said: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+                stderr: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             });
         }
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())

@@ -33,7 +33,7 @@ pub async fn malicious_commands(run: &mut Run) -> Result {
         format!("files outside the data directories changed: {names:?}")
     });
     require_only_own_files_open(run, leader)?;
-    neighbour.goes_on("after the commands").await?;
+    neighbour.require_progress("after the commands").await?;
     neighbour.end(run).await
 }
 
@@ -90,10 +90,10 @@ async fn require_no_administration(run: &mut Run, to: &Connection, port: &str, t
             .with_body(body.clone());
         let answer = to.request(frame).await;
         let refused = answer.as_ref().is_ok_and(|reply| {
-            let told = String::from_utf8_lossy(&reply.body).into_owned() + reply.remark_text();
+            let reported = String::from_utf8_lossy(&reply.body).into_owned() + reply.remark_text();
             [code::NOT_SUPPORTED, code::NO_PERMISSION].contains(&reply.code)
-                && !told.contains("storePath")
-                && !told.contains(&*run.dir.to_string_lossy())
+                && !reported.contains("storePath")
+                && !reported.contains(&*run.dir.to_string_lossy())
         });
         run.require(refused, || {
             format!("{port}: {request} ({what}) was answered with {answer:?}")

@@ -30,7 +30,7 @@ pub async fn few_descriptors(run: &mut Run) -> Result {
         load.nodes = vec![node];
         load.connections = 1;
         load.body = (64 * 1024, 64 * 1024 + 1);
-        load.timeout = PATIENCE;
+        load.timeout = PROGRESS_TIMEOUT;
         load.pace = ms(50);
     });
     let neighbour = Neighbour::start(run, leader).await?;
@@ -38,8 +38,8 @@ pub async fn few_descriptors(run: &mut Run) -> Result {
     let term = view(&connection).await?.term;
 
     let limit = LIMIT.max(run.cluster[leader].usage()?.fds + ROOM);
-    run.figure("limit of open files", limit as f64);
-    let few = run.fault_of_few("few-descriptors", format!("n{leader}"));
+    run.measurement("limit of open files", limit as f64);
+    let few = run.minority_fault("few-descriptors", format!("n{leader}"));
     let old_limit = usage::limit_files(pid, limit)?;
     run.on_heal(move || usage::limit_files(pid, old_limit).map(drop));
     let made = Arc::new(AtomicU64::new(0));
@@ -47,8 +47,8 @@ pub async fn few_descriptors(run: &mut Run) -> Result {
     sleep(LOOK).await;
     let share = processor_share(run, leader, LOOK).await?;
     neighbour.compare(run, "while 500 clients connect").await?;
-    run.figure("processor share before", share_before);
-    run.figure("processor share meanwhile", share);
+    run.measurement("processor share before", share_before);
+    run.measurement("processor share meanwhile", share);
     run.require(share < share_before + MORE_SHARE_MAX, || {
         format!("the node used {share:.2} of a CPU, compared with {share_before:.2} before")
     });
@@ -58,13 +58,13 @@ pub async fn few_descriptors(run: &mut Run) -> Result {
     // A busy machine may cause an election. The node must still know a leader, whichever node it
     // is.
     let now = view(&connection).await?;
-    run.figure("terms that passed", (now.term - term) as f64);
+    run.measurement("terms that passed", (now.term - term) as f64);
     run.require(!now.leader.is_empty(), || {
         format!("the node knows no leader: {now:?}")
     });
     drop(storm);
     let made = made.load(Ordering::Relaxed);
-    run.figure("connections of the storm", made as f64);
+    run.measurement("connections of the storm", made as f64);
     if made < CONNECTS {
         return Err(invalid(format!("only {made} connections were made")));
     }
@@ -88,14 +88,16 @@ async fn rejoin(run: &mut Run, leader: usize, old: &Connection) -> Result {
     run.cluster.spawn(follower)?;
     let goal = view(old).await?.committed;
     let cluster = &run.cluster;
-    wait_until(PATIENCE, async || match cluster.view(follower).await {
-        Some(view) if view.applied >= goal => Ok(()),
-        _ => Err(format!(
-            "n{follower} does not catch up while clients take descriptors"
-        )),
+    wait_until(PROGRESS_TIMEOUT, async || {
+        match cluster.view(follower).await {
+            Some(view) if view.applied >= goal => Ok(()),
+            _ => Err(format!(
+                "n{follower} does not catch up while clients take descriptors"
+            )),
+        }
     })
     .await?;
-    run.figure_ms("a restarted follower had caught up", begun.elapsed());
+    run.measurement_ms("a restarted follower had caught up", begun.elapsed());
     drop(kill);
     Ok(())
 }
@@ -106,20 +108,20 @@ async fn recovers(run: &mut Run, leader: usize) -> Result {
     let mut open = Vec::new();
     while open.len() < 100 {
         let cluster = &run.cluster;
-        let client = wait_until(PATIENCE, async || {
+        let client = wait_until(PROGRESS_TIMEOUT, async || {
             let connection = cluster.connect(leader).await?;
             connection.runtime_info().await.map_err(violated)?;
             Ok::<_, ScenarioError>(connection)
         });
         open.push(client.await?);
     }
-    run.require_in_time(begun.elapsed() < PATIENCE, || {
+    run.require_in_time(begun.elapsed() < PROGRESS_TIMEOUT, || {
         format!(
             "100 new clients were served only after {:?}",
             begun.elapsed()
         )
     });
-    run.figure_ms("100 new clients were served", begun.elapsed());
+    run.measurement_ms("100 new clients were served", begun.elapsed());
     Ok(())
 }
 

@@ -37,7 +37,9 @@ pub async fn one_byte_fragments(run: &mut Run) -> Result {
     let sent: Vec<Result> = join_all(clients).await;
     sent.into_iter().collect::<Result>()?;
     drop(fault);
-    neighbour.goes_on("during the fragmented requests").await?;
+    neighbour
+        .require_progress("during the fragmented requests")
+        .await?;
     neighbour.end(run).await
 }
 

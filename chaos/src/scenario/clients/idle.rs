@@ -38,7 +38,7 @@ pub async fn idle_clients(run: &mut Run) -> Result {
         .map_err(violated)?;
     let cluster = &run.cluster;
     // Connections wait in the backlog until the node accepts them.
-    wait_until(PATIENCE, async || match cluster[leader].usage() {
+    wait_until(PROGRESS_TIMEOUT, async || match cluster[leader].usage() {
         Ok(usage) if usage.fds >= ALL => Ok(()),
         open => Err(format!(
             "the node holds {open:?} files, not {ALL} connections"
@@ -57,7 +57,7 @@ pub async fn idle_clients(run: &mut Run) -> Result {
         closed.push(ended.map_err(invalid)?);
         early += usize::from(begun.elapsed() < CLOSED_AFTER - GRACE);
     }
-    run.figure(
+    run.measurement(
         "seconds until the last was closed",
         begun.elapsed().as_secs_f64().round(),
     );

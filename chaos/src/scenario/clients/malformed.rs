@@ -1,19 +1,21 @@
-//! Every kind of bytes that is no request: wrong lengths, header kinds, headers, texts, and other protocols.
+//! A corpus of malformed requests: invalid lengths, header encodings, headers and strings, and
+//! other protocols.
 
 use crate::rng::Rng;
 use crate::wire::{HeaderKind, Message, SendOptions, frame_bytes};
 
-/// Bytes and what is wrong with them.
+/// One malformed input with its description.
 pub struct Malformed {
     pub what: String,
     pub bytes: Vec<u8>,
-    /// They cannot become a request whatever follows: the server must not wait for more.
+    /// Whether no further bytes can make the input valid. The server must then close the connection
+    /// without waiting.
     pub hopeless: bool,
 }
 
 type Case = (String, Vec<u8>);
 
-/// All of them, in a fixed order; `rng` makes the noise.
+/// Returns all cases in a fixed order. `rng` generates the random cases.
 pub fn all(rng: &mut Rng) -> Vec<Malformed> {
     let hopeless = [lengths(), header_kinds(), foreign()].concat();
     let others = [headers(), fields(), every_cut(), noise(rng)].concat();
@@ -29,7 +31,7 @@ pub fn all(rng: &mut Rng) -> Vec<Malformed> {
 }
 
 fn lengths() -> Vec<Case> {
-    // The length does not count its own four bytes; 16 MiB is the whole frame's bound.
+    // The length field excludes its own four bytes, but the 16 MiB limit includes them.
     let most = 1 << 24;
     let lengths = [
         0,
@@ -68,7 +70,7 @@ fn header_kinds() -> Vec<Case> {
     (2..=255).map(case).collect()
 }
 
-/// Another protocol's first bytes.
+/// The first bytes of other protocols.
 fn foreign() -> Vec<Case> {
     let http = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec();
     let hello = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[7; 512]].concat();
@@ -111,17 +113,16 @@ fn headers() -> Vec<Case> {
     let mut announced = [((1 << 24) - 4_u32).to_be_bytes(), 100_u32.to_be_bytes()].concat();
     announced.resize(200, b'x');
     cases.push((
-        "the largest length and little behind it".to_owned(),
+        "the maximum length with a truncated body".to_owned(),
         announced,
     ));
     cases
 }
 
-/// The fixed part of a binary header: code 105, version, opaque 1, no flag.
+/// The fixed part of a binary header: code 105, version, opaque 1, no flags.
 const BINARY_FIXED: [u8; 13] = [0, 105, 0, 1, 221, 0, 0, 0, 1, 0, 0, 0, 0];
 
-/// Binary headers whose remark, fields, names or values are longer than the header, or negative for who reads signed
-/// numbers.
+/// Binary headers with lengths that exceed the header, or are negative when read as signed.
 fn fields() -> Vec<Case> {
     let word = |value: u32| value.to_be_bytes();
     let topic = [&[0, 5][..], b"topic"].concat();
@@ -142,11 +143,11 @@ fn fields() -> Vec<Case> {
         add(format!("field name of {length:#x}"), 0, 7, &field);
     }
     let field = [&topic[..], &word(2), b"\xff\xfe"].concat();
-    add("a binary field that is no UTF-8".to_owned(), 0, 13, &field);
+    add("a binary field that is not UTF-8".to_owned(), 0, 13, &field);
     cases
 }
 
-/// A valid request cut off after each of its bytes.
+/// A valid request, truncated at every possible length.
 fn every_cut() -> Vec<Case> {
     let message = Message::new("neighbour", 0, "cut", &b"never stored"[..]);
     let mut cases = Vec::new();

@@ -1,32 +1,32 @@
-//! The other client: it sends and asks all the time while its neighbours misbehave. That it gets back what it sent is the
-//! checker's to judge; here is how long its sends take, and that each has an answer.
+//! A well-behaved client that keeps sending while other clients misbehave. This module checks its
+//! latency and that every send gets a response. The checker verifies its messages.
 
 use crate::measure::{End, Measured, Sample};
 use crate::scenario::prelude::*;
 use crate::workload::{FixedRate, Running};
 
-/// Its actors begin so.
+/// Prefix of the client's actor names.
 const NAME: &str = "neighbour";
 const ANSWER_WITHIN: Duration = secs(10);
-/// Percentiles and how much slower they may be than in the quiet part of the same run. The catalogue asks for a
-/// factor of 2; on a machine that does other things, too, the times of equal work vary by more. The figures say
-/// what was measured, the bounds what is certainly wrong.
+/// Latency percentiles, each with its allowed slowdown relative to the fault-free part of the run.
+/// The goal is a factor of 2, but latency varies more than that on a shared machine. These limits
+/// catch only clear failures, and the measured factors are reported.
 const FACTORS_MAX: [(usize, f64); 2] = [(50, 4.0), (99, 10.0)];
-/// Acknowledged sends that make a measurement.
+/// Number of acknowledged sends per measurement.
 const SENDS: u64 = 60;
 const SENT_WITHIN: Duration = secs(90);
-/// Times below this are not told apart.
+/// Baseline latencies below this value are rounded up to it.
 const FLOOR: Duration = ms(25);
 
-/// A running client.
+/// The running well-behaved client.
 pub struct Neighbour {
     load: Running,
-    /// What its sends took in the quiet part of the run, sorted.
+    /// Sorted send latencies from before the fault.
     quiet: Vec<Duration>,
 }
 
 impl Neighbour {
-    /// Starts it on node `at`, and measures it while nothing is wrong.
+    /// Starts the client on node `at` and measures its baseline latency.
     pub async fn start(run: &mut Run, at: usize) -> Result<Neighbour> {
         let load = FixedRate {
             nodes: vec![run.cluster[at].node()],
@@ -45,8 +45,8 @@ impl Neighbour {
         Ok(neighbour)
     }
 
-    /// Requires that the client goes on now.
-    pub async fn goes_on(&self, what: &str) -> Result {
+    /// Requires that the client makes progress.
+    pub async fn require_progress(&self, what: &str) -> Result {
         if self.load.progress(SENDS, SENT_WITHIN).await {
             Ok(())
         } else {
@@ -56,10 +56,10 @@ impl Neighbour {
         }
     }
 
-    /// What its next sends take, sorted.
+    /// Returns the sorted latencies of the client's next sends.
     async fn times(&self, run: &Run, what: &str) -> Result<Vec<Duration>> {
         let from = run.now();
-        self.goes_on(what).await?;
+        self.require_progress(what).await?;
         let mut sends = sends(run)?;
         sends.retain(|sent| sent.done >= from && sent.is_acknowledged());
         let mut times: Vec<Duration> = sends.iter().map(Sample::took).collect();
@@ -67,7 +67,8 @@ impl Neighbour {
         Ok(times)
     }
 
-    /// Notes how much slower the client is now than before, and requires that it is not far slower.
+    /// Records the client's slowdown relative to the baseline, and requires it to be within the
+    /// limits.
     pub async fn compare(&self, run: &mut Run, what: &str) -> Result {
         let busy = self.times(run, what).await?;
         for (percent, factor_max) in FACTORS_MAX {
@@ -75,7 +76,7 @@ impl Neighbour {
             let (before, meanwhile) = (at(&self.quiet), at(&busy));
             let factor = meanwhile.as_secs_f64() / before.as_secs_f64().max(1e-6);
             let name = format!("p{percent} of the other client, factor {what}");
-            run.figure(name, (factor * 100.0).round() / 100.0);
+            run.measurement(name, (factor * 100.0).round() / 100.0);
             run.require(meanwhile <= before.max(FLOOR).mul_f64(factor_max), || {
                 format!(
                     "{what}: p{percent} of the other client went from {before:?} to {meanwhile:?}"
@@ -85,16 +86,17 @@ impl Neighbour {
         Ok(())
     }
 
-    /// Ends it. A refusal was an answer, for the cluster may have elected meanwhile; silence or a lost connection was not.
+    /// Stops the client and requires that every send got a response. A refusal is allowed, because
+    /// an election may have happened.
     pub async fn end(self, run: &mut Run) -> Result {
         let acknowledged = self.load.stop().await;
         let sends = sends(run)?;
         let refused = sends.len() as u64 - acknowledged;
-        run.figure("sends of the other client refused", refused as f64);
+        run.measurement("sends of the other client refused", refused as f64);
         let silence = |end: &End| matches!(end, End::Unreachable | End::Unknown { code: 0, .. });
-        let hurt = sends.iter().find(|sent| silence(&sent.end));
-        run.require(hurt.is_none(), || {
-            format!("the other client was hurt: {hurt:?}")
+        let affected = sends.iter().find(|sent| silence(&sent.end));
+        run.require(affected.is_none(), || {
+            format!("a send of the other client got no response: {affected:?}")
         });
         Ok(())
     }
@@ -106,7 +108,7 @@ fn sends(run: &Run) -> Result<Vec<Sample>> {
     Ok(measured.writes)
 }
 
-/// The share of one processor that node `at` used during `time`.
+/// Measures the share of one CPU that node `at` uses during `time`.
 pub async fn processor_share(run: &Run, at: usize, time: Duration) -> Result<f64> {
     let pid = run.cluster[at].pid()?;
     let (before, begun) = (usage::processor_time(pid)?, Instant::now());
@@ -115,11 +117,11 @@ pub async fn processor_share(run: &Run, at: usize, time: Duration) -> Result<f64
     Ok(used.as_secs_f64() / begun.elapsed().as_secs_f64())
 }
 
-/// Requires that a node grew by less than `max` bytes since `before`.
+/// Requires that the resident memory of node `at` exceeds `before` by less than `max` bytes.
 pub fn bounded_growth(run: &mut Run, what: &str, at: usize, before: u64, max: u64) -> Result {
     let grown = run.cluster[at].usage()?.resident.saturating_sub(before);
     let [grown, max] = [grown, max].map(|bytes| bytes as f64 / f64::from(1 << 20));
-    run.figure(format!("MiB grown, {what}"), grown);
+    run.measurement(format!("MiB grown, {what}"), grown);
     run.require(grown < max, || {
         format!("{what}: the node grew by {grown} MiB, bound {max} MiB")
     });

@@ -1,4 +1,5 @@
-//! R3: malformed frames at every port, and a thousand connections that announce far more than they send.
+//! Malformed frames (R3) on every port, and a thousand connections that announce far more data than
+//! they send.
 
 use futures_util::stream::{self, StreamExt as _};
 
@@ -7,9 +8,9 @@ use super::neighbour::{Neighbour, bounded_growth};
 use crate::scenario::prelude::*;
 use crate::wire::{Reaction, poke};
 
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 const ANSWER_WITHIN: Duration = secs(15);
-/// Connections that announce the largest frame.
+/// Number of connections that announce a frame of the maximum size.
 const ANNOUNCING: usize = 1000;
 const GROWTH_MAX: u64 = 32 * 1024 * 1024;
 
@@ -29,19 +30,19 @@ pub async fn malformed_frames(run: &mut Run) -> Result {
         send_all(run, port, to, &cases).await;
         let what = format!("bad frames at the port of the {port}");
         bounded_growth(run, &what, leader, before, GROWTH_MAX)?;
-        neighbour.goes_on(&what).await?;
+        neighbour.require_progress(&what).await?;
     }
     announce(run, leader).await?;
     drop(fault);
     neighbour.end(run).await
 }
 
-/// Sends every case over a connection of its own.
+/// Sends each case over its own connection.
 async fn send_all(run: &mut Run, port: &str, to: SocketAddr, cases: &[Malformed]) {
-    // What cannot become a request must be closed without waiting for its sender to hang up.
+    // For a hopeless case, the server must close the connection before the client does.
     let pokes = cases.iter();
     let pokes = pokes.map(|case| poke(to, &case.bytes, !case.hopeless, ANSWER_WITHIN));
-    let reactions: Vec<_> = stream::iter(pokes).buffered(AT_ONCE).collect().await;
+    let reactions: Vec<_> = stream::iter(pokes).buffered(CONCURRENCY).collect().await;
     let (mut closed, mut answered) = (0, 0);
     for (case, reaction) in cases.iter().zip(reactions) {
         let fits = match &reaction {
@@ -53,11 +54,11 @@ async fn send_all(run: &mut Run, port: &str, to: SocketAddr, cases: &[Malformed]
         answered += usize::from(matches!(reaction, Ok(Reaction::Replied)));
         run.require(fits, || format!("{port}: {}: {reaction:?}", case.what));
     }
-    run.figure(format!("closed, {port}"), f64::from(closed as u32));
-    run.figure(format!("answered, {port}"), f64::from(answered as u32));
+    run.measurement(format!("closed, {port}"), f64::from(closed as u32));
+    run.measurement(format!("answered, {port}"), f64::from(answered as u32));
 }
 
-/// A thousand clients announce the largest frame and send a hundred bytes of it.
+/// Opens a thousand connections that each announce the maximum frame size and send 100 bytes.
 async fn announce(run: &mut Run, leader: usize) -> Result {
     let before = run.cluster[leader].usage()?.resident;
     let mut bytes = [((1 << 24) - 4_u32).to_be_bytes(), 100_u32.to_be_bytes()].concat();
@@ -69,7 +70,7 @@ async fn announce(run: &mut Run, leader: usize) -> Result {
         stream.write_all(&bytes).await.map_err(violated)?;
         waiting.push(stream);
     }
-    // Requests behind them have been served when they have been looked at.
+    // Once these later requests are served, the node has read the announcements.
     let other = run.cluster.connect(leader).await?;
     for _ in 0..20 {
         other.runtime_info().await.map_err(violated)?;

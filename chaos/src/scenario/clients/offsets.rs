@@ -1,5 +1,5 @@
-//! R10: the first consumer offsets of new groups, committed for many queues at once over all nodes, and
-//! commits that were acknowledged just before the leader died.
+//! Consumer offsets (R10): concurrent first commits of new groups through all nodes, and commits
+//! acknowledged just before the leader is killed.
 
 use tokio::sync::Barrier;
 
@@ -9,7 +9,7 @@ const TOPIC: &str = "progress";
 const QUEUES: i32 = 16;
 const ROUNDS: usize = 40;
 const KILLS: usize = 2;
-/// Acknowledged commits of each queue before the leader dies.
+/// Minimum number of acknowledged commits per queue before the leader is killed.
 const COMMITS: i64 = 20;
 
 pub async fn first_commits(run: &mut Run) -> Result {
@@ -26,19 +26,19 @@ pub async fn first_commits(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// A recorded client of one queue's offset.
+/// Returns a recording client for one queue's offset.
 fn client(run: &Run, group: &str, queue: i32, at: usize) -> Client {
     let (actor, node) = (format!("{group}q{queue}n{at}"), run.cluster[at].node());
     Client::new(&actor, node, TOPIC, secs(5), &run.recorder)
 }
 
-/// Makes the group known: a member is there.
+/// Creates the consumer group by registering a member.
 async fn join(run: &Run, group: &str) -> Result {
-    wait_until(PATIENCE, async || {
+    wait_until(PROGRESS_TIMEOUT, async || {
         let leader = run.cluster.leader().await?;
         let mut client = client(run, group, 0, leader);
         client.join(group).await.map_err(violated)?;
-        // Only a group that was made takes a commit; -1 commits nothing.
+        // A commit succeeds only once the group exists. The offset -1 commits nothing.
         let connection = client.connect().await.map_err(violated)?;
         let commit = connection.commit_offset(group, TOPIC, 0, -1).await;
         commit.map_err(violated)
@@ -46,7 +46,8 @@ async fn join(run: &Run, group: &str) -> Result {
     .await
 }
 
-/// Every queue's first commit in one moment, each over a node of its own choice; the leader has all of them.
+/// Sends the first commit of every queue at the same time, each through a random node, and then
+/// queries all offsets.
 async fn at_once(run: &mut Run, group: &str) -> Result {
     join(run, group).await?;
     let together = Arc::new(Barrier::new(QUEUES as usize));
@@ -61,11 +62,11 @@ async fn at_once(run: &mut Run, group: &str) -> Result {
             let begun = Instant::now();
             loop {
                 let committed = client.commit(&group, queue, i64::from(queue) + 7).await;
-                if committed.is_ok() || begun.elapsed() > PATIENCE {
+                if committed.is_ok() || begun.elapsed() > PROGRESS_TIMEOUT {
                     return committed;
                 }
-                // The node may not know the group yet, or nobody may lead: a heartbeat that could not make the group is
-                // answered with success, too, and the next one tries again.
+                // The group may not exist yet, or there may be no leader. A heartbeat succeeds even
+                // if it could not create the group, so send another heartbeat.
                 let _again = client.join(&group).await;
                 sleep(ms(20)).await;
             }
@@ -77,10 +78,11 @@ async fn at_once(run: &mut Run, group: &str) -> Result {
     ask_all(run, group).await
 }
 
-/// Asks the leader for every queue. That what was acknowledged is kept is the checker's to judge (I-9).
+/// Queries the leader for the offset of every queue. The checker verifies that no acknowledged
+/// commit is lost.
 async fn ask_all(run: &Run, group: &str) -> Result {
     for queue in 0..QUEUES {
-        wait_until(PATIENCE, async || {
+        wait_until(PROGRESS_TIMEOUT, async || {
             let leader = run.cluster.leader().await?;
             let mut client = client(run, group, queue, leader);
             client.consumer_offset(group, queue).await.map_err(violated)
@@ -90,7 +92,8 @@ async fn ask_all(run: &Run, group: &str) -> Result {
     Ok(())
 }
 
-/// Every queue's offset goes up until the leader is killed; the next leader has at least what was acknowledged.
+/// Commits increasing offsets in every queue until the leader is killed, and then queries the new
+/// leader.
 async fn outlives_the_leader(run: &mut Run, group: &str) -> Result {
     join(run, group).await?;
     let leader = run.cluster.leader().await?;
@@ -110,9 +113,9 @@ async fn outlives_the_leader(run: &mut Run, group: &str) -> Result {
     let kill = run.inject(Fault::Kill(vec![leader])).await?;
     let acknowledged = tasks.join_all().await;
     let sum: i64 = acknowledged.iter().sum();
-    run.figure("commits acknowledged before the kill", sum as f64);
+    run.measurement("commits acknowledged before the kill", sum as f64);
     if acknowledged.iter().any(|offset| *offset < COMMITS) {
-        let why = format!("the leader took too few commits: {acknowledged:?}");
+        let why = format!("the leader acknowledged too few commits: {acknowledged:?}");
         return Err(invalid(why));
     }
     ask_all(run, group).await?;

@@ -1,4 +1,5 @@
-//! R5: ten thousand requests in one go, and nobody reads the replies for a while.
+//! Unread responses (R5): a client pipelines ten thousand requests and does not read the responses
+//! for a while.
 
 use bytes::{Bytes, BytesMut};
 use tokio::net::tcp::OwnedReadHalf;
@@ -12,8 +13,8 @@ use crate::wire::classify;
 const REQUESTS: usize = 10_000;
 const SENDS_TOPIC: &str = "pipelined";
 const READ_ALL_WITHIN: Duration = secs(120);
-/// Well below the 320 MiB of replies that are asked for, above the 64 MiB after which the server closes a
-/// connection and as much again for what is still being read.
+/// Allowed memory growth. It is well below the 320 MiB of requested responses, and above twice the
+/// 64 MiB at which the server closes a connection, to allow for reads in progress.
 const GROWTH_MAX: u64 = 160 * 1024 * 1024;
 
 pub async fn unread_replies(run: &mut Run) -> Result {
@@ -36,21 +37,21 @@ pub async fn unread_replies(run: &mut Run) -> Result {
         let (mut replies, _writer) = requests.map_err(violated)?;
         sleep(secs(5)).await;
         neighbour
-            .compare(run, &format!("beside unread {what}"))
+            .compare(run, &format!("with unread {what}"))
             .await?;
         let (answered, closed) = read_all(&mut replies).await?;
         let count = answered.len();
-        run.figure(format!("{what} answered in the end"), count as f64);
-        run.figure(
+        run.measurement(format!("{what} answered in the end"), count as f64);
+        run.measurement(
             format!("closed by the node, {what}"),
             f64::from(u8::from(closed)),
         );
-        // Either the server closed the connection, or it owes every answer.
+        // The server must either close the connection or respond to every request.
         run.require(count == REQUESTS || closed, || {
             format!("{count} of {REQUESTS} {what} were answered within {READ_ALL_WITHIN:?}")
         });
         let most = run.cluster[leader].usage()?.peak.saturating_sub(before);
-        run.figure(
+        run.measurement(
             format!("most MiB grown, unread {what}"),
             (most >> 20) as f64,
         );
@@ -66,7 +67,8 @@ pub async fn unread_replies(run: &mut Run) -> Result {
 }
 
 fn pull_request(at: usize) -> Frame {
-    // 32 messages of up to a KiB: far more than the server may keep for one connection.
+    // Each pull returns 32 messages of up to 1 KiB, in total far more than the server may buffer
+    // for one connection.
     Pull::new("unread", TOPIC, (at % 4) as i32, 0).request()
 }
 
@@ -75,7 +77,7 @@ fn send_request(at: usize) -> Frame {
     SendOptions::default().request(&Message::new(SENDS_TOPIC, 0, &key, key.clone()))
 }
 
-/// Each of the pipelined sends that was acknowledged is there, and none that was refused.
+/// Requires that the number of stored messages matches the acknowledgements and refusals.
 async fn require_stored_once(run: &mut Run, answered: BTreeMap<i32, Frame>) -> Result {
     let (mut stored, mut refused) = (0, 0);
     for frame in answered.into_values() {
@@ -92,7 +94,8 @@ async fn require_stored_once(run: &mut Run, answered: BTreeMap<i32, Frame>) -> R
     Ok(())
 }
 
-/// Sends all requests over one connection, as fast as the node takes them, while the second value lives.
+/// Sends all requests over one connection, as fast as the node reads them. The connection stays
+/// open while the returned task lives.
 async fn send_requests(
     to: SocketAddr,
     request: fn(usize) -> Frame,
@@ -111,14 +114,14 @@ async fn send_requests(
                 return;
             }
         }
-        // The other half of a closed connection would end it for both.
+        // Keep the write half, because dropping it would make the server close the connection.
         std::future::pending::<()>().await;
     });
     Ok((read, writer))
 }
 
-/// Reads until every request is answered, the connection ends, or the time is over. The answers come without
-/// their bodies, and whether the connection ended.
+/// Reads until every request has a response, the connection closes, or the deadline passes. Returns
+/// the responses without their bodies, and whether the connection closed.
 async fn read_all(replies: &mut OwnedReadHalf) -> Result<(BTreeMap<i32, Frame>, bool)> {
     let mut answered = BTreeMap::new();
     let mut input = BytesMut::new();
@@ -134,7 +137,7 @@ async fn read_all(replies: &mut OwnedReadHalf) -> Result<(BTreeMap<i32, Frame>, 
                 }
             }
             Ok(Err(_)) => return Ok((answered, true)),
-            // What is missing then is found by the caller.
+            // The caller detects the missing responses.
             Err(_) => break,
         }
     }

@@ -1,33 +1,33 @@
-//! R9: sends whose result stays unknown, sent again under the same key: answers that come too late, a majority
-//! that stands still, and a leader that dies.
+//! Retries after an unknown outcome (R9). A send is retried with the same key after a timeout, a
+//! paused majority or a leader kill.
 
 use super::{message, send_until_stored};
 use crate::measure::End;
 use crate::scenario::prelude::*;
 
 const CUT: usize = 200;
-/// Each has one message on the way.
+/// Number of producers. Each has one send in flight.
 const PRODUCERS: usize = 40;
-/// How long they send before the fault.
+/// How long the producers send before the fault.
 const UNDER_WAY: Duration = ms(500);
 
 pub async fn retry_after_unknown(run: &mut Run) -> Result {
     run.start(run.setup()).await?;
     cut_answers(run).await?;
-    for what in ["standing-a", "standing-b", "standing-c", "dying"] {
+    for what in ["pause-a", "pause-b", "pause-c", "kill"] {
         interrupted(run, what).await?;
     }
     Ok(())
 }
 
-/// The connection is dropped before the answer comes; the retry goes to another node.
+/// Abandons sends before their response arrives, and retries them on all nodes in turn.
 async fn cut_answers(run: &mut Run) -> Result {
     let fault = run.fault("cut-answers", CUT);
     let mut unknown = 0;
     for number in 0..CUT {
         let mut client = run.client(&format!("cut{number}"), number % 3);
         client.connect().await.map_err(invalid)?;
-        // Too short for an answer most of the time: a fast server answers within half a millisecond.
+        // This timeout usually expires first. A fast server responds within half a millisecond.
         let cut_after = Duration::from_micros(250 * (1 + number as u64 % 4));
         client.options.timeout = Some(cut_after);
         let message = message(&format!("cut-{number}"), number, 200);
@@ -42,8 +42,8 @@ async fn cut_answers(run: &mut Run) -> Result {
     require_unknown(run, "cut", unknown, 50)
 }
 
-/// Producers work until the leader's followers stand still, or until it is killed when `what` is `dying`: what is on the way
-/// then is proposed and not committed in time, and they send it again.
+/// Interrupts running producers by pausing both followers, or by killing the leader if `what` is
+/// `kill`. The sends in flight are proposed but not committed in time, so the producers retry them.
 async fn interrupted(run: &mut Run, what: &str) -> Result {
     let leader = run.cluster.leader().await?;
     run.begin_load_of(|load| {
@@ -53,7 +53,7 @@ async fn interrupted(run: &mut Run, what: &str) -> Result {
     sleep(UNDER_WAY).await;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     let fault = match what {
-        "dying" => run.inject(Fault::Kill(vec![leader])).await?,
+        "kill" => run.inject(Fault::Kill(vec![leader])).await?,
         _ => run.inject(Fault::Pause(followers.to_vec())).await?,
     };
     let from = fault.since - nanos(UNDER_WAY);
@@ -67,9 +67,9 @@ async fn interrupted(run: &mut Run, what: &str) -> Result {
     require_unknown(run, what, unknown.count(), 1)
 }
 
-/// Without unknown results nothing was tried.
+/// Makes the run inconclusive if fewer than `least` sends had an unknown outcome.
 fn require_unknown(run: &mut Run, what: &str, unknown: usize, least: usize) -> Result {
-    run.figure(format!("unknown results, {what}"), unknown as f64);
+    run.measurement(format!("unknown results, {what}"), unknown as f64);
     if unknown >= least {
         Ok(())
     } else {

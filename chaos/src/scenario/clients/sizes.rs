@@ -1,4 +1,5 @@
-//! R4: the largest body and the largest properties, and one byte more, in every form and over every node.
+//! Size limits (R4): the largest allowed body, and a body and properties one byte too large, with
+//! every request type on every node.
 
 use bytes::Bytes;
 
@@ -23,7 +24,7 @@ pub async fn size_limits(run: &mut Run) -> Result {
             let key = format!("n{at}-{form:?}");
             largest(run, &connection, &key, form).await?;
             taken += 1;
-            // Nothing of what is refused may be stored.
+            // No refused message may be stored.
             one_byte_more(run, &connection, &key, form).await;
             let end = end_of(run, TOPIC).await?;
             run.require(end == taken, || {
@@ -35,9 +36,9 @@ pub async fn size_limits(run: &mut Run) -> Result {
     neighbour.end(run).await
 }
 
-/// The end of a topic's first queue, as the leader has it.
+/// Returns the maximum offset of a topic's first queue on the leader.
 pub async fn end_of(run: &Run, topic: &str) -> Result<i64> {
-    wait_until(PATIENCE, async || {
+    wait_until(PROGRESS_TIMEOUT, async || {
         let leader = run.cluster.leader().await?;
         let connection = run.cluster.connect(leader).await?;
         connection.max_offset(topic, 0).await.map_err(violated)
@@ -45,7 +46,7 @@ pub async fn end_of(run: &Run, topic: &str) -> Result<i64> {
     .await
 }
 
-/// The message with `bytes` in what the limit is about: the body, or the whole batch.
+/// Returns a message whose body, or whole batch, has `bytes` bytes.
 fn with_body(key: &str, form: SendForm, bytes: usize) -> Message {
     if form != SendForm::Batch {
         return Message::new(TOPIC, 0, key, vec![7; bytes]);
@@ -55,9 +56,9 @@ fn with_body(key: &str, form: SendForm, bytes: usize) -> Message {
     Message::new(TOPIC, 0, "", batch_body(&[inner]))
 }
 
-/// The message with a properties text of `bytes`.
+/// Returns a message whose encoded properties have `bytes` bytes.
 fn with_properties(key: &str, form: SendForm, bytes: usize) -> Message {
-    // `UNIQ_KEY`, the key, the name `p`, and the marks between them.
+    // The overhead consists of `UNIQ_KEY`, the key, the name `p` and four separators.
     let around = "UNIQ_KEY".len() + key.len() + "p".len() + 4;
     let long = "x".repeat(bytes - around);
     let message = Message::new(TOPIC, 0, key, &b"x"[..]).with_property("p", &long);
@@ -67,7 +68,8 @@ fn with_properties(key: &str, form: SendForm, bytes: usize) -> Message {
     }
 }
 
-/// Sends until the cluster takes or refuses the message for what it is: while it elects it refuses everything.
+/// Retries a send until it is acknowledged or refused because of its content. During an election,
+/// every send is refused.
 async fn send(connection: &Connection, message: &Message, form: SendForm) -> SendOutcome {
     let options = SendOptions {
         form,
@@ -81,11 +83,11 @@ async fn send(connection: &Connection, message: &Message, form: SendForm) -> Sen
             _ => Ok(outcome),
         }
     };
-    let outcome = retry(PATIENCE, ms(50), decided).await;
+    let outcome = retry(PROGRESS_TIMEOUT, ms(50), decided).await;
     outcome.unwrap_or_else(|undecided| undecided)
 }
 
-/// The largest body is stored as it was sent.
+/// Requires that the largest allowed body is stored intact.
 async fn largest(run: &mut Run, connection: &Connection, key: &str, form: SendForm) -> Result {
     let outcome = send(connection, &with_body(key, form, BODY_MAX), form).await;
     let Some(stored) = outcome.stored() else {
@@ -101,12 +103,12 @@ async fn largest(run: &mut Run, connection: &Connection, key: &str, form: SendFo
             && (form == SendForm::Batch || record.body.len() == BODY_MAX)
     });
     run.require(same, || {
-        format!("{key}: the largest message does not come back")
+        format!("{key}: the largest message could not be read back intact")
     });
     Ok(())
 }
 
-/// One byte more in the body, and in the properties, is refused as illegal.
+/// Requires that a body or properties one byte too large are refused with `MESSAGE_ILLEGAL`.
 async fn one_byte_more(run: &mut Run, connection: &Connection, key: &str, form: SendForm) {
     let long_body = with_body(&format!("{key}+"), form, BODY_MAX + 1);
     let long_properties = with_properties(&format!("{key}++"), form, PROPERTIES_MAX + 1);

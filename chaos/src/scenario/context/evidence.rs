@@ -1,23 +1,23 @@
-//! What a scenario requires of a span of its history; the figures are `measure`'s.
+//! Assertions on an interval of a running scenario's history.
 
 use super::Run;
 use crate::measure::{sends, term_growth};
 use crate::scenario::error::Result;
 
 impl Run {
-    /// New terms since a moment.
+    /// Returns the number of new terms since the history time `from`.
     pub fn terms_since(&self, from: u64) -> Result<u64> {
         Ok(term_growth(&self.events()?, from, u64::MAX))
     }
 
-    /// Requires that no term passed since a moment.
+    /// Requires that no new term began since the history time `from`.
     pub fn require_same_term(&mut self, from: u64, what: &str) -> Result {
         let growth = self.terms_since(from)?;
         self.require(growth == 0, || format!("{what} cost {growth} terms"));
         Ok(())
     }
 
-    /// Requires that a node leads still, or again.
+    /// Requires that node `leader` is the current leader.
     pub async fn require_leader(&mut self, leader: usize) -> Result {
         let now = self.cluster.leader().await?;
         self.require(now == leader, || {
@@ -26,7 +26,8 @@ impl Run {
         Ok(())
     }
 
-    /// Requires that every send to another node than `victim` was acknowledged since a moment.
+    /// Requires that all sends to nodes other than `victim` since the time `from` were
+    /// acknowledged.
     pub fn require_only_its_sends_failed(&mut self, victim: usize, from: u64) -> Result {
         let name = format!("n{victim}");
         let events = self.events()?;
@@ -37,7 +38,10 @@ impl Run {
         if let Some(first) = failed.next() {
             let more = failed.count();
             self.require(false, || {
-                format!("a send failed that was not {name}'s, and {more} more: {first:?}")
+                format!(
+                    "a send to a node other than {name} failed, and so did {more} more: \
+                    {first:?}"
+                )
             });
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! Faults that end. Each is recorded when it begins and when it is over, and undone however the run ends: what
-//! its guard holds when that is dropped, the rest when the run is healed.
+//! Reversible faults. The start and end of each fault are recorded in the history. A fault is
+//! always undone, either when its guard is dropped or when the run is healed.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -9,44 +9,45 @@ use crate::cluster::switch::{Cut, leaves_majority};
 use crate::history::{FaultResult, KEPT, MAJORITY, Recorder};
 use crate::scenario::error::Result;
 
-/// What can be done to nodes and undone again.
+/// A reversible fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL, to all of them before the first has ended. Undone by a start.
+    /// Sends SIGKILL to all the nodes before waiting for any. Undone by a restart.
     Kill(Vec<usize>),
-    /// SIGTERM, after which the node must end with status 0. Undone by a start.
+    /// Sends SIGTERM, after which the node must exit with status 0. Undone by a restart.
     Stop(usize),
-    /// SIGSTOP: the processes stand still, their connections stay. Undone by SIGCONT.
+    /// Pauses the processes with SIGSTOP, keeping their connections open. Undone by SIGCONT.
     Pause(Vec<usize>),
-    /// These packets are dropped between the nodes' namespaces, and no others.
+    /// Drops the packets on exactly these paths between the namespaces.
     Cut(Vec<Cut>),
-    /// What was not synced is lost. Undone by a start; needs [`Run::disks`].
+    /// Cuts the power, losing data that was not fsynced. Undone by a restart. Requires
+    /// [`Run::disks`].
     CutPower(Vec<usize>),
-    /// No write and no sync ends; needs [`Run::disks`].
+    /// Blocks all writes and fsyncs. Requires [`Run::disks`].
     FreezeDisk(Vec<usize>),
 }
 
-/// A fault that is on, until it is dropped or given to [`Run::end`].
-#[must_use = "a fault is over when this is dropped"]
+/// An active fault. It ends when it is dropped or passed to [`Run::end`].
+#[must_use = "the fault ends when this guard is dropped"]
 pub struct Active {
     name: String,
-    /// Nanoseconds from the beginning of the history to its own.
+    /// Start time of the fault, in nanoseconds since the start of the history.
     pub since: u64,
-    /// What undoes the fault when it is dropped.
+    /// A guard that undoes the fault when it is dropped.
     held: Option<Box<dyn Any>>,
     recorder: Arc<Recorder>,
     undo: Undo,
 }
 
-/// What [`Run::end`] does before a fault is over, beside starting nodes that do not run.
+/// The action with which [`Run::end`] undoes a fault, in addition to restarting stopped nodes.
 enum Undo {
     Nothing,
     Resume(Vec<usize>),
-    Mend,
+    RemoveCuts,
 }
 
 impl Active {
-    /// Keeps a guard that undoes the fault.
+    /// Attaches a guard that undoes the fault.
     pub fn holding(mut self, guard: impl Any) -> Active {
         self.held = Some(Box::new(guard));
         self
@@ -61,7 +62,8 @@ impl Drop for Active {
 }
 
 impl Run {
-    /// Does it. Where a majority is left running and connected, writing must go on meanwhile (I-21).
+    /// Injects a fault. If a majority stays running and connected, the checker requires writes to
+    /// continue.
     pub async fn inject(&mut self, fault: Fault) -> Result<Active> {
         let without = |nodes: &[usize]| self.cluster.has_majority_without(nodes);
         let (name, keeps_majority) = match &fault {
@@ -73,7 +75,7 @@ impl Run {
             Fault::FreezeDisk(nodes) => ("freeze-disk", without(nodes)),
         };
         let mut active = if keeps_majority {
-            self.fault_of_few(name, format!("{fault:?}"))
+            self.minority_fault(name, format!("{fault:?}"))
         } else {
             self.fault(name, format!("{fault:?}"))
         };
@@ -82,7 +84,7 @@ impl Run {
             Fault::Stop(at) => {
                 let status = self.cluster.terminate(at).await?;
                 self.require(status.success(), || {
-                    format!("n{at} was asked to stop and ended with {status}")
+                    format!("n{at} exited with {status} after SIGTERM")
                 });
             }
             Fault::Pause(nodes) => {
@@ -93,7 +95,7 @@ impl Run {
             }
             Fault::Cut(cuts) => {
                 self.network()?.cut(&cuts)?;
-                active.undo = Undo::Mend;
+                active.undo = Undo::RemoveCuts;
             }
             Fault::CutPower(nodes) => self.disks.cut_power(&mut self.cluster, &nodes)?,
             Fault::FreezeDisk(nodes) => {
@@ -104,7 +106,8 @@ impl Run {
         Ok(active)
     }
 
-    /// Undoes a fault, starts nodes that do not run, and waits until the cluster serves and, under load, acknowledges messages again.
+    /// Undoes a fault, restarts stopped nodes, and waits for a leader. If a workload is running,
+    /// also waits for new acknowledgements.
     pub async fn end(&mut self, mut fault: Active) -> Result {
         match &fault.undo {
             Undo::Nothing => {}
@@ -113,7 +116,7 @@ impl Run {
                     self.cluster.resume(*at)?;
                 }
             }
-            Undo::Mend => {
+            Undo::RemoveCuts => {
                 if self.network()?.dropped()? == 0 {
                     self.fault_indeterminate(&fault.name, "no packet was dropped");
                 }
@@ -130,18 +133,19 @@ impl Run {
         }
     }
 
-    /// Records a fault that the scenario does itself, right after this.
+    /// Records a fault that the scenario is about to inject itself.
     pub fn fault(&mut self, name: &str, what: impl ToString) -> Active {
         self.record(name, &[("what", &what.to_string())])
     }
 
-    /// The same of a fault that leaves a majority connected and healthy: writing must go on meanwhile (I-21).
-    pub fn fault_of_few(&mut self, name: &str, what: impl ToString) -> Active {
+    /// Like [`Run::fault`], for a fault that leaves a majority connected and healthy. The checker
+    /// requires writes to continue.
+    pub fn minority_fault(&mut self, name: &str, what: impl ToString) -> Active {
         self.record(name, &[("what", &what.to_string()), (MAJORITY, KEPT)])
     }
 
     fn record(&mut self, name: &str, args: &[(&str, &str)]) -> Active {
-        self.is_hurt = true;
+        self.has_faults = true;
         let since = self.recorder.now();
         self.recorder.fault_start(name, args);
         Active {
@@ -153,13 +157,13 @@ impl Run {
         }
     }
 
-    /// Records that a fault could not be done.
+    /// Records that a fault could not be injected.
     pub fn fault_skipped(&self, name: &str, why: &str) {
         self.recorder
             .fault(name, &[("why", why)], FaultResult::Skipped);
     }
 
-    /// Records that nobody knows whether a fault took hold; the run is invalid.
+    /// Records that a fault may not have taken effect, which makes the run inconclusive.
     pub fn fault_indeterminate(&self, name: &str, why: &str) {
         self.recorder
             .fault(name, &[("why", why)], FaultResult::Indeterminate);

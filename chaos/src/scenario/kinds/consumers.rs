@@ -1,4 +1,5 @@
-//! Consumers whose progress is in the state: POP, POP in order, and orderly consumers with their queue locks.
+//! Consumers whose progress the broker replicates: POP, orderly POP, and orderly consumers with
+//! queue locks.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use crate::wire::Popped;
 
 const INVISIBLE: Duration = secs(8);
 
-/// What a group that pops has been given, by queue offset.
+/// Tracks the messages delivered to a POP consumer group, by queue offset.
 #[derive(Default)]
 struct Pops {
     orderly: bool,
@@ -51,11 +52,12 @@ impl Pops {
         }
     }
 
-    /// Pops and acknowledges all that is left, and goes on until whatever was invisible would have come again.
+    /// Pops and acknowledges the remaining messages, and continues until every invisible time has
+    /// expired.
     async fn drain(&mut self, run: &mut Run) -> Result {
         let (to, begun) = (follower(run).await?, Instant::now());
         while begun.elapsed() < INVISIBLE + secs(1)
-            || (self.acknowledged.len() < MESSAGES && begun.elapsed() < PATIENCE)
+            || (self.acknowledged.len() < MESSAGES && begun.elapsed() < PROGRESS_TIMEOUT)
         {
             for popped in self.note(&ask(&to, self.request()).await?)? {
                 self.note_acknowledged(&popped, &ask(&to, popped.acknowledge()).await?);
@@ -66,7 +68,8 @@ impl Pops {
     }
 }
 
-/// Of the first messages a third is acknowledged, a third gets more time, and a third is forgotten.
+/// Of the first popped messages, a third is acknowledged, a third gets a longer invisible time, and
+/// a third is left to expire.
 pub async fn pop(run: &mut Run, orderly: bool) -> Result {
     start(run, run.setup()).await?;
     all_with_kill(run, sends(|message| message)).await?;
@@ -103,11 +106,12 @@ pub async fn pop(run: &mut Run, orderly: bool) -> Result {
     Ok(())
 }
 
-/// Two members take turns with one queue: lock, read, commit, unlock. Early: the other one got the lock meanwhile.
+/// Two members take turns on one queue: lock, read, commit, unlock. A lock granted while the other
+/// member holds it counts as `early`.
 pub async fn orderly(run: &mut Run) -> Result {
     start(run, run.setup()).await?;
     all_with_kill(run, sends(|message| message)).await?;
-    // Makes the group.
+    // This pull creates the group.
     ask(
         &follower(run).await?,
         Pull::new(GROUP, TOPIC, 0, 0).request(),
@@ -120,15 +124,20 @@ pub async fn orderly(run: &mut Run) -> Result {
             format!("the {member} member was refused a free lock")
         });
         let to = follower(run).await?;
-        let offset = wait_until(PATIENCE, async || to.consumer_offset(GROUP, TOPIC, 0).await)
-            .await?
-            .unwrap_or(0);
+        let offset = wait_until(PROGRESS_TIMEOUT, async || {
+            to.consumer_offset(GROUP, TOPIC, 0).await
+        })
+        .await?
+        .unwrap_or(0);
         let pull = Pull {
             max_messages: 20,
             ..Pull::new(GROUP, TOPIC, 0, offset)
         };
         let end = offset + MESSAGES as i64 / 2;
-        let records = wait_until(PATIENCE, async || to.pull_up_to(pull.clone(), end).await).await?;
+        let records = wait_until(PROGRESS_TIMEOUT, async || {
+            to.pull_up_to(pull.clone(), end).await
+        })
+        .await?;
         consumed.extend(
             records
                 .iter()

@@ -1,4 +1,5 @@
-//! What these scenarios share: requests with a kill in their middle, and the counts that they end with.
+//! Helpers for the message type scenarios: request batches interrupted by a leader kill, and
+//! delivery counts.
 
 use crate::scenario::prelude::*;
 use crate::wire::Record;
@@ -6,35 +7,37 @@ use crate::wire::Record;
 pub const TOPIC: &str = "kinds";
 pub const GROUP: &str = "kinds_group";
 pub const MESSAGES: usize = 120;
-/// The state's clock counts whole milliseconds, and is corrected by one each second.
+/// Tolerance for delivery times. The state machine's clock counts whole milliseconds and is
+/// corrected by 1 ms per second.
 pub const CLOCK_ERROR: Duration = ms(10);
 const APART: Duration = ms(2);
 
-/// A request with a final reply.
+/// A request with its final response.
 pub struct Answered {
     pub begun: Instant,
     pub reply: Frame,
-    /// Earlier attempts that may have been carried out.
+    /// Number of earlier attempts with an unknown outcome.
     pub unknown: usize,
 }
 
 #[derive(Debug, Default)]
 pub struct Counts {
     pub lost: usize,
-    /// Before its time, or although it was recalled or rolled back.
+    /// Messages delivered too early, or delivered despite a recall or rollback.
     pub early: usize,
     pub repeated: usize,
     pub out_of_order: usize,
 }
 
 pub async fn start(run: &mut Run, setup: Setup) -> Result {
-    // Small segments: a node that starts again has what waits from its checkpoint and index files.
+    // With small segments, a restarted node restores pending messages from its checkpoint and index
+    // files.
     run.start(setup.with("mappedFileSizeCommitLog", "1048576"))
         .await?;
     Ok(run.cluster.create_topic(TOPIC, 1).await?)
 }
 
-/// A send for each number.
+/// Builds one send request for each message number.
 pub fn sends(kind: impl Fn(Message) -> Message) -> Vec<Frame> {
     let message = |number: usize| Message::new(TOPIC, 0, &number.to_string(), vec![b'k'; 10_000]);
     (0..MESSAGES)
@@ -46,20 +49,22 @@ pub fn number_of(record: &Record) -> Result<usize> {
     let number = record.key().and_then(|key| key.parse().ok());
     number
         .filter(|number| *number < MESSAGES)
-        .ok_or_else(|| violated(format!("nobody has sent {:?}", record.key())))
+        .ok_or_else(|| violated(format!("no client sent {:?}", record.key())))
 }
 
-/// Asks again while nobody leads.
+/// Sends a request, and retries while it is refused or its outcome is unknown.
 pub async fn ask(to: &Connection, request: Frame) -> Result<Answered> {
     let (begun, mut unknown) = (Instant::now(), 0);
-    let reply = wait_until(PATIENCE, async || match to.request(request.clone()).await {
-        Ok(reply) if reply.remark_text().starts_with("[REFUSED]") => {
-            Err(reply.remark_text().to_owned())
-        }
-        Ok(reply) if !reply.remark_text().starts_with("[UNKNOWN]") => Ok(reply),
-        other => {
-            unknown += 1;
-            Err(format!("{other:?}"))
+    let reply = wait_until(PROGRESS_TIMEOUT, async || {
+        match to.request(request.clone()).await {
+            Ok(reply) if reply.remark_text().starts_with("[REFUSED]") => {
+                Err(reply.remark_text().to_owned())
+            }
+            Ok(reply) if !reply.remark_text().starts_with("[UNKNOWN]") => Ok(reply),
+            other => {
+                unknown += 1;
+                Err(format!("{other:?}"))
+            }
         }
     });
     let reply = reply.await?;
@@ -70,20 +75,21 @@ pub async fn ask(to: &Connection, request: Frame) -> Result<Answered> {
     })
 }
 
-/// To a node that passes requests on.
+/// Connects to a follower, which forwards requests to the leader.
 pub async fn follower(run: &mut Run) -> Result<Connection> {
     let at = run.some_follower().await?;
     Ok(run.cluster.connect(at).await?)
 }
 
-/// Kills the leader and starts it again.
+/// Kills the leader and restarts it.
 pub async fn kill_leader(run: &mut Run) -> Result {
     let leader = run.cluster.leader().await?;
     let kill = run.inject(Fault::Kill(vec![leader])).await?;
     run.end(kill).await
 }
 
-/// Sends the requests through a follower, each a moment after the one before, and kills the leader while they are under way.
+/// Sends the requests through a follower at short intervals, and kills the leader while they are in
+/// flight.
 pub async fn with_kill(run: &mut Run, requests: Vec<Frame>) -> Result<Vec<Answered>> {
     let leader = run.cluster.leader().await?;
     let to = &run
@@ -104,7 +110,7 @@ pub async fn with_kill(run: &mut Run, requests: Vec<Frame>) -> Result<Vec<Answer
     answered.into_iter().collect()
 }
 
-/// As [`with_kill`], for requests that must succeed.
+/// Like [`with_kill`], but every request must succeed.
 pub async fn all_with_kill(run: &mut Run, requests: Vec<Frame>) -> Result<Vec<Answered>> {
     let answered = with_kill(run, requests).await?;
     match answered
@@ -117,7 +123,8 @@ pub async fn all_with_kill(run: &mut Run, requests: Vec<Frame>) -> Result<Vec<An
 }
 
 impl Counts {
-    /// `unknown`: requests that the client had to repeat; each explains one message too many.
+    /// Records the counts and checks them. Each of the `unknown` retried requests may explain one
+    /// duplicate or reordered message.
     pub fn judge(self, run: &mut Run, unknown: usize) {
         let Counts {
             lost,
@@ -131,11 +138,11 @@ impl Counts {
             ("repeated", repeated),
             ("out of order", out_of_order),
         ] {
-            run.figure(format!("messages {name}"), count as f64);
+            run.measurement(format!("messages {name}"), count as f64);
         }
         let holds = lost == 0 && early == 0 && repeated <= unknown && out_of_order <= unknown;
         run.require(holds, || {
-            format!("{self:?}, with {unknown} requests that had to be repeated")
+            format!("{self:?}, with {unknown} retried requests")
         });
     }
 }

@@ -1,4 +1,4 @@
-//! Messages that wait: for the end of their transaction, in a delay level, for their timer, for a retry.
+//! Pending messages: transactional, delayed, timer and retry messages.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +11,14 @@ use super::steps::{
 use crate::scenario::prelude::*;
 use crate::wire::Record;
 
-/// Long enough for the kills that come before the delivery.
+/// Delivery delay. It is long enough for the kills that must precede the delivery.
 const DELAY: Duration = secs(10);
 
-/// For each message when it may come, and its place in the order; `None`: never.
+/// For each message, the earliest delivery time and its rank in the delivery order. `None` means
+/// that the message must not be delivered.
 type Expected = Vec<Option<(Instant, i64)>>;
 
-/// A consumer that notes when it gets each message.
+/// A consumer that records when it receives each message.
 struct Reader {
     got: watch::Receiver<Vec<(Instant, Record)>>,
     _task: JoinSet<()>,
@@ -59,18 +60,19 @@ impl Reader {
         Reader { got, _task: task }
     }
 
-    /// What does not come in time is counted as lost.
+    /// Waits for `messages` distinct messages. Messages that do not arrive in time later count as
+    /// lost.
     async fn wait_for(&mut self, messages: usize) {
         let enough = self.got.wait_for(|got| {
             BTreeSet::from_iter(got.iter().map(|(_, record)| record.key())).len() >= messages
         });
-        drop(tokio::time::timeout(PATIENCE, enough).await);
+        drop(tokio::time::timeout(PROGRESS_TIMEOUT, enough).await);
     }
 
     async fn judge(mut self, run: &mut Run, expected: &Expected, sent: &[Answered]) -> Result {
         let wanted = expected.iter().flatten().count();
         self.wait_for(wanted).await;
-        // The next leader must not deliver anything again.
+        // The next leader must not redeliver any message.
         kill_leader(run).await?;
         sleep(secs(2)).await;
         let mut counts = Counts {
@@ -82,7 +84,7 @@ impl Reader {
             let number = number_of(record)?;
             match expected[number] {
                 _ if std::mem::replace(&mut seen[number], true) => counts.repeated += 1,
-                // Only the copy that its sender knows of was recalled.
+                // The recall applied only to the copy that was acknowledged to the sender.
                 None if sent[number].unknown > 0 => counts.repeated += 1,
                 None => counts.early += 1,
                 Some((due, place)) => {
@@ -97,11 +99,11 @@ impl Reader {
         Ok(())
     }
 
-    /// One kill while the messages wait, and one while they are delivered.
+    /// Kills the leader once while the messages are pending, and once during their delivery.
     async fn kill_before_and_while_due(&mut self, run: &mut Run) -> Result {
         if !self.got.borrow().is_empty() {
             return Err(invalid(
-                "messages were delivered before the kill that was to find them waiting",
+                "messages were delivered before the kill that should have found them pending",
             ));
         }
         kill_leader(run).await?;
@@ -110,7 +112,8 @@ impl Reader {
     }
 }
 
-/// All wait equally long: they come in the order in which they were stored, where the reply tells it.
+/// All messages have the same delay, so they must arrive in the order of their acknowledged
+/// offsets.
 fn after_delay(sent: &[Answered]) -> Expected {
     sent.iter()
         .map(|sent| {
@@ -161,20 +164,21 @@ pub async fn retries(run: &mut Run) -> Result {
     all_with_kill(run, sends(|message| message)).await?;
     first.wait_for(MESSAGES).await;
     let mut second = Reader::start(run, &format!("%RETRY%{GROUP}"));
-    let given_back = all_with_kill(run, give_back(&first)?).await?;
+    let sent_back = all_with_kill(run, send_back(&first)?).await?;
     second.kill_before_and_while_due(run).await?;
     second.wait_for(MESSAGES).await;
     let dead_letters = Reader::start(run, &format!("%DLQ%{GROUP}"));
-    let given_up = all_with_kill(run, give_back(&second)?).await?;
+    let given_up = all_with_kill(run, send_back(&second)?).await?;
     second
-        .judge(run, &after_delay(&given_back), &given_back)
+        .judge(run, &after_delay(&sent_back), &sent_back)
         .await?;
     let at_once = given_up.iter().map(|sent| Some((sent.begun, 0))).collect();
     dead_letters.judge(run, &at_once, &given_up).await
 }
 
-/// For each message, by its number. The second time it is a dead letter.
-fn give_back(reader: &Reader) -> Result<Vec<Frame>> {
+/// Builds a send-back request for each received message. The second send-back makes a message a
+/// dead letter.
+fn send_back(reader: &Reader) -> Result<Vec<Frame>> {
     let mut requests = BTreeMap::new();
     for (_, record) in reader.got.borrow().iter() {
         let request = Frame::request(code::SEND_BACK)
@@ -187,11 +191,14 @@ fn give_back(reader: &Reader) -> Result<Vec<Frame>> {
     }
     match requests.len() {
         MESSAGES => Ok(requests.into_values().collect()),
-        came => Err(violated(format!("{came} of {MESSAGES} messages came"))),
+        came => Err(violated(format!(
+            "only {came} of {MESSAGES} messages arrived"
+        ))),
     }
 }
 
-/// Even numbers are committed, odd ones rolled back: the first half by the producer itself, the rest when it is asked.
+/// Commits even message numbers and rolls back odd numbers. The producer ends the first half of the
+/// transactions directly, and the rest when the broker checks them.
 pub async fn transactions(run: &mut Run) -> Result {
     let setup = run
         .setup()
@@ -206,7 +213,7 @@ pub async fn transactions(run: &mut Run) -> Result {
         .map(|sent| &sent.reply)
         .enumerate();
     let mut ended = with_kill(run, own.map(end).collect()).await?;
-    // The producer does not know yet, and the next leader asks again.
+    // The producer ignores the first checks, so the next leader must check again.
     checks(run).await?;
     kill_leader(run).await?;
     let asked = checks(run).await?;
@@ -227,7 +234,7 @@ pub async fn transactions(run: &mut Run) -> Result {
     reader.judge(run, &expected.collect(), &sent).await
 }
 
-/// Connects as a producer until it was asked about each message of the second half.
+/// Connects as a producer, and collects the check requests for the second half of the messages.
 async fn checks(run: &mut Run) -> Result<BTreeMap<usize, Frame>> {
     let producer = follower(run).await?;
     producer
@@ -236,7 +243,7 @@ async fn checks(run: &mut Run) -> Result<BTreeMap<usize, Frame>> {
         .map_err(violated)?;
     let mut checks = BTreeMap::new();
     while checks.len() < MESSAGES / 2 {
-        let Some(check) = producer.server_request(PATIENCE).await else {
+        let Some(check) = producer.server_request(PROGRESS_TIMEOUT).await else {
             return Err(violated(format!(
                 "only {} open transactions were checked",
                 checks.len()

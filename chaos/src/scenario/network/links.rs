@@ -1,17 +1,18 @@
-//! Bad links: packets that are late, lost, out of order or doubled, little bandwidth, resets, and connections
-//! that die without a word (N8 to N11).
+//! Degraded links (N8 to N11): delayed, lost, reordered or duplicated packets, low bandwidth,
+//! connection resets and half-open connections.
 
 use crate::cluster::switch::End;
 use crate::cluster::{Queued, Treatment};
 use crate::scenario::prelude::*;
 
-/// A bad link is on for so long.
+/// Duration of a link fault.
 const FOR: Duration = secs(8);
-/// From the end of a fault until a follower has everything.
-const LEVEL_WITHIN: Duration = secs(10);
+/// Time allowed for a follower to catch up after a fault ends.
+const CAUGHT_UP_WITHIN: Duration = secs(10);
 const RESIDENT_MAX: u64 = 512 << 20;
 
-/// Treats every packet between nodes for a while; returns the messages that were acknowledged meanwhile.
+/// Applies `treatment` to all packets between nodes for [`FOR`], and returns the number of messages
+/// acknowledged meanwhile.
 async fn under(run: &mut Run, treatment: Treatment) -> Result<u64> {
     let fault = run.fault("treated-packets", format!("{treatment:?}"));
     let mut queues = Vec::new();
@@ -26,10 +27,10 @@ async fn under(run: &mut Run, treatment: Treatment) -> Result<u64> {
         && (treatment.loss_percent == 0 || sum(Queued::lost) > 0);
     drop(queues);
     if !took_hold {
-        run.fault_indeterminate("treated-packets", "none was late or lost");
+        run.fault_indeterminate("treated-packets", "no packet was delayed or lost");
     }
     drop(fault);
-    run.figure(format!("acknowledged with {treatment:?}"), acks as f64);
+    run.measurement(format!("acknowledged with {treatment:?}"), acks as f64);
     Ok(acks)
 }
 
@@ -48,7 +49,7 @@ pub async fn late_packets(run: &mut Run) -> Result {
         };
         let from = run.now();
         let acks = under(run, treatment).await?;
-        // A heartbeat and its answer take 100 ms here, the lease is 300 ms.
+        // A heartbeat round trip takes about 100 ms here, which is well within the lease of 300 ms.
         if delay + jitter <= 100 {
             let moved = leader_changes(&run.events()?, from, u64::MAX);
             run.require(moved == 0 && acks > 0, || {
@@ -70,7 +71,7 @@ pub async fn lost_packets(run: &mut Run) -> Result {
         let from = run.now();
         let acks = under(run, treatment).await?;
         let terms = run.terms_since(from)?;
-        run.figure(
+        run.measurement(
             format!("terms with {loss_percent} percent lost"),
             terms as f64,
         );
@@ -93,7 +94,7 @@ pub async fn lost_packets(run: &mut Run) -> Result {
 
 pub async fn thin_link(run: &mut Run) -> Result {
     run.start(run.long_timeouts()).await?;
-    // Far more than the link takes.
+    // This load far exceeds the link's bandwidth.
     run.begin_load_of(|load| load.body = (2_048, 8_192));
     run.wait_acknowledged(100).await?;
     for of_leader in [false, true] {
@@ -102,14 +103,17 @@ pub async fn thin_link(run: &mut Run) -> Result {
         let thin = run.fault("thin-link", format!("n{victim}"));
         run.network()?.limit(victim, "1mbit")?;
         let acks = run.acknowledged_in(2 * FOR).await;
-        run.figure("acknowledged beside a thin link", acks as f64);
+        run.measurement("acknowledged during the bandwidth limit", acks as f64);
         run.require(acks >= 20, || {
-            format!("{acks} acknowledged beside the thin link of n{victim}")
+            format!(
+                "only {acks} messages were acknowledged while the bandwidth of n{victim} \
+                was limited"
+            )
         });
         run.require_resident_below(RESIDENT_MAX)?;
         let moved = leader_changes(&run.events()?, thin.since, u64::MAX);
         run.require(of_leader || moved == 0, || {
-            format!("the thin link of n{victim} moved the leadership")
+            format!("the bandwidth limit on follower n{victim} caused a leader change")
         });
         run.network()?.heal()?;
         run.end(thin).await?;
@@ -130,8 +134,8 @@ pub async fn reset_storm(run: &mut Run) -> Result {
     }
     drop(storm);
     let acks = run.acknowledged() - before;
-    run.figure("resets", resets as f64);
-    run.figure("acknowledged in the storm", acks as f64);
+    run.measurement("resets", resets as f64);
+    run.measurement("acknowledged in the storm", acks as f64);
     if resets < 50 {
         run.fault_indeterminate("reset-storm", "fewer than 50 connections were reset");
     }
@@ -151,14 +155,14 @@ pub async fn half_open(run: &mut Run) -> Result {
         let pair = both(End::Node(leader), End::Node(victim));
         let cut = run.inject(Fault::Cut(pair.to_vec())).await?;
         sleep(FOR).await;
-        // The others write meanwhile: the victim has something to catch up with.
+        // Write through the other nodes, so that the victim has entries to catch up on.
         run.begin_load();
         run.wait_acknowledged(100).await?;
         run.stop_load().await;
         let healed = Instant::now();
         run.end(cut).await?;
-        run.catches_up(victim, LEVEL_WITHIN).await?;
-        run.figure_ms("the follower was level", healed.elapsed());
+        run.catches_up(victim, CAUGHT_UP_WITHIN).await?;
+        run.measurement_ms("the follower caught up", healed.elapsed());
         run.begin_load();
         run.wait_acknowledged(100).await?;
     }

@@ -1,5 +1,5 @@
-//! Partitions: who hears whom (N1 to N7). The bridge between the nodes' namespaces drops the packets; nothing
-//! is reset.
+//! Network partitions (N1 to N7). The bridge between the namespaces drops packets without resetting
+//! connections.
 
 use crate::cluster::switch::{End, deaf};
 use crate::measure::{acknowledged, leaders};
@@ -8,8 +8,8 @@ use crate::scenario::refusal::{OF_LEADER, require_refusals, without_majority};
 
 pub async fn leader_isolated(run: &mut Run) -> Result {
     run.start_loaded(run.setup(), 200).await?;
-    // How often a kernel sends again before it gives a connection up. With the usual 15 times, which take many
-    // minutes, what the nodes do by themselves must be enough.
+    // With the default of 15 retransmissions, the kernel keeps a dead connection for many minutes,
+    // so the nodes' own timeouts must be sufficient.
     for tcp_retries in [15, 4] {
         run.network()?.set_tcp_retries(tcp_retries)?;
         let leader = run.cluster.leader().await?;
@@ -30,17 +30,17 @@ pub async fn leader_isolated(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// How long a cluster may take to settle in a one-way partition: two elections, and a busy machine.
+/// Time allowed for a cluster to stabilize in a one-way partition: two elections on a busy machine.
 const SETTLES_WITHIN: Duration = secs(6);
 const SETTLED_FOR: Duration = secs(10);
-/// Terms within [`SETTLED_FOR`]: six a minute.
+/// Allowed number of new terms within [`SETTLED_FOR`], which equals six per minute.
 const TERMS_MAX: u64 = 1;
 
 pub async fn one_way(run: &mut Run, of_leader: bool) -> Result {
     run.start_loaded(run.long_timeouts(), 200).await?;
     for (fault, cuts) in [
-        ("deaf", deaf as fn(usize, usize) -> Vec<Cut>),
-        ("mute", mute),
+        ("inbound cut of", deaf as fn(usize, usize) -> Vec<Cut>),
+        ("outbound cut of", mute),
     ] {
         let victim = if of_leader {
             run.cluster.leader().await?
@@ -57,7 +57,7 @@ pub async fn one_way(run: &mut Run, of_leader: bool) -> Result {
         run.end(cut).await?;
         let events = run.events()?;
         let before = term_growth(&events, begun, settled);
-        run.figure("terms before it settled", before as f64);
+        run.measurement("terms before it settled", before as f64);
         require_settled(run, settled, until)?;
         let acks = acknowledged(&events, settled, until);
         run.require(acks >= 100, || {
@@ -65,7 +65,7 @@ pub async fn one_way(run: &mut Run, of_leader: bool) -> Result {
         });
         let moved = leader_changes(&events, begun, until);
         run.require(of_leader || moved == 0, || {
-            format!("{fault} n{victim} moved the leadership")
+            format!("{fault} n{victim} caused a leader change")
         });
     }
     Ok(())
@@ -73,7 +73,7 @@ pub async fn one_way(run: &mut Run, of_leader: bool) -> Result {
 
 fn require_settled(run: &mut Run, settled: u64, until: u64) -> Result {
     let growth = term_growth(&run.events()?, settled, until);
-    run.figure("terms once settled", growth as f64);
+    run.measurement("terms once settled", growth as f64);
     run.require(growth <= TERMS_MAX, || {
         format!("{growth} terms in {SETTLED_FOR:?} after {SETTLES_WITHIN:?}")
     });
@@ -100,21 +100,21 @@ pub async fn bridge(run: &mut Run) -> Result {
         sleep(SETTLED_FOR).await;
         let until = run.now();
         if leader_in_the_middle {
-            // The other two have nothing to say to each other, unless one of them asks for votes: no packet need be
-            // dropped.
+            // Followers communicate only during elections, so this cut may drop no packet.
+            // `Run::end` would treat that as inconclusive.
             run.network()?.remove_cuts()?;
             drop(cut);
         } else {
             run.end(cut).await?;
         }
         let percent = 100.0 * during / base.max(1.0);
-        run.figure("progress beside a bridge, percent", percent);
+        run.measurement("throughput during the partial partition, percent", percent);
         let changes = leader_changes(&run.events()?, begun, until);
         run.require(changes <= 2, || format!("leadership moved {changes} times"));
         require_settled(run, settled, until)?;
-        // The goal is half; a busy machine changes its pace by itself.
+        // The goal is half the baseline, but throughput varies on a busy machine.
         run.require(during * 5.0 >= base, || {
-            format!("{during} a second beside the bridge, {base} before")
+            format!("{during} messages per second during the partial partition, {base} before")
         });
         run.cluster.wait_serving().await?;
         run.wait_acknowledged(50).await?;
@@ -122,7 +122,7 @@ pub async fn bridge(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// Acknowledged messages a second, over three seconds.
+/// Measures the acknowledged messages per second over three seconds.
 async fn rate(run: &mut Run) -> f64 {
     let begun = Instant::now();
     run.acknowledged_in(secs(3)).await as f64 / begun.elapsed().as_secs_f64()
@@ -149,7 +149,7 @@ pub async fn flapping(run: &mut Run) -> Result {
     Ok(run.cluster.wait_serving().await?)
 }
 
-/// From each of three nodes to each other one.
+/// Returns the cuts between all three nodes, in both directions.
 fn each_way() -> Vec<Cut> {
     (0..3).flat_map(|at| mute(at, 3)).collect()
 }

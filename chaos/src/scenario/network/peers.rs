@@ -1,5 +1,5 @@
-//! Peers and name servers that are not what they should be: strangers at the peer port, damaged frames, routes
-//! that are old (N12 to N14).
+//! Misbehaving peers and stale routes (N12 to N14): unknown callers on the peer port, corrupted
+//! frames, and routes that name a former leader.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +8,9 @@ use crate::cluster::peer_handshake::{call, frame};
 use crate::cluster::proxy::Proxy;
 use crate::scenario::prelude::*;
 
-/// How long a route may name a leader that is none any more.
+/// How long a route may still name a former leader.
 const ROUTES_AGREE_WITHIN: Duration = secs(10);
-/// A connection that was damaged or talked nonsense has ended by then.
+/// Time allowed for closing a connection after a corrupt or invalid frame.
 const CUT_OFF_WITHIN: Duration = secs(10);
 
 pub async fn strangers(run: &mut Run) -> Result {
@@ -23,8 +23,8 @@ pub async fn strangers(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// One that knows the right words comes in, in the place of a member that is there. Then it says nothing that
-/// can be understood.
+/// Completes a valid handshake as an existing member, sends an invalid request, and requires the
+/// node to close the connection.
 async fn nonsense(run: &mut Run, at: usize) {
     let _fault = run.fault("stranger", "nonsense");
     let hello = strangers::member(at).frame();
@@ -35,12 +35,12 @@ async fn nonsense(run: &mut Run, at: usize) {
     };
     let mut body = [0; 200];
     run.rng.fill(&mut body);
-    // Appended entries, as far as the frame tells.
+    // The frame type is an append, but the payload is random.
     let sent = stream.write_all(&frame(21, &body)).await;
     let mut rest = Vec::new();
     let closed = tokio::time::timeout(CUT_OFF_WITHIN, stream.read_to_end(&mut rest)).await;
     run.require(sent.is_err() || closed.is_ok(), || {
-        format!("n{at} keeps a peer that talks nonsense")
+        format!("n{at} kept the connection of a peer that sent an invalid request")
     });
 }
 
@@ -78,7 +78,8 @@ pub async fn other_groups_node(run: &mut Run) -> Result {
 }
 
 pub async fn flipped_bits(run: &mut Run) -> Result {
-    // Founded with the nodes' own addresses: they stand in the first entry, which is the same everywhere.
+    // Bootstrap with the real addresses, because they are stored in the first entry, which must be
+    // the same on all nodes.
     run.start(run.setup()).await?;
     run.cluster.kill(&[0, 1, 2])?;
     let site = run.site.clone();
@@ -109,7 +110,7 @@ pub async fn flipped_bits(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// A bit is flipped on the way through a proxy, and the connection must end.
+/// Flips one bit in the proxied traffic, and requires that the connection is replaced.
 async fn flip_one(run: &mut Run, proxy: &Proxy) -> Result {
     let (flipped, connections) = (proxy.flipped(), proxy.connections());
     proxy.flip_once();
@@ -118,9 +119,9 @@ async fn flip_one(run: &mut Run, proxy: &Proxy) -> Result {
         sleep(ms(5)).await;
     }
     if proxy.flipped() == flipped {
-        // Nothing large enough came by: the others send to the leader, which does not send to itself.
+        // No large enough frame passed through this proxy.
         proxy.disarm();
-        run.fault_skipped("flip", "no large frame came by");
+        run.fault_skipped("flip", "no large enough frame passed through");
         return Ok(());
     }
     let flip = run.fault("flip", "one bit");
@@ -129,9 +130,9 @@ async fn flip_one(run: &mut Run, proxy: &Proxy) -> Result {
         sleep(ms(5)).await;
     }
     run.require_in_time(proxy.connections() > connections, || {
-        format!("a connection lived on for {CUT_OFF_WITHIN:?} after a flipped bit")
+        format!("a connection stayed open for {CUT_OFF_WITHIN:?} after a flipped bit")
     });
-    run.figure_ms("a damaged connection was replaced", begun.elapsed());
+    run.measurement_ms("a damaged connection was replaced", begun.elapsed());
     drop(flip);
     run.wait_acknowledged_within(20, RECOVERS_WITHIN).await
 }
@@ -141,7 +142,7 @@ pub async fn old_routes(run: &mut Run) -> Result {
     routes_agree(run, &[0, 1, 2]).await?;
     for cut_off in [false, true] {
         let old = run.cluster.leader().await?;
-        // With a killed leader its name server is gone, too; the producers keep the route they had.
+        // Killing the leader also kills its name server. The producers keep their old route.
         let fault = if cut_off {
             run.inject(Fault::Cut(isolated(old, 3))).await?
         } else {
@@ -157,7 +158,7 @@ pub async fn old_routes(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// Waits until the name servers of `nodes` name one leader, the one that leads.
+/// Waits until the name servers of `nodes` all name the actual leader.
 async fn routes_agree(run: &mut Run, nodes: &[usize]) -> Result {
     let begun = Instant::now();
     wait_until(ROUTES_AGREE_WITHIN, async || {
@@ -181,31 +182,31 @@ async fn routes_agree(run: &mut Run, nodes: &[usize]) -> Result {
         }
     })
     .await?;
-    run.figure_ms("the routes agreed", begun.elapsed());
+    run.measurement_ms("the routes agreed", begun.elapsed());
     Ok(())
 }
 
-/// The address of the leader in a node's route.
+/// Returns the leader's address according to the route from node `at`.
 async fn leader_by_route(run: &Run, at: usize) -> Result<String> {
     let name_server = run.cluster.connect_name_server(at).await?;
     let route = name_server.route(TOPIC).await.map_err(violated)?;
     let broker = route.broker(BROKER);
     let leader = broker.and_then(|broker| broker.broker_addrs.get(&0).cloned());
-    Ok(leader.unwrap_or_else(|| "nobody".to_owned()))
+    Ok(leader.unwrap_or_else(|| "no leader".to_owned()))
 }
 
-/// A client that still dials the old leader: what it sends is passed on, at the latest after a few tries, and
-/// never answered by a code that does not say what became of it (the checker looks at that).
+/// Requires that the former leader forwards sends to the new leader, at the latest after a few
+/// attempts. The checker verifies the error responses.
 async fn sends_by_the_old_route(run: &mut Run, old: usize) -> Result {
     let now = run.cluster.leader().await?;
     if now == old {
         return Err(invalid(format!("n{old} leads again")));
     }
     let steady = run.begin_steady(old);
-    let passed_on = steady.progress(1, secs(2)).await;
+    let forwarded = steady.progress(1, secs(2)).await;
     steady.stop().await;
-    run.require(passed_on, || {
-        format!("n{old} passed no send on to the leader n{now}")
+    run.require(forwarded, || {
+        format!("n{old} forwarded no send to the leader n{now}")
     });
     Ok(())
 }

@@ -1,14 +1,14 @@
-//! Calls to the port between the nodes from somebody who is no node: hellos with wrong names, requests without a
-//! hello, and noise. All must be refused.
+//! Connections to the peer port from non-members: handshakes with wrong identities, requests
+//! without a handshake, and random bytes. All must be rejected.
 
 use crate::cluster::peer_handshake::{Answer, HELLO, Hello, VERSION, call, frame};
 use crate::scenario::prelude::*;
 
-/// Vote, pre-vote, append, stream append, transfer, call.
+/// Frame types of requests: vote, pre-vote, append, stream append, transfer and call.
 const REQUESTS: [u8; 6] = [16, 18, 20, 21, 23, 32];
 const PING: u8 = 4;
 
-/// The hello of a member to node `at`, whose id is `at + 1`.
+/// Returns a valid hello from a member to node `at`, whose id is `at + 1`.
 pub fn member(at: usize) -> Hello<'static> {
     let to = at as u8 + 1;
     Hello {
@@ -19,14 +19,14 @@ pub fn member(at: usize) -> Hello<'static> {
     }
 }
 
-/// Hellos that are well-formed: the node must say why it rejects them.
+/// Returns well-formed hellos with a wrong identity, which the node must reject explicitly.
 fn wrong_hellos(at: usize) -> [(&'static str, Hello<'static>); 5] {
     let right = member(at);
     let (group, version) = ("other-group", VERSION + 1);
     [
         ("a node of another group", Hello { group, ..right }),
         ("another version", Hello { version, ..right }),
-        ("a caller of another node", Hello { to: 99, ..right }),
+        ("a hello for another node", Hello { to: 99, ..right }),
         ("an unknown node", Hello { from: 77, ..right }),
         (
             "the node itself",
@@ -38,7 +38,7 @@ fn wrong_hellos(at: usize) -> [(&'static str, Hello<'static>); 5] {
     ]
 }
 
-/// Whatever else may come; some of it the node answers by closing the connection.
+/// Returns invalid inputs, which the node may reject or answer by closing the connection.
 fn nonsense(at: usize, rng: &mut Rng) -> Vec<(String, Vec<u8>)> {
     let mut random = |len: usize| {
         let mut bytes = vec![0; len];
@@ -70,7 +70,10 @@ fn nonsense(at: usize, rng: &mut Rng) -> Vec<(String, Vec<u8>)> {
         let request = frame(kind, &random(64));
         let behind = [&stranger[..], &request].concat();
         calls.push((format!("request {kind} without a hello"), request));
-        calls.push((format!("request {kind} behind a stranger's hello"), behind));
+        calls.push((
+            format!("request {kind} after a hello from an unknown node"),
+            behind,
+        ));
     }
     for length in [0, 13, 0x7fff_ffff, u32::MAX] {
         let bytes = [&u32::to_le_bytes(length)[..], &[0; 60]].concat();
@@ -79,7 +82,7 @@ fn nonsense(at: usize, rng: &mut Rng) -> Vec<(String, Vec<u8>)> {
     calls
 }
 
-/// Sends all of them to the peer port of node `at`.
+/// Sends all invalid hellos and inputs to the peer port of node `at`, and requires rejections.
 pub async fn require_refusals(run: &mut Run, at: usize) {
     let to = run.cluster[at].peer;
     for (what, hello) in wrong_hellos(at) {

@@ -1,5 +1,6 @@
-//! Clocks (C1, C2, C4): no election, lease or acknowledgement depends on the wall clock, and a delayed message is
-//! neither lost nor delivered twice when it jumps. Drifting monotonic clocks (C3) are the simulation's.
+//! Wall clock jumps (C1, C4). No election, lease or acknowledgement may depend on the wall clock,
+//! and a jump must not lose or duplicate a delayed message. The simulation covers monotonic clock
+//! drift (C3).
 
 use crate::cluster::clock::WallClock;
 use crate::scenario::prelude::*;
@@ -8,7 +9,7 @@ use crate::wire::Record;
 const HOUR: Duration = secs(3600);
 const TEN_YEARS: Duration = secs(10 * 365 * 24 * 3600);
 
-/// A cluster in which every node has a wall clock of its own.
+/// Starts a cluster in which each node has its own wall clock.
 async fn start(run: &mut Run, mut setup: Setup) -> Result<Vec<Arc<WallClock>>> {
     let mut clocks = Vec::new();
     for at in 0..3 {
@@ -39,7 +40,7 @@ pub async fn jumps(run: &mut Run) -> Result {
                 if ahead {
                     require_seen(run, at).await?;
                 }
-                // Longer than any lease or election.
+                // Wait longer than any lease or election timeout.
                 sleep(ms(1500)).await;
                 run.wait_acknowledged(50).await?;
                 clocks[at].right()?;
@@ -69,20 +70,22 @@ pub async fn jumps(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// A jump that the node does not see proves nothing. How long it says to have run goes by its wall clock.
+/// Verifies that the node sees the jump, using its reported uptime, which follows the wall clock.
 async fn require_seen(run: &Run, at: usize) -> Result {
     let connection = run.cluster.connect(at).await?;
     let table = connection.runtime_info().await.map_err(violated)?;
     match table.get("runtime") {
-        Some(told) if !told.starts_with("[ 0 days, 0 hours") => Ok(()),
-        told => Err(invalid(format!("n{at} does not see the jump: {told:?}"))),
+        Some(reported) if !reported.starts_with("[ 0 days, 0 hours") => Ok(()),
+        reported => Err(invalid(format!(
+            "n{at} does not see the jump: {reported:?}"
+        ))),
     }
 }
 
-/// Everything in the first queue of a topic.
+/// Returns all records in the first queue of a topic.
 async fn records(run: &Run, topic: &str) -> Result<Vec<Record>> {
-    // Without a lease for a moment the leader answers nothing.
-    wait_until(PATIENCE, async || {
+    // Retry, because the leader refuses reads whenever it briefly has no lease.
+    wait_until(PROGRESS_TIMEOUT, async || {
         let leader = run.cluster.leader().await?;
         let connection = run.cluster.connect(leader).await?;
         let end = connection.max_offset(topic, 0).await.map_err(violated)?;
@@ -92,16 +95,16 @@ async fn records(run: &Run, topic: &str) -> Result<Vec<Record>> {
     .await
 }
 
-/// Where delayed messages go, so that the load does not mix with them.
+/// A separate topic for delayed messages, so that they do not mix with the workload.
 const DELAYED: &str = "chaos_delayed";
 const LEVELS: &str = "2s 4s";
-/// Of the first level.
+/// The delay of the first level.
 const DELAY: Duration = secs(2);
 
 pub async fn delayed(run: &mut Run) -> Result {
     let clocks = start(run, run.setup().with("messageDelayLevel", LEVELS)).await?;
     run.cluster.create_topic(DELAYED, 1).await?;
-    // Messages are due by the state's clock, which no wall clock moves.
+    // Delivery times follow the state machine's clock, which wall clock jumps do not affect.
     let first = send_delayed(run, "forward", 2).await?;
     let ahead = run.fault("clock", "all ahead");
     clocks.iter().try_for_each(|clock| clock.ahead(HOUR))?;
@@ -112,16 +115,17 @@ pub async fn delayed(run: &mut Run) -> Result {
         )
     });
     let second = send_delayed(run, "backward", 1).await?;
-    // Long enough that the leader has reckoned when it is due.
+    // Give the leader time to compute the delivery time.
     sleep(ms(200)).await;
     drop(ahead);
     let back = run.fault("clock", "all back");
     clocks.iter().try_for_each(|clock| clock.right())?;
     drop(back);
-    // The one before it was sent while the clocks were ahead: it holds up neither itself nor what comes behind.
+    // The previous message was sent while the clocks were ahead. That must delay neither it nor
+    // later messages.
     let third = send_delayed(run, "plain", 1).await?;
     let late = delivered_after(run, "backward", second).await?;
-    run.figure("delivered after a jump back, of 2 s", late.as_secs_f64());
+    run.measurement("delivered after a jump back, of 2 s", late.as_secs_f64());
     run.require_in_time(late < 5 * DELAY, || {
         format!("a message delayed by {DELAY:?} came {late:?} after the clock jumped back")
     });
@@ -131,7 +135,7 @@ pub async fn delayed(run: &mut Run) -> Result {
     run.require(later >= DELAY * 3 / 4, || {
         format!("a message delayed by {DELAY:?} came after {later:?}")
     });
-    // A second delivery would come within this time.
+    // A duplicate delivery would arrive within this time.
     sleep(secs(1)).await;
     for key in ["forward", "backward", "plain", "later"] {
         let count = found(run, key).await?;
@@ -147,17 +151,17 @@ async fn send_delayed(run: &Run, key: &str, level: u32) -> Result<Instant> {
     loop {
         let leader = run.cluster.leader().await?;
         let connection = run.cluster.connect(leader).await?;
-        // Retries of delayed messages are not recognised: only what was refused for certain is sent again.
+        // Delayed messages are not deduplicated, so retry only after a definite refusal.
         match connection.send(&message, &SendOptions::default()).await {
             SendOutcome::Ok(_) => return Ok(Instant::now()),
-            SendOutcome::Fail { .. } if begun.elapsed() < PATIENCE => sleep(ms(50)).await,
+            SendOutcome::Fail { .. } if begun.elapsed() < PROGRESS_TIMEOUT => sleep(ms(50)).await,
             outcome => return Err(invalid(format!("a delayed message: {outcome:?}"))),
         }
     }
 }
 
 async fn delivered_after(run: &Run, key: &str, sent: Instant) -> Result<Duration> {
-    wait_until(2 * PATIENCE, async || match found(run, key).await {
+    wait_until(2 * PROGRESS_TIMEOUT, async || match found(run, key).await {
         Ok(0) => Err(violated(format!("{key} is not delivered"))),
         other => other,
     })
@@ -165,7 +169,7 @@ async fn delivered_after(run: &Run, key: &str, sent: Instant) -> Result<Duration
     Ok(sent.elapsed())
 }
 
-/// How often a message is in its topic.
+/// Counts the deliveries of a delayed message.
 async fn found(run: &Run, key: &str) -> Result<usize> {
     let records = records(run, DELAYED).await?;
     let same = records

@@ -1,14 +1,15 @@
-//! Nodes that are asked to stop (SIGTERM): the leader, and all in turn (P10, P11), also to change their program (O8).
+//! Graceful shutdown with SIGTERM: of the leader (P10), of all nodes in turn (P11), and during a
+//! rolling upgrade (O8).
 
 use crate::cluster::doctor::older_program;
 use crate::measure::{End, recovery_after, unavailable};
 use crate::scenario::operator::hand_over;
 use crate::scenario::prelude::*;
 
-/// From the signal to the next acknowledged message, at most. The goal on a quiet machine is 500 ms.
+/// Time allowed from SIGTERM to the next acknowledgement. The goal on an idle machine is 500 ms.
 const HANDS_OVER_WITHIN: Duration = secs(5);
-/// Longer without an acknowledgement is being away.
-const AWAY: Duration = ms(250);
+/// A longer gap between acknowledgements counts as an outage.
+const OUTAGE_MIN: Duration = ms(250);
 
 pub async fn leader_stop(run: &mut Run) -> Result {
     run.start_loaded(run.setup(), 200).await?;
@@ -25,7 +26,7 @@ pub async fn leader_stop(run: &mut Run) -> Result {
             .iter()
             .filter(|sent| matches!(sent.end, End::Unknown { .. }))
             .count();
-        run.figure("unknown results of a hand-over", unknown as f64);
+        run.measurement("unknown results of a hand-over", unknown as f64);
         run.end(stop).await?;
     }
     Ok(())
@@ -39,19 +40,23 @@ pub async fn rolling_restart(run: &mut Run) -> Result {
         sleep(ms(500)).await;
         run.end(stop).await?;
     }
-    let away = unavailable(&run.events()?, begun, run.now(), AWAY);
-    run.figure("ms away in a rolling restart", away.as_millis() as f64);
-    run.require_in_time(away <= 3 * HANDS_OVER_WITHIN, || {
-        format!("the cluster was away for {away:?}")
+    let outage = unavailable(&run.events()?, begun, run.now(), OUTAGE_MIN);
+    run.measurement(
+        "ms unavailable in a rolling restart",
+        outage.as_millis() as f64,
+    );
+    run.require_in_time(outage <= 3 * HANDS_OVER_WITHIN, || {
+        format!("writes were unavailable for {outage:?}")
     });
     Ok(())
 }
 
-/// The older program founds the group. In each mixture on the way up and back, every node leads once.
+/// Bootstraps the group with the older binary, then upgrades and downgrades it node by node. In
+/// every mix of versions, each node becomes the leader once.
 pub async fn rolling_upgrade(run: &mut Run) -> Result {
     let programs = [run.server.clone(), older_program()?];
     if fs_err::read(&programs[0])? == fs_err::read(&programs[1])? {
-        return Err(invalid("QUORUMLOG_OLDER is the same program"));
+        return Err(invalid("QUORUMLOG_OLDER is the same binary as the server"));
     }
     let mut setup = run.setup().with("mappedFileSizeCommitLog", "1048576");
     setup.server = programs[1].clone();
@@ -65,7 +70,7 @@ pub async fn rolling_upgrade(run: &mut Run) -> Result {
             let fault = run.inject(fault).await?;
             run.wait_acknowledged(100).await?;
             run.end(fault).await?;
-            run.catches_up(at, PATIENCE).await?;
+            run.catches_up(at, PROGRESS_TIMEOUT).await?;
             for to in 0..3 {
                 let leads = hand_over(run, to, "hand-over", &mut Vec::new()).await?;
                 run.require_in_time(leads, || format!("n{to} did not take over"));

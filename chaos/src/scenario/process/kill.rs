@@ -1,4 +1,4 @@
-//! Processes that are killed: one, all, and again and again while they start (P1 to P4).
+//! Process kills (P1 to P4): of one node, of all nodes, and repeatedly during startup.
 
 use crate::scenario::prelude::*;
 
@@ -9,24 +9,27 @@ pub async fn leader_kill(run: &mut Run) -> Result {
         let kill = run.inject(Fault::Kill(vec![leader])).await?;
         run.wait_acknowledged_within(150, RECOVERS_WITHIN).await?;
         let next = run.cluster.leader().await?;
-        run.require(next != leader, || format!("n{leader} leads after its end"));
+        run.require(next != leader, || {
+            format!("n{leader} is still the leader after it was killed")
+        });
         run.end(kill).await?;
     }
     Ok(())
 }
 
-/// Hurts two followers in turn: no send to other nodes fails, and neither leadership nor term moves.
-pub async fn hurt_followers(run: &mut Run, fault: fn(usize) -> Fault) -> Result {
+/// Injects `fault` into a follower, twice. No send to another node may fail, and neither the leader
+/// nor the term may change.
+pub async fn fault_followers(run: &mut Run, fault: fn(usize) -> Fault) -> Result {
     run.start_loaded(run.long_timeouts(), 200).await?;
     for time in [secs(1), secs(8)] {
         let leader = run.cluster.leader().await?;
         let victim = run.some_follower().await?;
-        let hurt = run.inject(fault(victim)).await?;
-        let begun = hurt.since;
+        let affected = run.inject(fault(victim)).await?;
+        let begun = affected.since;
         run.wait_acknowledged_within(200, RECOVERS_WITHIN).await?;
         sleep(time).await;
         run.wait_acknowledged(50).await?;
-        run.end(hurt).await?;
+        run.end(affected).await?;
         run.require_only_its_sends_failed(victim, begun)?;
         let terms = run.terms_since(begun)?;
         run.require(terms == 0, || {
@@ -47,7 +50,7 @@ pub async fn kill_all(run: &mut Run) -> Result {
 }
 
 pub async fn kill_while_starting(run: &mut Run) -> Result {
-    // Small segments: a start has several to look through.
+    // With small segments, each startup has several segments to scan.
     let setup = run.setup().with("mappedFileSizeCommitLog", "4194304");
     run.start(setup).await?;
     run.begin_load_of(|load| load.body = (256, 16_384));
@@ -57,7 +60,7 @@ pub async fn kill_while_starting(run: &mut Run) -> Result {
         for at in 0..3 {
             run.cluster.spawn(at)?;
         }
-        // Half of the kills come while the files are being read, half while the cluster forms.
+        // Half of the kills happen during log recovery, and half during the first election.
         let bound = if round % 2 == 0 { 150 } else { 2_000 };
         sleep(ms(run.rng.below(bound) as u64)).await;
         drop(kill);

@@ -1,34 +1,34 @@
-//! Processes that stand still (SIGSTOP) and go on: the leader, followers, all, and the leader in a stutter
-//! (P6 to P9). A pause is what a stopped virtual machine looks like.
+//! Process pauses with SIGSTOP (P6 to P9): of the leader, the followers or all nodes, and repeated
+//! short pauses of the leader. A pause simulates a suspended virtual machine.
 
 use crate::scenario::prelude::*;
 use crate::scenario::refusal::{LEASE, without_majority};
 use crate::workload::group;
 
-/// A pause from which others take over for sure.
+/// Length of a pause, in milliseconds, after which another node is certainly the leader.
 const OTHERS_LEAD_AFTER: u64 = 700;
 
 pub async fn leader_pause(run: &mut Run, pauses_ms: &[u64]) -> Result {
     run.start_loaded(run.setup(), 200).await?;
     for (round, pause_ms) in pauses_ms.iter().enumerate() {
         let leader = run.cluster.leader().await?;
-        // Most of what is asked in the pause lies in its sockets when it wakes.
+        // Most requests sent during the pause are waiting in the leader's sockets when it resumes.
         let steady = run.begin_steady(leader);
         let mut woken = run.client(&format!("woken-{round}"), leader);
         woken.connect().await.map_err(invalid)?;
         let pause = run.inject(Fault::Pause(vec![leader])).await?;
         let begun = Instant::now();
         if *pause_ms >= OTHERS_LEAD_AFTER {
-            // The others must go on: what they acknowledge is what the woken one does not know.
+            // The other nodes must acknowledge writes that the paused leader does not know.
             run.wait_acknowledged_within(100, RECOVERS_WITHIN).await?;
         }
         sleep(ms(*pause_ms).saturating_sub(begun.elapsed())).await;
-        // Of a group that commits and asks elsewhere, and so went on in the pause.
+        // This group commits on another node, so its offset advanced during the pause.
         let group = group((leader + 1) % 3);
         let ask = async {
             let begun = Instant::now();
             while begun.elapsed() < ms(500) {
-                // What it may answer is the checker's to say.
+                // The checker verifies the response.
                 let _answer = woken.consumer_offset(&group, 0).await;
             }
         };
@@ -84,13 +84,16 @@ pub async fn leader_stutter(run: &mut Run) -> Result {
             sleep(ms(50 + run.rng.below(150) as u64)).await;
         }
         let acknowledged = run.acknowledged() - before;
-        run.figure(
+        run.measurement(
             "acknowledged in ten seconds of stutter",
             acknowledged as f64,
         );
         let changes = leader_changes(&run.events()?, from, u64::MAX);
         run.require(acknowledged * 100 >= usual || changes > 0, || {
-            format!("n{leader} led on, and acknowledged {acknowledged} instead of {usual}")
+            format!(
+                "n{leader} remained the leader and acknowledged only {acknowledged} \
+                messages instead of {usual}"
+            )
         });
     }
     run.end(stutter).await

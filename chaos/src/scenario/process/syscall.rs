@@ -1,8 +1,10 @@
-//! A node that dies at a chosen system call: right before each kind of call that changes a file (P5).
+//! Kills a node immediately before a chosen system call, for each kind of call that modifies a file
+//! (P5).
 
 use crate::scenario::prelude::*;
 
-/// Every call by which the server changes its files, and how far up a later one is chosen.
+/// The system calls with which the server modifies files, each with the range from which a later
+/// call number is chosen.
 const CALLS: [(&str, usize); 8] = [
     ("pwritev", 400),
     ("pwrite64", 60),
@@ -13,12 +15,13 @@ const CALLS: [(&str, usize); 8] = [
     ("ftruncate", 12),
     ("fallocate", 12),
 ];
-/// A node that has not come to the call by then does not come to it.
+/// A call that is not reached within this time is skipped.
 const REACHED_WITHIN: Duration = secs(8);
 
-/// Of each kind of call the first ones, and `later` later ones.
+/// For each kind of call, kills a node at each of the `first` calls and at `later` random later
+/// calls.
 pub async fn syscall_kill(run: &mut Run, first: usize, later: usize) -> Result {
-    // Small segments and big messages: files are made, renamed and removed all the time.
+    // With small segments and large messages, files are constantly created, renamed and removed.
     let setup = run.setup().with("mappedFileSizeCommitLog", "1048576");
     run.start(setup).await?;
     run.begin_load_of(|load| load.body = (1_024, 16_384));
@@ -35,7 +38,7 @@ pub async fn syscall_kill(run: &mut Run, first: usize, later: usize) -> Result {
     Ok(())
 }
 
-/// One node, restarted so that it dies at its `nth` call, then restarted for good.
+/// Restarts a random node so that it is killed at its `nth` call, and then restarts it normally.
 async fn kill_at(run: &mut Run, syscall: &str, nth: usize) -> Result {
     let at = run.rng.below(3);
     run.cluster.kill(&[at])?;
@@ -49,7 +52,7 @@ async fn kill_at(run: &mut Run, syscall: &str, nth: usize) -> Result {
         Ok(status) => {
             let killed = std::os::unix::process::ExitStatusExt::signal(&status) == Some(9);
             run.require(killed, || {
-                format!("n{at} ended with {status} at {syscall} {nth}")
+                format!("n{at} exited with {status} at {syscall} {nth}")
             });
             drop(run.fault(&name, nth));
         }

@@ -1,5 +1,5 @@
-//! The end of every run: heal everything, see the cluster come together and make progress, stop the load, read
-//! every queue from every node, look at the nodes themselves, and read their files once they stand still.
+//! The final steps of every run: undo all faults, wait for progress, stop the workloads, drain
+//! every queue from every node, inspect the processes, and read the files of the stopped nodes.
 
 use std::time::Duration;
 
@@ -10,22 +10,22 @@ use crate::scenario::context::{QUEUES, Run, TOPIC, wait_until};
 use crate::scenario::error::{Result, ScenarioError, violated};
 use crate::workload::Drainer;
 
-/// Messages that a healed cluster must acknowledge.
+/// Number of messages that a healed cluster must acknowledge.
 const PROGRESS: u64 = 50;
-/// Descriptors that a node may have more at the end than at the start. A third of them is for files of its log: however
-/// long that is, it keeps open only those that it read last.
+/// Allowed growth in a node's open file descriptors over the run. A third is for log files, of
+/// which a node keeps only the most recently read open.
 const MORE_FDS: u64 = 48;
 const RESIDENT_MAX: u64 = 1 << 30;
 const THREADS_MAX: u64 = 64;
-/// Closed connections are noticed within this time.
+/// Time allowed for a node to notice closed connections.
 const CONNECTIONS_END_WITHIN: Duration = Duration::from_secs(5);
 
-/// Heals, drains and looks. What went wrong is in the run's findings.
+/// Heals, drains and inspects the cluster. Failures are added to the run's findings.
 pub async fn finish(run: &mut Run) {
     let healed = heal(run).await;
     let whole = note(run, healed);
     if whole {
-        // The healed cluster acknowledges messages (I-20), of a load of its own where the scenario has none.
+        // Start a new workload, so that progress is checked even if the scenario has none running.
         run.begin_load();
         let progress = run.wait_acknowledged(PROGRESS).await;
         note(run, progress);
@@ -36,7 +36,7 @@ pub async fn finish(run: &mut Run) {
     }
     if let Some(committing) = run.committing.take() {
         let answered = committing.stop().await;
-        run.figure("offset requests answered", answered as f64);
+        run.measurement("offset requests answered", answered as f64);
     }
     if whole {
         let drainer = Drainer::new(run.cluster.nodes(), TOPIC, QUEUES);
@@ -47,7 +47,7 @@ pub async fn finish(run: &mut Run) {
     if let Some(timer_lag) = run.timer_lag.take() {
         run.found.stall = timer_lag.stop().await;
         let ms = run.found.stall.as_millis() as f64;
-        run.figure("ms by which the clients' timers were late", ms);
+        run.measurement("ms by which the clients' timers were late", ms);
     }
     let looked = look(run, whole).await;
     note(run, looked);
@@ -57,13 +57,13 @@ pub async fn finish(run: &mut Run) {
     }
 }
 
-/// True when it went well.
+/// Adds an error to the findings. Returns true if there was no error.
 fn note(run: &mut Run, result: Result) -> bool {
     result.map_err(|error| run.found.add(&error)).is_ok()
 }
 
-/// Stops all nodes and puts into the history what lies in their files. Every scenario has mended or given back what it
-/// damaged when it ends: nothing is left out.
+/// Kills all nodes and records the content of their files in the history. This applies to every
+/// scenario, so each must have repaired its damage by the time it ends.
 fn read_files(run: &mut Run) -> Result {
     let cluster = &mut run.cluster;
     let all: Vec<usize> = (0..cluster.len()).collect();
@@ -71,12 +71,12 @@ fn read_files(run: &mut Run) -> Result {
     for at in all {
         let kept = run.dir.join(&cluster[at].name);
         if cluster[at].store != kept {
-            // On a disk of its own, which goes with the run.
+            // The node's disk is removed with the run, so keep a copy.
             copy_dir(&cluster[at].store, &kept)?;
         }
         run.files.push(offline::read(&kept).map_err(violated)?);
     }
-    // Everything acknowledged is on a majority.
+    // Every acknowledged message is on a majority.
     let common = crate::checker::common_prefix(&run.files);
     for (at, files) in run.files.iter().enumerate() {
         let queues = [(TOPIC, QUEUES)];
@@ -85,8 +85,8 @@ fn read_files(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// Undoes every fault: the last one first, then the network and the disks are whole, paused nodes go on and dead ones
-/// are started.
+/// Undoes all faults: runs the registered undo actions in reverse order, repairs the network and
+/// the disks, resumes paused nodes and restarts stopped nodes.
 async fn heal(run: &mut Run) -> Result {
     let mut first = Ok(());
     while let Some(undo) = run.undo.pop() {
@@ -105,14 +105,15 @@ async fn heal(run: &mut Run) -> Result {
             cluster.resume(at)?;
         }
     }
-    // Notes the ends of nodes that died by themselves, so that they are started again.
+    // Detect unexpected exits first, so that those nodes are restarted too.
     cluster.unexpected_ends()?;
     cluster.restart_dead().await?;
     run.recorder.heal();
     Ok(())
 }
 
-/// Panics, and what the nodes hold at the end (I-22). Ends that nobody asked for are noticed here, and judged by the checker.
+/// Checks the nodes' logs for panics and their final resource usage. Also records unexpected exits,
+/// which the checker reports.
 async fn look(run: &mut Run, whole: bool) -> Result {
     run.cluster.unexpected_ends()?;
     for at in 0..run.cluster.len() {
@@ -120,25 +121,25 @@ async fn look(run: &mut Run, whole: bool) -> Result {
         let panic = first_panic(&log);
         run.require(panic.is_none(), || format!("n{at} panicked: {panic:?}"));
         if whole && run.cluster[at].is_running() {
-            holds_little(run, at).await?;
+            require_low_usage(run, at).await?;
         }
     }
     Ok(())
 }
 
-/// The line that tells of it.
+/// Returns the first log line that reports a panic.
 fn first_panic(log: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(log);
     let line = text.lines().find(|line| line.contains("panicked at"));
     line.map(str::to_owned)
 }
 
-async fn holds_little(run: &mut Run, at: usize) -> Result {
+async fn require_low_usage(run: &mut Run, at: usize) -> Result {
     let (cluster, before) = (&run.cluster, run.fds_at_start);
     let fds = wait_until(CONNECTIONS_END_WITHIN, async || match cluster[at].usage() {
         Ok(Usage { fds, .. }) if fds > before + MORE_FDS => Err(format!(
-            "n{at} has {fds} open files, {before} at the start; at most {MORE_FDS} more are \
-             explained"
+            "n{at} has {fds} open files, but had {before} at the start; at most {MORE_FDS} more \
+             are allowed"
         )),
         _ => Ok(()),
     });
@@ -147,7 +148,9 @@ async fn holds_little(run: &mut Run, at: usize) -> Result {
     }
     let usage = run.cluster[at].usage()?;
     let little = usage.resident <= RESIDENT_MAX && usage.threads <= THREADS_MAX;
-    run.require(little, || format!("n{at} holds too much: {usage:?}"));
+    run.require(little, || {
+        format!("n{at} uses too much memory or too many threads: {usage:?}")
+    });
     Ok(())
 }
 

@@ -1,15 +1,16 @@
-//! Entries that rot (D7 to D10). A node never serves them, never takes them for a torn tail, and never votes on a log
-//! that they shorten. It fetches them from any node that has them. What a newer version wrote is no damage (O8).
+//! Corrupted log entries (D7 to D10). A node never serves them, never treats them as a torn write,
+//! and never votes with a log that they shortened. It repairs them from any node that has them. An
+//! entry written by a newer version is not corruption (O8).
 
 use super::readback::{read_all, read_back};
 use super::{kill_one, refuses_to_start, small_segments, start_large, wait_segments, wipe};
 use crate::cluster::damage::{Entry, Segment};
 use crate::scenario::prelude::*;
 
-/// Segments that must be sealed before the damage.
+/// Number of segments that must be sealed before the fault.
 const SEALED: usize = 2;
 
-/// A cluster under load whose nodes have sealed segments.
+/// Starts a cluster under load, and waits until every node has sealed segments.
 pub async fn start_sealed(run: &mut Run) -> Result {
     start_large(run).await?;
     for at in 0..3 {
@@ -18,7 +19,7 @@ pub async fn start_sealed(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// The segment that is written to, and the entries that it says to be durable.
+/// Returns the active segment and its entries before the durable mark.
 fn durable_in_active(run: &Run, at: usize) -> Result<(Segment, Vec<Entry>)> {
     let mut active = damage::active(&run.cluster[at].store)?;
     let durable = active.durable;
@@ -26,11 +27,11 @@ fn durable_in_active(run: &Run, at: usize) -> Result<(Segment, Vec<Entry>)> {
     Ok((active.segment, active.entries))
 }
 
-/// A bit of an entry that was turned around.
+/// A flipped bit in an entry.
 struct Flipped {
     path: PathBuf,
     index: u64,
-    /// File offset of the byte, and what it was.
+    /// File offset of the byte. `whole` is its original value.
     at: u64,
     whole: Vec<u8>,
 }
@@ -56,7 +57,7 @@ impl Flipped {
         )
     }
 
-    /// In a message that readers get, of the entry `number` behind the middle of the oldest segment.
+    /// Flips a bit in a readable message, `number` entries after the middle of the oldest segment.
     fn in_sealed(run: &Run, at: usize, number: usize) -> Result<Flipped> {
         let store = &run.cluster[at].store;
         let [segment, next, ..] = &damage::segments(store)?[..] else {
@@ -75,22 +76,22 @@ impl Flipped {
         Flipped::new(segment, message.index, in_file + u64::from(message.len) / 2)
     }
 
-    /// Waits until the node says of the entry that it is damaged, and `what`.
-    async fn is_named(&self, run: &Run, at: usize, what: &str) -> Result {
+    /// Waits until the node logs a line that names the entry and contains `what`.
+    async fn wait_logged(&self, run: &Run, at: usize, what: &str) -> Result {
         let entry = format!("entry {} at", self.index);
-        wait_until(PATIENCE, async || {
+        wait_until(PROGRESS_TIMEOUT, async || {
             let log = run.cluster[at].log_text().unwrap_or_default();
             let said = log
                 .lines()
                 .find(|line| line.contains(&entry) && line.contains(what));
             said.map(drop)
-                .ok_or(format!("n{at} does not say {what:?} of its damaged entry"))
+                .ok_or(format!("n{at} did not log {what:?} for its damaged entry"))
         })
         .await
     }
 
     async fn is_repaired(&self, run: &mut Run, at: usize) -> Result {
-        self.is_named(run, at, "repaired").await?;
+        self.wait_logged(run, at, "repaired").await?;
         let is_whole = damage::read(&self.path, self.at..self.at + 1)? == self.whole;
         run.require(is_whole, || {
             format!("n{at} has not repaired entry {}", self.index)
@@ -99,12 +100,12 @@ impl Flipped {
     }
 }
 
-/// Kills all nodes. The same entries are durable in the newest segment of each.
-async fn kill_all_alike(run: &mut Run) -> Result {
+/// Kills all nodes at a time when their active segments have the same durable entries.
+async fn kill_all_in_sync(run: &mut Run) -> Result {
     loop {
         run.stop_load().await;
         for at in 0..3 {
-            run.catches_up(at, PATIENCE).await?;
+            run.catches_up(at, PROGRESS_TIMEOUT).await?;
         }
         let is_long = |at| durable_in_active(run, at).is_ok_and(|(_, entries)| entries.len() > 20);
         if (0..3).all(is_long) {
@@ -115,7 +116,7 @@ async fn kill_all_alike(run: &mut Run) -> Result {
     }
 }
 
-/// Damages the entry `number` of the newest segment of a node, after [`kill_all_alike`].
+/// Corrupts entry `number` of a node's active segment. Call it after [`kill_all_in_sync`].
 fn flip_in_active(run: &Run, at: usize, number: usize) -> Result<Flipped> {
     let (segment, entries) = durable_in_active(run, at)?;
     let entry = entries
@@ -124,10 +125,11 @@ fn flip_in_active(run: &Run, at: usize, number: usize) -> Result<Flipped> {
     Flipped::in_entry(&segment, entry)
 }
 
-/// The same entry is damaged on so many nodes. They wait, and change nothing, until one is there that has it.
+/// Corrupts the same entry on `nodes` nodes. They must wait without changing their files until a
+/// node with an intact copy is available.
 pub async fn in_active(run: &mut Run, nodes: usize) -> Result {
     run.start_loaded(small_segments(run), 300).await?;
-    kill_all_alike(run).await?;
+    kill_all_in_sync(run).await?;
     run.quorum_lost();
     run.begin_load();
     let flip = run.fault("flip", format!("{nodes} nodes"));
@@ -138,7 +140,7 @@ pub async fn in_active(run: &mut Run, nodes: usize) -> Result {
         run.cluster.spawn(at)?;
     }
     for (at, (before, flipped)) in flips.iter().enumerate() {
-        flipped.is_named(run, at, "was not cut").await?;
+        flipped.wait_logged(run, at, "was not cut").await?;
         sleep(secs(1)).await;
         let waits = run.cluster.view(at).await.is_none() && fs_err::read(&flipped.path)? == *before;
         run.require(waits, || format!("n{at} starts on damaged files"));
@@ -155,7 +157,7 @@ pub async fn in_sealed(run: &mut Run) -> Result {
     start_sealed(run).await?;
     let at = run.some_follower().await?;
     kill_one(run, at).await?;
-    // The last one is left to the check in the background.
+    // The last flip is never read, so the background scrub must find it.
     for (number, name) in ["flip-offline", "flip-online", "flip-unread"]
         .iter()
         .enumerate()
@@ -165,9 +167,9 @@ pub async fn in_sealed(run: &mut Run) -> Result {
         run.cluster.restart_dead().await?;
         if number < 2 {
             let failed = read_back(run, at).await?.failed.len();
-            run.figure("messages that could not be read at first", failed as f64);
+            run.measurement("messages that could not be read at first", failed as f64);
             run.require(failed <= 1, || {
-                format!("n{at} fails {failed} messages for one bit")
+                format!("n{at} cannot serve {failed} messages after one flipped bit")
             });
         } else {
             run.stop_load().await;
@@ -179,7 +181,7 @@ pub async fn in_sealed(run: &mut Run) -> Result {
 
 pub async fn under_leader(run: &mut Run) -> Result {
     start_sealed(run).await?;
-    // Nothing of the damaged entry is left in anybody's memory.
+    // Restart all nodes, so that no cache has the entry.
     run.cluster.kill(&[0, 1, 2])?;
     run.cluster.restart_dead().await?;
     let leader = run.cluster.leader().await?;
@@ -189,20 +191,21 @@ pub async fn under_leader(run: &mut Run) -> Result {
     let flip = run.fault("flip-online", format!("n{leader}"));
     let flipped = Flipped::in_sealed(run, leader, 0)?;
     run.end(flip).await?;
-    run.catches_up(filled, PATIENCE).await?;
+    run.catches_up(filled, PROGRESS_TIMEOUT).await?;
     flipped.is_repaired(run, leader).await
 }
 
-/// No node can open its log, nor replay it: there is nobody to elect before the repair.
+/// Corrupts different entries on all nodes, so that no node can open or replay its log. The nodes
+/// must repair each other before they can elect a leader.
 pub async fn different_entries(run: &mut Run) -> Result {
     start_sealed(run).await?;
-    kill_all_alike(run).await?;
+    kill_all_in_sync(run).await?;
     let mut flips = Vec::new();
     for at in 0..3 {
         let _flip = run.fault("flip", format!("n{at}"));
         let (segment, entries) = durable_in_active(run, at)?;
         flips.push((at, Flipped::in_sealed(run, at, 5 * at)?));
-        // Of three entries in a row each node keeps one.
+        // Of three consecutive entries, each node keeps one intact.
         let lost = entries.iter().skip(10).take(3).enumerate();
         for (_, entry) in lost.filter(|(number, _)| *number != at) {
             Flipped::in_entry(&segment, entry)?;
@@ -212,7 +215,7 @@ pub async fn different_entries(run: &mut Run) -> Result {
     }
     let begun = Instant::now();
     run.cluster.restart_dead().await?;
-    run.figure_ms("the group served", begun.elapsed());
+    run.measurement_ms("the group served", begun.elapsed());
     for (at, flipped) in flips {
         flipped.is_repaired(run, at).await?;
         read_all(run, at, "after the repair").await?;
@@ -220,10 +223,10 @@ pub async fn different_entries(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// Each node in turn finds an entry of a newer version in its log, as after a downgrade.
+/// Gives each node in turn an entry from a newer version, as after a downgrade.
 pub async fn newer_version(run: &mut Run) -> Result {
     run.start_loaded(run.setup(), 300).await?;
-    // The entry's kind, or its version.
+    // Byte 12 is the entry's type, and byte 13 its version.
     for (at, byte) in [(0, 12), (1, 13), (2, 13)] {
         let stop = run.inject(Fault::Stop(at)).await?;
         let (segment, entries) = durable_in_active(run, at)?;
@@ -239,7 +242,9 @@ pub async fn newer_version(run: &mut Run) -> Result {
         damage::overwrite(&segment.path, bytes.start, &newer)?;
         refuses_to_start(run, at, &["newer version"]).await?;
         let is_kept = damage::read(&segment.path, bytes.clone())? == newer;
-        run.require(is_kept, || format!("n{at} changed what it does not know"));
+        run.require(is_kept, || {
+            format!("n{at} modified an entry from a newer version")
+        });
         run.wait_acknowledged(100).await?;
         damage::overwrite(&segment.path, bytes.start, &known)?;
         run.end(stop).await?;

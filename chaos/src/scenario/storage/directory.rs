@@ -1,23 +1,27 @@
-//! Whole directories (D14 to D16, D25): emptied, rolled back, without their newest or an old file, used twice,
-//! exchanged. A node that lacks what it once acknowledged must not help to elect one that lacks it, too. An older
-//! copy is whole in itself and not recognised: it may be put back while the other nodes are up, and is tried so.
+//! Faults of whole data directories (D14 to D16, D25): wiped, rolled back, missing the newest or an
+//! old segment, used by two processes, or swapped.
+//!
+//! A node that lost acknowledged entries must not help to elect a leader that also lacks them. A
+//! rolled-back directory is consistent and cannot be detected, so a rollback is tested only while
+//! the other nodes are up.
 
 use super::readback::read_back;
 use super::{
-    elects_nobody, ends_by_itself, kill_one, may_end, note_loss, refuses_to_start, segments, start,
-    start_large, wait_segments, wipe,
+    exits_with_error, kill_one, may_exit, note_loss, refuses_to_start, require_no_leader, segments,
+    start, start_large, wait_segments, wipe,
 };
 use crate::scenario::prelude::*;
 
-/// What the directory lacks of what its node acknowledged.
+/// The data that a node loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lack {
     Everything,
     NewestSegment,
 }
 
-/// The schedule: one follower stands still while the leader and the other one acknowledge; that other one
-/// then comes back lacking it, the leader stops, and the outdated follower goes on.
+/// Pauses one follower while the leader and the second follower acknowledge writes. The second
+/// follower then loses that data, the leader is paused, and the first follower resumes. The two
+/// followers must not elect a leader.
 pub async fn lacking(run: &mut Run, lack: Lack) -> Result {
     start_large(run).await?;
     let leader = run.cluster.leader().await?;
@@ -25,7 +29,7 @@ pub async fn lacking(run: &mut Run, lack: Lack) -> Result {
     let pause = run.inject(Fault::Pause(vec![outdated])).await?;
     let before = segments(run, lacking)?;
     run.wait_acknowledged(100).await?;
-    // Enough for a segment that was begun after the outdated node stood still.
+    // Wait for a segment that was created after the outdated node was paused.
     wait_segments(run, lacking, before + 1).await?;
     run.cluster.kill(&[lacking])?;
     let lost = run.fault("lose", format!("n{lacking}: {lack:?}"));
@@ -41,8 +45,8 @@ pub async fn lacking(run: &mut Run, lack: Lack) -> Result {
     run.cluster.spawn(lacking)?;
     run.cluster.resume(outdated)?;
     drop(pause);
-    let why = "neither has what was acknowledged";
-    elects_nobody(run, [lacking, outdated], why).await?;
+    let why = "neither node has the acknowledged entries";
+    require_no_leader(run, [lacking, outdated], why).await?;
     run.quorum_back();
     run.cluster.resume(leader)?;
     drop(leader_pause);
@@ -50,11 +54,12 @@ pub async fn lacking(run: &mut Run, lack: Lack) -> Result {
     run.end(lost).await
 }
 
-/// A node may also refuse a directory that lacks something; then the operator empties it, with the others up.
+/// A node may refuse to start on an incomplete directory. In that case, wipes the directory and
+/// restarts the node, as an operator would.
 async fn refill_if_it_refused(run: &mut Run, at: usize) -> Result {
-    let ended = may_end(run, at, ms(200)).await?;
+    let ended = may_exit(run, at, ms(200)).await?;
     if ended.is_some_and(|status| status.code().is_some_and(|code| code != 0)) {
-        run.figure("refused to start", 1.0);
+        run.measurement("refused to start", 1.0);
         wipe(run, at)?;
         run.cluster.wait_serving().await?;
     }
@@ -83,7 +88,7 @@ pub async fn others_up(run: &mut Run) -> Result {
         run.wait_acknowledged(50).await?;
         refill_if_it_refused(run, at).await?;
         drop(lost);
-        run.catches_up(at, PATIENCE).await?;
+        run.catches_up(at, PROGRESS_TIMEOUT).await?;
     }
     Ok(())
 }
@@ -106,7 +111,7 @@ pub async fn foreign(run: &mut Run) -> Result {
     run.end(swapped).await
 }
 
-/// Another process with ports of its own on the directory of a running node.
+/// Starts a second process, with its own ports, on the directory of a running node.
 async fn second_process(run: &mut Run, at: usize) -> Result {
     let site = Arc::new(Site::create(Placement::Loopback, 3)?);
     let dir = run.dir.join("second");
@@ -115,9 +120,9 @@ async fn second_process(run: &mut Run, at: usize) -> Result {
     setup.stores = vec![run.cluster[at].store.to_owned(); 3];
     let mut second = Cluster::prepare(&site, &setup)?;
     second.spawn(at)?;
-    let log = ends_by_itself(&mut second, at).await?;
+    let log = exits_with_error(&mut second, at).await?;
     run.require(log.contains("in use"), || {
-        format!("it does not say that the directory is in use: {log}")
+        format!("the second process did not report that the directory is in use: {log}")
     });
     Ok(())
 }
@@ -129,9 +134,10 @@ pub async fn missing_old(run: &mut Run) -> Result {
     let old = damage::segments(&run.cluster[at].store)?.swap_remove(1);
     let removed = run.fault("remove", old.path.display());
     fs_err::remove_file(&old.path)?;
-    // Wrong data is a violation; whether the file is still open there or not is the node's affair.
+    // Wrong data is a violation. Reads may succeed or fail, depending on whether the node still has
+    // the file open.
     let back = read_back(run, at).await?;
-    run.figure("messages that could not be read", back.failed.len() as f64);
+    run.measurement("messages that could not be read", back.failed.len() as f64);
     run.wait_acknowledged(100).await?;
     kill_one(run, at).await?;
     refuses_to_start(run, at, &["missing"]).await?;

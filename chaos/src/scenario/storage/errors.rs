@@ -1,9 +1,10 @@
-//! Single calls that fail (D19, D20, D23, D24): a failed write or sync ends the node at once and nothing of it is
-//! acknowledged; a failed read fails one request; an interrupted or short one is done again.
+//! Failing system calls (D19, D20, D23, D24). A failed write or fsync makes the node exit
+//! immediately without acknowledging the data. A failed read fails only one request. An interrupted
+//! or short call is retried.
 
 use super::readback::{read_all, read_back};
 use super::{
-    ends_by_itself, kill_one, may_end, small_segments, start, start_large, start_on_disks,
+    exits_with_error, kill_one, may_exit, small_segments, start, start_large, start_on_disks,
     wait_segments, wipe,
 };
 use crate::cluster::disk::DiskHome;
@@ -11,14 +12,14 @@ use crate::cluster::fsync_fail_disk::FsyncFailDisk;
 use crate::cluster::tool;
 use crate::scenario::prelude::*;
 
-/// The calls that write the log.
+/// The system calls that write the log.
 const WRITES: &str = "pwritev,pwrite64,pwritev2";
-/// The calls that read it.
+/// The system calls that read the log.
 const READS: &str = "pread64,preadv,preadv2";
-/// A node that cannot write ends within this time of the failed call.
+/// Time allowed for a node to exit after a failed write.
 const GIVES_UP_WITHIN: Duration = secs(10);
 
-/// The leader, or some follower.
+/// Returns the leader if `leads` is set, and otherwise a random follower.
 async fn node(run: &mut Run, leads: bool) -> Result<usize> {
     if leads {
         Ok(run.cluster.leader().await?)
@@ -38,17 +39,17 @@ pub async fn write_or_sync(run: &mut Run) -> Result {
         let at = node(run, leads).await?;
         let segment = damage::last_segment(&run.cluster[at].store)?;
         let once = SyscallFault::new(calls, Effect::Error("EIO")).when("1");
-        let failed = run.fault_of_few("io-error", format!("n{at}: {calls}"));
+        let failed = run.minority_fault("io-error", format!("n{at}: {calls}"));
         let injected = once.on(&segment.path).inject(run.cluster[at].pid()?)?;
         let begun = Instant::now();
-        let log = ends_by_itself(&mut run.cluster, at).await?;
+        let log = exits_with_error(&mut run.cluster, at).await?;
         let took = begun.elapsed();
         drop(injected);
         run.require(took < GIVES_UP_WITHIN, || {
-            format!("n{at} lived on for {took:?}")
+            format!("n{at} took {took:?} to exit")
         });
         run.require(log.contains("Input/output error"), || {
-            format!("n{at} does not say why it ends: {log}")
+            format!("n{at} did not log the cause of its exit: {log}")
         });
         run.wait_acknowledged(50).await?;
         run.end(failed).await?;
@@ -56,7 +57,7 @@ pub async fn write_or_sync(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// Bytes that the disk can really store.
+/// The real capacity of the disk, in bytes.
 const REAL_BYTES: u64 = 64 << 20;
 
 pub async fn fsyncgate(run: &mut Run) -> Result {
@@ -71,14 +72,14 @@ pub async fn fsyncgate(run: &mut Run) -> Result {
     let undo = Arc::clone(&disk);
     run.on_heal(move || undo.stop_failing());
     disk.start_failing()?;
-    ends_by_itself(&mut run.cluster, 0).await?;
+    exits_with_error(&mut run.cluster, 0).await?;
     disk.stop_failing()?;
     run.wait_acknowledged(50).await?;
-    // The pages that were lost are still in the cache, marked as written.
+    // The lost pages are still in the page cache, marked as clean.
     run.end(failing).await?;
     let promised = run.durable(0).await;
     let cache_gone = run.inject(Fault::Kill(vec![0])).await?;
-    disk.forget_cache()?;
+    disk.drop_page_cache()?;
     let has = damage::read_node(&store)?.last();
     run.require(has >= promised, || {
         format!("n0 reported entry {promised:?} durable, on its disk the log ends with {has:?}")
@@ -89,7 +90,7 @@ pub async fn fsyncgate(run: &mut Run) -> Result {
 pub async fn read_error(run: &mut Run) -> Result {
     start_large(run).await?;
     wait_segments(run, 0, 3).await?;
-    // Nothing old is left in anybody's memory.
+    // Restart all nodes, so that no cache has the old entries.
     run.cluster.kill(&[0, 1, 2])?;
     run.cluster.restart_dead().await?;
     let at = run.some_follower().await?;
@@ -99,13 +100,13 @@ pub async fn read_error(run: &mut Run) -> Result {
         let whole = back.whole;
         format!("n{at} served {whole} messages of a file that cannot be read")
     });
-    run.figure("messages that could not be read", back.failed.len() as f64);
+    run.measurement("messages that could not be read", back.failed.len() as f64);
     drop(unreadable);
     read_all(run, at, "readable again,").await?;
     fills_without_gap(run).await
 }
 
-/// EIO for every read of a node's oldest segment.
+/// Makes every read of a node's oldest segment fail with EIO.
 fn oldest_unreadable(run: &mut Run, at: usize) -> Result<Active> {
     let oldest = damage::segments(&run.cluster[at].store)?.swap_remove(0);
     let fault = SyscallFault::new(READS, Effect::Error("EIO")).on(&oldest.path);
@@ -113,8 +114,8 @@ fn oldest_unreadable(run: &mut Run, at: usize) -> Result<Active> {
     Ok(active.holding(fault.inject(run.cluster[at].pid()?)?))
 }
 
-/// A leader that cannot read its oldest segment while it must fill an empty node. That there is no gap in the end is
-/// seen in the node's files.
+/// The leader cannot read its oldest segment while it replicates to a wiped node. The final check
+/// of the files verifies that the node's log has no gap.
 async fn fills_without_gap(run: &mut Run) -> Result {
     let leader = run.cluster.leader().await?;
     let filled = (leader + 1) % 3;
@@ -122,12 +123,12 @@ async fn fills_without_gap(run: &mut Run) -> Result {
     wipe(run, filled)?;
     let unreadable = oldest_unreadable(run, leader)?;
     run.cluster.spawn(filled)?;
-    // It gives up once; another one, whose file can be read, takes over.
-    if let Some(status) = may_end(run, leader, secs(10)).await? {
+    // The leader may exit once, so that a node with a readable file takes over.
+    if let Some(status) = may_exit(run, leader, secs(10)).await? {
         run.require(status.code() == Some(70), || {
-            format!("n{leader} ended with {status}")
+            format!("n{leader} exited with {status}")
         });
-        run.figure("leader gave up", 1.0);
+        run.measurement("the leader exited", 1.0);
     }
     run.wait_acknowledged(50).await?;
     drop(unreadable);
@@ -139,9 +140,9 @@ pub async fn read_only(run: &mut Run) -> Result {
     start_on_disks(run, Kind::Ext4).await?;
     for leads in [true, false] {
         let at = node(run, leads).await?;
-        let failed = run.fault_of_few("read-only", format!("n{at}"));
+        let failed = run.minority_fault("read-only", format!("n{at}"));
         run.disks[at].fail_read_only()?;
-        ends_by_itself(&mut run.cluster, at).await?;
+        exits_with_error(&mut run.cluster, at).await?;
         run.wait_acknowledged(50).await?;
         run.disks[at].power_on()?;
         run.end(failed).await?;
@@ -172,11 +173,11 @@ pub async fn interrupted(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// How long each write takes to come back while one of them is to be short.
+/// Delay of each write's return during the short write test.
 const LINGER: Duration = ms(500);
 
-/// A limit of the file size in the middle of the next write makes it a short one; before the rest is tried, the
-/// limit is taken away again.
+/// Causes a short write by setting a file size limit within the next write. The limit is removed
+/// before the node retries the rest.
 async fn short_write(run: &mut Run, at: usize, pid: u32) -> Result {
     let path = damage::last_segment(&run.cluster[at].store)?.path;
     let linger = SyscallFault::new(WRITES, Effect::Linger(LINGER)).on(&path);

@@ -1,7 +1,8 @@
-//! No room (D17, D18): a full disk is refused for certain, hurts nobody else, and is over when there is room again.
+//! Full disks (D17, D18). A node with a full disk gives definite refusals, does not affect other
+//! nodes, and recovers when space is freed.
 
 use super::readback::{read_back, read_through, require_all};
-use super::{elects_nobody, may_end, segments, start_large, wait_segments};
+use super::{may_exit, require_no_leader, segments, start_large, wait_segments};
 use crate::history::{Event, What};
 use crate::scenario::prelude::*;
 
@@ -10,12 +11,13 @@ async fn start_on_disks(run: &mut Run) -> Result {
     start_large(run).await
 }
 
-/// What a disk that fills up has left when the node first looks, so little that it takes no entries any more, and the
-/// time it needs to look: a disk that has nothing left sooner ends the node (docs/durability.md, rule 11).
+/// Free space in the first stage of filling a disk. It is low enough that the node stops accepting
+/// entries, and `LOOKED` is the time that the node needs to notice. A disk that fills faster makes
+/// the node exit (`docs/durability.md#disk-reserve`).
 const NEARLY: u64 = 12 << 20;
 const LOOKED: Duration = secs(3);
 
-/// Fills disks up, to the last block.
+/// Fills the disks completely, in two stages.
 async fn fill_up(run: &Run, nodes: &[usize]) -> Result {
     for leave in [NEARLY, 0] {
         for at in nodes {
@@ -31,14 +33,14 @@ async fn fill_up(run: &Run, nodes: &[usize]) -> Result {
 pub async fn follower(run: &mut Run) -> Result {
     start_on_disks(run).await?;
     let at = run.some_follower().await?;
-    let full = run.fault_of_few("disk-full", format!("n{at}"));
+    let full = run.minority_fault("disk-full", format!("n{at}"));
     fill_up(run, &[at]).await?;
     let before = segments(run, at)?;
-    // Several segments more than are prepared.
+    // Write more segments than the node has preallocated.
     others_write_segments(run, at).await?;
     let grown = segments(run, at)? - before;
     run.require(grown < 4, || {
-        format!("n{at} made {grown} segments on a full disk")
+        format!("n{at} created {grown} segments on a full disk")
     });
     run.wait_acknowledged(100).await?;
     run.disks[at].empty()?;
@@ -46,10 +48,10 @@ pub async fn follower(run: &mut Run) -> Result {
     run.cluster.unexpected_ends()?;
     let running = run.cluster[at].is_running();
     run.require(running, || {
-        format!("n{at} ended when its disk was full; it must go on by itself")
+        format!("n{at} exited when its disk was full, but it must recover without a restart")
     });
     run.cluster.restart_dead().await?;
-    run.catches_up(at, PATIENCE).await
+    run.catches_up(at, PROGRESS_TIMEOUT).await
 }
 
 async fn others_write_segments(run: &mut Run, than: usize) -> Result {
@@ -72,18 +74,18 @@ pub async fn leader(run: &mut Run) -> Result {
     let begun = Instant::now();
     let back = read_through(run, at).await?;
     let took = begun.elapsed();
-    run.figure_ms("all was read back", took);
-    run.require_in_time(took < PATIENCE / 2, || {
+    run.measurement_ms("all was read back", took);
+    run.require_in_time(took < PROGRESS_TIMEOUT / 2, || {
         let whole = back.whole;
-        format!("n{at}, far behind, needed {took:?} to pass {whole} messages on")
+        format!("the lagging n{at} needed {took:?} to forward {whole} messages")
     });
     require_all(run, at, "with a full disk", &back);
     run.disks[at].empty()?;
     run.end(full).await?;
-    run.catches_up(at, PATIENCE).await
+    run.catches_up(at, PROGRESS_TIMEOUT).await
 }
 
-/// Sends that were refused for certain since a moment.
+/// Counts the definite refusals since the history time `since`.
 fn refusals(run: &Run, since: u64) -> Result<usize> {
     let events = run.events()?;
     let refused = |event: &&Event| matches!(event.what, What::Fail { .. }) && event.t >= since;
@@ -94,7 +96,7 @@ pub async fn all(run: &mut Run) -> Result {
     start_on_disks(run).await?;
     let full = run.fault("disk-full-all", "all");
     fill_up(run, &[0, 1, 2]).await?;
-    // The nodes look at their disks every now and then; what was prepared takes a little more.
+    // The nodes check their disks periodically, and preallocated space absorbs a few more writes.
     sleep(secs(6)).await;
     let acknowledged = run.acknowledged_in(secs(6)).await;
     let refused = refusals(run, full.since)?;
@@ -105,13 +107,13 @@ pub async fn all(run: &mut Run) -> Result {
         let back = read_back(run, at).await?;
         require_all(run, at, "with a full disk", &back);
     }
-    // A start cuts the tail of the log, which gives space back that must be taken again.
+    // A restart truncates the log's tail, which frees space that the node must allocate again.
     for at in 0..3 {
         run.cluster.kill(&[at])?;
         run.cluster.restart_dead().await?;
     }
     for at in 0..3 {
-        // It may lack what its leader has, and has no room for it.
+        // The node may lag behind the leader and have no space to catch up.
         let back = read_through(run, at).await?;
         require_all(run, at, "restarted with a full disk", &back);
     }
@@ -129,22 +131,23 @@ pub async fn segment_roll(run: &mut Run) -> Result {
         let fault = fault.holding(no_room.inject(run.cluster[at].pid()?)?);
         others_write_segments(run, at).await?;
         run.end(fault).await?;
-        run.catches_up(at, PATIENCE).await?;
+        run.catches_up(at, PROGRESS_TIMEOUT).await?;
     }
     let back = read_back(run, at).await?;
-    require_all(run, at, "with room again", &back);
+    require_all(run, at, "after space was freed", &back);
     Ok(())
 }
 
-/// A node may have ended for want of room; it says so, and is started again.
-async fn stays_or_ends_with_its_reason(run: &mut Run, at: usize) -> Result {
-    let ended = may_end(run, at, secs(1)).await?;
-    run.figure("ended", f64::from(u8::from(ended.is_some())));
+/// A node may have exited for lack of space. If so, requires that it logged the cause, and restarts
+/// it.
+async fn survives_or_logs_the_cause(run: &mut Run, at: usize) -> Result {
+    let ended = may_exit(run, at, secs(1)).await?;
+    run.measurement("ended", f64::from(u8::from(ended.is_some())));
     if let Some(status) = ended {
-        let says_why = run.cluster[at].log_text()?.contains("No space left");
+        let logged_cause = run.cluster[at].log_text()?.contains("No space left");
         run.require(
-            says_why && status.code().is_some_and(|code| code != 0),
-            || format!("n{at} ended with {status}; says why: {says_why}"),
+            logged_cause && status.code().is_some_and(|code| code != 0),
+            || format!("n{at} exited with {status}; logged the cause: {logged_cause}"),
         );
     }
     Ok(run.cluster.restart_dead().await?)
@@ -162,9 +165,9 @@ pub async fn vote(run: &mut Run) -> Result {
     let fault = fault.holding(no_room.inject(run.cluster[without].pid()?)?);
     let pause = run.inject(Fault::Pause(vec![leader])).await?;
     run.quorum_lost();
-    // The other one cannot lead without this node's vote.
-    let why = "a vote for it was not saved";
-    elects_nobody(run, [without, (leader + 2) % 3], why).await?;
+    // The other follower cannot be elected without this node's vote.
+    let why = "a vote for it could not be saved";
+    require_no_leader(run, [without, (leader + 2) % 3], why).await?;
     let after = damage::read_node(&store)?.vote;
     run.require(after == before, || {
         format!("the vote was {before:?} and is {after:?}, though none could be saved")
@@ -172,6 +175,6 @@ pub async fn vote(run: &mut Run) -> Result {
     run.quorum_back();
     drop(fault);
     run.cluster.resume(leader)?;
-    stays_or_ends_with_its_reason(run, without).await?;
+    survives_or_logs_the_cause(run, without).await?;
     run.end(pause).await
 }

@@ -1,7 +1,7 @@
-//! What disks, file systems and operators do to a node's files (D1 to D25). One file per kind; here is what they
-//! share: disks to stand on, nodes that must end or refuse to start, and how far a node is.
+//! Storage faults (D1 to D25), one file per kind. This module has the shared helpers for starting
+//! clusters, expecting exits and waiting for segments.
 
-pub mod beside;
+pub mod auxiliary;
 pub mod damage;
 pub mod directory;
 pub mod errors;
@@ -18,29 +18,29 @@ use super::prelude::*;
 use crate::cluster::damage::{segments as segment_files, wipe_dir};
 use crate::history::{NODE, WIPE};
 
-/// How long a node may take to end by itself or to refuse a start.
+/// Time allowed for a node to exit after a fault, or to refuse to start.
 const ENDS_WITHIN: Duration = secs(20);
 
-/// The usual setup with small segments, so that a run of seconds has sealed ones, index files and checkpoints, and
-/// with a reserve far below what a test disk has.
+/// Returns the default setup with small segments, so that a short run produces sealed segments,
+/// index files and checkpoints. The disk reserve is far below the size of a test disk.
 fn small_segments(run: &Run) -> Setup {
     run.setup()
         .with("mappedFileSizeCommitLog", "1048576")
         .with("diskReserveBytes", "33554432")
 }
 
-/// Starts the cluster with small segments, under the usual load.
+/// Starts the cluster with small segments and the default workload.
 async fn start(run: &mut Run) -> Result {
     run.start_loaded(small_segments(run), 200).await
 }
 
-/// The same with each node on a disk of its own.
+/// Like [`start`], with a separate disk for each node.
 async fn start_on_disks(run: &mut Run, kind: Kind) -> Result {
     run.disks = Disks::create(3, kind, Disk::create)?;
     start(run).await
 }
 
-/// The same under messages large enough for a segment every second or so.
+/// Like [`start`], with messages large enough to fill about one segment per second.
 async fn start_large(run: &mut Run) -> Result {
     run.start(small_segments(run)).await?;
     run.begin_load_of(|load| {
@@ -50,11 +50,11 @@ async fn start_large(run: &mut Run) -> Result {
     run.wait_acknowledged(200).await
 }
 
-/// Starts a node that must refuse: it ends by itself, not by a signal, with a status that is not 0, and what it
-/// logs has all of `words`.
+/// Starts a node that must refuse to start: it must exit with a non-zero status and log all of
+/// `words`.
 async fn refuses_to_start(run: &mut Run, at: usize, words: &[&str]) -> Result {
     run.cluster.spawn(at)?;
-    let log = match ends_by_itself(&mut run.cluster, at).await {
+    let log = match exits_with_error(&mut run.cluster, at).await {
         Err(ScenarioError::Cluster(ClusterError::Lasting { node, .. })) => {
             return Err(violated(format!("{node} starts on damaged files")));
         }
@@ -62,23 +62,23 @@ async fn refuses_to_start(run: &mut Run, at: usize, words: &[&str]) -> Result {
     };
     for word in words {
         run.require(log.contains(word), || {
-            format!("n{at} refused its files without naming {word:?}: {log}")
+            format!("n{at} refused to start without logging {word:?}: {log}")
         });
     }
     Ok(())
 }
 
-/// Waits until a node has ended by itself, with a status that is not 0; returns what it logged since its start.
-async fn ends_by_itself(cluster: &mut Cluster, at: usize) -> Result<String> {
+/// Waits until a node exits with a non-zero status, and returns its log since its start.
+async fn exits_with_error(cluster: &mut Cluster, at: usize) -> Result<String> {
     let status = cluster.wait_end(at, ENDS_WITHIN).await?;
     match status.code() {
-        None | Some(0) => Err(violated(format!("n{at} ended with {status}"))),
+        None | Some(0) => Err(violated(format!("n{at} exited with {status}"))),
         Some(_) => Ok(cluster[at].log_text()?),
     }
 }
 
-/// How a node ended that may do so by itself within a moment; `None`: it goes on.
-async fn may_end(
+/// Returns the exit status if the node exits within `within`, or `None` if it keeps running.
+async fn may_exit(
     run: &mut Run,
     at: usize,
     within: Duration,
@@ -96,26 +96,26 @@ async fn kill_one(run: &mut Run, at: usize) -> Result {
     Ok(run.cluster.wait_serving().await?)
 }
 
-/// Tells the checker that a node that does not run has lost what it had shown: its files are about to be emptied or
-/// replaced.
+/// Records that a stopped node's files are about to be wiped or replaced, so that the checker
+/// discards its earlier reports.
 fn note_loss(run: &mut Run, at: usize) {
     let name = &run.cluster[at].name;
     run.recorder.fault_start(WIPE, &[(NODE, name)]);
     run.recorder.fault_end(WIPE);
 }
 
-/// Empties the directory of a node that does not run.
+/// Wipes the data directory of a stopped node.
 pub(super) fn wipe(run: &mut Run, at: usize) -> Result {
     note_loss(run, at);
     Ok(wipe_dir(&run.cluster[at].store)?)
 }
 
-/// Segment files of a node.
+/// Returns the number of segment files of a node.
 fn segments(run: &Run, at: usize) -> Result<usize> {
     Ok(segment_files(&run.cluster[at].store)?.len())
 }
 
-/// Lets the load go on until a node has so many segment files.
+/// Runs the workload until a node has `count` segment files.
 async fn wait_segments(run: &mut Run, at: usize, count: usize) -> Result {
     while segments(run, at)? < count {
         run.wait_acknowledged(100).await?;
@@ -123,13 +123,14 @@ async fn wait_segments(run: &mut Run, at: usize, count: usize) -> Result {
     Ok(())
 }
 
-/// For longer than many elections take, neither of two nodes leads: neither has what `why` says.
-async fn elects_nobody(run: &Run, nodes: [usize; 2], why: &str) -> Result {
+/// Requires that neither of `nodes` becomes the leader for 10 s. `why` is the reason that they must
+/// not.
+async fn require_no_leader(run: &Run, nodes: [usize; 2], why: &str) -> Result {
     let begun = Instant::now();
     while begun.elapsed() < secs(10) {
         for at in nodes {
             if run.cluster.view(at).await.is_some_and(|view| view.leads) {
-                return Err(violated(format!("n{at} leads, though {why}")));
+                return Err(violated(format!("n{at} became the leader, although {why}")));
             }
         }
         sleep(ms(50)).await;

@@ -1,12 +1,12 @@
-//! Power cuts (D1 to D4): what was not synced is lost, as a machine that loses power loses it. A kill alone
-//! proves nothing of this, because the page cache survives it.
+//! Power cuts (D1 to D4), which lose all data that was not fsynced. A process kill cannot test
+//! this, because the page cache survives it.
 
 use super::start_on_disks;
 use crate::cluster::damage::read_node;
 use crate::scenario::prelude::*;
 
 async fn start(run: &mut Run) -> Result {
-    // Every fourth run stands on ext4, the others on XFS, which is the stricter one.
+    // Every fourth seed uses ext4. The others use XFS, which is stricter.
     let kind = if run.seed.is_multiple_of(4) {
         Kind::Ext4
     } else {
@@ -22,7 +22,7 @@ pub async fn one(run: &mut Run) -> Result {
         let view = run.cluster.view(at).await;
         let view = view.ok_or_else(|| invalid(format!("n{at} does not answer")))?;
         let cut = run.inject(Fault::CutPower(vec![at])).await?;
-        // The node has power again, and does not run yet.
+        // The disk is mounted again, and the node is not running yet.
         let files = read_node(&run.cluster[at].store)?;
         let (last, reported) = (files.last(), view.durable);
         run.require(last >= reported, || {
@@ -34,7 +34,7 @@ pub async fn one(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// The vote of a term in which others saw the node is in its files.
+/// Requires that the node's vote file has at least the term that the node reported.
 fn has_voted(run: &mut Run, at: usize, term: u64) -> Result {
     let vote = read_node(&run.cluster[at].store)?.vote;
     run.require(vote.is_some_and(|vote| vote.term >= term), || {
@@ -45,7 +45,7 @@ fn has_voted(run: &mut Run, at: usize, term: u64) -> Result {
 
 pub async fn all(run: &mut Run) -> Result {
     start(run).await?;
-    // Not always at the same distance from the start.
+    // Vary the time of the cut.
     let more = run.rng.below(400) as u64;
     run.wait_acknowledged(100 + more).await?;
     let cut = run.inject(Fault::CutPower(vec![0, 1, 2])).await?;
@@ -58,7 +58,7 @@ pub async fn then_pause(run: &mut Run) -> Result {
     let (leader, term) = run.cluster.leader_and_term().await?;
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
     let outdated = run.inject(Fault::Pause(vec![second])).await?;
-    // Acknowledged by the leader and the first follower alone.
+    // Only the leader and the first follower store these writes.
     run.wait_acknowledged(200).await?;
     let cut = run.inject(Fault::CutPower(vec![first])).await?;
     let pause = run.inject(Fault::Pause(vec![leader])).await?;
@@ -68,7 +68,7 @@ pub async fn then_pause(run: &mut Run) -> Result {
     let (_, next) = elected_after(run, term).await?;
     run.wait_acknowledged(100).await?;
     run.require(next == first, || {
-        format!("n{next} leads, though only n{first} has what was acknowledged")
+        format!("n{next} became the leader, although only n{first} has the acknowledged entries")
     });
     run.end(pause).await
 }
@@ -79,7 +79,7 @@ pub async fn votes(run: &mut Run) -> Result {
         let (leader, term) = run.cluster.leader_and_term().await?;
         let others = [(leader + 1) % 3, (leader + 2) % 3];
         let pause = run.inject(Fault::Pause(vec![leader])).await?;
-        // With the leader out, both others must have voted for whoever leads next.
+        // With the leader paused, both other nodes must have voted for the new leader.
         let (elected, _) = elected_after(run, term).await?;
         let cut = run.inject(Fault::CutPower(others.to_vec())).await?;
         for at in others {
@@ -92,8 +92,8 @@ pub async fn votes(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// The first term after `term` that a node says to lead in, and the node. Asks without a pause: what comes next must
-/// come right after the election.
+/// Waits for a leader in a term after `term`, and returns that term and the node. It polls without
+/// a pause, because the next fault must immediately follow the election.
 async fn elected_after(run: &Run, term: u64) -> Result<(u64, usize)> {
     let newest = async || {
         let views = run.cluster.views().await;
@@ -104,9 +104,9 @@ async fn elected_after(run: &Run, term: u64) -> Result<(u64, usize)> {
             .map(|(view, at)| (view.term, at));
         elected.max().ok_or_else(|| {
             violated(format!(
-                "two of three nodes elect nobody after term {term} within {PATIENCE:?}"
+                "two of three nodes elected no leader after term {term} within {PROGRESS_TIMEOUT:?}"
             ))
         })
     };
-    retry(PATIENCE, Duration::ZERO, newest).await
+    retry(PROGRESS_TIMEOUT, Duration::ZERO, newest).await
 }

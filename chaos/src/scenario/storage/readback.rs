@@ -1,5 +1,5 @@
-//! Reading everything from one node with damaged files: what it serves must be what was sent, and what it
-//! cannot serve it must say.
+//! Reads all messages from a node with damaged files. The node must serve each message intact or
+//! return an error.
 
 use crate::scenario::prelude::*;
 use crate::wire::Pulled;
@@ -7,21 +7,21 @@ use crate::workload;
 
 const WITHIN: Duration = secs(3);
 
-/// What a node answered.
+/// The result of reading all messages from a node.
 #[derive(Debug, Default)]
 pub(super) struct ReadBack {
-    /// Messages that were read, each with its own bytes.
+    /// Number of messages read.
     pub whole: u64,
-    /// Queue offsets that could not be read, with the answer.
+    /// The queue, offset and error of each message that could not be read.
     pub failed: Vec<(i32, i64, String)>,
 }
 
-/// Pulls every queue from its beginning to its end, message by message where an answer fails. A body that is not
-/// what its key says is a violation. What the node answers comes from its own files: one that has just started
-/// passes pulls to the leader, whose files are whole.
+/// Reads every queue completely, one message at a time where a pull fails. A corrupt body is a
+/// violation. It first waits until the node is ready, because a node that has just started forwards
+/// pulls to the leader.
 pub(super) async fn read_back(run: &mut Run, at: usize) -> Result<ReadBack> {
     let cluster = &run.cluster;
-    wait_until(PATIENCE, async || match cluster.view(at).await {
+    wait_until(PROGRESS_TIMEOUT, async || match cluster.view(at).await {
         Some(view) if view.ready => Ok(()),
         view => Err(format!("n{at} is not ready: {view:?}")),
     })
@@ -29,7 +29,7 @@ pub(super) async fn read_back(run: &mut Run, at: usize) -> Result<ReadBack> {
     read_through(run, at).await
 }
 
-/// As [`read_back`], and nothing may fail.
+/// Like [`read_back`], but every message must be readable.
 pub(super) async fn read_all(run: &mut Run, at: usize, when: &str) -> Result {
     let back = read_back(run, at).await?;
     require_all(run, at, when, &back);
@@ -39,24 +39,24 @@ pub(super) async fn read_all(run: &mut Run, at: usize, when: &str) -> Result {
 pub(super) fn require_all(run: &mut Run, at: usize, when: &str, back: &ReadBack) {
     let ReadBack { whole, failed } = back;
     run.require(failed.is_empty() && *whole > 0, || {
-        format!("{when} n{at} serves {whole} messages and fails {failed:?}")
+        format!("{when} n{at} served {whole} messages and failed on {failed:?}")
     });
 }
 
-/// As [`read_back`], but the node may ask the leader: one whose disk is full cannot take what it would need to answer
-/// by itself.
+/// Like [`read_back`], but the node may forward pulls to the leader. A node with a full disk may be
+/// unable to become ready.
 pub(super) async fn read_through(run: &mut Run, at: usize) -> Result<ReadBack> {
     let address = run.cluster[at].address;
     let mut back = ReadBack::default();
     for queue in 0..QUEUES {
-        // A group that the run's readers are: a new one would have to be written down first.
+        // Use the readers' existing group, because creating a new group would require a write.
         let mut pull = Pull::new(workload::READERS, TOPIC, queue, i64::from(i32::MAX));
         let ends = ask(address, &pull).await?.map_err(violated)?;
         pull.offset = ends.min;
         while pull.offset < ends.max {
             let answer = ask(address, &pull).await?;
             if answer.is_err() && pull.max_messages > 1 {
-                // A failed answer to many says nothing of which one is bad.
+                // A failed pull of several messages does not identify the bad message.
                 pull.max_messages = 1;
                 continue;
             }
@@ -67,7 +67,7 @@ pub(super) async fn read_through(run: &mut Run, at: usize) -> Result<ReadBack> {
     Ok(back)
 }
 
-/// Sorts an answer in; returns the offset to go on with.
+/// Adds one response to `back`, and returns the next offset to read.
 fn take(
     run: &mut Run,
     at: usize,
@@ -89,8 +89,8 @@ fn take(
             }
             return pulled.next;
         }
-        Ok(pulled) => format!("code {} and nothing", pulled.code),
-        // Only this client has noticed: to the node the bytes were good.
+        Ok(pulled) => format!("code {} without messages", pulled.code),
+        // Only the client detected the corruption. The node served the bytes as valid.
         Err(WireError::Malformed(what)) => {
             run.require(false, || {
                 format!("I-5: n{at} served damaged bytes at {queue}/{offset}: {what}")
@@ -103,7 +103,7 @@ fn take(
     offset + 1
 }
 
-/// One pull; asked again while the cluster has no leader, which says nothing of the files.
+/// Pulls once, retrying while the cluster has no leader.
 async fn ask(address: SocketAddr, pull: &Pull) -> Result<Result<Pulled, WireError>> {
     let begun = Instant::now();
     loop {
@@ -113,7 +113,7 @@ async fn ask(address: SocketAddr, pull: &Pull) -> Result<Result<Pulled, WireErro
             let text = error.to_string();
             text.contains("[REFUSED] in-sync replicas not enough")
         });
-        if !leaderless || begun.elapsed() > PATIENCE {
+        if !leaderless || begun.elapsed() > PROGRESS_TIMEOUT {
             return Ok(answer);
         }
         sleep(ms(50)).await;

@@ -1,9 +1,10 @@
-//! Logs whose beginning is deleted all the time (O3 to O6): nodes that need the snapshot, crashes on the way, full disks.
+//! Logs that are continuously trimmed (O3 to O6): nodes that need a snapshot, crashes during its
+//! transfer, and full disks.
 
 use super::{kill_one, small_segments, wait_segments, wipe};
 use crate::scenario::prelude::*;
 
-/// What a node logs when it has got a snapshot.
+/// The text that a node logs when it installs a snapshot.
 const RECEIVED: &str = "starts again from the leader's snapshot";
 
 async fn start_with(run: &mut Run, setup: Setup) -> Result {
@@ -22,7 +23,7 @@ async fn start(run: &mut Run) -> Result {
     .await
 }
 
-/// Where the first and the last segment of a node begin.
+/// Returns the first log positions of a node's oldest and newest segments.
 fn bounds(run: &Run, at: usize) -> Result<(u64, u64)> {
     let files = damage::files_ending(&run.cluster[at].store.join("log"), ".seg")?;
     let firsts = files
@@ -31,9 +32,9 @@ fn bounds(run: &Run, at: usize) -> Result<(u64, u64)> {
     Ok((firsts.clone().min().unwrap_or(0), firsts.max().unwrap_or(0)))
 }
 
-/// Waits until the others have purged all that a node has which takes no entries.
+/// Waits until the other nodes have purged all entries that the stopped or paused node `at` has.
 async fn leave_behind(run: &mut Run, at: usize) -> Result {
-    // A node that stands still finds some more in its sockets.
+    // A paused node finds further entries in its sockets when it resumes.
     let end = bounds(run, at)?.1
         + if run.cluster[at].is_paused {
             8 << 20
@@ -41,16 +42,16 @@ async fn leave_behind(run: &mut Run, at: usize) -> Result {
             1 << 20
         };
     let purged = |other: usize| bounds(run, other % 3).is_ok_and(|(first, _)| first > end);
-    wait_until(2 * PATIENCE, async || {
+    wait_until(2 * PROGRESS_TIMEOUT, async || {
         (purged(at + 1) && purged(at + 2))
             .then_some(())
-            .ok_or("old segments stay")
+            .ok_or("old segments are not deleted")
     })
     .await
 }
 
 async fn is_purged(run: &Run, at: usize) -> Result {
-    wait_until(PATIENCE, async || match bounds(run, at) {
+    wait_until(PROGRESS_TIMEOUT, async || match bounds(run, at) {
         Ok((1.., _)) => Ok(()),
         _ => Err("nothing is purged"),
     })
@@ -58,19 +59,21 @@ async fn is_purged(run: &Run, at: usize) -> Result {
 }
 
 async fn gets_snapshot(run: &Run, at: usize) -> Result {
-    wait_until(PATIENCE, async || match run.cluster[at].log_text() {
-        Ok(log) if log.contains(RECEIVED) => Ok(()),
-        _ => Err(format!("n{at} got no snapshot")),
+    wait_until(PROGRESS_TIMEOUT, async || {
+        match run.cluster[at].log_text() {
+            Ok(log) if log.contains(RECEIVED) => Ok(()),
+            _ => Err(format!("n{at} got no snapshot")),
+        }
     })
     .await
 }
 
-/// The node becomes a replica like the others, and keeps nothing of the transfer.
+/// Waits until the node has caught up and removed the temporary files of the transfer.
 async fn is_back(run: &Run, at: usize) -> Result {
-    run.catches_up(at, PATIENCE).await?;
+    run.catches_up(at, PROGRESS_TIMEOUT).await?;
     let names = ["unfilled", "snapshot.received", "snapshot.received.tmp"];
     let is_left = |name: &&str| run.cluster[at].store.join(name).exists();
-    wait_until(PATIENCE, async || {
+    wait_until(PROGRESS_TIMEOUT, async || {
         names.into_iter().find(is_left).map_or(Ok(()), Err)
     })
     .await
@@ -94,26 +97,27 @@ pub async fn emptied(run: &mut Run) -> Result {
         }
         run.end(killed).await?;
         is_back(run, at).await?;
-        run.figure_ms("an emptied node is back", begun.elapsed());
+        run.measurement_ms("a wiped node caught up", begun.elapsed());
     }
     Ok(())
 }
 
 pub async fn outdated(run: &mut Run) -> Result {
     start(run).await?;
-    // A leader may have entries that were never committed.
+    // Use the leader, because it may have entries that were never committed.
     for fault in [Fault::Pause, Fault::Kill] {
         let at = run.cluster.leader().await?;
-        let away = run.inject(fault(vec![at])).await?;
+        let outage = run.inject(fault(vec![at])).await?;
         leave_behind(run, at).await?;
-        run.end(away).await?;
+        run.end(outage).await?;
         gets_snapshot(run, at).await?;
         is_back(run, at).await?;
     }
     Ok(())
 }
 
-/// Calls by which a snapshot is received and installed, and their files. A purge makes those in the middle, too.
+/// The system calls and files with which a snapshot is received and installed. A purge also makes
+/// the calls in the middle of the list.
 const STEPS: [(&str, &str); 10] = [
     ("fdatasync", "snapshot.received.tmp"),
     ("rename", "snapshot.received.tmp"),
@@ -148,7 +152,7 @@ pub async fn crashes(run: &mut Run) -> Result {
         } else {
             traced = Some(kill.inject(run.cluster[at].pid()?)?);
         }
-        run.cluster.wait_end(at, PATIENCE).await?;
+        run.cluster.wait_end(at, PROGRESS_TIMEOUT).await?;
         drop(traced);
         run.disks[at].cut()?;
         run.disks[at].power_on()?;
@@ -181,8 +185,11 @@ pub async fn idle(run: &mut Run) -> Result {
         .await
         .map_err(violated)?;
     let has_one = |at| bounds(run, at).is_ok_and(|(first, last)| first == last);
-    wait_until(PATIENCE, async || {
-        (0..3).all(has_one).then_some(()).ok_or("old segments stay")
+    wait_until(PROGRESS_TIMEOUT, async || {
+        (0..3)
+            .all(has_one)
+            .then_some(())
+            .ok_or("old segments are not deleted")
     })
     .await?;
     kill_one(run, at).await?;
@@ -192,7 +199,7 @@ pub async fn idle(run: &mut Run) -> Result {
     is_back(run, at).await
 }
 
-/// An hour of the day that this run does not reach.
+/// Returns an hour of the day that this run does not reach.
 fn other_hour() -> Result<String> {
     Ok(crate::cluster::tool("date", "-d 12hours +%H")
         .output()?
@@ -239,12 +246,12 @@ pub async fn disk_ratios(run: &mut Run) -> Result {
             .empty()
             .and_then(|()| run.disks[at].fill((100 - used) * percent))
     };
-    let one = run.fault_of_few("fill", "the leader's disk to 87 %");
+    let one = run.minority_fault("fill", "the leader's disk to 87 %");
     fill(run, leader, 87)?;
     sleep(secs(2)).await;
     let first = bounds(run, leader)?.0;
     run.require(first == 0, || {
-        format!("one full disk has deleted the log up to {first}")
+        format!("a single full disk caused the log to be deleted up to {first}")
     });
     drop(one);
     let _all = run.fault("fill", "all disks to 87 %, then to 96 %");

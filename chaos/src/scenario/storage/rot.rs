@@ -1,20 +1,21 @@
-//! Bits that flip anywhere, one after the other, under load. Nobody helps: the scenario only kills and starts nodes.
+//! Random bit flips in any file, one after another, under load. The nodes must repair them
+//! automatically: the scenario only kills and restarts nodes.
 
 use super::readback::read_all;
 use super::{small_segments, wait_segments};
 use crate::scenario::prelude::*;
 
-/// Several rounds of the slow checks.
+/// Time allowed for all repairs. It spans several rounds of the background scrub.
 const HEALED_WITHIN: Duration = secs(300);
-/// sled's files: a cache that is read, and made anew if need be, at a start only.
+/// The directory of sled's files. They are a cache that is validated and rebuilt only at startup.
 const CACHE: &str = "tables";
 
-/// A bit that was flipped.
+/// A flipped bit.
 struct Flip {
     kind: String,
     path: PathBuf,
     offset: u64,
-    /// The bytes around it, right afterwards.
+    /// The range around the flip. `damaged` is its content immediately afterwards.
     around: std::ops::Range<u64>,
     damaged: Vec<u8>,
 }
@@ -26,12 +27,13 @@ impl Flip {
     }
 }
 
-/// The files of a node by their kind, so that few small ones are hit as often as many large ones.
+/// Groups a node's files by kind, so that rare small files are hit as often as the many large
+/// files.
 fn files_by_kind(store: &Path) -> Result<Vec<(String, Vec<PathBuf>)>> {
     let mut kinds: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
     let newest = damage::last_segment(store)?.path;
     for dir in ["", "log", "checkpoint", CACHE] {
-        // The cache may be away for a moment.
+        // The cache directory may be missing briefly.
         for path in damage::files_ending(&store.join(dir), "").unwrap_or_default() {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let kind = match dir {
@@ -47,14 +49,15 @@ fn files_by_kind(store: &Path) -> Result<Vec<(String, Vec<PathBuf>)>> {
     Ok(kinds.into_iter().collect())
 }
 
-/// Flips a bit of a byte that is not zero, as unused room is. A file, or its second copy, is hit again only when it has healed.
+/// Flips a bit in a random non-zero byte, which avoids unused space. A file and its second copy are
+/// not hit again until the earlier flip is repaired.
 fn flip(rng: &mut Rng, store: &Path, earlier: &[Flip]) -> Result<Flip> {
     loop {
         let mut kinds = files_by_kind(store)?;
         let (kind, mut paths) = kinds.swap_remove(rng.below(kinds.len()));
         let path = paths.swap_remove(rng.below(paths.len()));
         let mut bytes = fs_err::read(&path).unwrap_or_default();
-        // Headers and marks are too small to be hit by chance.
+        // Target headers and marks explicitly, because they are too small to be hit by chance.
         if kind.ends_with(".seg") && rng.below(4) == 0 {
             bytes.truncate(damage::HEADER_BYTES as usize);
         }
@@ -86,7 +89,7 @@ fn flip(rng: &mut Rng, store: &Path, earlier: &[Flip]) -> Result<Flip> {
 
 pub async fn flips(run: &mut Run, count: usize) -> Result {
     let mut setup = small_segments(run);
-    // With retention there are more kinds of files; without, no damage goes away by being deleted.
+    // Retention adds more kinds of files. Without retention, deletion cannot hide a missing repair.
     if run.seed.is_multiple_of(2) {
         run.options.retention = true;
         setup = setup.with("fileReservedBytes", "4194304");
@@ -112,7 +115,7 @@ pub async fn flips(run: &mut Run, count: usize) -> Result {
             let begun = Instant::now();
             run.cluster.restart_dead().await?;
             let took = begun.elapsed();
-            run.figure_ms("a restarted node served", took);
+            run.measurement_ms("a restarted node served", took);
             run.require_in_time(took < RECOVERS_WITHIN, || {
                 format!("n{at} was down for {took:?}")
             });
@@ -121,7 +124,7 @@ pub async fn flips(run: &mut Run, count: usize) -> Result {
     }
     counts
         .into_iter()
-        .for_each(|(name, count)| run.figure(name, count));
+        .for_each(|(name, count)| run.measurement(name, count));
     run.stop_load().await;
     let begun = Instant::now();
     wait_until(HEALED_WITHIN, async || {
@@ -135,7 +138,7 @@ pub async fn flips(run: &mut Run, count: usize) -> Result {
         })
     })
     .await?;
-    run.figure_ms("no flipped bit was left", begun.elapsed());
+    run.measurement_ms("no flipped bit was left", begun.elapsed());
     for at in 0..3 {
         read_all(run, at, "after all flips").await?;
     }

@@ -1,10 +1,10 @@
-//! Disks that stand still or crawl (D21, D22): the group goes on as long as a majority of the disks does, and the
-//! network part of a node never waits for its disk.
+//! Stalled and slow disks (D21, D22). The group makes progress as long as a majority of the disks
+//! works, and a node's networking never waits for its disk.
 
 use super::{small_segments, start_on_disks};
 use crate::scenario::prelude::*;
 
-/// Memory of a node that waits for its disk.
+/// Memory limit for a node that waits for its disk.
 const RESIDENT_MAX: u64 = 512 << 20;
 
 pub async fn follower(run: &mut Run, seconds: &[u64]) -> Result {
@@ -13,7 +13,10 @@ pub async fn follower(run: &mut Run, seconds: &[u64]) -> Result {
         let at = run.some_follower().await?;
         let more = freeze(run, at, *seconds).await?;
         run.require(more >= 100.min(30 * seconds), || {
-            format!("{more} messages in {seconds} s while n{at}'s disk stood still")
+            format!(
+                "only {more} messages were acknowledged in {seconds} s while the disk of \
+                n{at} was stalled"
+            )
         });
     }
     Ok(())
@@ -24,16 +27,16 @@ pub async fn leader(run: &mut Run) -> Result {
     for seconds in [1, 5] {
         let leader = run.cluster.leader().await?;
         let more = freeze(run, leader, seconds).await?;
-        run.figure(
-            "acknowledged while the leader's disk stood still",
+        run.measurement(
+            "acknowledged while the leader's disk was stalled",
             more as f64,
         );
     }
     Ok(())
 }
 
-/// One disk stands still: heartbeats do not wait for it, and the others are a majority. Returns the messages that were
-/// acknowledged meanwhile.
+/// Stalls one disk and requires that the leader and term do not change. Returns the number of
+/// messages acknowledged meanwhile.
 async fn freeze(run: &mut Run, at: usize, seconds: u64) -> Result<u64> {
     let before = run.cluster.leader_and_term().await?;
     let frozen = run.inject(Fault::FreezeDisk(vec![at])).await?;
@@ -54,7 +57,7 @@ pub async fn majority(run: &mut Run) -> Result {
     run.quorum_lost();
     sleep(secs(5)).await;
     let after = run.cluster.leader_and_term().await?;
-    run.figure("terms that passed", (after.1 - before.1) as f64);
+    run.measurement("terms that passed", (after.1 - before.1) as f64);
     run.quorum_back();
     run.end(frozen).await
 }
@@ -76,10 +79,10 @@ pub async fn slow(run: &mut Run) -> Result {
             run.require_resident_below(RESIDENT_MAX)?;
         }
         let more = run.acknowledged() - acknowledged;
-        run.figure("acknowledged in 8 s of slow disks", more as f64);
+        run.measurement("acknowledged in 8 s of slow disks", more as f64);
         run.require(more > 0, || "no progress with slow disks".to_owned());
         if nodes.len() == 3 && more > 2_000 {
-            run.fault_indeterminate("slow-disk", "writing was as fast as ever");
+            run.fault_indeterminate("slow-disk", "the write rate did not drop");
         }
         drop(limited);
         run.end(slow).await?;

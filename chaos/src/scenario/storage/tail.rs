@@ -1,11 +1,12 @@
-//! Torn tails (D5, D6): what a crash leaves behind the last durable entry. It is dropped, nothing before it is,
-//! and old bytes are never taken for entries. The walk over every byte is `trial`'s.
+//! Torn writes (D5, D6): partial data that a crash leaves after the last durable entry. Recovery
+//! drops that data and nothing earlier, and never mistakes stale bytes for entries. `trial` tests a
+//! tear at every byte.
 
 use super::{note_loss, small_segments};
 use crate::cluster::damage::{TEARS, Tear, tear};
 use crate::scenario::prelude::*;
 
-/// Stops the cluster after a while under load, as a kill of all nodes leaves it.
+/// Runs the workload briefly, and then kills all nodes.
 async fn write_and_kill(run: &mut Run) -> Result {
     run.begin_load();
     run.wait_acknowledged(80).await?;
@@ -18,7 +19,7 @@ pub async fn one_replica(run: &mut Run) -> Result {
     run.start(small_segments(run)).await?;
     for (round, how) in TEARS.into_iter().chain([Tear::End]).enumerate() {
         write_and_kill(run).await?;
-        // Whatever the shortest log loses, both others have: it is a copy that is lost, not an entry.
+        // Tear the shortest log. Both other nodes have its entries, so only a copy is lost.
         let mut last = Vec::new();
         for at in 0..3 {
             last.push((damage::read_node(&run.cluster[at].store)?.last(), at));
@@ -66,7 +67,7 @@ pub async fn all_replicas(run: &mut Run) -> Result {
             let Some(last) = entries.pop() else {
                 continue;
             };
-            // The beginnings of two more entries that were never durable anywhere, then the tear in them.
+            // Append two partial entries that were never durable on any node, and tear within them.
             let end = damage::append_torn(&segment, &last, 2)?;
             let from = last.bytes.end + run.rng.below((end - last.bytes.end) as usize) as u64;
             tear(&segment, how, from, end, (3 * round + at) as u64)?;

@@ -1,5 +1,6 @@
-//! Recovery, many times: a copy of one node's files is torn at one byte, a server is started on it, and what it
-//! serves is compared with what must be left. Clusters of one, several at a time; none of them is in the history.
+//! Exhaustive recovery trials. Each trial tears a copy of one node's files at one byte, starts a
+//! server on it, and compares the served messages with the expected messages. The trials use
+//! single-node clusters, run concurrently, and are not recorded in the history.
 
 use super::{ENDS_WITHIN, small_segments};
 use crate::cluster::damage::{Segment, TEARS, Tear, tear};
@@ -8,9 +9,9 @@ use crate::offline::NodeFiles;
 use crate::scenario::prelude::*;
 use crate::workload::{body, got_of, hash};
 
-/// Servers that run at a time.
-const SIDE_BY_SIDE: usize = 6;
-/// Entries at the end of the log that are torn.
+/// Number of servers that run concurrently.
+const CONCURRENCY: usize = 6;
+/// Number of entries at the end of the log in which tears are tried.
 const TORN: usize = 3;
 
 /// The messages of each queue.
@@ -20,28 +21,29 @@ type Messages = Vec<Vec<Got>>;
 #[derive(Clone, Copy, Debug)]
 struct Trial {
     how: Tear,
-    /// File offset.
+    /// File offset at which the tear starts.
     from: u64,
 }
 
-/// The files of one node, as a kill under load left them.
+/// The files of a node that was killed under load.
 struct Template {
     store: PathBuf,
-    /// Its last segment.
+    /// The node's active segment.
     log: damage::Active,
 }
 
-/// The scenario: every `step`th byte of the last entries, torn in every way at some of them.
+/// Truncates the last entries at every `step`th byte, and tries every kind of tear at selected
+/// bytes.
 pub async fn run(run: &mut Run, step: usize) -> Result {
     run.start(small_segments(run)).await?;
-    let sites = (0..SIDE_BY_SIDE)
+    let sites = (0..CONCURRENCY)
         .map(|_| Site::create(Placement::Loopback, 1).map(Arc::new))
         .collect::<Result<Vec<_>, _>>()?;
     let template = template(run, &sites[0]).await?;
     let trials = trials(&template, step);
     let fault = run.fault("tear", trials.len());
     let (mut refused, mut cut) = (0, 0);
-    for some in trials.chunks(SIDE_BY_SIDE) {
+    for some in trials.chunks(CONCURRENCY) {
         let mut running = Vec::new();
         for (trial, site) in some.iter().zip(&sites) {
             running.push((trial, begin(run, &template, trial, site)?));
@@ -54,13 +56,13 @@ pub async fn run(run: &mut Run, step: usize) -> Result {
             }
         }
     }
-    run.figure("trials that cut", f64::from(cut));
-    run.figure("trials that refused", f64::from(refused));
+    run.measurement("trials that truncated the tear", f64::from(cut));
+    run.measurement("trials that refused to start", f64::from(refused));
     run.end(fault).await
 }
 
-/// Kills a node of its own under a load of short messages until its log ends in enough entries that are not
-/// marked durable, and keeps the files.
+/// Sends short messages to a single node and kills it, repeating until its log ends with enough
+/// entries after the durable mark.
 async fn template(run: &mut Run, site: &Arc<Site>) -> Result<Template> {
     for attempt in 0..20 {
         let dir = run.dir.join(format!("template-{attempt}"));
@@ -95,7 +97,8 @@ fn trials(template: &Template, step: usize) -> Vec<Trial> {
     let how = Tear::End;
     let bytes = (first.bytes.start..last.bytes.end).step_by(step);
     let mut trials: Vec<Trial> = bytes.map(|from| Trial { how, from }).collect();
-    // Every way of tearing at the edges of frames and inside them, and once where it must be refused.
+    // Try every kind of tear at and within the frame boundaries, and also before the durable mark,
+    // where the node must refuse to start.
     for entry in torn {
         let start = entry.bytes.start;
         for from in [
@@ -115,13 +118,13 @@ fn trials(template: &Template, step: usize) -> Vec<Trial> {
     trials
 }
 
-/// A server that was started on torn files.
+/// A server started on torn files.
 struct Started {
     cluster: Cluster,
     segment: Segment,
-    /// The segment's bytes after the tear.
+    /// The segment's content after the tear.
     torn: Vec<u8>,
-    /// What the offline reader finds then.
+    /// The offline reader's result for the torn files.
     left: NodeFiles,
 }
 
@@ -142,7 +145,8 @@ fn begin(run: &Run, template: &Template, trial: &Trial, site: &Arc<Site>) -> Res
     })
 }
 
-/// Whether the server cut the tear or refused it, as it must; inside `Err`: what it did instead.
+/// Returns true if the server correctly truncated the tear, and false if it correctly refused to
+/// start. The inner error describes any other behaviour.
 async fn outcome(started: Started) -> Result<Result<bool, String>> {
     let Started {
         mut cluster,
@@ -150,7 +154,7 @@ async fn outcome(started: Started) -> Result<Result<bool, String>> {
         torn,
         left,
     } = started;
-    // Something durable is gone.
+    // Durable data was lost.
     if !left.damage.is_empty() {
         let status = cluster.wait_end(0, ENDS_WITHIN).await?;
         return Ok(match status.code() {
@@ -170,10 +174,10 @@ async fn outcome(started: Started) -> Result<Result<bool, String>> {
     let mut expected = expected.ok_or_else(|| invalid("the log cannot be replayed"))?;
     if found != expected {
         return Ok(Err(format!(
-            "serves {found:?}, of which {expected:?} must be left"
+            "the node serves {found:?}, expected {expected:?}"
         )));
     }
-    // What is written now lies where the torn bytes were: none of them may come back behind it.
+    // The next write overwrites the torn bytes. None of them may reappear after it.
     expected[0].push(send(&connection, "after", 0).await?);
     cluster.kill(&[0])?;
     cluster.restart_dead().await?;
@@ -185,7 +189,8 @@ async fn outcome(started: Started) -> Result<Result<bool, String>> {
     })
 }
 
-/// A cluster of one at `site`, its files in `dir`, a copy of `files` when given. Not started.
+/// Prepares a single-node cluster in `dir` without starting it. Its data is a copy of `files`, if
+/// given.
 fn prepare(run: &Run, site: &Arc<Site>, dir: &Path, files: Option<&Path>) -> Result<Cluster> {
     fs_err::create_dir_all(dir)?;
     damage::wipe_dir(dir)?;
@@ -196,7 +201,7 @@ fn prepare(run: &Run, site: &Arc<Site>, dir: &Path, files: Option<&Path>) -> Res
     Ok(Cluster::prepare(site, &setup)?)
 }
 
-/// Sends one message, which must be acknowledged; returns it as it is read.
+/// Sends one message that must be acknowledged, and returns the record that a read should yield.
 async fn send(connection: &Connection, key: &str, queue: i32) -> Result<Got> {
     let message = Message::new(TOPIC, queue, key, body(key, 0));
     let outcome = connection.send(&message, &SendOptions::default()).await;
@@ -211,11 +216,11 @@ async fn send(connection: &Connection, key: &str, queue: i32) -> Result<Got> {
     })
 }
 
-/// Everything that a node serves.
+/// Reads all messages from a node.
 async fn read(connection: &Connection) -> Result<Messages> {
     let mut found = Messages::new();
     for queue in 0..QUEUES {
-        // Once the node answers for its newest state.
+        // Wait until the node serves up-to-date reads.
         let max = wait_until(secs(5), async || connection.max_offset(TOPIC, queue).await).await?;
         let pull = Pull::new("trial", TOPIC, queue, 0);
         let records = connection.pull_up_to(pull, max).await.map_err(violated)?;

@@ -1,15 +1,15 @@
-//! Files beside the log that are damaged (D11 to D13). What the log can make again is made again; without its vote a
-//! node takes the care of an emptied one.
+//! Corruption of files other than the log (D11 to D13). A node rebuilds derived files from the log.
+//! A node that lost its vote follows the same rules as a wiped node.
 
 use super::damage::start_sealed;
 use super::readback::read_all;
-use super::{elects_nobody, kill_one, note_loss, start};
+use super::{kill_one, note_loss, require_no_leader, start};
 use crate::cluster::damage::VoteDamage;
 use crate::scenario::prelude::*;
 
 const GROUP: &str = "chaos_damage";
 
-/// What is done to a file that can be made again.
+/// A kind of damage to a derived file.
 #[derive(Clone, Copy, Debug)]
 enum Loss {
     Flip,
@@ -31,8 +31,9 @@ fn lose(path: &Path, how: Loss) -> Result {
     Ok(())
 }
 
-/// Damages all files of these endings of a follower, one kind of damage after the other; all of them at once, because
-/// otherwise an older one hides what a damaged one costs. The node must serve everything afterwards.
+/// Applies each kind of damage to all of a follower's files in `dir` with these endings. All files
+/// are damaged together, because an intact older file would hide the effect. The node must then
+/// serve all messages.
 async fn lose_each(run: &mut Run, dir: &str, endings: &[&str], half_written: bool) -> Result {
     for how in LOSSES {
         let at = run.some_follower().await?;
@@ -43,12 +44,12 @@ async fn lose_each(run: &mut Run, dir: &str, endings: &[&str], half_written: boo
             files.extend(damage::files_ending(&dir, ending)?);
         }
         if files.is_empty() {
-            run.fault_skipped("lose-files", "there is none");
+            run.fault_skipped("lose-files", "no such file exists");
         }
         let lost = (!files.is_empty()).then(|| run.fault("lose-files", format!("{how:?}")));
         for path in &files {
             if half_written {
-                // What a crash in the middle of a write leaves.
+                // Simulate a crash in the middle of a write.
                 let whole = fs_err::read(path)?;
                 let half = &whole[..whole.len() / 2];
                 fs_err::write(path.with_extension("ckpt.tmp"), half)?;
@@ -86,13 +87,13 @@ pub async fn vote(run: &mut Run) -> Result {
             let leader = run.cluster.leader().await?;
             let pause = run.inject(Fault::Pause(vec![leader])).await?;
             run.cluster.spawn(at)?;
-            let why = "a lost vote may be known to a silent node only";
-            elects_nobody(run, [at, 3 - at - leader], why).await?;
+            let why = "only an unreachable node may know the lost vote";
+            require_no_leader(run, [at, 3 - at - leader], why).await?;
             run.end(pause).await?;
         }
         run.end(damaged).await?;
         let marker = run.cluster[at].store.join("unfilled");
-        wait_until(PATIENCE, async || {
+        wait_until(PROGRESS_TIMEOUT, async || {
             if marker.exists() {
                 Err(format!("n{at} does not vote again"))
             } else {
@@ -115,7 +116,7 @@ pub async fn checkpoint(run: &mut Run) -> Result {
         commit.map_err(violated)?;
     }
     lose_each(run, "checkpoint", &[".ckpt"], true).await?;
-    // Whoever leads now still has the offsets: what it answers is the checker's to judge (I-9).
+    // The current leader must still have the offsets. The checker verifies its responses.
     let leader = run.cluster.leader().await?;
     client.visit(&run.cluster[leader].node());
     for queue in 0..QUEUES {
