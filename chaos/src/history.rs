@@ -4,7 +4,7 @@
 
 mod recorder;
 #[cfg(test)]
-pub mod sample;
+pub(crate) mod sample;
 #[cfg(test)]
 mod tests;
 

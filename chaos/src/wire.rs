@@ -13,7 +13,7 @@ mod raw;
 mod record;
 mod route;
 #[cfg(test)]
-pub mod sample;
+pub(crate) mod sample;
 mod send;
 
 pub use calls::{Consumer, GroupOffset, Pull, Pulled, Topic};
