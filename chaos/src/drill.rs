@@ -6,6 +6,7 @@
 //! - `phase` runs the clients and records their history.
 //! - `judge` runs the checker, and `expectations` checks the guarantees specific to one drill.
 //! - `watch` measures a group without injecting faults.
+//! - `modes` compares the replication modes under the same faults.
 //! - `report` writes the results as JSON and HTML.
 
 mod claims;
@@ -19,8 +20,8 @@ pub mod modes;
 mod phase;
 pub mod report;
 mod run;
-mod scene;
 mod scripts;
+mod state;
 mod watch;
 
 pub use error::DrillError;

@@ -71,7 +71,7 @@ pub enum ClusterError {
     },
     /// A node that was expected to exit is still running.
     #[error("{node} did not exit within {within:?}")]
-    Lasting {
+    StillRunning {
         /// Node name.
         node: String,
         /// How long the caller waited.
@@ -115,7 +115,7 @@ impl ClusterError {
         matches!(
             self,
             ClusterError::Ended { .. }
-                | ClusterError::Lasting { .. }
+                | ClusterError::StillRunning { .. }
                 | ClusterError::NotServing { .. }
                 | ClusterError::Wire { .. }
         )

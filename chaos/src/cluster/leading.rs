@@ -134,7 +134,7 @@ impl Cluster {
             return Ok(());
         };
         let node = self.iter().find(|node| node.name == ended.node);
-        let log = node.map(NodeProcess::last_words);
+        let log = node.map(NodeProcess::log_tail);
         Err(ClusterError::Ended {
             node: ended.node,
             status: ended.status,

@@ -171,7 +171,7 @@ impl NodeProcess {
     }
 
     /// Returns the last 40 lines of the log, for error messages.
-    pub(super) fn last_words(&self) -> String {
+    pub(super) fn log_tail(&self) -> String {
         let text = self.log_text().unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(40)..].join("\n")

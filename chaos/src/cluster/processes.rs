@@ -236,7 +236,7 @@ impl Cluster {
                 return Ok(status);
             }
             if begun.elapsed() > within {
-                return Err(ClusterError::Lasting {
+                return Err(ClusterError::StillRunning {
                     node: node_process.name.clone(),
                     within,
                 });

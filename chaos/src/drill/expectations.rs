@@ -5,7 +5,7 @@
 //! only the record of the injected faults and the probe's samples.
 
 use super::kind::Kind;
-use super::report::{Promise, Run, Verdict};
+use super::report::{Guarantee, Run, Verdict};
 use super::scripts::Done;
 use crate::measure::{self, Counts, End, Sample};
 use crate::wire::code;
@@ -14,7 +14,7 @@ use crate::wire::code;
 mod tests;
 
 /// Evaluates all guarantees specific to `kind`.
-pub fn promises(kind: Kind, runs: &[Run], done: &[Done], writes: &[Sample]) -> Vec<Promise> {
+pub fn promises(kind: Kind, runs: &[Run], done: &[Done], writes: &[Sample]) -> Vec<Guarantee> {
     let mut promises = vec![service(kind, runs)];
     match kind {
         Kind::MajorityLoss => {
@@ -28,7 +28,7 @@ pub fn promises(kind: Kind, runs: &[Run], done: &[Done], writes: &[Sample]) -> V
 }
 
 /// Checks that writes resume within the drill's limit and that every node rejoins.
-fn service(kind: Kind, runs: &[Run]) -> Promise {
+fn service(kind: Kind, runs: &[Run]) -> Guarantee {
     let within = kind.recovers_within_ms();
     let longest =
         |field: fn(&Run) -> Option<f64>| runs.iter().filter_map(field).fold(0.0, f64::max);
@@ -57,11 +57,11 @@ fn service(kind: Kind, runs: &[Run]) -> Promise {
         "Writes resume within {:.0} s, and every node rejoins",
         within / 1000.0
     );
-    Promise::new("rto", &text, verdict, found)
+    Guarantee::new("rto", &text, verdict, found)
 }
 
 /// Checks that writes continue while a minority of the nodes is down.
-fn writes_continue(done: &[Done], writes: &[Sample]) -> Promise {
+fn writes_continue(done: &[Done], writes: &[Sample]) -> Guarantee {
     let times: Vec<Counts> = done
         .iter()
         .filter_map(|done| done.damaged)
@@ -92,7 +92,7 @@ fn writes_continue(done: &[Done], writes: &[Sample]) -> Promise {
         ));
     }
     let text = "Writes continue while a majority is available";
-    Promise::new("unnoticed", text, verdict, found)
+    Guarantee::new("unnoticed", text, verdict, found)
 }
 
 /// One write in this many may exceed the probe's short timeout, which happens on a busy machine. A
@@ -102,7 +102,7 @@ const LATE_ONE_OF: u64 = 10;
 /// Checks that the surviving node refuses every write with the documented code and remark after it
 /// loses the majority. Writes before the first refusal are ignored, because the node has not yet
 /// detected the loss.
-fn in_sync(done: &[Done], writes: &[Sample]) -> Promise {
+fn in_sync(done: &[Done], writes: &[Sample]) -> Guarantee {
     let losses: Vec<Option<Counts>> = done
         .iter()
         .filter_map(|done| done.lost.as_ref())
@@ -142,11 +142,11 @@ fn in_sync(done: &[Done], writes: &[Sample]) -> Promise {
     }
     let text =
         "Without a majority every write is refused with IN_SYNC_REPLICAS_NOT_ENOUGH (code 1)";
-    Promise::new("in_sync", text, verdict, found)
+    Guarantee::new("in_sync", text, verdict, found)
 }
 
 /// Checks that a leader with a full disk refuses writes with `SERVICE_NOT_AVAILABLE`.
-fn full(done: &[Done], writes: &[Sample]) -> Promise {
+fn full(done: &[Done], writes: &[Sample]) -> Guarantee {
     let times = done.iter().filter_map(|done| done.damaged);
     let refused: Vec<usize> = times
         .map(|(from, to)| {
@@ -174,7 +174,7 @@ fn full(done: &[Done], writes: &[Sample]) -> Promise {
         ));
     }
     let text = "A leader with a full disk refuses writes and does not store them (code 14)";
-    Promise::new("full", text, verdict, found)
+    Guarantee::new("full", text, verdict, found)
 }
 
 fn sum(all: &[Counts]) -> Counts {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::claims::Claims;
-use super::report::{Promise, Totals, Verdict};
+use super::report::{Guarantee, Totals, Verdict};
 use crate::checker::{self, Invariant, Options};
 use crate::history::{Event, Reply, What};
 
@@ -114,10 +114,10 @@ impl Judged {
 
     /// Returns the result for each guarantee that the checker verifies. A violation of a guarantee
     /// that the group does not claim is reported as skipped.
-    pub fn promises(&self) -> Vec<Promise> {
+    pub fn promises(&self) -> Vec<Guarantee> {
         let claimed =
             |id: &str| id != "refusals" || self.claims.is_none_or(|claims| claims.quorumlog);
-        let mut promises: Vec<Promise> = FAMILIES
+        let mut promises: Vec<Guarantee> = FAMILIES
             .iter()
             .map(|(id, text)| {
                 let verdict = match self.violations(id) {
@@ -127,9 +127,9 @@ impl Judged {
                     _ => Verdict::Skipped,
                 };
                 let wrong = self.wrong(id);
-                Promise {
+                Guarantee {
                     wrong: (verdict != Verdict::Unjudged).then_some(wrong),
-                    ..Promise::new(id, self.text(id, text), verdict, self.found(id, wrong))
+                    ..Guarantee::new(id, self.text(id, text), verdict, self.found(id, wrong))
                 }
             })
             .collect();
@@ -205,11 +205,11 @@ impl Judged {
 }
 
 /// Returns the skipped guarantee for a group in which only the leader serves reads.
-fn replicas_unchecked() -> Promise {
+fn replicas_unchecked() -> Guarantee {
     let text = "Every acknowledged message is also stored on every other node";
     let found = "the other nodes were not checked, because not all of them serve reads from \
         their own files. To check them, set slaveReadEnable = true";
-    Promise::new("copies", text, Verdict::Skipped, found.to_owned())
+    Guarantee::new("copies", text, Verdict::Skipped, found.to_owned())
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ pub struct Place {
 
 /// Combines the verdicts of a drill's guarantees. A drill that did not finish (`ended` is false) is
 /// inconclusive unless a guarantee was violated.
-pub fn verdict(promises: &[Promise], ended: bool) -> Verdict {
+pub fn verdict(promises: &[Guarantee], ended: bool) -> Verdict {
     match Verdict::of(promises.iter().map(|promise| promise.verdict)) {
         Verdict::Broken => Verdict::Broken,
         _ if !ended => Verdict::Unjudged,
@@ -87,9 +87,9 @@ pub struct Drill {
     /// The reason why the drill was skipped or inconclusive.
     pub reason: Option<String>,
     /// The result for each guarantee.
-    pub promises: Vec<Promise>,
+    pub promises: Vec<Guarantee>,
     /// Percentiles of the recovery times over all repetitions.
-    pub figures: Vec<Figure>,
+    pub figures: Vec<Statistic>,
     /// The measurements of each repetition.
     pub runs: Vec<Run>,
     /// Error responses to the probe's sends, grouped by code and remark prefix.
@@ -102,7 +102,7 @@ pub struct Drill {
 
 /// The result of checking one guarantee.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Promise {
+pub struct Guarantee {
     /// Stable identifier: `rpo`, `copies`, `rto`, `in_sync`, `writes_continue`, `full`, `refusals`,
     /// `duplicates`, `order`, `offsets` or `reads`.
     pub id: String,
@@ -116,10 +116,10 @@ pub struct Promise {
     pub found: String,
 }
 
-impl Promise {
+impl Guarantee {
     /// Creates a result without a violation count.
-    pub fn new(id: &str, text: &str, verdict: Verdict, found: String) -> Promise {
-        Promise {
+    pub fn new(id: &str, text: &str, verdict: Verdict, found: String) -> Guarantee {
+        Guarantee {
             id: id.to_owned(),
             text: text.to_owned(),
             verdict,
@@ -131,7 +131,7 @@ impl Promise {
 
 /// Percentiles of one measured time over all repetitions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Figure {
+pub struct Statistic {
     /// Stable identifier: the name of the corresponding field of [`Run`].
     pub id: String,
     /// Label shown to operators.
@@ -245,7 +245,7 @@ pub fn figures(
     write: &str,
     write_goal: Option<f64>,
     gap_goal: Option<f64>,
-) -> Vec<Figure> {
+) -> Vec<Statistic> {
     type Field = fn(&Run) -> Option<f64>;
     let all: [(&str, &str, Field, Option<f64>); 6] = [
         ("rto_write_ms", write, |run| run.rto_write_ms, write_goal),
@@ -291,7 +291,7 @@ fn figure(
     runs: &[Run],
     field: impl Fn(&Run) -> Option<f64>,
     goal_p99_ms: Option<f64>,
-) -> Option<Figure> {
+) -> Option<Statistic> {
     let micros: Vec<u64> = runs
         .iter()
         .filter_map(field)
@@ -299,7 +299,7 @@ fn figure(
         .collect();
     let at = |percent| percentile(&micros, percent).map(|micros| micros as f64 / 1000.0);
     let p99_ms = at(99.0)?;
-    Some(Figure {
+    Some(Statistic {
         id: id.to_owned(),
         text: text.to_owned(),
         n: micros.len(),

@@ -8,9 +8,9 @@ use super::group::Group;
 use super::kind::Kind;
 use super::phase::Settings;
 use super::report::timeline::Timeline;
-use super::report::{self, Drill, Figure, Run, answers, ms};
-use super::scene::DrillState;
+use super::report::{self, Drill, Run, Statistic, answers, ms};
 use super::scripts::{self, Done, From, Lost};
+use super::state::DrillState;
 use crate::measure::{self, Measured, Sample};
 use crate::rng::Rng;
 
@@ -42,9 +42,9 @@ pub async fn drill(
             group: Some(group),
         };
     }
-    let mut scene = DrillState::new(group, &kind.name(), settings);
+    let mut state = DrillState::new(group, &kind.name(), settings);
     let (mut runs, mut done) = (Vec::new(), Vec::new());
-    let outcome = repeat(kind, &mut scene, |run, what| {
+    let outcome = repeat(kind, &mut state, |run, what| {
         progress(&run);
         runs.push(run);
         done.push(what);
@@ -53,9 +53,9 @@ pub async fn drill(
     let healthy = outcome.is_ok() && runs.iter().all(|run| run.problem.is_none());
     let reason = outcome.err().map(|error| error.to_string());
     let until = done.last().map_or(0, |done| done.until);
-    let names: Vec<&str> = scene.group.names().collect();
-    let (judged, figures) = (&scene.judged, figures(kind, &runs));
-    let drill = scene.meter.look(|measured| {
+    let names: Vec<&str> = state.group.names().collect();
+    let (judged, figures) = (&state.judged, figures(kind, &runs));
+    let drill = state.meter.look(|measured| {
         let mut promises = judged.promises();
         // Insert after the most important guarantee, which is that no message is lost.
         let own = expectations::promises(kind, &runs, &done, &measured.writes);
@@ -75,7 +75,7 @@ pub async fn drill(
     });
     Drilled {
         drill,
-        group: healthy.then_some(scene.group),
+        group: healthy.then_some(state.group),
     }
 }
 
@@ -91,19 +91,19 @@ pub fn skipped(kind: Kind, reason: String) -> Drill {
 
 async fn repeat(
     kind: Kind,
-    scene: &mut DrillState,
+    state: &mut DrillState,
     mut ended: impl FnMut(Run, Done),
 ) -> Result<(), DrillError> {
-    let mut rng = Rng::new(scene.settings.seed);
-    for number in 1..=scene.settings.repeat.max(1) {
-        scene.ready().await?;
-        let from = scene.meter.now();
+    let mut rng = Rng::new(state.settings.seed);
+    for number in 1..=state.settings.repeat.max(1) {
+        state.ready().await?;
+        let from = state.meter.now();
         let jitter = Duration::from_millis(rng.below(JITTER_MS) as u64);
         tokio::time::sleep(BASELINE + jitter).await;
-        let mut done = scripts::run(kind, scene).await?;
-        done.until = scene.meter.now();
-        done.by_command = scene.group.by_commands();
-        let run = scene.meter.look(|measured| Run {
+        let mut done = scripts::run(kind, state).await?;
+        done.until = state.meter.now();
+        done.by_command = state.group.by_commands();
+        let run = state.meter.look(|measured| Run {
             number,
             from_ms: ms(from),
             ..seen(&done, measured)
@@ -114,7 +114,7 @@ async fn repeat(
             break;
         }
     }
-    scene.finish().await
+    state.finish().await
 }
 
 /// Computes the measurements of one repetition from the probe's samples since the fault.
@@ -170,7 +170,7 @@ fn since(samples: &[Sample], from: u64) -> &[Sample] {
 }
 
 /// Computes the statistics of all repetitions, with the labels and goals of `kind`.
-fn figures(kind: Kind, runs: &[Run]) -> Vec<Figure> {
+fn figures(kind: Kind, runs: &[Run]) -> Vec<Statistic> {
     let write = if kind.ends_service() {
         "Repair to the first acknowledged write"
     } else {

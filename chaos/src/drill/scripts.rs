@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::error::DrillError;
 use super::kind::{Kind, Verb};
-use super::scene::{DrillState, HEALTHY_WITHIN};
+use super::state::{DrillState, HEALTHY_WITHIN};
 use crate::history::QUORUM_LOSS;
 use crate::measure::{LABEL, NODES};
 
@@ -71,27 +71,27 @@ const AFTERWARDS: Duration = Duration::from_millis(250);
 const MS: Duration = Duration::from_millis(1);
 
 /// Runs one repetition of a drill.
-pub async fn run(kind: Kind, scene: &mut DrillState) -> Result<Done, DrillError> {
-    let all: Vec<usize> = (0..scene.group.nodes().len()).collect();
-    let leader = scene.group.leader().await?;
+pub async fn run(kind: Kind, state: &mut DrillState) -> Result<Done, DrillError> {
+    let all: Vec<usize> = (0..state.group.nodes().len()).collect();
+    let leader = state.group.leader().await?;
     match kind {
         Kind::LeaderKill | Kind::Transfer => {
-            strike(kind, scene, &[leader], "leader", Duration::ZERO).await
+            strike(kind, state, &[leader], "leader", Duration::ZERO).await
         }
         Kind::LeaderPause | Kind::LeaderIsolate | Kind::SlowDisk => {
-            strike(kind, scene, &[leader], "leader", MS * 1500).await
+            strike(kind, state, &[leader], "leader", MS * 1500).await
         }
-        Kind::DiskFull => strike(kind, scene, &[leader], "leader", MS * 1000).await,
-        Kind::PowerCut => strike(kind, scene, &all, "all", Duration::ZERO).await,
+        Kind::DiskFull => strike(kind, state, &[leader], "leader", MS * 1000).await,
+        Kind::PowerCut => strike(kind, state, &all, "all", Duration::ZERO).await,
         Kind::FollowerLag => {
             let follower = (leader + 1) % all.len();
-            strike(kind, scene, &[follower], "follower", MS * 2000).await
+            strike(kind, state, &[follower], "follower", MS * 2000).await
         }
-        Kind::MajorityLoss => majority_loss(scene, leader).await,
+        Kind::MajorityLoss => majority_loss(state, leader).await,
         Kind::RollingRestart => {
             let mut done = Done::default();
             for at in all {
-                let one = strike(kind, scene, &[at], "in turn", Duration::ZERO).await?;
+                let one = strike(kind, state, &[at], "in turn", Duration::ZERO).await?;
                 done.rejoin = done.rejoin.max(one.rejoin);
                 done.begun = if at == 0 { one.begun } else { done.begun };
                 done.problem = one.problem;
@@ -109,17 +109,17 @@ pub async fn run(kind: Kind, scene: &mut DrillState) -> Result<Done, DrillError>
 /// writes to resume before the repair, or after it if the service cannot recover earlier.
 async fn strike(
     kind: Kind,
-    scene: &mut DrillState,
+    state: &mut DrillState,
     nodes: &[usize],
     who: &str,
     hold: Duration,
 ) -> Result<Done, DrillError> {
     let begun = Instant::now();
-    let damage = damage(scene, kind.damage(), nodes, who).await?;
+    let damage = damage(state, kind.damage(), nodes, who).await?;
     let mut done = Done {
         hit: match who {
             "all" => "all nodes".to_owned(),
-            _ => format!("{} ({who})", names(scene, nodes)),
+            _ => format!("{} ({who})", names(state, nodes)),
         },
         begun: damage.start,
         is_outage: matches!(
@@ -131,17 +131,17 @@ async fn strike(
     // These drills should not interrupt the service, so there is no recovery to wait for.
     let goes_on = matches!(kind, Kind::FollowerLag | Kind::RollingRestart);
     if !kind.ends_service() && !goes_on {
-        done.problem = wait_acknowledged(kind, scene, damage.effective).await;
+        done.problem = wait_acknowledged(kind, state, damage.effective).await;
         done.recovers = (!kind.gap_counts()).then_some(damage);
         sleep(AFTERWARDS).await;
     }
     sleep(hold.saturating_sub(begun.elapsed())).await;
-    let back = scene.meter.now();
+    let back = state.meter.now();
     done.damaged = Some((damage.effective, back));
-    repair(scene, kind.damage(), nodes, &mut done).await?;
+    repair(state, kind.damage(), nodes, &mut done).await?;
     if kind.ends_service() {
         done.recovers = Some(back.into());
-        let waited = wait_acknowledged(kind, scene, back).await;
+        let waited = wait_acknowledged(kind, state, back).await;
         done.problem = done.problem.or(waited);
     }
     sleep(AFTERWARDS).await;
@@ -149,54 +149,54 @@ async fn strike(
 }
 
 /// Kills a minority of followers, then the remaining followers, and restarts them all.
-async fn majority_loss(scene: &mut DrillState, leader: usize) -> Result<Done, DrillError> {
+async fn majority_loss(state: &mut DrillState, leader: usize) -> Result<Done, DrillError> {
     let kind = Kind::MajorityLoss;
-    let count = scene.group.nodes().len();
+    let count = state.group.nodes().len();
     let others: Vec<usize> = (0..count).filter(|at| *at != leader).collect();
     let (first, last) = others.split_at((count - 1) / 2);
-    let minority = damage(scene, kind.damage(), first, "follower").await?;
+    let minority = damage(state, kind.damage(), first, "follower").await?;
     // A majority is still available, so writes must continue.
     sleep(MS * 300).await;
-    let majority = damage(scene, kind.damage(), last, "follower").await?;
-    scene.recorder.fault_start(QUORUM_LOSS, &[]);
+    let majority = damage(state, kind.damage(), last, "follower").await?;
+    state.recorder.fault_start(QUORUM_LOSS, &[]);
     sleep(MS * 1200).await;
-    scene.recorder.fault_end(QUORUM_LOSS);
-    let back = scene.meter.now();
+    state.recorder.fault_end(QUORUM_LOSS);
+    let back = state.meter.now();
     let mut done = Done {
-        hit: format!("{} (followers)", names(scene, &others)),
+        hit: format!("{} (followers)", names(state, &others)),
         begun: minority.start,
         recovers: Some(back.into()),
         lost: Some(Lost {
             from: majority,
             until: back,
-            survivor: scene.group.nodes()[leader].name.clone(),
+            survivor: state.group.nodes()[leader].name.clone(),
         }),
         damaged: Some((minority.effective, majority.start)),
         ..Done::default()
     };
     // This ends the second kill in the history. The repair ends the first.
-    scene.recorder.fault_end(&kind.damage().key());
-    repair(scene, kind.damage(), &others, &mut done).await?;
-    let waited = wait_acknowledged(kind, scene, back).await;
+    state.recorder.fault_end(&kind.damage().key());
+    repair(state, kind.damage(), &others, &mut done).await?;
+    let waited = wait_acknowledged(kind, state, back).await;
     done.problem = done.problem.or(waited);
     sleep(AFTERWARDS).await;
     Ok(done)
 }
 
-fn names(scene: &DrillState, nodes: &[usize]) -> String {
-    let all = scene.group.nodes();
+fn names(state: &DrillState, nodes: &[usize]) -> String {
+    let all = state.group.nodes();
     let names: Vec<&str> = nodes.iter().map(|at| all[*at].name.as_str()).collect();
     names.join(", ")
 }
 
 /// Injects a fault and records it in the history.
 async fn damage(
-    scene: &mut DrillState,
+    state: &mut DrillState,
     verb: Verb,
     nodes: &[usize],
     who: &str,
 ) -> Result<From, DrillError> {
-    let names = names(scene, nodes);
+    let names = names(state, nodes);
     let words = match verb {
         Verb::CutPower => "power cut",
         Verb::FillDisk => "fill the disk of",
@@ -207,32 +207,32 @@ async fn damage(
         "all" => words.to_owned(),
         _ => format!("{words} {names} ({who})"),
     };
-    let start = scene.meter.now();
+    let start = state.meter.now();
     let arguments = [(LABEL, label.as_str()), (NODES, &names)];
-    scene.recorder.fault_start(&verb.key(), &arguments);
-    scene.group.act(verb, nodes).await?;
+    state.recorder.fault_start(&verb.key(), &arguments);
+    state.group.act(verb, nodes).await?;
     Ok(From {
         start,
-        effective: scene.meter.now(),
+        effective: state.meter.now(),
     })
 }
 
 /// Repairs a fault and waits until the group is healthy.
 async fn repair(
-    scene: &mut DrillState,
+    state: &mut DrillState,
     damage: Verb,
     nodes: &[usize],
     done: &mut Done,
 ) -> Result<(), DrillError> {
-    let begun = scene.meter.now();
+    let begun = state.meter.now();
     for verb in damage.repaired_by() {
-        scene.group.act(*verb, nodes).await?;
+        state.group.act(*verb, nodes).await?;
     }
-    scene.recorder.fault_end(&damage.key());
-    match scene.group.wait_healthy(HEALTHY_WITHIN).await {
-        Ok(()) => done.rejoin = Some(scene.meter.now() - begun),
+    state.recorder.fault_end(&damage.key());
+    match state.group.wait_healthy(HEALTHY_WITHIN).await {
+        Ok(()) => done.rejoin = Some(state.meter.now() - begun),
         Err(error) => {
-            let ends = scene.group.unexpected_ends();
+            let ends = state.group.unexpected_ends();
             done.problem = Some(format!("{error}. {ends}"));
         }
     }
@@ -241,12 +241,12 @@ async fn repair(
 
 /// Waits for the acknowledgement of a write that began at or after `since`. Returns a description
 /// of the problem if the drill's limit is exceeded.
-async fn wait_acknowledged(kind: Kind, scene: &DrillState, since: u64) -> Option<String> {
+async fn wait_acknowledged(kind: Kind, state: &DrillState, since: u64) -> Option<String> {
     let within = Duration::from_secs_f64(kind.recovers_within_ms() / 1000.0);
     let begun = Instant::now();
     // Wait beyond the limit, so that the report can show the actual recovery time.
     while begun.elapsed() < within * 3 {
-        if scene
+        if state
             .meter
             .look(|measured| measured.acknowledged_since(since))
         {

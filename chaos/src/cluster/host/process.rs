@@ -62,7 +62,7 @@ impl ServerProcess {
         self.signal(Signal::STOP)?;
         // All threads keep running until one thread is scheduled and handles the signal.
         let started = Instant::now();
-        while !usage::stands_still(self.id()).map_err(io::Error::other)? {
+        while !usage::is_stopped(self.id()).map_err(io::Error::other)? {
             if started.elapsed() > PAUSE_TIMEOUT {
                 return Err(io::ErrorKind::TimedOut.into());
             }

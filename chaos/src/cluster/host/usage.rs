@@ -77,7 +77,7 @@ pub(crate) fn limit_files(pid: u32, limit: u64) -> Result<u64, ClusterError> {
 /// # Errors
 ///
 /// Fails if the process's `/proc` entry cannot be read.
-pub fn stands_still(pid: u32) -> Result<bool, ClusterError> {
+pub fn is_stopped(pid: u32) -> Result<bool, ClusterError> {
     let mut threads = process(pid)?.tasks()?.flatten();
     // A thread that exits between the two calls makes this false, and the caller retries.
     Ok(threads.all(|thread| thread.stat().is_ok_and(|stat| "TtDZX".contains(stat.state))))
@@ -133,7 +133,7 @@ mod tests {
         assert!(children(me).unwrap().contains(&child.id()));
         let old = limit_files(child.id(), 64).unwrap();
         assert_eq!(limit_files(child.id(), old).unwrap(), 64);
-        assert!(!stands_still(me).unwrap());
+        assert!(!is_stopped(me).unwrap());
         child.kill().unwrap();
         child.wait().unwrap();
     }

@@ -32,7 +32,7 @@ fn history(messages: &[&str], retried: &str, lost: &[i64]) -> Vec<Event> {
     events
 }
 
-fn promise(events: &[Event], claims: Claims, id: &str) -> Promise {
+fn promise(events: &[Event], claims: Claims, id: &str) -> Guarantee {
     let mut judged = Judged::default();
     judge(events, claims, &mut judged);
     let all = judged.promises();

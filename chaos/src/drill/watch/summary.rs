@@ -4,7 +4,7 @@
 use super::discover::Found;
 use crate::drill::judge::Judged;
 use crate::drill::report::timeline::Timeline;
-use crate::drill::report::{Drill, Promise, Run, Verdict, answers, figures, verdict};
+use crate::drill::report::{Drill, Guarantee, Run, Verdict, answers, figures, verdict};
 use crate::drill::run::seen;
 use crate::drill::scripts::Done;
 use crate::measure::{self, Measured, Sample};
@@ -122,7 +122,7 @@ fn damages(measured: &Measured, hooked: &[Hooked], until: u64) -> Vec<Damage> {
 }
 
 /// Checks that writes resumed after each fault. No time limit is applied.
-fn service(damages: &[Damage], unprobed_master: Option<&str>) -> Promise {
+fn service(damages: &[Damage], unprobed_master: Option<&str>) -> Guarantee {
     let longest = damages
         .iter()
         .filter_map(|damage| damage.run.write_gap_ms)
@@ -160,7 +160,7 @@ fn service(damages: &[Damage], unprobed_master: Option<&str>) -> Promise {
         ));
     }
     let text = "Writes resumed after each fault";
-    Promise::new("rto", text, verdict, found)
+    Guarantee::new("rto", text, verdict, found)
 }
 
 #[cfg(test)]

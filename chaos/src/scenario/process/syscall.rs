@@ -56,7 +56,7 @@ async fn kill_at(run: &mut Run, syscall: &str, nth: usize) -> Result {
             });
             drop(run.fault(&name, nth));
         }
-        Err(ClusterError::Lasting { .. }) => {
+        Err(ClusterError::StillRunning { .. }) => {
             run.fault_skipped(&name, &format!("call {nth} was never reached"));
             run.cluster.kill(&[at])?;
         }

@@ -55,7 +55,7 @@ async fn start_large(run: &mut Run) -> Result {
 async fn refuses_to_start(run: &mut Run, at: usize, words: &[&str]) -> Result {
     run.cluster.spawn(at)?;
     let log = match exits_with_error(&mut run.cluster, at).await {
-        Err(ScenarioError::Cluster(ClusterError::Lasting { node, .. })) => {
+        Err(ScenarioError::Cluster(ClusterError::StillRunning { node, .. })) => {
             return Err(violated(format!("{node} starts on damaged files")));
         }
         other => other?,
@@ -85,7 +85,7 @@ async fn may_exit(
 ) -> Result<Option<std::process::ExitStatus>> {
     match run.cluster.wait_end(at, within).await {
         Ok(status) => Ok(Some(status)),
-        Err(ClusterError::Lasting { .. }) => Ok(None),
+        Err(ClusterError::StillRunning { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
