@@ -26,7 +26,7 @@ use crate::retry::retry;
 use crate::wire::resolve;
 use crate::workload::Node;
 
-/// Parameters of [`watch`].
+/// Parameters of [`watch()`].
 #[derive(Clone, Debug)]
 pub struct Watch {
     /// Name server addresses, as `HOST:PORT;HOST:PORT`.
@@ -43,7 +43,7 @@ pub struct Watch {
     pub settings: Settings,
 }
 
-/// The result of [`watch`].
+/// The result of [`watch()`].
 pub struct Watched {
     pub drill: Drill,
     pub broker: String,
