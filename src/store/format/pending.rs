@@ -6,7 +6,10 @@ use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC
 /// Identifies a current or former pending message by its queue offset in its system topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PendingMessage {
-    Delayed { level: u32, offset: i64 },
+    Delayed {
+        level: u32,
+        offset: i64,
+    },
     /// A timer message.
     Timer(i64),
     /// The half message of a transaction.
