@@ -1,27 +1,33 @@
-//! The keys that say on how many replicas a message must be: `inSyncReplicas` and those beside it.
+//! The acknowledgement policy: `inSyncReplicas` and the related keys.
+//!
+//! A policy can only add to the Raft majority, which every write needs.
 
 use std::time::Duration;
 
 use super::ConfigError;
 use super::read::Source;
 
-/// Bytes that a replica in sync may lack at any time: those of a large message, and of what follows it.
-const ON_ITS_WAY: u64 = 8 << 20;
+/// The lower bound of `haMaxGapNotInSync`, in bytes. A healthy replica can lag this far while a
+/// large message and the entries after it are in flight.
+const IN_FLIGHT_BYTES: u64 = 8 << 20;
 
-/// When a message counts as stored, beyond the majority that every message needs.
+/// The replicas that must store a message before it is acknowledged, in addition to the Raft
+/// majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AckPolicy {
-    /// Whether it asks for anything. The majority, which every message has, is that of the group's members, not of those in the
-    /// file.
+    /// Whether the configuration requires more than one replica. If false, a commit is sufficient.
     pub is_asked_for: bool,
+    /// The number of replicas that must store a message.
     pub copies: Copies,
-    /// With fewer replicas in sync a message is refused.
+    /// The minimum number of in-sync replicas. With fewer, a message is refused before it is
+    /// stored.
     pub in_sync_min: usize,
-    /// `haMaxGapNotInSync`: whoever lacks more bytes of the log is not in sync.
+    /// The lag in bytes above which a replica is out of sync (`haMaxGapNotInSync`).
     pub behind_max: u64,
-    /// `haMaxTimeSlaveNotCatchup`: nor is who has not answered for so long.
+    /// The time without a response after which a replica is out of sync
+    /// (`haMaxTimeSlaveNotCatchup`).
     pub silent_max: Duration,
-    /// `slaveTimeout`: how long a committed message waits for more replicas.
+    /// The time that a committed message waits for the additional replicas (`slaveTimeout`).
     pub wait: Duration,
 }
 
@@ -38,37 +44,39 @@ impl Default for AckPolicy {
     }
 }
 
-/// Replicas that must have a message, the leader included.
+/// The number of replicas, including the leader, that must store a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Copies {
+    /// Always this number.
     Exactly(usize),
-    /// `enableAutoInSyncReplicas`: fewer are enough while fewer are in sync.
+    /// This number, or all in-sync replicas if there are fewer (`enableAutoInSyncReplicas`).
     AtMost(usize),
-    /// `allAckInSyncStateSet`
+    /// All in-sync replicas (`allAckInSyncStateSet`).
     AllInSync,
 }
 
-/// The keys as they stand in the file.
+/// The values of the keys from which the acknowledgement policy is derived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaConfig {
-    /// `inSyncReplicas`
+    /// The value of `inSyncReplicas`.
     pub in_sync: usize,
-    /// `minInSyncReplicas`
+    /// The value of `minInSyncReplicas`.
     pub min_in_sync: usize,
-    /// `enableAutoInSyncReplicas`
+    /// The value of `enableAutoInSyncReplicas`.
     pub auto: bool,
-    /// `enableControllerMode`
+    /// The value of `enableControllerMode`.
     pub controller: bool,
-    /// `allAckInSyncStateSet`
+    /// The value of `allAckInSyncStateSet`.
     pub all: bool,
 }
 
 impl ReplicaConfig {
-    /// What the keys ask for, and with how many replicas in sync a message is refused.
+    /// Returns the replicas that must store a message, and the minimum number of in-sync replicas
+    /// below which writes are refused.
     pub fn policy(self) -> (Copies, usize) {
         match self {
             ReplicaConfig { all: true, .. } => (Copies::AllInSync, self.min_in_sync),
-            // RocketMQ looks at `enableAutoInSyncReplicas` in no controller mode.
+            // RocketMQ ignores `enableAutoInSyncReplicas` in controller mode.
             ReplicaConfig {
                 controller: true, ..
             } => (Copies::Exactly(self.in_sync), self.min_in_sync),
@@ -78,9 +86,9 @@ impl ReplicaConfig {
     }
 }
 
-/// The policy of a master, whose own copy is enough for the log. `SYNC_MASTER` without a number waits for one slave, as in
-/// RocketMQ 4.9.
-pub(super) fn of_pair(
+/// Reads the policy for master/slave mode. `SYNC_MASTER` without replica counts waits for one
+/// slave, as in RocketMQ 4.9.
+pub(super) fn read_master_slave(
     source: &Source<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<AckPolicy, ConfigError> {
@@ -88,14 +96,14 @@ pub(super) fn of_pair(
     let is_counted = ["totalReplicas", "inSyncReplicas", "allAckInSyncStateSet"]
         .iter()
         .any(|key| source.value(key).is_some());
-    let total = source.number("totalReplicas", 1, 255)?;
-    let policy = policy(source, total.unwrap_or(255) as usize, 1, warnings)?;
+    let total = source.optional_number("totalReplicas")?;
+    let policy = policy(source, total.unwrap_or(usize::MAX), 1, warnings)?;
     if is_sync && is_counted && !policy.is_asked_for {
-        let text = "waits for no slave with inSyncReplicas=1: write inSyncReplicas=2, or neither that nor totalReplicas";
+        let text = "waits for no slave, because inSyncReplicas is 1: set inSyncReplicas=2, or remove both inSyncReplicas and totalReplicas";
         warnings.push(source.warn("brokerRole", text));
     }
     if source.value("brokerRole") == Some("ASYNC_MASTER") && policy.is_asked_for {
-        let text = "has no effect beside inSyncReplicas: senders wait for so many replicas";
+        let text = "is overridden by inSyncReplicas: sends wait for that number of replicas";
         warnings.push(source.warn("brokerRole", text));
     }
     Ok(if is_sync && !is_counted {
@@ -110,62 +118,63 @@ pub(super) fn of_pair(
     })
 }
 
-/// The policy of a group of so many voters.
+/// Reads the policy for a group that elects its leader among `voters` nodes.
 pub(super) fn read(
     source: &Source<'_>,
     voters: usize,
     warnings: &mut Vec<String>,
 ) -> Result<AckPolicy, ConfigError> {
-    let total = source.number("totalReplicas", 1, 255)?;
-    if total.is_some_and(|total| (total as usize) < voters) {
+    let total = source.optional_number::<usize>("totalReplicas")?;
+    if total.is_some_and(|total| total < voters) {
         let text = format!("has no effect: the group has {voters} nodes");
         warnings.push(source.warn("totalReplicas", &text));
     }
     policy(source, voters, voters / 2 + 1, warnings)
 }
 
-/// `majority`: on so many of the `nodes` a message is anyway.
+/// Reads and validates the policy for `nodes` replicas, of which `majority` store every committed
+/// message.
 fn policy(
     source: &Source<'_>,
     nodes: usize,
     majority: usize,
     warnings: &mut Vec<String>,
 ) -> Result<AckPolicy, ConfigError> {
-    let mut count = |key: &'static str, default: usize| -> Result<usize, ConfigError> {
-        let Some(wanted) = source.number(key, 1, 255)? else {
-            return Ok(default);
-        };
-        if wanted as usize > nodes {
+    let mut count = |key: &'static str| -> Result<usize, ConfigError> {
+        let wanted = source.optional_number(key)?.unwrap_or(nodes);
+        if wanted > nodes {
             let problem = format!("{key}={wanted}, but the group has {nodes} nodes");
-            let fix = "Name more nodes, the same on each, or ask for fewer replicas";
+            let fix = "Add nodes to the group, or require fewer replicas";
             return Err(source.error(key, &problem, fix));
         }
-        if key != "totalReplicas" && majority > 1 && wanted as usize <= majority {
+        let is_set = source.value(key).is_some();
+        if is_set && key != "totalReplicas" && majority > 1 && wanted <= majority {
             let text = format!(
-                "has no effect: an acknowledged message is on {majority} of {nodes} nodes anyway"
+                "has no effect: every acknowledged message is already stored on {majority} of {nodes} nodes"
             );
             warnings.push(source.warn(key, &text));
         }
-        Ok(wanted as usize)
+        Ok(wanted)
     };
-    count("totalReplicas", nodes)?;
+    count("totalReplicas")?;
     let keys = ReplicaConfig {
-        in_sync: count("inSyncReplicas", 1)?,
-        min_in_sync: count("minInSyncReplicas", 1)?,
-        auto: source.flag("enableAutoInSyncReplicas", false)?,
-        controller: source.flag("enableControllerMode", false)?,
-        all: source.flag("allAckInSyncStateSet", false)?,
+        in_sync: count("inSyncReplicas")?,
+        min_in_sync: count("minInSyncReplicas")?,
+        auto: source.flag("enableAutoInSyncReplicas")?,
+        controller: source.flag("enableControllerMode")?,
+        all: source.flag("allAckInSyncStateSet")?,
     };
     let (copies, in_sync_min) = keys.policy();
     if keys.min_in_sync > in_sync_min.max(majority) {
         return Err(source.error(
             "minInSyncReplicas",
-            "minInSyncReplicas counts only with enableAutoInSyncReplicas, enableControllerMode or allAckInSyncStateSet",
-            "Write inSyncReplicas for the replicas that every message must be on, or add one of these keys",
+            "minInSyncReplicas applies only with enableAutoInSyncReplicas, enableControllerMode or allAckInSyncStateSet",
+            "Set one of these keys, or use inSyncReplicas to require a fixed number of replicas",
         ));
     }
     if keys.all && source.value("inSyncReplicas").is_some() {
-        let text = "has no effect beside allAckInSyncStateSet: all that are in sync confirm";
+        let text =
+            "has no effect with allAckInSyncStateSet: all in-sync replicas must store each message";
         warnings.push(source.warn("inSyncReplicas", text));
     }
     if keys.controller && keys.auto {
@@ -174,19 +183,19 @@ fn policy(
         warnings.push(source.warn("enableAutoInSyncReplicas", text));
     }
     let is_asked_for = keys.in_sync.max(keys.min_in_sync) > 1 || keys.all;
-    let default = AckPolicy::default();
-    let behind_max = source.number("haMaxGapNotInSync", 1, u64::MAX / 2)?;
-    let behind_max = behind_max.unwrap_or(default.behind_max);
-    if behind_max < ON_ITS_WAY {
-        let text = format!("counts as {ON_ITS_WAY}: so much may be on its way");
+    let behind_max: u64 = source.number("haMaxGapNotInSync")?;
+    if behind_max < IN_FLIGHT_BYTES {
+        let text = format!(
+            "is raised to {IN_FLIGHT_BYTES}, because that many bytes can be in flight to a healthy replica"
+        );
         warnings.push(source.warn("haMaxGapNotInSync", &text));
     }
     Ok(AckPolicy {
         is_asked_for,
         copies,
         in_sync_min,
-        behind_max: behind_max.max(ON_ITS_WAY),
-        silent_max: source.millis("haMaxTimeSlaveNotCatchup", 100, 600_000, 15_000)?,
-        wait: source.millis("slaveTimeout", 1, 600_000, 3_000)?,
+        behind_max: behind_max.max(IN_FLIGHT_BYTES),
+        silent_max: source.millis("haMaxTimeSlaveNotCatchup")?,
+        wait: source.millis("slaveTimeout")?,
     })
 }

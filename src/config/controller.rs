@@ -1,4 +1,8 @@
-//! `enableControllerMode`: the group is its own controller, and the addresses in `controllerAddr` are its voters.
+//! Membership in controller mode.
+//!
+//! There is no controller process. The addresses in `controllerAddr` are the voters of the group,
+//! and node ids follow from their sorted order. The list therefore must not change after the first
+//! start.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -12,20 +16,20 @@ use parking_lot::Mutex;
 use super::read::Source;
 use super::{ConfigError, MembershipConfig, group};
 
-const FORM: &str = "Write controllerAddr=host:port;host:port;host:port, the same on every broker, with the brokers' own addresses";
+const FORM: &str = "Set controllerAddr=host:port;host:port;host:port to the addresses of the brokers, with the same value on every broker";
 
-/// The file in a node's directory that keeps the sorted list.
-pub const KEPT: &str = "controllerAddr";
+/// The name of the file in the data directory that stores the sorted `controllerAddr` list.
+pub const CONTROLLERS_FILE: &str = "controllerAddr";
 
-/// Tells the node that a directory belongs to, if it has been used.
+/// A function that returns the node id stored in a data directory, or `None` for a new directory.
 pub type OwnerOf<'a> = &'a dyn Fn(&Path) -> Option<u64>;
 
-/// The voters by their ids, from the sorted list of their addresses.
+/// Assigns node ids, starting at 1, to the addresses of a sorted `controllerAddr` list.
 pub fn voters(list: &str) -> BTreeMap<u64, String> {
     (1..).zip(list.split(';').map(str::to_string)).collect()
 }
 
-/// The group if this broker is one of its voters, and the sorted list of their addresses.
+/// Returns the membership, or `None` if this broker is a learner, and the sorted address list.
 pub(super) fn read(
     source: &Source<'_>,
     broker_name: &str,
@@ -37,11 +41,11 @@ pub(super) fn read(
             warnings.push(source.warn(key, "has no effect in controller mode: see controllerAddr"));
         }
     }
-    if source.flag("enableDLegerCommitLog", false)? {
+    if source.flag("enableDLegerCommitLog")? {
         return Err(source.error(
             "enableControllerMode",
-            "enableControllerMode=true and enableDLegerCommitLog=true exclude each other",
-            "Remove one: both make a group that elects its leader itself",
+            "enableControllerMode=true and enableDLegerCommitLog=true are mutually exclusive",
+            "Remove one of them. Both modes provide automatic leader election",
         ));
     }
     let fail = |problem: &str| source.error("controllerAddr", problem, FORM);
@@ -51,25 +55,25 @@ pub(super) fn read(
         ));
     };
     let addresses = list.split(';').map(str::trim).filter(|one| !one.is_empty());
-    // Sorted: in which order a file lists them has no meaning.
+    // Sort the addresses, so that node ids do not depend on their order in the file.
     let mut addresses: Vec<&str> = addresses.collect();
     addresses.sort_unstable();
     for (at, address) in addresses.iter().enumerate() {
         group::check_address(address)
             .map_err(|why| fail(&format!("controllerAddr: {address}: {why}")))?;
         if addresses[..at].contains(address) {
-            return Err(fail(&format!("controllerAddr: {address} is there twice")));
+            return Err(fail(&format!("controllerAddr: {address} is listed twice")));
         }
     }
     let limit = group::MEMBERS_MAX;
     match addresses.len() {
         1 => {
             return Err(fail(
-                "controllerAddr names one node: messages would have one copy",
+                "controllerAddr names one node: messages would not be replicated",
             ));
         }
         count if count == 0 || count > limit => {
-            let problem = format!("controllerAddr names {count} nodes; allowed are 2 to {limit}");
+            let problem = format!("controllerAddr names {count} nodes, but must name 2 to {limit}");
             return Err(fail(&problem));
         }
         _ => {}
@@ -77,22 +81,22 @@ pub(super) fn read(
     let list = addresses.join(";");
     let peers = voters(&list);
     let dir = super::dir(source);
-    // The nodes' ids follow from their places in the list: with another list a node would be taken for another one.
-    if let Ok(before) = std::fs::read_to_string(dir.join(KEPT))
+    // A changed list would assign the node ids to different nodes.
+    if let Ok(before) = std::fs::read_to_string(dir.join(CONTROLLERS_FILE))
         && before.trim() != list
     {
         return Err(source.error(
             "controllerAddr",
             &format!(
-                "controllerAddr was {} when this group was founded",
+                "controllerAddr was {} when this group was created",
                 before.trim()
             ),
-            "Write that again: voters cannot be added, removed or moved in controller mode; a broker that is not in the list joins without a vote",
+            "Restore that value, because voters cannot be added, removed or moved in controller mode. A broker that is not in the list joins as a learner",
         ));
     }
-    let node = owner_of(&dir).or_else(|| find_itself(source.value("brokerIP1"), &peers));
+    let node = owner_of(&dir).or_else(|| find_own_id(source.value("brokerIP1"), &peers));
     let Some(node) = node.filter(|node| peers.contains_key(node)) else {
-        let text = "does not name this broker, or its address is taken: it is a learner, which has every message and no vote";
+        let text = "does not list this broker, or its address is in use: the broker joins as a learner, which replicates the log but does not vote";
         warnings.push(source.warn("controllerAddr", text));
         return Ok((None, list));
     };
@@ -108,17 +112,20 @@ pub(super) fn read(
     Ok((Some(group), list))
 }
 
-/// What this machine says of an address.
+/// The result of trying to reserve a peer address on this machine.
 #[derive(PartialEq, Eq)]
 enum Claim {
     Taken,
-    /// It is another machine's, or this one's behind a translation.
+    /// The address is not local. It belongs to another machine, or to this machine behind NAT.
     Elsewhere,
     Ours,
 }
 
-/// The only node with the broker's address, unless another process here is that node; then the first whose address is free.
-fn find_itself(ip: Option<&str>, peers: &BTreeMap<u64, String>) -> Option<u64> {
+/// Returns the id of this node among the voters.
+///
+/// If exactly one voter has the host `ip` and no other local process uses its address, that voter
+/// is this node. Otherwise this node is the first voter whose address it can reserve.
+fn find_own_id(ip: Option<&str>, peers: &BTreeMap<u64, String>) -> Option<u64> {
     let is_named = |address: &str| address.rsplit_once(':').map(|(host, _)| host) == ip;
     let named: Vec<u64> = peers
         .iter()
@@ -136,8 +143,8 @@ fn find_itself(ip: Option<&str>, peers: &BTreeMap<u64, String>) -> Option<u64> {
     }
 }
 
-/// Takes an address that this process can listen on, until it ends: brokers that start together on one machine each find
-/// another one.
+/// Reserves a local address until the process exits, so that brokers that start concurrently on one
+/// machine choose different addresses.
 fn claim(address: &str) -> Claim {
     static CLAIMED: Mutex<Option<UnixListener>> = Mutex::new(None);
     let name = SocketAddr::from_abstract_name(format!("quorumlog {address}"));

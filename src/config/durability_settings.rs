@@ -1,10 +1,13 @@
-//! Keys that decide what an acknowledgement means. A value that asks for more than this version gives is
-//! an error; one that asks for less, or for the same, is a warning. Nothing is weakened in silence.
+//! Validation and auditing of the keys that affect durability.
+//!
+//! A value that requests an unsupported guarantee is an error. A value that has no effect causes a
+//! warning.
 
-use super::ConfigError;
 use super::read::Source;
+use super::{ConfigError, keys};
 
-/// Where the keys are read: alone, for a master or a slave, or for a voter or a learner of a Raft group.
+/// The kind of node that a file configures: a single broker, a master or slave, a voter, or a
+/// controller-mode learner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
     Single,
@@ -13,7 +16,7 @@ pub(super) enum Shape {
     Learner,
 }
 
-/// Weighs all of the keys; pushes warnings, or fails at the first that cannot be kept.
+/// Rejects unsupported features, and warns about keys that have no effect for this kind of node.
 pub(super) fn check(
     source: &Source<'_>,
     shape: Shape,
@@ -21,28 +24,30 @@ pub(super) fn check(
 ) -> Result<(), ConfigError> {
     role(source, shape, warnings);
     if shape == Shape::Single {
-        for key in OF_GROUPS {
+        for key in REPLICATION_KEYS {
             if source.value(key).is_some() {
                 warnings.push(source.warn(key, "has no effect: a single broker has no replicas"));
             }
         }
     }
-    for (key, why, fix) in REFUSED {
-        if source.boolean(key)? == Some(true) {
-            return Err(source.error(key, &format!("{key}=true: {why}"), fix));
-        }
-        if source.value(key).is_some() {
-            warnings.push(source.warn(key, "is always so here"));
+    for (names, reason, fix) in keys::UNSUPPORTED {
+        for key in *names {
+            match source.boolean(key)? {
+                Some(true) => return Err(source.error(key, &format!("{key}=true: {reason}"), fix)),
+                Some(false) => warnings
+                    .push(source.warn(key, "has no effect: this feature is always disabled")),
+                None => {}
+            }
         }
     }
-    if source.boolean("enableSlaveActingMaster")? == Some(true) && shape != Shape::Pair {
-        let text = "has no effect: a majority elects a new leader, no slave acts for it";
+    if source.flag("enableSlaveActingMaster")? && shape != Shape::Pair {
+        let text = "has no effect: a slave never acts as the master";
         warnings.push(source.warn("enableSlaveActingMaster", text));
     }
     Ok(())
 }
 
-/// What an operator finds in the audit when it changes.
+/// Returns the keys whose changes are audited, with their values in the file, or `-` if not set.
 pub(super) fn values(source: &Source<'_>) -> Vec<(String, String)> {
     const AUDITED: [&str; 8] = [
         "flushDiskType",
@@ -58,52 +63,13 @@ pub(super) fn values(source: &Source<'_>) -> Vec<(String, String)> {
     AUDITED.map(|key| (key.to_string(), value(key))).to_vec()
 }
 
-/// Keys that say something about replicas.
-const OF_GROUPS: &[&str] = &[
+/// Replication keys that have no effect on a single broker.
+const REPLICATION_KEYS: &[&str] = &[
     "allAckInSyncStateSet",
     "enableAutoInSyncReplicas",
     "haMaxGapNotInSync",
     "haMaxTimeSlaveNotCatchup",
     "slaveTimeout",
-];
-
-/// Keys that must not be `true`, why, and what to do.
-const REFUSED: &[(&str, &str, &str)] = &[
-    (
-        "enableElectUncleanMaster",
-        "a replica without all acknowledged messages never leads here",
-        "Remove the key. Where the disks of a majority are lost for good, start the emptied nodes once with `quorumlog serve --accept-empty`",
-    ),
-    (
-        "duplicationEnable",
-        "copying a broker without acknowledgement is not built",
-        "Remove the key",
-    ),
-    (
-        "asyncLearner",
-        "a replica that counts for nothing is not built",
-        "Remove the key, or make the node a slave: brokerRole=SLAVE",
-    ),
-    (
-        "aclEnable",
-        "access control is not built yet, the port would be open to everyone",
-        "Remove the key, and let only trusted clients reach the port",
-    ),
-    (
-        "authenticationEnabled",
-        "access control is not built yet, the port would be open to everyone",
-        "Remove the key, and let only trusted clients reach the port",
-    ),
-    (
-        "authorizationEnabled",
-        "access control is not built yet, the port would be open to everyone",
-        "Remove the key, and let only trusted clients reach the port",
-    ),
-    (
-        "enableStoreEncryption",
-        "encryption of the files is not built",
-        "Remove the key, or keep storePathRootDir on an encrypted file system",
-    ),
 ];
 
 fn role(source: &Source<'_>, shape: Shape, warnings: &mut Vec<String>) {
@@ -113,15 +79,15 @@ fn role(source: &Source<'_>, shape: Shape, warnings: &mut Vec<String>) {
     for (key, text) in [
         (
             "brokerRole",
-            "has no effect: the group elects its leader, and an acknowledged message is on a majority",
+            "has no effect: the group elects its leader, and a majority stores every acknowledged message",
         ),
         (
             "brokerId",
-            "has no effect: a node's id follows from dLegerSelfId; clients see 0 for the leader",
+            "has no effect: the group assigns broker ids, and the leader always has id 0",
         ),
         (
             "haListenPort",
-            "has no effect: replication runs between the addresses of dLegerPeers",
+            "has no effect: replication uses the addresses in dLegerPeers or controllerAddr",
         ),
     ] {
         if source.value(key).is_some() && (shape, key) != (Shape::Learner, "haListenPort") {

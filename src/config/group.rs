@@ -1,4 +1,8 @@
-//! The group's keys: `enableDLegerCommitLog`, `dLegerGroup`, `dLegerPeers`, `dLegerSelfId`.
+//! Membership in DLedger mode: `enableDLegerCommitLog`, `dLegerGroup`, `dLegerPeers` and
+//! `dLegerSelfId`.
+//!
+//! An incomplete or misspelled set of these keys is an error, because the node would otherwise
+//! start without replication.
 
 use std::collections::BTreeMap;
 
@@ -6,36 +10,37 @@ use super::properties::Property;
 use super::read::Source;
 use super::{ConfigError, MembershipConfig, keys};
 
-/// Most members that a group may have.
+/// The maximum number of voters in a group.
 pub(super) const MEMBERS_MAX: usize = 9;
 const PEERS_FORM: &str =
-    "Write dLegerPeers=n0-host:port;n1-host:port;n2-host:port, the same on every node";
-const SELF_FORM: &str = "Say which of dLegerPeers this node is, for example dLegerSelfId=n0";
+    "Set dLegerPeers=n0-host:port;n1-host:port;n2-host:port, with the same value on every node";
+const SELF_FORM: &str =
+    "Set dLegerSelfId to this node's id in dLegerPeers, for example dLegerSelfId=n0";
 
-/// Peer address of a broker without a group: nobody dials it, any free port on loopback will do.
-const ALONE: &str = "127.0.0.1:0";
+/// The peer address of a single broker. No peer connects, so any free loopback port is sufficient.
+const SINGLE_BROKER_ADDRESS: &str = "127.0.0.1:0";
 
-/// The group of this node; one of its own, named by `broker_name`, when no group is configured.
+/// Reads the membership. Without DLedger keys, returns a group of one that is named `broker_name`.
 pub(super) fn read(
     source: &Source<'_>,
     broker_name: &str,
     warnings: &mut Vec<String>,
 ) -> Result<MembershipConfig, ConfigError> {
-    if !source.flag("enableDLegerCommitLog", false)? {
-        // Nobody writes this key, in whatever spelling, for a single broker.
+    if !source.flag("enableDLegerCommitLog")? {
+        // A misspelling of this key shows that the operator wants replication.
         if let Some(found) = misspelt(source, "enableDLegerCommitLog")
             && found.value.eq_ignore_ascii_case("true")
         {
             return Err(source.error(
                 &found.key,
-                &format!("{} is unknown: messages would have one copy", found.key),
+                &format!("{} is unknown: messages would not be replicated", found.key),
                 "Did you mean enableDLegerCommitLog?",
             ));
         }
         if source.value("controllerAddr").is_some() {
             return Err(source.error(
                 "controllerAddr",
-                "controllerAddr is given, but enableControllerMode=true is not: messages would have one copy",
+                "controllerAddr is set, but enableControllerMode=true is not: messages would not be replicated",
                 "Add enableControllerMode=true, or remove the key for a single broker",
             ));
         }
@@ -43,17 +48,21 @@ pub(super) fn read(
             if source.value(key).is_some() {
                 return Err(source.error(
                     key,
-                    &format!("{key} is given, but enableDLegerCommitLog=true is not: messages would have one copy"),
+                    &format!("{key} is set, but enableDLegerCommitLog=true is not: messages would not be replicated"),
                     "Add enableDLegerCommitLog=true, or remove the dLeger keys for a single broker",
                 ));
             }
         }
-        return Ok(MembershipConfig::alone(broker_name, 1, ALONE.to_string()));
+        return Ok(MembershipConfig::alone(
+            broker_name,
+            1,
+            SINGLE_BROKER_ADDRESS.to_string(),
+        ));
     }
     let name = required(
         source,
         "dLegerGroup",
-        "Name the group, as brokerName: dLegerGroup=RaftNode00",
+        "Set a group name, for example dLegerGroup=RaftNode00",
     )?;
     let (names, peers) = members(source, required(source, "dLegerPeers", PEERS_FORM)?)?;
     let self_id = required(source, "dLegerSelfId", SELF_FORM)?;
@@ -72,7 +81,7 @@ pub(super) fn read(
             SELF_FORM,
         ));
     };
-    warn_of_even(source, "dLegerPeers", peers.len(), warnings);
+    warn_of_even_voter_count(source, "dLegerPeers", peers.len(), warnings);
     if source.value("controllerAddr").is_some() {
         let text = "has no effect without enableControllerMode=true";
         warnings.push(source.warn("controllerAddr", text));
@@ -86,7 +95,7 @@ pub(super) fn read(
     })
 }
 
-pub(super) fn warn_of_even(
+pub(super) fn warn_of_even_voter_count(
     source: &Source<'_>,
     key: &str,
     nodes: usize,
@@ -94,7 +103,7 @@ pub(super) fn warn_of_even(
 ) {
     if nodes.is_multiple_of(2) {
         let text = format!(
-            "names {nodes} nodes: an even number survives no more failures than one node less"
+            "names {nodes} nodes: a group with one node fewer would tolerate the same number of failures"
         );
         warnings.push(source.warn(key, &text));
     }
@@ -118,7 +127,7 @@ fn required<'s>(
     })
 }
 
-/// An unknown key that was probably meant to be `key`: DLeger and DLedger are easily mixed up.
+/// Returns a property whose name is probably a misspelling of `key`, such as `dLedgerPeers`.
 fn misspelt<'s>(source: &'s Source<'_>, key: &str) -> Option<&'s Property> {
     source
         .properties()
@@ -127,8 +136,8 @@ fn misspelt<'s>(source: &'s Source<'_>, key: &str) -> Option<&'s Property> {
 
 type Members = (BTreeMap<u64, String>, BTreeMap<u64, String>);
 
-/// Names and addresses by node id. The id is the number in the name plus one, as RocketMQ gives broker ids,
-/// so that it does not depend on the order in which a file lists the peers.
+/// Parses `dLegerPeers` into names and addresses by node id. The ids come from the names, so they
+/// do not depend on the order of the list.
 fn members(source: &Source<'_>, text: &str) -> Result<Members, ConfigError> {
     let fail = |problem: String| source.error("dLegerPeers", &problem, PEERS_FORM);
     let (mut names, mut peers) = (BTreeMap::new(), BTreeMap::new());
@@ -140,7 +149,7 @@ fn members(source: &Source<'_>, text: &str) -> Result<Members, ConfigError> {
         })?;
         let id = node_id(name).ok_or_else(|| {
             fail(format!(
-                "dLegerPeers: id {name} is not a letter and a number, as n0"
+                "dLegerPeers: id {name} is not a letter followed by a number, such as n0"
             ))
         })?;
         check_address(address).map_err(|why| fail(format!("dLegerPeers: {part}: {why}")))?;
@@ -151,21 +160,22 @@ fn members(source: &Source<'_>, text: &str) -> Result<Members, ConfigError> {
         }
         if peers.values().any(|known| known == address) {
             return Err(fail(format!(
-                "dLegerPeers: {address} is given to two nodes"
+                "dLegerPeers: {address} is assigned to two nodes"
             )));
         }
         peers.insert(id, address.to_string());
     }
     if peers.is_empty() || peers.len() > MEMBERS_MAX {
         return Err(fail(format!(
-            "dLegerPeers names {} nodes; allowed are 1 to {MEMBERS_MAX}",
+            "dLegerPeers names {} nodes, but must name 1 to {MEMBERS_MAX}",
             peers.len()
         )));
     }
     Ok((names, peers))
 }
 
-/// `n0` is 1, `n1` is 2.
+/// Converts a node name to its id: `n0` is 1, and `n1` is 2. Returns `None` unless the name is a
+/// letter followed by one to six digits.
 pub fn node_id(name: &str) -> Option<u64> {
     let mut chars = name.chars();
     if !chars.next()?.is_ascii_alphabetic() {
@@ -178,7 +188,12 @@ pub fn node_id(name: &str) -> Option<u64> {
     digits.parse::<u64>().ok().map(|number| number + 1)
 }
 
-/// `host:port`: a name, an IPv4 address, or an IPv6 address in brackets.
+/// Validates the syntax of `host:port`. The host is a name, an IPv4 address, or an IPv6 address in
+/// brackets.
+///
+/// # Errors
+///
+/// Returns a description of the invalid part.
 pub fn check_address(address: &str) -> Result<(), String> {
     let (host, port) = address
         .rsplit_once(':')
@@ -199,6 +214,8 @@ pub fn check_address(address: &str) -> Result<(), String> {
     if bare || plain {
         Ok(())
     } else {
-        Err(format!("host {host:?} is no host name"))
+        Err(format!(
+            "host {host:?} is not a valid host name or IP address"
+        ))
     }
 }

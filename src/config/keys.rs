@@ -1,353 +1,441 @@
-//! The names of all keys: those that are read, and RocketMQ's that have no effect here, with the reason.
+//! The table of configuration keys.
 //!
-//! A key that is in neither table gets a hint at the nearest name that is.
+//! The parser takes defaults and ranges from [`SECTIONS`], and a test generates
+//! `docs/configuration.md` from the same table, so the two cannot differ. Every key that a file
+//! can contain is either in that table, in [`IGNORED`], or unknown. No supported key holds a
+//! secret, so logs and support bundles may show their values.
 
-/// Keys that [`super::Config`] is made from.
-pub(super) const READ: &[&str] = &[
-    "brokerClusterName",
-    "brokerName",
-    "brokerIP1",
-    "brokerId",
-    "bindAddress",
-    "listenPort",
-    "writeFrontPort",
-    "vipChannelEnabled",
-    "adminWhitelist",
-    "peerWhitelist",
-    "proxyProtocolFrom",
-    "brokerPermission",
-    "haListenPort",
-    "namesrvListenPort",
-    "namesrvAddr",
-    "storePathRootDir",
-    "enableDLegerCommitLog",
-    "dLegerGroup",
-    "dLegerPeers",
-    "dLegerSelfId",
-    "enableControllerMode",
-    "controllerAddr",
-    "flushDiskType",
-    "flushIntervalCommitLog",
-    "mappedFileSizeCommitLog",
-    "raftHeartbeatInterval",
-    "raftElectionTimeoutMin",
-    "raftElectionTimeoutMax",
-    "diskReserveBytes",
-    "fileReservedTime",
-    "fileReservedBytes",
-    "deleteWhen",
-    "diskMaxUsedSpaceRatio",
-    "diskSpaceCleanForciblyRatio",
-    "cleanFileForciblyEnable",
-    "diskSpaceWarningLevelRatio",
-    "cleanResourceInterval",
-    "catchUpBytesPerSecond",
-    "writeFronts",
-    "writeHoldTimeout",
-    "brokerDeduplication",
-    "slaveReadEnable",
-    "enablePropertyFilter",
-    "useServerSideResetOffset",
-    "traceTopicEnable",
-    "msgTraceTopicName",
-    "accessMessageInMemoryMaxRatio",
-    "autoCreateTopicEnable",
-    "autoCreateSubscriptionGroup",
-    "metricsExporterType",
-    "metricsPromExporterHost",
-    "metricsPromExporterPort",
-    "metricsLabel",
-    "metricsTopicsMax",
-    "webHostNames",
-    "drillReportDir",
-    "logFile",
-    "logFileMaxBytes",
-    "logFileCount",
-    "logFormat",
-    "rejectTransactionMessage",
-    "transactionTimeOut",
-    "transactionCheckInterval",
-    "transactionCheckMax",
-    "timerWheelEnable",
-    "timerMaxDelaySec",
-    "recallMessageEnable",
-    "defaultMessageRequestMode",
-    "defaultPopShareQueueNum",
-    "defaultTopicQueueNums",
-    "maxMessageSize",
-    "messageDelayLevel",
-];
+use DefaultValue::{Derived, Fixed, Unset};
+use Kind::{Flag, Text};
 
-/// Keys whose value decides what is guaranteed; `promises` weighs each of them by its value.
-pub(super) const PROMISES: &[&str] = &[
-    "brokerRole",
-    "inSyncReplicas",
-    "minInSyncReplicas",
-    "totalReplicas",
-    "allAckInSyncStateSet",
-    "enableAutoInSyncReplicas",
-    "enableSlaveActingMaster",
-    "enableElectUncleanMaster",
-    "duplicationEnable",
-    "asyncLearner",
-    "aclEnable",
-    "authenticationEnabled",
-    "authorizationEnabled",
-    "enableStoreEncryption",
-    "haMaxGapNotInSync",
-    "haMaxTimeSlaveNotCatchup",
-    "slaveTimeout",
-];
-
-const THREADS: &str =
-    "there are no thread pools: requests run on one runtime with a thread for every two cores";
-const QUEUE_INDEX: &str = "queue indexes are kept in memory and beside each sealed segment";
-const RETENTION: &str = "old segments are removed in the background, and no reader holds them";
-const NO_MMAP: &str =
-    "the log is written and read with plain positioned I/O, not through mapped files";
-const HA_PORT: &str =
-    "replication runs between the addresses of dLegerPeers; listenPort + 1 is the write front";
-const HA: &str = "replication is Raft's; there is no separate HA service";
-const CONTROLLER: &str = "there is no controller: Raft elects the leader itself";
-const ONE_DIR: &str = "everything lies below storePathRootDir";
-const FAST_FAILURE: &str =
-    "writes are refused before they are proposed when there is no lease; queues are bounded";
-const NAMING: &str = "the node registers every 30 s, and at once when something changes";
-const POP: &str = "what is popped is part of the replicated state: there are no revive queues";
-const SCRAPED: &str = "metrics are not pushed: scrape /metrics";
-const TIMER: &str = "there is no timer wheel: each timer message is delivered at its own time";
-
-/// RocketMQ's keys that have no effect here, with the reason an operator gets to read.
-pub(super) const NO_EFFECT: &[(&str, &str)] = &[
-    ("registerNameServerPeriod", NAMING),
-    ("registerBrokerTimeoutMills", NAMING),
-    ("forceRegister", NAMING),
-    ("fetchNamesrvAddrByAddressServer", NAMING),
-    ("brokerIP2", HA_PORT),
-    ("haMasterAddress", HA),
-    ("haSendHeartbeatInterval", HA),
-    ("haHousekeepingInterval", HA),
-    ("haTransferBatchSize", HA),
-    ("maxHaTransferByteInSecond", HA),
-    ("syncFromLastFile", HA),
-    (
-        "preferredLeaderId",
-        "not built yet: any voter with the whole log may lead",
-    ),
-    (
-        "preferredLeaderIds",
-        "not built yet: any voter with the whole log may lead",
-    ),
-    (
-        "isEnableBatchPush",
-        "entries are always sent to peers in batches",
-    ),
-    (
-        "enableBatchPush",
-        "entries are always sent to peers in batches",
-    ),
-    ("brokerElectionPriority", CONTROLLER),
-    (
-        "enableControllerInNamesrv",
-        "each node answers for the controller and as a name server anyway",
-    ),
-    ("controllerType", CONTROLLER),
-    ("fetchControllerAddrByDnsLookup", CONTROLLER),
-    ("syncBrokerMetadataPeriod", CONTROLLER),
-    ("checkSyncStateSetPeriod", CONTROLLER),
-    ("syncControllerMetadataPeriod", CONTROLLER),
-    ("controllerHeartBeatTimeoutMills", CONTROLLER),
-    ("brokerHeartbeatInterval", CONTROLLER),
-    ("brokerNotActiveTimeoutMillis", CONTROLLER),
-    (
-        "haSlaveFallbehindMax",
-        "haMaxGapNotInSync has taken its place",
-    ),
-    ("controllerDLegerGroup", CONTROLLER),
-    ("controllerDLegerPeers", CONTROLLER),
-    ("controllerDLegerSelfId", CONTROLLER),
-    ("controllerStorePath", CONTROLLER),
-    ("sendMessageThreadPoolNums", THREADS),
-    ("pullMessageThreadPoolNums", THREADS),
-    ("queryMessageThreadPoolNums", THREADS),
-    ("adminBrokerThreadPoolNums", THREADS),
-    ("clientManageThreadPoolNums", THREADS),
-    ("consumerManageThreadPoolNums", THREADS),
-    ("heartbeatThreadPoolNums", THREADS),
-    ("endTransactionThreadPoolNums", THREADS),
-    ("processReplyMessageThreadPoolNums", THREADS),
-    ("putMessageFutureThreadPoolNums", THREADS),
-    ("ackMessageThreadPoolNums", THREADS),
-    ("serverWorkerThreads", THREADS),
-    ("serverCallbackExecutorThreads", THREADS),
-    ("serverSelectorThreads", THREADS),
-    ("sendThreadPoolQueueCapacity", THREADS),
-    ("pullThreadPoolQueueCapacity", THREADS),
-    (
-        "useReentrantLockWhenPutMessage",
-        "one task applies entries; there is no lock to choose",
-    ),
-    ("mapedFileSizeConsumeQueue", QUEUE_INDEX),
-    ("mappedFileSizeConsumeQueue", QUEUE_INDEX),
-    ("mappedFileSizeConsumeQueueExt", QUEUE_INDEX),
-    ("enableConsumeQueueExt", QUEUE_INDEX),
-    ("flushIntervalConsumeQueue", QUEUE_INDEX),
-    ("flushConsumeQueueLeastPages", QUEUE_INDEX),
-    ("flushConsumeQueueThoroughInterval", QUEUE_INDEX),
-    ("storeType", QUEUE_INDEX),
-    ("maxIndexNum", QUEUE_INDEX),
-    ("maxHashSlotNum", QUEUE_INDEX),
-    ("messageIndexEnable", QUEUE_INDEX),
-    ("messageIndexSafe", QUEUE_INDEX),
-    ("deleteCommitLogFilesInterval", RETENTION),
-    ("deleteConsumeQueueFilesInterval", RETENTION),
-    ("destroyMapedFileIntervalForcibly", RETENTION),
-    ("redeleteHangedFileInterval", RETENTION),
-    ("transientStorePoolEnable", NO_MMAP),
-    ("transientStorePoolSize", NO_MMAP),
-    ("fastFailIfNoBufferInStorePool", NO_MMAP),
-    ("warmMapedFileEnable", NO_MMAP),
-    ("flushLeastPagesWhenWarmMapedFile", NO_MMAP),
-    ("osPageCacheBusyTimeOutMills", NO_MMAP),
-    ("transferMsgByHeap", NO_MMAP),
-    (
-        "flushCommitLogLeastPages",
-        "a sync always takes all that waits",
-    ),
-    (
-        "flushCommitLogThoroughInterval",
-        "a sync always takes all that waits",
-    ),
-    ("flushCommitLogTimed", "a sync always takes all that waits"),
-    ("commitIntervalCommitLog", NO_MMAP),
-    ("commitCommitLogLeastPages", NO_MMAP),
-    (
-        "syncFlushTimeout",
-        "a write that is not durable in time is reported as unknown",
-    ),
-    ("putMessageTimeout", "every reply leaves within 2.6 s"),
-    ("storePathCommitLog", ONE_DIR),
-    ("storePathDLedgerCommitLog", ONE_DIR),
-    ("storePathConsumeQueue", ONE_DIR),
-    ("storePathIndex", ONE_DIR),
-    ("storeCheckpoint", ONE_DIR),
-    ("abortFile", ONE_DIR),
-    ("storePathEpochFile", ONE_DIR),
-    ("readOnlyCommitLogStorePaths", ONE_DIR),
-    ("checkCRCOnRecover", "every checksum is always checked"),
-    (
-        "longPollingEnable",
-        "long polling is always on, for as long as the client asks",
-    ),
-    (
-        "shortPollingTimeMills",
-        "long polling is always on, for as long as the client asks",
-    ),
-    (
-        "notifyConsumerIdsChangedEnable",
-        "members are always told of changes",
-    ),
-    (
-        "offsetCheckInSlave",
-        "consumer offsets are in the log, the same on every node",
-    ),
-    (
-        "flushConsumerOffsetInterval",
-        "consumer offsets are in the log",
-    ),
-    ("brokerFastFailureEnable", FAST_FAILURE),
-    ("waitTimeMillsInSendQueue", FAST_FAILURE),
-    ("waitTimeMillsInPullQueue", FAST_FAILURE),
-    (
-        "startAcceptSendRequestTimeStamp",
-        "a node accepts sends as soon as the group has a leader",
-    ),
-    (
-        "storeReplyMessageEnable",
-        "a reply is passed to its requester and not stored",
-    ),
-    ("regionId", "messages carry the region DefaultRegion"),
-    (
-        "traceOn",
-        "the trace property is always true, as RocketMQ's default",
-    ),
-    (
-        "filterSupportRetry",
-        "a message that was given back has passed its filter before",
-    ),
-    (
-        "enableCalcFilterBitMap",
-        "SQL92 filters are evaluated when messages are read",
-    ),
-    ("enablePopLog", POP),
-    ("popReviveInterval", POP),
-    ("reviveQueueNum", POP),
-    ("popCkStayBufferTime", POP),
-    ("enablePopBufferMerge", POP),
-    ("timerPrecisionMs", TIMER),
-    ("timerStopDequeue", TIMER),
-    ("timerStopEnqueue", TIMER),
-    (
-        "slaveReadUnCommitted",
-        "only committed messages are ever read",
-    ),
-    ("readUnCommitted", "only committed messages are ever read"),
-    (
-        "clusterTopicEnable",
-        "only TBW102 and topics that were created exist",
-    ),
-    (
-        "brokerTopicEnable",
-        "only TBW102 and topics that were created exist",
-    ),
-    (
-        "serverSocketSndBufSize",
-        "the system's socket buffers are used",
-    ),
-    (
-        "serverSocketRcvBufSize",
-        "the system's socket buffers are used",
-    ),
-    (
-        "serverChannelMaxIdleTimeSeconds",
-        "connections are closed after 120 s without a byte",
-    ),
-    ("useEpollNativeSelector", "the runtime always uses epoll"),
-    ("rocketmqHome", "nothing is read from a home directory"),
-    ("disableConsumeIfConsumerReadSlowly", "not built yet"),
-    (
-        "maxTransferCountOnMessageInMemory",
-        "a pull returns as many messages as the client asks for, at most 1,024",
-    ),
-    (
-        "maxTransferBytesOnMessageInMemory",
-        "pulls are bounded in bytes by the server",
-    ),
-    ("metricsGrpcExporterTarget", SCRAPED),
-    ("metricsGrpcExporterHeader", SCRAPED),
-    ("metricsInDelta", SCRAPED),
-];
-
-/// Why RocketMQ's key `key` has no effect here, if it is one of those.
-pub(super) fn no_effect(key: &str) -> Option<&'static str> {
-    NO_EFFECT
-        .iter()
-        .find(|(name, _)| *name == key)
-        .map(|(_, reason)| *reason)
+/// A supported configuration key.
+#[cfg_attr(
+    not(test),
+    expect(dead_code, reason = "`meaning` is for the reference page")
+)]
+pub(super) struct Key {
+    pub name: &'static str,
+    pub kind: Kind,
+    pub default: DefaultValue,
+    /// Whether `updateBrokerConfig` can change the key in a running group.
+    pub is_live: bool,
+    /// The description on the reference page, in Markdown.
+    pub meaning: &'static str,
 }
 
-/// Whether this program reads the key. Logs and the bundle show the values of these only: none of them takes a secret.
-pub(super) fn is_read(key: &str) -> bool {
-    READ.contains(&key) || PROMISES.contains(&key)
+/// The type of a key's value.
+#[cfg_attr(
+    not(test),
+    expect(dead_code, reason = "the texts are for the reference page")
+)]
+pub(super) enum Kind {
+    /// `true` or `false`, in any case.
+    Flag,
+    /// An integer from `min` to `max`, inclusive.
+    Number {
+        unit: &'static str,
+        min: u64,
+        max: u64,
+    },
+    /// A value with its own parser. The text describes the format.
+    Text(&'static str),
 }
 
-/// The key that was probably meant by an unknown one: the nearest of all names, if it is near.
+/// The value of a key that the file does not set.
+#[cfg_attr(
+    not(test),
+    expect(dead_code, reason = "`Derived` is for the reference page")
+)]
+pub(super) enum DefaultValue {
+    /// The parser reads this text as if it were in the file.
+    Fixed(&'static str),
+    /// The parser computes the value from other keys or from the machine, as this text describes.
+    Derived(&'static str),
+    /// The key has no value.
+    Unset,
+}
+
+const fn key(name: &'static str, kind: Kind, default: DefaultValue, meaning: &'static str) -> Key {
+    Key {
+        name,
+        kind,
+        default,
+        is_live: false,
+        meaning,
+    }
+}
+
+/// Defines a key that can be changed at run time.
+const fn live(name: &'static str, kind: Kind, default: DefaultValue, meaning: &'static str) -> Key {
+    Key {
+        is_live: true,
+        ..key(name, kind, default, meaning)
+    }
+}
+
+const fn number(unit: &'static str, min: u64, max: u64) -> Kind {
+    Kind::Number { unit, min, max }
+}
+
+const MIB: u64 = 1 << 20;
+const DAY_MS: u64 = 86_400_000;
+/// The largest values of Java's `int` and `long`.
+const INT: u64 = i32::MAX as u64;
+const LONG: u64 = i64::MAX as u64;
+const PORT: Kind = number("port", 1, 65_535);
+const PERCENT: Kind = number("percent", 10, 100);
+const REPLICAS: Kind = number("replicas", 1, 255);
+const NAME: Kind = Text("name");
+const PATH: Kind = Text("path");
+const ADDRESSES: Kind = Text("`host:port;...`");
+const NETWORKS: Kind = Text("addresses or networks, separated by `;`");
+
+/// All supported keys, by the section of the reference page.
+#[rustfmt::skip]
+pub(super) const SECTIONS: &[(&str, &[Key])] = &[
+    ("Identity", &[
+        key("brokerClusterName", NAME, Fixed("DefaultCluster"),
+            "The cluster that this broker group belongs to."),
+        key("brokerName", NAME, Derived("`dLegerGroup`, else `broker-a`"),
+            "The name of the broker group, the same on all nodes. It must not contain `-front-`."),
+        key("brokerIP1", Text("IP address or host name"),
+            Derived("a specific `bindAddress`, else the machine's first address"),
+            "The address of this node that clients receive in routes."),
+    ]),
+    ("Network", &[
+        key("bindAddress", Text("IP address"), Fixed("0.0.0.0"),
+            "The local address of the client, name server and peer ports. The default means all \
+             IPv4 and IPv6 addresses."),
+        key("listenPort", PORT, Fixed("10911"), "The client port."),
+        key("writeFronts", Flag, Fixed("true"),
+            "Adds [write fronts](clients.md#write-fronts) to routes. No effect in master/slave \
+             mode."),
+        key("writeFrontPort", PORT, Derived("`listenPort` + 1"), "The port of the write front."),
+        key("vipChannelEnabled", Flag, Fixed("true"),
+            "Also serves clients at the [VIP ports](deployment.md#ports)."),
+        key("namesrvAddr", ADDRESSES, Unset,
+            "The [standalone name servers](deployment.md#name-servers) to register with."),
+        key("namesrvListenPort", number("port", 0, 65_535), Fixed("9876"),
+            "The port of the built-in name server. 0 disables it. With `namesrvAddr`, it is \
+             disabled unless this key is set."),
+        key("adminWhitelist", NETWORKS, Unset,
+            "Other machines that may send [restricted requests](deployment.md#access-control) and \
+             connect to the peer port."),
+        key("peerWhitelist", NETWORKS, Unset,
+            "Further addresses that may connect to the peer port."),
+        key("proxyProtocolFrom", NETWORKS, Unset,
+            "[Load balancers](deployment.md#load-balancers) whose PROXY protocol header is \
+             trusted."),
+    ]),
+    ("DLedger and controller mode", &[
+        key("enableDLegerCommitLog", Flag, Fixed("false"),
+            "Selects [DLedger mode](deployment.md#deploy-three-nodes), which requires the next \
+             three keys."),
+        key("dLegerGroup", NAME, Unset,
+            "The name of the Raft group. It cannot change after the first start."),
+        key("dLegerPeers", Text("`n0-host:port;...`"), Unset,
+            "The ids and peer addresses of 1 to 9 nodes, the same on all nodes. An id is a letter \
+             and a number."),
+        key("dLegerSelfId", Text("id"), Unset, "The id of this node in `dLegerPeers`."),
+        key("enableControllerMode", Flag, Fixed("false"),
+            "Selects [controller mode](deployment.md#deploy-controller-mode), which requires \
+             `controllerAddr`."),
+        key("controllerAddr", ADDRESSES, Unset,
+            "The peer addresses of the 2 to 9 voting brokers, the same on all nodes."),
+        key("raftHeartbeatInterval", number("ms", 5, 10_000), Fixed("50"),
+            "The interval of the leader's heartbeats. At most half of `raftElectionTimeoutMin`. \
+             See [high-latency networks](deployment.md#high-latency-networks)."),
+        key("raftElectionTimeoutMin", number("ms", 10, 60_000), Fixed("150"),
+            "The lower bound of the random election timeout."),
+        key("raftElectionTimeoutMax", number("ms", 20, 120_000), Fixed("300"),
+            "The upper bound of the election timeout, and the duration of the leader lease."),
+    ]),
+    ("Master and slave mode", &[
+        key("brokerRole", Text("`SYNC_MASTER`, `ASYNC_MASTER` or `SLAVE`"), Unset,
+            "The [role](modes.md#master-and-slaves) of this broker. Without it, a broker is a \
+             master if `haListenPort` or a replica count is set, and otherwise a single broker."),
+        key("brokerId", number("id", 0, u32::MAX as u64), Fixed("0"),
+            "0 for the master. Each slave needs its own id of 1 or more."),
+        key("haListenPort", PORT, Derived("`listenPort` + 1"),
+            "The peer port of a master, a slave, or a learner in controller mode."),
+        key("enableSlaveActingMaster", Flag, Fixed("false"),
+            "Accepted for compatibility. A slave never acts as the master, and adaptive quorum \
+             write does not need this key."),
+    ]),
+    ("Acknowledgement", &[
+        key("flushDiskType", Text("`SYNC_FLUSH` or `ASYNC_FLUSH`"), Fixed("SYNC_FLUSH"),
+            "Whether a replica calls fsync before it confirms a message."),
+        key("flushIntervalCommitLog", number("ms", 1, 60_000), Fixed("500"),
+            "The interval between fsyncs with `ASYNC_FLUSH`."),
+        key("totalReplicas", REPLICAS, Unset,
+            "The number of replicas. It is used only to validate the next two keys. With it, \
+             `SYNC_MASTER` waits for a slave only if `inSyncReplicas` requires one."),
+        key("inSyncReplicas", REPLICAS, Fixed("1"),
+            "The replicas, including the leader, that must store a message. A majority of the \
+             voters is always required. See [modes](modes.md)."),
+        key("enableAutoInSyncReplicas", Flag, Fixed("false"),
+            "Lowers `inSyncReplicas` to the number of in-sync replicas. No effect in controller \
+             mode."),
+        key("allAckInSyncStateSet", Flag, Fixed("false"),
+            "Requires all in-sync replicas to store a message. `inSyncReplicas` is then ignored."),
+        key("minInSyncReplicas", REPLICAS, Fixed("1"),
+            "Writes are refused if fewer replicas are in sync. Applies in controller mode, and \
+             with either of the previous two keys."),
+        key("haMaxGapNotInSync", number("bytes", 1, LONG), Fixed("268435456"),
+            "The lag at which a replica is no longer [in sync](modes.md#in-sync-replicas). It is \
+             raised to at least 8 MiB and twice `maxMessageSize`."),
+        key("haMaxTimeSlaveNotCatchup", number("ms", 100, 600_000), Fixed("15000"),
+            "The time without a response after which a replica is no longer in sync. Only values \
+             below 2500 have an effect."),
+        key("slaveTimeout", number("ms", 1, 600_000), Fixed("3000"),
+            "The wait for additional replicas before `FLUSH_SLAVE_TIMEOUT`. The \
+             [response deadline](durability.md#send-results) also limits the wait."),
+        key("writeHoldTimeout", number("ms", 0, 2000), Fixed("1000"),
+            "The time that a write waits for a leader or for enough replicas before it is \
+             refused."),
+        key("brokerDeduplication", Flag, Fixed("false"),
+            "Drops [retries of recent sends](durability.md#duplicates). Set it on all nodes."),
+    ]),
+    ("Storage", &[
+        key("storePathRootDir", PATH, Derived("`$HOME/store`"), "The data directory."),
+        key("mappedFileSizeCommitLog", number("bytes", MIB, 4096 * MIB), Fixed("67108864"),
+            "The size of a log segment."),
+        key("diskReserveBytes", number("bytes", 0, LONG), Fixed("536870912"),
+            "The [free space](durability.md#disk-reserve) below which sends are refused."),
+        key("catchUpBytesPerSecond", number("bytes/s", MIB, 1 << 40), Fixed("33554432"),
+            "The maximum rate at which a lagging replica gains on the leader while writes \
+             continue."),
+    ]),
+    ("Retention", &[
+        live("fileReservedTime", number("hours", 0, INT), Fixed("72"),
+            "The age at which a segment [expires](retention.md)."),
+        live("deleteWhen", Text("hours from 00 to 23, separated by `;`"), Fixed("04"),
+            "The hours of the local day in which expired segments are deleted."),
+        live("diskMaxUsedSpaceRatio", PERCENT, Fixed("75"),
+            "The disk usage above which expired segments are deleted at any hour."),
+        key("diskSpaceCleanForciblyRatio", PERCENT, Fixed("85"),
+            "The disk usage above which unexpired segments are also deleted."),
+        live("cleanFileForciblyEnable", Flag, Fixed("true"),
+            "Enables the deletion at `diskSpaceCleanForciblyRatio`."),
+        key("diskSpaceWarningLevelRatio", PERCENT, Fixed("90"),
+            "The disk usage above which sends are refused."),
+        key("fileReservedBytes", number("bytes", MIB, LONG), Unset,
+            "The maximum size of the log."),
+        key("cleanResourceInterval", number("ms", 10, 300_000), Fixed("1000"),
+            "The interval between retention rounds."),
+    ]),
+    ("Topics and messages", &[
+        live("brokerPermission", number("permission bits", 4, 7), Fixed("6"),
+            "6 allows reads and writes. With 4, routes contain no writable queues."),
+        live("autoCreateTopicEnable", Flag, Fixed("true"), "Creates a topic at its first send."),
+        key("defaultTopicQueueNums", number("queues", 1, 1024), Fixed("8"),
+            "The queues of `TBW102`, the template for automatically created topics."),
+        key("maxMessageSize", number("bytes", 1, INT), Fixed("4194304"),
+            "The maximum size of a message body or a batch. It is lowered to at most 15.75 MiB."),
+        key("messageDelayLevel", Text("1 to 64 durations in `s`, `m`, `h` or `d`"),
+            Fixed("1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h"),
+            "The delay of each delay level."),
+        key("timerWheelEnable", Flag, Fixed("true"), "Accepts timer messages."),
+        key("timerMaxDelaySec", number("seconds", 1, INT), Fixed("259200"),
+            "The maximum delay of a timer message."),
+        live("recallMessageEnable", Flag, Fixed("false"), "Allows the recall of timer messages."),
+        key("rejectTransactionMessage", Flag, Fixed("false"), "Rejects transactional messages."),
+        live("transactionTimeOut", number("ms", 0, DAY_MS), Fixed("6000"),
+            "The time until the first check of an open [transaction](protocol.md#transactions)."),
+        live("transactionCheckInterval", number("ms", 1, DAY_MS), Fixed("30000"),
+            "The interval between further checks."),
+        live("transactionCheckMax", number("checks", 0, INT), Fixed("15"),
+            "The number of checks after which a transaction is abandoned."),
+        key("traceTopicEnable", Flag, Fixed("false"),
+            "Creates the message trace topic at startup."),
+        key("msgTraceTopicName", NAME, Fixed(crate::protocol::names::TRACE_TOPIC),
+            "The name of the message trace topic."),
+    ]),
+    ("Consumers", &[
+        live("autoCreateSubscriptionGroup", Flag, Fixed("true"),
+            "Creates a consumer group at its first use."),
+        key("slaveReadEnable", Flag, Fixed("false"),
+            "Lets [followers and slaves serve pulls](modes.md#reads-from-followers-and-slaves)."),
+        key("accessMessageInMemoryMaxRatio", number("percent", 0, 100), Fixed("40"),
+            "The backlog, relative to the machine's memory, above which a consumer is redirected \
+             to a follower."),
+        live("enablePropertyFilter", Flag, Fixed("false"),
+            "Allows [SQL92 filters](protocol.md#sql92)."),
+        live("useServerSideResetOffset", Flag, Fixed("true"),
+            "Delivers [offset resets](protocol.md#offset-resets) in pull responses."),
+        live("defaultMessageRequestMode", Text("`PULL` or `POP`"), Fixed("PULL"),
+            "The request mode of consumers that use server-side rebalancing."),
+        live("defaultPopShareQueueNum", number("consumers", 0, INT), Fixed("0"),
+            "In POP mode, the number of other consumers whose queues a consumer also pops. 0 and \
+             -1 mean all queues."),
+    ]),
+    ("Monitoring", &[
+        key("metricsExporterType", Text("`PROM` or `DISABLE`"), Fixed("PROM"),
+            "`DISABLE` closes the whole [HTTP port](monitoring.md#http-endpoints). `OTLP_GRPC` \
+             and `LOG` are treated as `PROM`."),
+        key("metricsPromExporterHost", Text("IP address or host name"), Fixed("127.0.0.1"),
+            "The local address of the HTTP port. Use `0.0.0.0` to allow other machines."),
+        key("metricsPromExporterPort", number("port", 0, 65_535),
+            Derived("the first free port from 5557 to 5576"),
+            "The HTTP port. A configured port must be free. Without the key, a node runs without \
+             HTTP if it finds no free port."),
+        key("metricsLabel", Text("`name:value,...`"), Unset, "Additional labels for every series."),
+        key("metricsTopicsMax", number("series", 0, 100_000), Fixed("200"),
+            "The [maximum number of series](monitoring.md#cardinality) of one metric by topic or \
+             group."),
+        key("webHostNames", Text("host names, separated by `,`"), Unset,
+            "The DNS names under which browsers may open the web page."),
+        key("drillReportDir", PATH, Fixed("drill-report"),
+            "The directory of the drill report that the web page shows, if it is at most 8 MiB."),
+    ]),
+    ("Logging", &[
+        key("logFile", PATH, Unset,
+            "The log file, instead of standard error. Rotated files end in `.1`, `.2` and so on."),
+        key("logFileMaxBytes", number("bytes", 1024, 1 << 40), Fixed("67108864"),
+            "The size at which the log file is rotated."),
+        key("logFileCount", number("files", 2, 100), Fixed("5"),
+            "The number of log files to keep, including the current one."),
+        key("logFormat", Text("`TEXT` or `JSON`"), Fixed("TEXT"),
+            "`JSON` writes one object per line."),
+    ]),
+];
+
+/// RocketMQ flags that are rejected if they are `true`: the keys, the reason and the remedy.
+#[rustfmt::skip]
+pub(super) const UNSUPPORTED: &[(&[&str], &str, &str)] = &[
+    (&["enableElectUncleanMaster"],
+        "a replica without all acknowledged messages can never become the leader",
+        "Remove the key. If the disks of a majority are permanently lost, start the empty nodes \
+         once with `quorumlog serve --accept-empty`"),
+    (&["duplicationEnable"], "external duplication of a broker is not supported", "Remove the key"),
+    (&["asyncLearner"], "asynchronous learners are not supported",
+        "Remove the key, or make the node a slave with brokerRole=SLAVE"),
+    (&["aclEnable", "authenticationEnabled", "authorizationEnabled"],
+        "access control is not implemented, so the broker would accept every client",
+        "Remove the key, and restrict the ports to trusted clients with a firewall"),
+    (&["enableStoreEncryption"], "encryption at rest is not implemented",
+        "Remove the key, and put storePathRootDir on an encrypted file system"),
+];
+
+/// RocketMQ keys that have no effect, grouped by the reason that the startup warning gives.
+#[rustfmt::skip]
+pub(super) const IGNORED: &[(&str, &[&str])] = &[
+    ("a node registers with namesrvAddr every 30 s, and immediately after a change",
+        &["registerNameServerPeriod", "registerBrokerTimeoutMills", "forceRegister",
+          "fetchNamesrvAddrByAddressServer"]),
+    ("replication uses the address in dLegerPeers, controllerAddr or brokerIP1", &["brokerIP2"]),
+    ("Raft replicates the log, and there is no separate HA service",
+        &["haMasterAddress", "haSendHeartbeatInterval", "haHousekeepingInterval",
+          "haTransferBatchSize", "maxHaTransferByteInSecond", "syncFromLastFile"]),
+    ("leader preference is not implemented", &["preferredLeaderId", "preferredLeaderIds"]),
+    ("entries are always replicated in batches", &["isEnableBatchPush", "enableBatchPush"]),
+    ("there is no controller, because the brokers elect their leader with Raft",
+        &["brokerElectionPriority", "controllerType", "fetchControllerAddrByDnsLookup",
+          "syncBrokerMetadataPeriod", "checkSyncStateSetPeriod", "syncControllerMetadataPeriod",
+          "controllerHeartBeatTimeoutMills", "brokerHeartbeatInterval",
+          "brokerNotActiveTimeoutMillis", "controllerDLegerGroup", "controllerDLegerPeers",
+          "controllerDLegerSelfId", "controllerStorePath"]),
+    ("every node already responds to controller requests", &["enableControllerInNamesrv"]),
+    ("use haMaxGapNotInSync instead", &["haSlaveFallbehindMax"]),
+    ("there are no thread pools, because all requests share one asynchronous runtime",
+        &["sendMessageThreadPoolNums", "pullMessageThreadPoolNums", "queryMessageThreadPoolNums",
+          "adminBrokerThreadPoolNums", "clientManageThreadPoolNums", "consumerManageThreadPoolNums",
+          "heartbeatThreadPoolNums", "endTransactionThreadPoolNums",
+          "processReplyMessageThreadPoolNums", "putMessageFutureThreadPoolNums",
+          "ackMessageThreadPoolNums", "serverWorkerThreads", "serverCallbackExecutorThreads",
+          "serverSelectorThreads", "sendThreadPoolQueueCapacity", "pullThreadPoolQueueCapacity"]),
+    ("one task applies all entries, so there is no lock to choose",
+        &["useReentrantLockWhenPutMessage"]),
+    ("queue and key indexes are built automatically for each log segment",
+        &["mapedFileSizeConsumeQueue", "mappedFileSizeConsumeQueue",
+          "mappedFileSizeConsumeQueueExt", "enableConsumeQueueExt", "flushIntervalConsumeQueue",
+          "flushConsumeQueueLeastPages", "flushConsumeQueueThoroughInterval", "storeType",
+          "maxIndexNum", "maxHashSlotNum", "messageIndexEnable", "messageIndexSafe"]),
+    ("segments are deleted in the background, without waiting for readers",
+        &["deleteCommitLogFilesInterval", "deleteConsumeQueueFilesInterval",
+          "destroyMapedFileIntervalForcibly", "redeleteHangedFileInterval"]),
+    ("the log does not use memory-mapped files",
+        &["transientStorePoolEnable", "transientStorePoolSize", "fastFailIfNoBufferInStorePool",
+          "warmMapedFileEnable", "flushLeastPagesWhenWarmMapedFile", "osPageCacheBusyTimeOutMills",
+          "transferMsgByHeap", "commitIntervalCommitLog", "commitCommitLogLeastPages"]),
+    ("each fsync covers all pending writes",
+        &["flushCommitLogLeastPages", "flushCommitLogThoroughInterval", "flushCommitLogTimed"]),
+    ("a write that is not durable by the response deadline is reported as unknown",
+        &["syncFlushTimeout"]),
+    ("every write receives a response within 2.6 s", &["putMessageTimeout"]),
+    ("all files are stored under storePathRootDir",
+        &["storePathCommitLog", "storePathDLedgerCommitLog", "storePathConsumeQueue",
+          "storePathIndex", "storeCheckpoint", "abortFile", "storePathEpochFile",
+          "readOnlyCommitLogStorePaths"]),
+    ("checksums are always verified", &["checkCRCOnRecover"]),
+    ("long polling is always enabled", &["longPollingEnable", "shortPollingTimeMills"]),
+    ("consumers are always notified of membership changes", &["notifyConsumerIdsChangedEnable"]),
+    ("consumer offsets are replicated in the log",
+        &["offsetCheckInSlave", "flushConsumerOffsetInterval"]),
+    ("a node that has no lease or is overloaded always refuses writes early",
+        &["brokerFastFailureEnable", "waitTimeMillsInSendQueue", "waitTimeMillsInPullQueue"]),
+    ("a node accepts sends as soon as the group has a leader",
+        &["startAcceptSendRequestTimeStamp"]),
+    ("a reply message is forwarded to the requester and not stored", &["storeReplyMessageEnable"]),
+    ("the region is always DefaultRegion", &["regionId"]),
+    ("the trace property is always true", &["traceOn"]),
+    ("retried messages are not filtered again", &["filterSupportRetry"]),
+    ("SQL92 filters are evaluated when messages are read", &["enableCalcFilterBitMap"]),
+    ("POP state is replicated in the log, and there are no revive queues",
+        &["enablePopLog", "popReviveInterval", "reviveQueueNum", "popCkStayBufferTime",
+          "enablePopBufferMerge"]),
+    ("there is no timer wheel, and each timer message is delivered at its due time",
+        &["timerPrecisionMs", "timerStopDequeue", "timerStopEnqueue"]),
+    ("only committed messages are readable", &["slaveReadUnCommitted", "readUnCommitted"]),
+    ("no topics are created for the cluster name or the broker name",
+        &["clusterTopicEnable", "brokerTopicEnable"]),
+    ("the operating system's socket buffer sizes are used",
+        &["serverSocketSndBufSize", "serverSocketRcvBufSize"]),
+    ("idle connections are always closed after 120 s", &["serverChannelMaxIdleTimeSeconds"]),
+    ("the runtime always uses epoll", &["useEpollNativeSelector"]),
+    ("quorumlog has no home directory", &["rocketmqHome"]),
+    ("this feature is not implemented", &["disableConsumeIfConsumerReadSlowly"]),
+    ("a pull returns as many messages as the client requests, up to 1,024",
+        &["maxTransferCountOnMessageInMemory"]),
+    ("the client's maxMsgBytes limits a pull response, up to 4 MiB",
+        &["maxTransferBytesOnMessageInMemory"]),
+    ("metrics are not pushed, so scrape /metrics instead",
+        &["metricsGrpcExporterTarget", "metricsGrpcExporterHeader", "metricsInDelta"]),
+];
+
+/// Returns all supported keys, in the order of the reference page.
+pub(super) fn all() -> impl Iterator<Item = &'static Key> {
+    SECTIONS.iter().flat_map(|(_, keys)| *keys)
+}
+
+pub(super) fn find(name: &str) -> Option<&'static Key> {
+    all().find(|key| key.name == name)
+}
+
+/// Returns the name of every key in the three tables.
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    let unsupported = UNSUPPORTED.iter().flat_map(|(names, ..)| *names);
+    let ignored = IGNORED.iter().flat_map(|(_, names)| *names);
+    all()
+        .map(|key| key.name)
+        .chain(unsupported.chain(ignored).copied())
+}
+
+/// Returns the reason why a RocketMQ key is ignored, if it is in [`IGNORED`].
+pub(super) fn no_effect(name: &str) -> Option<&'static str> {
+    let group = IGNORED.iter().find(|(_, names)| names.contains(&name));
+    group.map(|(reason, _)| *reason)
+}
+
+/// Returns whether the parser reads the key. Only the values of such keys may be logged.
+pub(super) fn is_read(name: &str) -> bool {
+    find(name).is_some() || UNSUPPORTED.iter().any(|(names, ..)| names.contains(&name))
+}
+
+/// Returns the known key with the most similar name, if one is similar enough to be a typo.
 pub(super) fn nearest(key: &str) -> Option<&'static str> {
     let wanted = key.to_ascii_lowercase();
-    READ.iter()
-        .chain(PROMISES)
-        .copied()
-        .chain(NO_EFFECT.iter().map(|(name, _)| *name))
+    names()
         .map(|name| {
             let distance = strsim::damerau_levenshtein(&wanted, &name.to_ascii_lowercase());
             (distance, name)

@@ -1,4 +1,4 @@
-//! The keys of transactions, timer messages and POP, with RocketMQ's defaults.
+//! Settings for transactional messages, timer messages and POP.
 
 use std::time::Duration;
 
@@ -6,64 +6,61 @@ use super::ConfigError;
 use super::read::Source;
 use crate::protocol::pop::{Mode, RequestMode};
 
-const DAY_MS: u64 = 86_400_000;
-
+/// The settings for transactional messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionConfig {
-    /// `rejectTransactionMessage`.
+    /// Whether half messages are rejected (`rejectTransactionMessage`).
     pub reject: bool,
-    /// `transactionTimeOut`: until the first check.
+    /// The time from a half message to the first check with its producer (`transactionTimeOut`).
     pub timeout: Duration,
-    /// `transactionCheckInterval`: between two checks.
+    /// The interval between checks of an open transaction (`transactionCheckInterval`).
     pub check_interval: Duration,
-    /// `transactionCheckMax`.
+    /// The number of checks after which a transaction is abandoned (`transactionCheckMax`).
     pub checks_max: u32,
 }
 
+/// The settings for timer messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimerConfig {
-    /// `timerWheelEnable`.
+    /// Whether timer messages are accepted (`timerWheelEnable`).
     pub enabled: bool,
-    /// `timerMaxDelaySec`.
+    /// The maximum delay of a timer message, in milliseconds (`timerMaxDelaySec`).
     pub delay_max_ms: i64,
-    /// `recallMessageEnable`.
+    /// Whether producers may recall timer messages (`recallMessageEnable`).
     pub recall: bool,
 }
 
 pub(super) fn transactions(source: &Source<'_>) -> Result<TransactionConfig, ConfigError> {
     Ok(TransactionConfig {
-        reject: source.flag("rejectTransactionMessage", false)?,
-        timeout: source.millis("transactionTimeOut", 0, DAY_MS, 6_000)?,
-        check_interval: source.millis("transactionCheckInterval", 1, DAY_MS, 30_000)?,
-        checks_max: source
-            .number("transactionCheckMax", 0, i32::MAX as u64)?
-            .unwrap_or(15) as u32,
+        reject: source.flag("rejectTransactionMessage")?,
+        timeout: source.millis("transactionTimeOut")?,
+        check_interval: source.millis("transactionCheckInterval")?,
+        checks_max: source.number("transactionCheckMax")?,
     })
 }
 
 pub(super) fn timers(source: &Source<'_>) -> Result<TimerConfig, ConfigError> {
-    let seconds = source.number("timerMaxDelaySec", 1, i32::MAX as u64)?;
     Ok(TimerConfig {
-        enabled: source.flag("timerWheelEnable", true)?,
-        delay_max_ms: seconds.map_or(3 * DAY_MS, |seconds| seconds * 1000) as i64,
-        recall: source.flag("recallMessageEnable", false)?,
+        enabled: source.flag("timerWheelEnable")?,
+        delay_max_ms: source.number::<i64>("timerMaxDelaySec")? * 1000,
+        recall: source.flag("recallMessageEnable")?,
     })
 }
 
 pub(super) fn request_mode(source: &Source<'_>) -> Result<RequestMode, ConfigError> {
     const MODE: &str = "defaultMessageRequestMode";
     const SHARE: &str = "defaultPopShareQueueNum";
-    let mode = match source.value(MODE) {
-        None | Some("PULL") => Mode::Pull,
-        Some("POP") => Mode::Pop,
-        Some(other) => {
-            let problem = format!("{MODE}={other} is no request mode");
-            return Err(source.error(MODE, &problem, "Write PULL (the default) or POP"));
+    let mode = match source.text(MODE) {
+        "PULL" => Mode::Pull,
+        "POP" => Mode::Pop,
+        other => {
+            let problem = format!("{MODE}={other} is not a valid request mode");
+            return Err(source.error(MODE, &problem, "Use PULL (the default) or POP"));
         }
     };
     let share = match source.value(SHARE) {
         Some("-1") => 0,
-        _ => source.number(SHARE, 0, i32::MAX as u64)?.unwrap_or(0) as i32,
+        _ => source.number(SHARE)?,
     };
     Ok(RequestMode { mode, share })
 }

@@ -1,4 +1,7 @@
-//! The configuration of a running node: its values as tools are shown them, and the keys that they may change.
+//! The configuration of a running node: reporting its values, and validating run-time changes.
+//!
+//! A run-time change is a log entry, so it applies to the whole group. It goes through the same
+//! parser as a file.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -7,40 +10,28 @@ use std::time::Duration;
 use super::{BrokerRole, Config, keys, properties};
 use crate::protocol::names::TRACE_TOPIC;
 
-/// Keys that can be changed while a group runs. All are the group's: a change is an entry of the log.
-const CHANGEABLE: &[&str] = &[
-    "autoCreateSubscriptionGroup",
-    "autoCreateTopicEnable",
-    "brokerPermission",
-    "cleanFileForciblyEnable",
-    "defaultMessageRequestMode",
-    "defaultPopShareQueueNum",
-    "deleteWhen",
-    "diskMaxUsedSpaceRatio",
-    "enablePropertyFilter",
-    "fileReservedTime",
-    "recallMessageEnable",
-    "transactionCheckInterval",
-    "transactionCheckMax",
-    "transactionTimeOut",
-    "useServerSideResetOffset",
-];
 const VALUE_BYTES_MAX: usize = 128;
 
-/// By key.
+/// Configuration values as text, by key.
 pub type Values = BTreeMap<String, String>;
 
-/// The changes that the text of a properties file asks for, if all can be made. An empty value takes a change back.
+/// Parses the properties text of an `updateBrokerConfig` request. An empty value removes an earlier
+/// run-time change.
+///
+/// # Errors
+///
+/// Returns a message for the operator if any key cannot be changed at run time, or if any value is
+/// invalid.
 pub fn read_changes(text: &str) -> Result<Values, String> {
-    let asked =
-        properties::parse(text).map_err(|line| format!("line {line} has a wrong escape"))?;
+    let asked = properties::parse(text)
+        .map_err(|line| format!("line {line} contains an invalid escape sequence"))?;
     let changes: Values = asked
         .into_iter()
         .map(|asked| (asked.key, asked.value.trim().to_string()))
         .collect();
     for (key, value) in &changes {
-        if !CHANGEABLE.contains(&key.as_str()) {
-            return Err(why_not(key));
+        if !live_keys().any(|live| live == key) {
+            return Err(rejection_reason(key));
         }
         if value.len() > VALUE_BYTES_MAX {
             return Err(format!(
@@ -48,30 +39,35 @@ pub fn read_changes(text: &str) -> Result<Values, String> {
             ));
         }
     }
-    alone(&changes).map(|_| changes)
+    parse_values(&changes).map(|_| changes)
 }
 
-fn why_not(key: &str) -> String {
+/// Returns the names of the keys that can be changed at run time.
+fn live_keys() -> impl Iterator<Item = &'static str> {
+    keys::all().filter(|key| key.is_live).map(|key| key.name)
+}
+
+fn rejection_reason(key: &str) -> String {
     let key = &key[..key.floor_char_boundary(VALUE_BYTES_MAX)];
     let why = match (keys::no_effect(key), keys::nearest(key)) {
         (Some(reason), _) => return format!("{key} has no effect: {reason}"),
         (None, Some(near)) if near != key => format!("is unknown; did you mean {near}?"),
-        (None, Some(_)) => "is read at the start only: change the file of each node, and restart one after the other.".to_string(),
+        (None, Some(_)) => "is read only at startup: change the file on each node, and restart the nodes one at a time.".to_string(),
         (None, None) => "is unknown.".to_string(),
     };
     format!(
-        "{key} {why} A running group takes {}",
-        CHANGEABLE.join(", ")
+        "{key} {why} These keys can be changed at run time: {}",
+        joined(live_keys(), ", ")
     )
 }
 
-/// A configuration with these keys and no others.
-fn alone(values: &Values) -> Result<Config, String> {
+/// Parses a configuration that contains only the given keys.
+fn parse_values(values: &Values) -> Result<Config, String> {
     let text = format!("brokerIP1=127.0.0.1\n{}", as_properties(values));
     Config::parse(&text, "").map_err(|error| format!("{}. {}", error.problem, error.fix))
 }
 
-/// The text of a properties file, as Java reads it.
+/// Formats values as a Java properties file, with non-ASCII characters escaped.
 pub fn as_properties(values: &Values) -> String {
     let escaped = |unit: u16| match u8::try_from(unit) {
         Ok(plain @ b' '..=b'~') if plain != b'\\' => char::from(plain).to_string(),
@@ -99,6 +95,7 @@ fn delay_level(delay: &Duration) -> String {
     format!("{}{letter}", delay.as_secs() / unit)
 }
 
+/// Builds [`Values`] from pairs of a key and a displayable value.
 pub fn values(rows: &[(&str, &dyn Display)]) -> Values {
     rows.iter()
         .map(|(key, value)| (key.to_string(), value.to_string()))
@@ -106,12 +103,16 @@ pub fn values(rows: &[(&str, &dyn Display)]) -> Values {
 }
 
 impl Config {
-    /// With changes that [`read_changes`] has passed.
+    /// Returns this configuration with run-time changes from [`read_changes`] applied.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message for the operator if a value is invalid.
     pub fn changed(&self, changes: &Values) -> Result<Config, String> {
         let mut values = self.values_of_requests();
         values.extend(self.values_of_retention());
         values.extend(changes.clone());
-        let new = alone(&values)?;
+        let new = parse_values(&values)?;
         Ok(Config {
             auto_create_group: new.auto_create_group,
             auto_create_topic: new.auto_create_topic,
@@ -126,7 +127,8 @@ impl Config {
         })
     }
 
-    /// What counts, defaults included. Anybody may see it.
+    /// Returns the effective values, including defaults. They contain no secrets, so any client may
+    /// read them.
     pub fn values(&self) -> Values {
         let written = self
             .durability_settings
@@ -157,7 +159,7 @@ impl Config {
             ("adminWhitelist", &joined(&self.access.admins, ";")),
             ("peerWhitelist", &joined(&self.access.peers, ";")),
             ("proxyProtocolFrom", &joined(&self.access.proxies, ";")),
-            // mqadmin 4.9 exports nothing without these.
+            // `mqadmin exportConfigs` 4.9 fails without these keys.
             ("filterServerNums", &0),
             ("traceOn", &true),
             ("useTLS", &false),
@@ -269,7 +271,8 @@ impl Config {
         ])
     }
 
-    /// `brokerRole`, as RocketMQ would call what this node does.
+    /// Returns the `brokerRole` that RocketMQ would report for this node, given whether it
+    /// currently leads.
     pub fn role(&self, leads: bool) -> &'static str {
         match leads {
             true if self.role == Some(BrokerRole::Master) && !self.acks.is_asked_for => {
@@ -289,9 +292,9 @@ mod tests {
     fn each_changeable_key_changes_its_value_and_no_other() {
         let text = "brokerIP1=10.0.0.5\ntimerMaxDelaySec=5\nrejectTransactionMessage=true";
         let config = Config::parse(text, "b.conf").unwrap();
-        for key in CHANGEABLE {
+        for key in live_keys() {
             let mut wanted = config.values();
-            let other = match wanted[*key].as_str() {
+            let other = match wanted[key].as_str() {
                 "true" => "false",
                 "false" => "true",
                 "PULL" => "POP",
@@ -307,8 +310,8 @@ mod tests {
     #[test]
     fn other_changes_are_refused_with_the_reason() {
         for (text, reason) in [
-            ("flushDiskType=ASYNC_FLUSH", "is read at the start only"),
-            ("adminWhitelist=0.0.0.0/0", "is read at the start only"),
+            ("flushDiskType=ASYNC_FLUSH", "is read only at startup"),
+            ("adminWhitelist=0.0.0.0/0", "is read only at startup"),
             ("sendMessageThreadPoolNums=4", "there are no thread pools"),
             ("brokerPermision=4", "did you mean brokerPermission?"),
             ("x=1", "x is unknown"),

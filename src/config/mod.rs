@@ -1,7 +1,8 @@
-//! RocketMQ's configuration keys, read once at the edge and turned into checked values.
+//! Parsing and validation of RocketMQ's configuration keys.
 //!
-//! The rest of the program sees [`Config`] only. Every key of a file is either used, or named in a warning
-//! at start with the reason; a wrong value is an error that names key, file, line and the fix.
+//! The rest of the program sees only the validated [`Config`]. No key is ignored silently: each key
+//! in a file is used, causes a warning with the reason, or causes a [`ConfigError`]. Defaults and
+//! ranges come from the table in `keys`, which also generates `docs/configuration.md`.
 
 mod acks;
 mod controller;
@@ -26,7 +27,7 @@ use std::time::Duration;
 
 pub use self::retention::RetentionConfig;
 pub use acks::{AckPolicy, Copies, ReplicaConfig};
-pub use controller::{KEPT as CONTROLLERS_FILE, OwnerOf, voters as controller_voters};
+pub use controller::{CONTROLLERS_FILE, OwnerOf, voters as controller_voters};
 use durability_settings::Shape;
 pub use group::{check_address, node_id};
 pub use kinds::{TimerConfig, TransactionConfig};
@@ -37,134 +38,152 @@ use read::Source;
 
 use crate::protocol::pop::RequestMode;
 
-/// One node's configuration, checked.
+/// The validated configuration of one node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
-    /// `brokerClusterName`, default `DefaultCluster`.
+    /// The name of the cluster (`brokerClusterName`).
     pub cluster: String,
-    /// `brokerName`; in a group all nodes carry the same. Default: `dLegerGroup`, else `broker-a`.
+    /// The name of the broker group (`brokerName`). It is the same on all nodes of the group.
     pub broker_name: String,
-    /// `brokerIP1`: the address or name that clients reach this node at. Default: the host's first address.
+    /// The IP address or host name that clients connect to (`brokerIP1`). An IPv6 address is in
+    /// brackets.
     pub broker_host: String,
-    /// The same as messages and their ids hold it.
+    /// The IPv4 address that is written into stored messages and message ids.
     pub broker_ip: Ipv4Addr,
-    /// `bindAddress`: the address that the client, name server and peer ports listen on. The
-    /// default, 0.0.0.0, means all IPv4 and IPv6 addresses.
+    /// The local address of the client, name server and peer ports (`bindAddress`). The unspecified
+    /// address means all IPv4 and IPv6 addresses.
     pub bind_address: IpAddr,
-    /// `listenPort`, default 10911.
+    /// The client port (`listenPort`).
     pub listen_port: u16,
-    /// `writeFrontPort`, default `listenPort + 1` (the port that RocketMQ's `haListenPort` takes).
+    /// The port of this node's write front (`writeFrontPort`).
     pub front_port: u16,
-    /// `vipChannelEnabled`, default true: clients are also served two below each of these two ports.
+    /// Whether the node also listens on RocketMQ's VIP ports, which are the client port and the
+    /// write front port minus 2 (`vipChannelEnabled`).
     pub vip_channel: bool,
+    /// The source addresses that have admin, peer or proxy rights.
     pub access: Access,
-    /// `brokerPermission`, default 6: without the bit 2 no route offers a queue to write to.
+    /// The broker's permission bits (`brokerPermission`). Without the write bit, routes contain no
+    /// writable queues.
     pub permission: u32,
-    /// `namesrvListenPort`, default 9876, or 0 with `namesrvAddr`; 0 turns the built-in name server off.
+    /// The port of the built-in name server (`namesrvListenPort`), or 0 if that server is disabled.
     pub namesrv_port: u16,
-    /// `namesrvAddr`: name servers of RocketMQ's that this node registers with, `host:port`.
+    /// The standalone name servers that this node registers with, as `host:port` (`namesrvAddr`).
     pub name_servers: Vec<String>,
-    /// `storePathRootDir`.
+    /// The data directory (`storePathRootDir`).
     pub dir: PathBuf,
-    /// `enableDLegerCommitLog`, `dLegerGroup`, `dLegerPeers`, `dLegerSelfId`; a single-voter group when off.
+    /// The configured Raft membership. It contains only this node for a single broker, a master, a
+    /// slave or a learner.
     pub group: MembershipConfig,
-    /// `brokerRole`, `brokerId`; `None` for one of several voters, and for a broker that nobody follows.
+    /// The role in master/slave mode, or of a controller-mode learner. `None` for a single broker
+    /// and for a voter in DLedger or controller mode.
     pub role: Option<BrokerRole>,
-    /// `controllerAddr`, sorted. A directory keeps it, since the nodes' ids follow from it.
+    /// In controller mode, the addresses of `controllerAddr`, sorted and joined with `;`. Node ids
+    /// follow from this order, so the data directory stores a copy to detect changes.
     pub controllers: Option<String>,
-    /// `inSyncReplicas` and the keys beside it.
+    /// The replicas that must store a message before it is acknowledged.
     pub acks: AckPolicy,
-    /// `flushDiskType`: SYNC_FLUSH (default) or ASYNC_FLUSH.
+    /// Whether entries are fsynced before they count as durable (`flushDiskType=SYNC_FLUSH`).
     pub sync_flush: bool,
-    /// `flushIntervalCommitLog`: how often ASYNC_FLUSH syncs.
+    /// The interval between fsyncs with `ASYNC_FLUSH` (`flushIntervalCommitLog`).
     pub flush_interval: Duration,
-    /// `mappedFileSizeCommitLog`: bytes of a log segment; default 64 MiB.
+    /// The size of a log segment in bytes (`mappedFileSizeCommitLog`).
     pub segment_bytes: u64,
-    /// `raftHeartbeatInterval`, `raftElectionTimeoutMin`, `raftElectionTimeoutMax` (ms): 50, 150, 300.
+    /// The interval of Raft heartbeats (`raftHeartbeatInterval`). At most half of `election_min`.
     pub heartbeat: Duration,
+    /// The lower bound of the election timeout (`raftElectionTimeoutMin`).
     pub election_min: Duration,
+    /// The upper bound of the election timeout, and the leader lease (`raftElectionTimeoutMax`).
     pub election_max: Duration,
-    /// `diskReserveBytes`: free bytes below which writes are refused with code 14. Default 512 MiB.
+    /// The free disk space in bytes below which sends are refused (`diskReserveBytes`).
     pub disk_reserve: u64,
-    /// `writeFronts`, default true.
+    /// Whether routes contain write fronts (`writeFronts`). Always false if `role` is set.
     pub write_fronts: bool,
-    /// `writeHoldTimeout` (ms), default 1000: how long a node without a leader holds a write.
+    /// The time that a write waits for a leader before it is refused (`writeHoldTimeout`).
     pub write_hold: Duration,
-    /// `brokerDeduplication`, default false.
+    /// Whether a repeated send with the same unique key and body is dropped
+    /// (`brokerDeduplication`).
     pub deduplicate: bool,
-    /// `slaveReadEnable`, default false.
+    /// Whether followers and slaves serve pulls from their own log (`slaveReadEnable`).
     pub slave_read: bool,
-    /// `enablePropertyFilter`, default false: consumers may subscribe with SQL92.
+    /// Whether consumers may use SQL92 filters (`enablePropertyFilter`).
     pub property_filter: bool,
-    /// `useServerSideResetOffset`, default true.
+    /// Whether an offset reset reaches consumers in a pull response instead of a request from the
+    /// broker (`useServerSideResetOffset`).
     pub reset_by_pull: bool,
-    /// `msgTraceTopicName`, with `traceTopicEnable`.
+    /// The message trace topic to create (`msgTraceTopicName`), if `traceTopicEnable` is set.
     pub trace_topic: Option<String>,
-    /// `accessMessageInMemoryMaxRatio`, default 40: a consumer that is more of the machine's memory behind reads from a follower
-    /// that serves reads.
+    /// The consumer backlog, as a percentage of the machine's memory, above which the consumer is
+    /// redirected to a follower (`accessMessageInMemoryMaxRatio`).
     pub in_memory_percent: u64,
-    /// `autoCreateTopicEnable`, default true.
+    /// Whether a send creates a missing topic (`autoCreateTopicEnable`).
     pub auto_create_topic: bool,
-    /// `autoCreateSubscriptionGroup`, default true.
+    /// Whether a consumer group is created at its first use (`autoCreateSubscriptionGroup`).
     pub auto_create_group: bool,
-    /// `defaultTopicQueueNums`, default 8: queues of TBW102.
+    /// The number of queues of the template topic `TBW102` (`defaultTopicQueueNums`).
     pub default_topic_queues: u32,
-    /// `maxMessageSize`, default 4 MiB.
+    /// The maximum size of a message body or a batch, in bytes (`maxMessageSize`).
     pub message_bytes_max: usize,
-    /// `messageDelayLevel`, default RocketMQ's 18 levels.
+    /// The delay of each delay level, starting with level 1 (`messageDelayLevel`). Never empty.
     pub delay_levels: Vec<Duration>,
-    /// `None` with `metricsExporterType=DISABLE`.
+    /// The settings of the HTTP port, or `None` if `metricsExporterType=DISABLE`.
     pub web: Option<WebConfig>,
+    /// The destination and format of the node's log output.
     pub log: LoggingConfig,
+    /// The settings for transactional messages.
     pub transactions: TransactionConfig,
+    /// The settings for timer messages.
     pub timers: TimerConfig,
+    /// The settings that decide when old messages are deleted.
     pub retention: RetentionConfig,
-    /// `defaultMessageRequestMode`, `defaultPopShareQueueNum`.
+    /// The default pull or POP mode of consumers (`defaultMessageRequestMode`,
+    /// `defaultPopShareQueueNum`).
     pub request_mode: RequestMode,
-    /// Keys that decide what may be lost, with their values: `-` where the file does not say.
+    /// The audited keys that affect durability, with their values in the file, or `-` if not set.
     pub durability_settings: Vec<(String, String)>,
-    /// Lines for the operator about keys that were not understood or have no effect.
+    /// Startup warnings for the operator, such as unknown and ignored keys.
     pub warnings: Vec<String>,
 }
 
-/// The group this node belongs to.
+/// The configured members of this node's Raft group.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MembershipConfig {
+    /// The name of the Raft group.
     pub name: String,
-    /// This node's id: the number in `dLegerSelfId` plus one (`n0` is 1), as RocketMQ gives broker ids.
+    /// The id of this node. As in RocketMQ, it is the number in `dLegerSelfId` plus one.
     pub node: u64,
-    /// `n0`, `n1`, ... as written, by node id.
+    /// The name of each member, such as `n0`, by node id.
     pub names: BTreeMap<u64, String>,
-    /// Peer addresses `host:port` by node id. One entry for a single broker (`127.0.0.1:0`: nobody dials it).
+    /// The peer address (`host:port`) of each member, by node id. A single broker has the
+    /// placeholder `127.0.0.1:0`.
     pub peers: BTreeMap<u64, String>,
 }
 
-/// What is wrong with a configuration: names key, file, line, and the fix.
+/// An error in a configuration file. It displays as `file:line: problem. fix`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}{}: {problem}. {fix}", line.map(|l| format!(":{l}")).unwrap_or_default())]
 pub struct ConfigError {
+    /// The path of the file.
     pub file: String,
+    /// The 1-based line number, or `None` if the error is not about a line in the file.
     pub line: Option<usize>,
+    /// The cause, without a final period.
     pub problem: String,
+    /// The action that the operator should take.
     pub fix: String,
 }
 
-/// All that is wrong with a file.
+/// All errors in a configuration file. It displays one error per line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.iter().map(ConfigError::to_string).collect::<Vec<_>>().join("\n"))]
 pub struct ConfigErrors(pub Vec<ConfigError>);
 
-/// Bytes of a body that RocketMQ's clients and this server bound a message by.
+/// The upper bound of `maxMessageSize`: the largest body that fits into a frame.
 const MESSAGE_BYTES_MAX: u64 = crate::protocol::message::BODY_BYTES_MAX as u64;
-/// Longest delay of a level: 1,000 days.
+/// The longest allowed delay of a delay level.
 const DELAY_SECONDS_MAX: u64 = 1_000 * 86_400;
-/// RocketMQ's `messageDelayLevel`.
-const DELAY_LEVELS: &str = "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h";
-const MIB: u64 = 1024 * 1024;
-const LISTEN_PORT: u16 = 10911;
 
 impl MembershipConfig {
-    /// A group of one, `n0` being node 1.
+    /// Returns a membership that contains only the given node. Node 1 is named `n0`.
     pub fn alone(name: &str, node: u64, address: String) -> MembershipConfig {
         MembershipConfig {
             name: name.to_string(),
@@ -176,18 +195,27 @@ impl MembershipConfig {
 }
 
 impl Config {
-    /// Reads a properties file (`key=value`, `#` comments, Java's escapes as RocketMQ reads them). Where the file does not say
-    /// which node this is, its directory may.
-    /// `more`: lines that count as if they were at its end.
+    /// Reads and validates a properties file.
+    ///
+    /// `more` contains additional lines, which override the file. In controller mode, `owner_of`
+    /// identifies this node from its data directory. This function blocks on file I/O and DNS.
+    ///
+    /// # Errors
+    ///
+    /// Returns all errors that were found, or one error if the file cannot be read.
     pub fn load(path: &Path, more: &str, owner_of: OwnerOf<'_>) -> Result<Config, ConfigErrors> {
         let file = path.display().to_string();
         let text = read_file(path).map_err(|error| ConfigErrors(vec![error]))?;
         let text = format!("{text}\n{more}");
         Config::read(&text, &file, owner_of)
-            .map_err(|first| ConfigErrors(all_faults(first, &text, &file, owner_of)))
+            .map_err(|first| ConfigErrors(all_errors(first, &text, &file, owner_of)))
     }
 
-    /// As [`Config::load`] from a text; `file` is what errors call it.
+    /// Validates a configuration text. `file` is the name that errors and warnings use.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first error in the text.
     pub fn parse(text: &str, file: &str) -> Result<Config, ConfigError> {
         Config::read(text, file, &|_| None)
     }
@@ -198,9 +226,9 @@ impl Config {
         let broker_name = source.broker_name()?;
         let bind_address = network::bind_address(&source)?;
         let (broker_host, broker_ip) = network::broker_host(&source, bind_address, &mut warnings)?;
-        let is_controlled = source.flag("enableControllerMode", false)?;
-        let is_voted = is_controlled || source.flag("enableDLegerCommitLog", false)?;
-        let (group, controllers) = if is_controlled {
+        let is_controller_mode = source.flag("enableControllerMode")?;
+        let elects_leader = is_controller_mode || source.flag("enableDLegerCommitLog")?;
+        let (group, controllers) = if is_controller_mode {
             let read = controller::read(&source, &broker_name, owner_of, &mut warnings);
             let (group, controllers) = read?;
             (group, Some(controllers))
@@ -210,7 +238,7 @@ impl Config {
                 None,
             )
         };
-        let role = if is_voted {
+        let role = if elects_leader {
             group.is_none().then_some(BrokerRole::Learner)
         } else {
             pair::read(&source, &mut warnings)?
@@ -221,10 +249,10 @@ impl Config {
         };
         let voters = controllers.as_deref().map(controller::voters);
         let voters = voters.as_ref().unwrap_or(&group.peers).len();
-        if is_controlled {
-            group::warn_of_even(&source, "controllerAddr", voters, &mut warnings);
+        if is_controller_mode {
+            group::warn_of_even_voter_count(&source, "controllerAddr", voters, &mut warnings);
         }
-        let shape = match (is_voted, role) {
+        let shape = match (elects_leader, role) {
             (true, None) => Shape::Group,
             (true, Some(_)) => Shape::Learner,
             (false, Some(_)) => Shape::Pair,
@@ -233,30 +261,31 @@ impl Config {
         durability_settings::check(&source, shape, &mut warnings)?;
         let mut acks = match shape {
             Shape::Group | Shape::Learner => acks::read(&source, voters, &mut warnings)?,
-            Shape::Pair => acks::of_pair(&source, &mut warnings)?,
+            Shape::Pair => acks::read_master_slave(&source, &mut warnings)?,
             Shape::Single => AckPolicy::default(),
         };
         let message_bytes_max = message_bytes_max(&source, &mut warnings)?;
-        // One message on its way puts no replica out of sync.
+        // A single large message in flight must not put a replica out of sync.
         acks.behind_max = acks.behind_max.max(2 * message_bytes_max);
-        name_the_rest(&source, &mut warnings);
+        warn_of_unused_keys(&source, &mut warnings);
         let name_servers = name_servers(&source)?;
         let config = Config {
-            cluster: source
-                .name("brokerClusterName")?
-                .unwrap_or_else(|| "DefaultCluster".to_string()),
+            cluster: source.name("brokerClusterName")?.unwrap_or_default(),
             broker_name,
             broker_host,
             broker_ip,
             bind_address,
-            listen_port: source.port("listenPort", 1)?.unwrap_or(LISTEN_PORT),
+            listen_port: source.number("listenPort")?,
             front_port: 0,
-            vip_channel: source.flag("vipChannelEnabled", true)?,
+            vip_channel: source.flag("vipChannelEnabled")?,
             access: network::access(&source)?,
-            permission: source.number("brokerPermission", 4, 7)?.unwrap_or(6) as u32,
-            namesrv_port: source
-                .port("namesrvListenPort", 0)?
-                .unwrap_or(if name_servers.is_empty() { 9876 } else { 0 }),
+            permission: source.number("brokerPermission")?,
+            namesrv_port: if name_servers.is_empty() || source.value("namesrvListenPort").is_some()
+            {
+                source.number("namesrvListenPort")?
+            } else {
+                0
+            },
             name_servers,
             dir: dir(&source),
             group,
@@ -264,32 +293,25 @@ impl Config {
             controllers,
             acks,
             sync_flush: sync_flush(&source, &mut warnings)?,
-            flush_interval: source.millis("flushIntervalCommitLog", 1, 60_000, 500)?,
-            segment_bytes: source
-                .number("mappedFileSizeCommitLog", MIB, 4096 * MIB)?
-                .unwrap_or(64 * MIB),
-            heartbeat: source.millis("raftHeartbeatInterval", 5, 10_000, 50)?,
-            election_min: source.millis("raftElectionTimeoutMin", 10, 60_000, 150)?,
-            election_max: source.millis("raftElectionTimeoutMax", 20, 120_000, 300)?,
-            disk_reserve: source
-                .number("diskReserveBytes", 0, u64::MAX / 2)?
-                .unwrap_or(512 * MIB),
-            // With one voter there is nobody to pass a write on to, and the port is that of the slaves.
-            write_fronts: source.flag("writeFronts", true)? && role.is_none(),
-            write_hold: source.millis("writeHoldTimeout", 0, 2000, 1000)?,
-            deduplicate: source.flag("brokerDeduplication", false)?,
-            slave_read: source.flag("slaveReadEnable", false)?,
-            property_filter: source.flag("enablePropertyFilter", false)?,
+            flush_interval: source.millis("flushIntervalCommitLog")?,
+            segment_bytes: source.number("mappedFileSizeCommitLog")?,
+            heartbeat: source.millis("raftHeartbeatInterval")?,
+            election_min: source.millis("raftElectionTimeoutMin")?,
+            election_max: source.millis("raftElectionTimeoutMax")?,
+            disk_reserve: source.number("diskReserveBytes")?,
+            // Master/slave mode has no failover for a write front to hide, and uses the same
+            // default port for replication.
+            write_fronts: source.flag("writeFronts")? && role.is_none(),
+            write_hold: source.millis("writeHoldTimeout")?,
+            deduplicate: source.flag("brokerDeduplication")?,
+            slave_read: source.flag("slaveReadEnable")?,
+            property_filter: source.flag("enablePropertyFilter")?,
             trace_topic: trace_topic(&source)?,
-            reset_by_pull: source.flag("useServerSideResetOffset", true)?,
-            in_memory_percent: source
-                .number("accessMessageInMemoryMaxRatio", 0, 100)?
-                .unwrap_or(40),
-            auto_create_topic: source.flag("autoCreateTopicEnable", true)?,
-            auto_create_group: source.flag("autoCreateSubscriptionGroup", true)?,
-            default_topic_queues: source
-                .number("defaultTopicQueueNums", 1, 1024)?
-                .unwrap_or(8) as u32,
+            reset_by_pull: source.flag("useServerSideResetOffset")?,
+            in_memory_percent: source.number("accessMessageInMemoryMaxRatio")?,
+            auto_create_topic: source.flag("autoCreateTopicEnable")?,
+            auto_create_group: source.flag("autoCreateSubscriptionGroup")?,
+            default_topic_queues: source.number("defaultTopicQueueNums")?,
             message_bytes_max: message_bytes_max as usize,
             delay_levels: delay_levels(&source)?,
             web: operations::web(&source, &mut warnings)?,
@@ -301,7 +323,7 @@ impl Config {
             durability_settings: durability_settings::values(&source),
             warnings,
         };
-        check_timers(&source, &config)?;
+        check_raft_timeouts(&source, &config)?;
         with_front_port(&source, config)
     }
 
@@ -321,12 +343,12 @@ impl Config {
         }
     }
 
-    /// `host:port` for clients.
+    /// Returns the `host:port` that clients connect to.
     pub fn address(&self) -> String {
         format!("{}:{}", self.broker_host, self.listen_port)
     }
 
-    /// What clients know this node by while it does not lead.
+    /// Returns the broker id under which routes list this node while it is not the leader.
     pub fn broker_id(&self) -> u64 {
         match self.role {
             Some(BrokerRole::Slave { broker_id }) => broker_id,
@@ -334,7 +356,7 @@ impl Config {
         }
     }
 
-    /// This node's name in the group (`n0`).
+    /// Returns this node's name in the group, such as `n0`.
     pub fn node_name(&self) -> &str {
         &self.group.names[&self.group.node]
     }
@@ -342,21 +364,22 @@ impl Config {
 
 fn trace_topic(source: &Source<'_>) -> Result<Option<String>, ConfigError> {
     let name = source.name("msgTraceTopicName")?;
-    let name = name.unwrap_or_else(|| crate::protocol::names::TRACE_TOPIC.to_string());
-    Ok(source.flag("traceTopicEnable", false)?.then_some(name))
+    let is_enabled = source.flag("traceTopicEnable")?;
+    Ok(name.filter(|_| is_enabled))
 }
 
 fn message_bytes_max(source: &Source<'_>, warnings: &mut Vec<String>) -> Result<u64, ConfigError> {
-    let asked = source.number("maxMessageSize", 1, i32::MAX as u64)?;
-    if asked > Some(MESSAGE_BYTES_MAX) {
-        let text = format!("counts as {MESSAGE_BYTES_MAX}: a frame has 16 MiB at most");
+    let configured: u64 = source.number("maxMessageSize")?;
+    if configured > MESSAGE_BYTES_MAX {
+        let text =
+            format!("is lowered to {MESSAGE_BYTES_MAX}, because a frame is limited to 16 MiB");
         warnings.push(source.warn("maxMessageSize", &text));
     }
-    Ok(asked.unwrap_or(4 * MIB).min(MESSAGE_BYTES_MAX))
+    Ok(configured.min(MESSAGE_BYTES_MAX))
 }
 
-/// Reads the file again without each line that was wrong, and adds what is wrong then.
-fn all_faults(
+/// Collects further errors after the first, by removing each invalid line and parsing again.
+fn all_errors(
     first: ConfigError,
     text: &str,
     file: &str,
@@ -365,7 +388,7 @@ fn all_faults(
     let mut lines: Vec<&str> = text.lines().collect();
     let mut removed: Vec<&str> = Vec::new();
     let mut wrong = first.line;
-    let mut faults = vec![first];
+    let mut errors = vec![first];
     while let Some(line) = wrong.and_then(|line| lines.get_mut(line - 1))
         && !line.is_empty()
     {
@@ -375,15 +398,20 @@ fn all_faults(
             break;
         };
         wrong = next.line;
-        // It may be there only because a line is missing now.
+        // Skip errors that the removal of an earlier line may have caused.
         if wrong.is_some() && !removed.iter().any(|key| next.to_string().contains(key)) {
-            faults.push(next);
+            errors.push(next);
         }
     }
-    faults
+    errors
 }
 
-/// Reads the listen address and the access lists from RocketMQ's namesrv.conf.
+/// Reads the listen address and the access lists from RocketMQ's `namesrv.conf`. Returns the
+/// defaults if there is no file.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read or contains an invalid value.
 pub fn name_server(
     path: Option<&Path>,
     warnings: &mut Vec<String>,
@@ -403,10 +431,13 @@ pub fn name_server(
     let source = Source::parse(&text, &file, warnings)?;
     for property in source.properties() {
         if !READ.contains(&property.key.as_str()) {
-            warnings.push(source.warn(&property.key, "has no effect on a name server here"));
+            warnings.push(source.warn(&property.key, "has no effect on a standalone name server"));
         }
     }
-    let port = source.port("listenPort", 1)?.unwrap_or(DEFAULT);
+    let port = match source.value("listenPort") {
+        Some(_) => source.number("listenPort")?,
+        None => DEFAULT,
+    };
     let address = SocketAddr::new(network::bind_address(&source)?, port);
     Ok((address, network::access(&source)?))
 }
@@ -422,8 +453,8 @@ fn read_file(path: &Path) -> Result<String, ConfigError> {
     })
 }
 
-/// Names every key that is not read: without effect and why, or unknown and what was probably meant.
-fn name_the_rest(source: &Source<'_>, warnings: &mut Vec<String>) {
+/// Adds a warning for each ignored or unknown key, with the reason or a spelling suggestion.
+fn warn_of_unused_keys(source: &Source<'_>, warnings: &mut Vec<String>) {
     for property in source.properties() {
         let key = property.key.as_str();
         if keys::is_read(key) {
@@ -439,20 +470,20 @@ fn name_the_rest(source: &Source<'_>, warnings: &mut Vec<String>) {
 }
 
 fn name_servers(source: &Source<'_>) -> Result<Vec<String>, ConfigError> {
-    let list = source.value("namesrvAddr").unwrap_or_default().split(';');
+    let list = source.text("namesrvAddr").split(';');
     let list = list.map(str::trim).filter(|address| !address.is_empty());
     let checked = list.map(|address| match group::check_address(address) {
         Ok(()) => Ok(address.to_string()),
         Err(why) => Err(source.error(
             "namesrvAddr",
             &format!("namesrvAddr: {address}: {why}"),
-            "Write namesrvAddr=host:port;host:port",
+            "Use the form namesrvAddr=host:port;host:port",
         )),
     });
     checked.collect()
 }
 
-/// `storePathRootDir`; RocketMQ's default is `~/store`.
+/// Returns the data directory. The default is `~/store`, as in RocketMQ.
 fn dir(source: &Source<'_>) -> PathBuf {
     if let Some(dir) = source.value("storePathRootDir") {
         return PathBuf::from(dir);
@@ -464,32 +495,32 @@ fn dir(source: &Source<'_>) -> PathBuf {
 }
 
 fn sync_flush(source: &Source<'_>, warnings: &mut Vec<String>) -> Result<bool, ConfigError> {
-    match source.value("flushDiskType") {
-        None | Some("SYNC_FLUSH") => Ok(true),
-        Some("ASYNC_FLUSH") => {
+    match source.text("flushDiskType") {
+        "SYNC_FLUSH" => Ok(true),
+        "ASYNC_FLUSH" => {
             warnings.push(source.warn(
                 "flushDiskType",
-                "acknowledges before the disk has a message: a power cut of several nodes can lose it",
+                "acknowledges messages before fsync: a power failure can lose acknowledged messages",
             ));
             Ok(false)
         }
-        Some(other) => Err(source.error(
+        other => Err(source.error(
             "flushDiskType",
-            &format!("flushDiskType={other} is no flush type"),
-            "Write SYNC_FLUSH (the default) or ASYNC_FLUSH",
+            &format!("flushDiskType={other} is not a valid flush type"),
+            "Use SYNC_FLUSH (the default) or ASYNC_FLUSH",
         )),
     }
 }
 
 fn delay_levels(source: &Source<'_>) -> Result<Vec<Duration>, ConfigError> {
-    let text = source.value("messageDelayLevel").unwrap_or(DELAY_LEVELS);
+    let text = source.text("messageDelayLevel");
     let levels: Option<Vec<Duration>> = text.split_whitespace().map(delay_level).collect();
     match levels {
         Some(levels) if (1..=64).contains(&levels.len()) => Ok(levels),
         _ => Err(source.error(
             "messageDelayLevel",
-            &format!("messageDelayLevel={text} is not 1 to 64 delays"),
-            "Write numbers with s, m, h or d between blanks, for example 1s 5s 1m 2h",
+            &format!("messageDelayLevel={text} is not a list of 1 to 64 delays"),
+            "Use numbers with the unit s, m, h or d, separated by spaces, for example 1s 5s 1m 2h",
         )),
     }
 }
@@ -507,7 +538,7 @@ fn delay_level(text: &str) -> Option<Duration> {
     (seconds <= DELAY_SECONDS_MAX).then(|| Duration::from_secs(seconds))
 }
 
-fn check_timers(source: &Source<'_>, config: &Config) -> Result<(), ConfigError> {
+fn check_raft_timeouts(source: &Source<'_>, config: &Config) -> Result<(), ConfigError> {
     let ms = |d: Duration| d.as_millis();
     if config.election_min >= config.election_max {
         return Err(source.error(
@@ -517,7 +548,7 @@ fn check_timers(source: &Source<'_>, config: &Config) -> Result<(), ConfigError>
                 ms(config.election_min),
                 ms(config.election_max)
             ),
-            "Make the maximum about twice the minimum, so that two nodes rarely stand at once",
+            "Make the maximum about twice the minimum, so that two nodes rarely start an election at the same time",
         ));
     }
     if config.heartbeat * 2 > config.election_min {
@@ -528,15 +559,18 @@ fn check_timers(source: &Source<'_>, config: &Config) -> Result<(), ConfigError>
                 ms(config.heartbeat),
                 ms(config.election_min)
             ),
-            "Make the heartbeat a third of the election timeout, so that one lost heartbeat costs no election",
+            "Set the interval to a third of the election timeout, so that one lost heartbeat does not cause an election",
         ));
     }
     Ok(())
 }
 
-/// Sets the write front's port, and makes sure that the node's four ports differ.
+/// Sets the write front port, and verifies that the node's ports are all different.
 fn with_front_port(source: &Source<'_>, mut config: Config) -> Result<Config, ConfigError> {
-    config.front_port = match (source.port("writeFrontPort", 1)?, config.listen_port) {
+    config.front_port = match (
+        source.optional_number("writeFrontPort")?,
+        config.listen_port,
+    ) {
         (Some(port), _) => port,
         (None, u16::MAX) => {
             return Err(source.error(

@@ -1,4 +1,4 @@
-//! The keys that say where clients find this node, and whose word counts.
+//! Network settings: the node's addresses, and the lists of trusted source addresses.
 
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
 
@@ -9,24 +9,28 @@ use super::ConfigError;
 use super::group::check_address;
 use super::read::Source;
 
+/// The source addresses that have more rights than an ordinary client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
-    /// `adminWhitelist`: who may delete, reconfigure and reset, beside this machine.
+    /// The networks that may send restricted admin requests, in addition to this machine
+    /// (`adminWhitelist`).
     pub admins: Vec<IpNet>,
     /// `peerWhitelist`: addresses that may connect to the peer port in addition to this machine,
     /// the members and `admins`. It grants no admin rights on the client ports.
     pub peers: Vec<IpNet>,
-    /// `proxyProtocolFrom`: whose PROXY header names the client.
+    /// The load balancers whose PROXY protocol header is trusted (`proxyProtocolFrom`).
     pub proxies: Vec<IpNet>,
 }
 
 impl Access {
+    /// Returns whether `ip` belongs to this machine or is in `adminWhitelist`.
     pub fn is_admin(&self, ip: IpAddr) -> bool {
         ip.is_loopback()
             || self.admins.iter().any(|net| net.contains(&ip))
             || source_towards(ip) == Some(ip)
     }
 
+    /// Returns whether a PROXY protocol header from `ip` is trusted.
     pub fn is_proxy(&self, ip: IpAddr) -> bool {
         self.proxies.iter().any(|net| net.contains(&ip))
     }
@@ -48,23 +52,25 @@ fn networks(source: &Source<'_>, key: &str) -> Result<Vec<IpNet>, ConfigError> {
             source.error(
                 key,
                 &problem,
-                &format!("Write for example {key}=10.0.0.7;10.1.0.0/16;fd00::/8"),
+                &format!(
+                    "Use addresses or networks, for example {key}=10.0.0.7;10.1.0.0/16;fd00::/8"
+                ),
             )
         })
     };
-    let list = source.value(key).unwrap_or_default().split([';', ',', ' ']);
+    let list = source.text(key).split([';', ',', ' ']);
     list.filter(|text| !text.is_empty()).map(network).collect()
 }
 
 /// Reads `bindAddress`. The default is the unspecified address.
 pub(super) fn bind_address(source: &Source<'_>) -> Result<IpAddr, ConfigError> {
-    let value = source.value("bindAddress").unwrap_or("0.0.0.0");
+    let value = source.text("bindAddress");
     let address = value.trim_matches(['[', ']']).parse::<IpAddr>();
     address.map(|ip| ip.to_canonical()).map_err(|_| {
         source.error(
             "bindAddress",
             &format!("bindAddress={value} is not an IP address"),
-            "Write an address of this machine, or 0.0.0.0 for all addresses",
+            "Use an address of this machine, or 0.0.0.0 for all addresses",
         )
     })
 }
@@ -80,7 +86,7 @@ pub(super) fn broker_host(
     let Some(value) = source.value("brokerIP1").or(bound.as_deref()) else {
         let ip = first_address().unwrap_or_else(|| {
             let text =
-                "no address of this host was found; clients are told 127.0.0.1 (set brokerIP1)";
+                "no network address of this machine was found, so routes will contain 127.0.0.1: set brokerIP1";
             warnings.push(text.to_string());
             Ipv4Addr::LOCALHOST
         });
@@ -89,8 +95,10 @@ pub(super) fn broker_host(
     let host = host(value).ok_or_else(|| {
         source.error(
             "brokerIP1",
-            &format!("brokerIP1={value} is no address or host name that clients can dial"),
-            "Write the address that clients reach this node at, for example brokerIP1=10.0.0.5",
+            &format!(
+                "brokerIP1={value} is not an address or host name that clients can connect to"
+            ),
+            "Use the address at which clients reach this node, for example brokerIP1=10.0.0.5",
         )
     })?;
     let mut found = format!("{host}:1").to_socket_addrs().into_iter().flatten();
@@ -98,14 +106,15 @@ pub(super) fn broker_host(
         .find_map(|address| ipv4(address.ip()))
         .unwrap_or_else(|| {
             let ip = first_address().unwrap_or(Ipv4Addr::LOCALHOST);
-            let text = format!("has no IPv4 address on this machine: message ids hold {ip}");
+            let text =
+                format!("does not resolve to an IPv4 address: message ids will contain {ip}");
             warnings.push(source.warn("brokerIP1", &text));
             ip
         });
     Ok((host, ip))
 }
 
-/// As it stands before a port.
+/// Returns `value` in the form used in `host:port`, or `None` if clients cannot connect to it.
 fn host(value: &str) -> Option<String> {
     match value.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST => None,
@@ -126,9 +135,9 @@ fn ipv4(ip: IpAddr) -> Option<Ipv4Addr> {
     }
 }
 
-/// The address that this host would use towards the outside.
+/// Returns the IPv4 source address of this machine's default route.
 fn first_address() -> Option<Ipv4Addr> {
-    // An address of the documentation block: only the route to it matters.
+    // This address is reserved for documentation. It only selects a route, and no packet is sent.
     ipv4(source_towards([198, 51, 100, 1].into())?)
 }
 
@@ -138,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn admins_are_this_machine_and_those_of_the_list() {
+    fn this_machine_and_the_whitelist_have_admin_rights() {
         let text = "adminWhitelist=203.0.113.7; 203.0.113.128/25,2001:db8::/64";
         let access = Config::parse(text, "b.conf").unwrap().access;
         for (ip, is_admin) in [

@@ -1,4 +1,4 @@
-//! The keys of the HTTP port and of the log files, and which values nobody else may see.
+//! Settings for the HTTP port and for logging, and the redaction of configuration files.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -6,43 +6,45 @@ use std::path::PathBuf;
 use super::read::Source;
 use super::{ConfigError, keys, properties};
 
-/// The port with metrics, health and the web page.
+/// The settings of the HTTP port, which serves metrics, health probes and the web page.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WebConfig {
-    /// `metricsPromExporterHost`, default 127.0.0.1.
+    /// The local address to listen on (`metricsPromExporterHost`).
     pub host: String,
-    /// `metricsPromExporterPort`; `None`: 5557, or the next one that is free.
+    /// The port to listen on (`metricsPromExporterPort`), or `None` to search for a free port.
     pub port: Option<u16>,
-    /// `metricsLabel`: on every series.
+    /// Additional labels for every series, by name (`metricsLabel`).
     pub labels: BTreeMap<String, String>,
-    /// `metricsTopicsMax`, default 200: series of one name that are told by topic or group.
+    /// The maximum number of per-topic or per-group series of one metric (`metricsTopicsMax`).
     pub topics_max: usize,
-    /// `webHostNames`: DNS names that browsers may use for this port.
+    /// The lowercase DNS names that are accepted in the `Host` header (`webHostNames`).
     pub host_names: Vec<String>,
-    /// `drillReportDir`, default `drill-report`, as `quorumlog drill --out`.
+    /// The directory of the drill report that the web page shows (`drillReportDir`).
     pub drill_dir: PathBuf,
 }
 
+/// The destination and format of a node's log output.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LoggingConfig {
-    /// `logFile`; standard error without it.
+    /// The log file (`logFile`), or `None` for standard error.
     pub file: Option<PathBuf>,
-    /// `logFileMaxBytes`, default 64 MiB.
+    /// The size in bytes at which the log file is rotated (`logFileMaxBytes`).
     pub file_bytes_max: u64,
-    /// `logFileCount`, default 5, the one being written included.
+    /// The number of log files to keep, including the current file (`logFileCount`).
     pub files: u64,
-    /// `logFormat=JSON`.
+    /// Whether each log line is a JSON object (`logFormat=JSON`).
     pub json: bool,
 }
 
 impl WebConfig {
-    /// The ports to try, in turn: several nodes may share a machine.
+    /// Returns the ports to try, in order. The default is a range, so that several nodes can share
+    /// a machine.
     pub fn ports(&self) -> std::ops::RangeInclusive<u16> {
         self.port.map_or(5557..=5576, |port| port..=port)
     }
 }
 
-/// `None` with `metricsExporterType=DISABLE`.
+/// Reads the settings of the HTTP port. Returns `None` if `metricsExporterType=DISABLE`.
 pub(super) fn web(
     source: &Source<'_>,
     warnings: &mut Vec<String>,
@@ -50,37 +52,32 @@ pub(super) fn web(
     const TYPE: &str = "metricsExporterType";
     let names = list(source, "webHostNames").map(str::to_ascii_lowercase);
     let keys = WebConfig {
-        host: source
-            .value("metricsPromExporterHost")
-            .unwrap_or("127.0.0.1")
-            .to_string(),
-        port: source.port("metricsPromExporterPort", 0)?,
+        host: source.text("metricsPromExporterHost").to_string(),
+        port: source.optional_number("metricsPromExporterPort")?,
         labels: labels(source)?,
-        topics_max: source
-            .number("metricsTopicsMax", 0, 100_000)?
-            .unwrap_or(200) as usize,
+        topics_max: source.number("metricsTopicsMax")?,
         host_names: names.collect(),
-        drill_dir: source
-            .value("drillReportDir")
-            .unwrap_or("drill-report")
-            .into(),
+        drill_dir: source.text("drillReportDir").into(),
     };
-    match source.value(TYPE) {
-        None | Some("PROM") => {}
-        Some("DISABLE") => return Ok(None),
-        Some("OTLP_GRPC" | "LOG") => {
-            warnings.push(source.warn(TYPE, "counts as PROM: let the collector scrape /metrics"));
+    match source.text(TYPE) {
+        "PROM" => {}
+        "DISABLE" => return Ok(None),
+        "OTLP_GRPC" | "LOG" => {
+            warnings.push(source.warn(
+                TYPE,
+                "is treated as PROM: configure the collector to scrape /metrics",
+            ));
         }
-        Some(other) => {
-            let problem = format!("{TYPE}={other} is no exporter");
-            return Err(source.error(TYPE, &problem, "Write PROM (the default) or DISABLE"));
+        other => {
+            let problem = format!("{TYPE}={other} is not a valid exporter type");
+            return Err(source.error(TYPE, &problem, "Use PROM (the default) or DISABLE"));
         }
     }
     Ok(Some(keys))
 }
 
 fn list<'a>(source: &'a Source<'_>, key: &str) -> impl Iterator<Item = &'a str> {
-    let items = source.value(key).unwrap_or_default().split(',');
+    let items = source.text(key).split(',');
     items.map(str::trim).filter(|item| !item.is_empty())
 }
 
@@ -95,8 +92,8 @@ fn labels(source: &Source<'_>) -> Result<BTreeMap<String, String>, ConfigError> 
         Some((name, value)) if is_name(name) => Ok((name.to_string(), value.to_string())),
         _ => Err(source.error(
             "metricsLabel",
-            &format!("metricsLabel: {item} is no label"),
-            "Write name:value,name:value; a name begins with a letter, has letters, digits and '_', and is not le",
+            &format!("metricsLabel: {item} is not a valid label"),
+            "Use name:value,name:value. A name must start with a letter, contain only letters, digits and '_', and not be 'le'",
         )),
     }
     };
@@ -106,26 +103,21 @@ fn labels(source: &Source<'_>) -> Result<BTreeMap<String, String>, ConfigError> 
 pub(super) fn log(source: &Source<'_>) -> Result<LoggingConfig, ConfigError> {
     Ok(LoggingConfig {
         file: source.value("logFile").map(PathBuf::from),
-        file_bytes_max: source
-            .number("logFileMaxBytes", 1024, 1 << 40)?
-            .unwrap_or(64 << 20),
-        files: source.number("logFileCount", 2, 100)?.unwrap_or(5),
-        json: match source.value("logFormat") {
-            None | Some("TEXT") => false,
-            Some("JSON") => true,
-            Some(other) => {
-                let problem = format!("logFormat={other} is no format");
-                return Err(source.error(
-                    "logFormat",
-                    &problem,
-                    "Write TEXT (the default) or JSON",
-                ));
+        file_bytes_max: source.number("logFileMaxBytes")?,
+        files: source.number("logFileCount")?,
+        json: match source.text("logFormat") {
+            "TEXT" => false,
+            "JSON" => true,
+            other => {
+                let problem = format!("logFormat={other} is not a valid log format");
+                return Err(source.error("logFormat", &problem, "Use TEXT (the default) or JSON"));
             }
         },
     })
 }
 
-/// A configuration for other eyes, and the keys that were left out: the unknown ones. Comments go, too.
+/// Redacts a configuration file for a support bundle. Removes comments, unknown keys, and the
+/// values of ignored keys. Returns the redacted text and the names of the unknown keys.
 pub fn without_secrets(text: &str) -> (String, Vec<String>) {
     let (mut shown, mut hidden) = (String::new(), Vec::new());
     for property in properties::parse(text).unwrap_or_default() {
@@ -135,7 +127,7 @@ pub fn without_secrets(text: &str) -> (String, Vec<String>) {
         } else if keys::no_effect(key).is_some() {
             shown.push_str(&format!("{key}=(hidden)\n"));
         } else {
-            // The key, too: a secret on a line of its own reads as one.
+            // Hide the key as well: a secret on its own line is parsed as a key.
             shown.push_str(&format!("# line {} is hidden\n", property.line));
             hidden.push(property.key);
         }
@@ -153,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_port_is_on_and_on_loopback_unless_told_otherwise() {
+    fn the_http_port_is_enabled_on_loopback_by_default() {
         let web = parse("metricsLabel=zone:a:1, rack:7").unwrap().web.unwrap();
         assert_eq!(
             (web.host.as_str(), *web.ports().start()),
@@ -164,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_value_is_refused_with_its_line() {
+    fn an_invalid_value_is_reported_with_its_line() {
         for line in [
             "metricsLabel=zone",
             "metricsLabel=a-b:c",
@@ -177,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_warning_tells_no_secret() {
+    fn a_warning_omits_the_value_of_an_unknown_key() {
         let warnings = parse("tlsKeyPassword=hunter2").unwrap().warnings.concat();
         assert!(
             warnings.contains("tlsKeyPassword") && !warnings.contains("hunter2"),

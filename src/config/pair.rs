@@ -1,21 +1,25 @@
-//! `brokerRole`, `brokerId` and `haListenPort`: a master that acknowledges by itself, and the slaves that follow it.
+//! Master/slave mode: `brokerRole`, `brokerId` and `haListenPort`.
 
 use super::read::Source;
 use super::{ConfigError, MembershipConfig};
 
-/// The part of a broker that is not one of several voters.
+/// The configured role of a broker that takes no part in elections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BrokerRole {
-    /// Slaves may follow it.
+    /// The only voter of its group. Slaves replicate its log.
     Master,
-    /// Clients see it under this `brokerId`.
-    Slave { broker_id: u64 },
-    /// In controller mode, and not in `controllerAddr`: it follows whoever leads there.
+    /// A replica of a master.
+    Slave {
+        /// The nonzero id under which routes list this slave.
+        broker_id: u64,
+    },
+    /// A controller-mode broker that is not in `controllerAddr`. It replicates the leader's log and
+    /// has no vote.
     Learner,
 }
 
-/// Keys that say that there are replicas.
-const OF_REPLICAS: [&str; 5] = [
+/// Any of these keys selects master/slave mode.
+const MASTER_SLAVE_KEYS: [&str; 5] = [
     "brokerRole",
     "haListenPort",
     "totalReplicas",
@@ -23,53 +27,57 @@ const OF_REPLICAS: [&str; 5] = [
     "minInSyncReplicas",
 ];
 
-/// `None`: a single broker, which nobody follows.
+/// Reads the role. Returns `None` for a single broker.
 pub(super) fn read(
     source: &Source<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<Option<BrokerRole>, ConfigError> {
-    if !OF_REPLICAS.iter().any(|key| source.value(key).is_some()) {
+    if !MASTER_SLAVE_KEYS
+        .iter()
+        .any(|key| source.value(key).is_some())
+    {
         if source.value("brokerId").is_some_and(|id| id != "0") {
-            warnings.push(source.warn("brokerId", "has no effect: a master's is 0"));
+            warnings.push(source.warn(
+                "brokerId",
+                "has no effect: the brokerId of a master is always 0",
+            ));
         }
         return Ok(None);
     }
-    let id = source.number("brokerId", 0, u64::from(u32::MAX))?;
+    let id: u64 = source.number("brokerId")?;
     match source.value("brokerRole") {
         None | Some("SYNC_MASTER" | "ASYNC_MASTER") => {
-            if id.is_some_and(|id| id != 0) {
-                warnings.push(source.warn("brokerId", "has no effect: a master's is 0"));
+            if id != 0 {
+                warnings.push(source.warn("brokerId", "has no effect: the brokerId of a master is always 0"));
             }
             Ok(Some(BrokerRole::Master))
         }
         Some("SLAVE") => match id {
-            Some(broker_id @ 1..) => Ok(Some(BrokerRole::Slave { broker_id })),
+            broker_id @ 1.. => Ok(Some(BrokerRole::Slave { broker_id })),
             _ => Err(source.error(
                 "brokerId",
-                "brokerRole=SLAVE needs a brokerId of 1 or more: 0 is the master's",
-                "Write brokerId=1, or another number that no other slave of this brokerName has",
+                "brokerRole=SLAVE needs a brokerId of 1 or more, because 0 is reserved for the master",
+                "Set brokerId to a number that no other slave of this brokerName uses",
             )),
         },
         Some(other) => Err(source.error(
             "brokerRole",
-            &format!("brokerRole={other} is no role"),
-            "Write SYNC_MASTER, ASYNC_MASTER or SLAVE",
+            &format!("brokerRole={other} is not a valid role"),
+            "Use SYNC_MASTER, ASYNC_MASTER or SLAVE",
         )),
     }
 }
 
-/// This node alone. Which one it is among a master's slaves, its directory knows, or its master.
+/// Returns a provisional membership that contains only this node. At startup, the real node id
+/// comes from the data directory or from the master.
 pub(super) fn group(
     source: &Source<'_>,
     broker_name: &str,
     host: &str,
 ) -> Result<MembershipConfig, ConfigError> {
-    let port = match (
-        source.port("haListenPort", 1)?,
-        source.port("listenPort", 1)?,
-    ) {
-        (Some(port), _) => port,
-        (None, listen) => listen.unwrap_or(super::LISTEN_PORT).saturating_add(1),
+    let port: u16 = match source.optional_number("haListenPort")? {
+        Some(port) => port,
+        None => source.number::<u16>("listenPort")?.saturating_add(1),
     };
     Ok(MembershipConfig::alone(
         broker_name,

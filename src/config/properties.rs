@@ -1,10 +1,9 @@
-//! Java properties as RocketMQ's files use them: lines of `key=value`, comments, escapes, continuations.
+//! Parser for Java properties files: `key=value` lines, comments, escapes and continuations.
 //!
-//! Parsing only; what a key means is `keys`' business. Two deliberate differences from
-//! `java.util.Properties`: the file is UTF-8, and blanks behind a value are dropped (a number with a blank
-//! behind it is never meant).
+//! It differs from `java.util.Properties` in two ways: the text is UTF-8, and white space after a
+//! value is removed.
 
-/// One `key=value`, with the 1-based line it began on.
+/// A key and its value, with the 1-based number of the line on which the property starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Property {
     pub line: usize,
@@ -12,7 +11,8 @@ pub(super) struct Property {
     pub value: String,
 }
 
-/// Reads all properties in file order, duplicates included. The error is the line of a bad escape.
+/// Returns all properties in file order, including duplicates. The error is the number of a line
+/// with an invalid escape.
 pub(super) fn parse(text: &str) -> Result<Vec<Property>, usize> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut properties = Vec::new();
@@ -43,12 +43,13 @@ pub(super) fn parse(text: &str) -> Result<Vec<Property>, usize> {
 
 const BLANKS: [char; 3] = [' ', '\t', '\u{c}'];
 
-/// An odd number of backslashes at the end.
+/// Returns whether the line ends in an odd number of backslashes.
 fn ends_in_continuation(line: &str) -> bool {
     line.bytes().rev().take_while(|b| *b == b'\\').count() % 2 == 1
 }
 
-/// Splits at the first unescaped `=`, `:` or blank; one `=` or `:` among blanks belongs to the separator.
+/// Splits a line into key and value at the first unescaped `=`, `:` or white space. White space
+/// around one `=` or `:` is part of the separator.
 fn split(line: &str) -> (&str, &str) {
     let mut escaped = false;
     let end = line
@@ -65,7 +66,8 @@ fn split(line: &str) -> (&str, &str) {
     (key, rest.trim_start_matches(BLANKS))
 }
 
-/// Resolves backslash escapes; `None` for a `\u` without four hex digits or with half a surrogate pair.
+/// Resolves backslash escapes. Returns `None` for an incomplete `\u` escape or an unpaired
+/// surrogate.
 fn unescape(text: &str) -> Option<String> {
     if !text.contains('\\') {
         return Some(text.to_string());

@@ -1,21 +1,25 @@
-//! Typed access to the properties of one file, with errors that name file, line, key, value and fix.
+//! Typed access to the properties of one file, with the defaults and ranges of the key table.
+//!
+//! The typed accessors panic if the table lacks the requested key or defines another type for it.
+//! Callers pass only literal names, so the content of a file cannot cause that panic.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::ConfigError;
-use super::keys::is_read;
+use super::keys::{self, DefaultValue, Key, Kind, is_read};
 use super::properties::{self, Property};
 use crate::protocol::names::FRONT;
 
-/// The properties of one file, the last of each name.
+/// The properties of one file, by key.
 pub(super) struct Source<'a> {
     file: &'a str,
     values: BTreeMap<String, Property>,
 }
 
 impl<'a> Source<'a> {
-    /// Parses a file's text. A name that is set twice counts as set last, and is warned about.
+    /// Parses the text of a file. If a key is set twice, the last value applies and a warning is
+    /// added.
     pub fn parse(
         text: &str,
         file: &'a str,
@@ -24,7 +28,7 @@ impl<'a> Source<'a> {
         let properties = properties::parse(text).map_err(|line| ConfigError {
             file: file.to_string(),
             line: Some(line),
-            problem: "the escape behind \\u is not four hexadecimal digits".to_string(),
+            problem: "\\u is not followed by four hexadecimal digits".to_string(),
             fix: "Write the character itself (the file is UTF-8), or \\\\ for a backslash"
                 .to_string(),
         })?;
@@ -49,12 +53,12 @@ impl<'a> Source<'a> {
             }
             if property.value.is_empty() {
                 warnings.push(format!(
-                    "{file}:{line}: {key} has no value: it counts as not set"
+                    "{file}:{line}: {key} has an empty value and is treated as not set"
                 ));
             }
             if let Some(earlier) = values.insert(key.clone(), property) {
                 warnings.push(format!(
-                    "{file}:{line}: {key} is set a second time; the value of line {} is dropped",
+                    "{file}:{line}: {key} is set a second time; the value of line {} is ignored",
                     earlier.line
                 ));
             }
@@ -66,7 +70,7 @@ impl<'a> Source<'a> {
         self.values.values()
     }
 
-    /// The value as written; an empty one counts as absent.
+    /// Returns the value in the file, without a default. An empty value counts as not set.
     pub fn value(&self, key: &str) -> Option<&str> {
         self.values
             .get(key)
@@ -83,7 +87,8 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// A warning about a key that is in the file.
+    /// Formats a warning about a key. The value is included only for keys that the parser reads,
+    /// because other values may be secrets.
     pub fn warn(&self, key: &str, text: &str) -> String {
         match self.values.get(key) {
             Some(p) if !is_read(key) => format!("{}:{}: {key} {text}", self.file, p.line),
@@ -92,55 +97,67 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// A whole number within bounds; `None` when absent.
-    pub fn number(&self, key: &str, min: u64, max: u64) -> Result<Option<u64>, ConfigError> {
-        let Some(value) = self.value(key) else {
+    /// Returns the value in the file, or else the key's fixed default.
+    fn setting(&self, key: &str) -> Option<&str> {
+        self.value(key).or(match definition(key).default {
+            DefaultValue::Fixed(default) => Some(default),
+            DefaultValue::Derived(_) | DefaultValue::Unset => None,
+        })
+    }
+
+    /// Returns the value or fixed default of a text key, or an empty string if it has neither.
+    pub fn text(&self, key: &str) -> &str {
+        self.setting(key).unwrap_or_default()
+    }
+
+    /// Returns the value or fixed default of a numeric key, checked against the key's range.
+    pub fn optional_number<T: TryFrom<u64>>(&self, key: &str) -> Result<Option<T>, ConfigError> {
+        let Kind::Number { min, max, .. } = definition(key).kind else {
+            panic!("{key} is not a numeric key");
+        };
+        let Some(value) = self.setting(key) else {
             return Ok(None);
         };
-        match value.parse::<u64>() {
-            Ok(number) if (min..=max).contains(&number) => Ok(Some(number)),
-            _ => Err(self.error(
+        let number = value
+            .parse()
+            .ok()
+            .filter(|number| (min..=max).contains(number));
+        let number = number.and_then(|number| T::try_from(number).ok());
+        number.map(Some).ok_or_else(|| {
+            self.error(
                 key,
-                &format!("{key}={value} is not a whole number from {min} to {max}"),
-                &format!("Give {key} a number in these bounds, or remove it for the default"),
-            )),
-        }
+                &format!("{key}={value} is not an integer from {min} to {max}"),
+                &format!("Set {key} to a number in this range, or remove it to use the default"),
+            )
+        })
     }
 
-    pub fn millis(
-        &self,
-        key: &str,
-        min: u64,
-        max: u64,
-        default: u64,
-    ) -> Result<Duration, ConfigError> {
-        let millis = self.number(key, min, max)?.unwrap_or(default);
-        Ok(Duration::from_millis(millis))
+    /// Like [`Source::optional_number`], for a key that has a fixed default.
+    pub fn number<T: TryFrom<u64>>(&self, key: &str) -> Result<T, ConfigError> {
+        Ok(self
+            .optional_number(key)?
+            .expect("the key has a fixed default"))
     }
 
-    /// A port; `min` is 0 where 0 turns something off.
-    pub fn port(&self, key: &str, min: u16) -> Result<Option<u16>, ConfigError> {
-        let number = self.number(key, u64::from(min), u64::from(u16::MAX))?;
-        Ok(number.and_then(|n| u16::try_from(n).ok()))
+    /// Reads a number of milliseconds.
+    pub fn millis(&self, key: &str) -> Result<Duration, ConfigError> {
+        self.number(key).map(Duration::from_millis)
     }
 
+    /// Returns the boolean in the file, without a default.
     pub fn boolean(&self, key: &str) -> Result<Option<bool>, ConfigError> {
-        let Some(value) = self.value(key) else {
-            return Ok(None);
+        let parse = |value: &str| {
+            value.to_ascii_lowercase().parse().map_err(|_| {
+                let problem = format!("{key}={value} is neither true nor false");
+                self.error(key, &problem, "Use true or false")
+            })
         };
-        match value.to_ascii_lowercase().as_str() {
-            "true" => Ok(Some(true)),
-            "false" => Ok(Some(false)),
-            _ => Err(self.error(
-                key,
-                &format!("{key}={value} is neither true nor false"),
-                "Write true or false",
-            )),
-        }
+        self.value(key).map(parse).transpose()
     }
 
-    pub fn flag(&self, key: &str, default: bool) -> Result<bool, ConfigError> {
-        Ok(self.boolean(key)?.unwrap_or(default))
+    /// Returns the value or default of a boolean key.
+    pub fn flag(&self, key: &str) -> Result<bool, ConfigError> {
+        Ok(self.boolean(key)?.unwrap_or(self.text(key) == "true"))
     }
 
     /// Returns `brokerName`, which defaults to `dLegerGroup` and then to `broker-a`.
@@ -164,9 +181,9 @@ impl<'a> Source<'a> {
         Ok(name)
     }
 
-    /// A name that may stand in routes, file names and log lines.
+    /// Reads a name that is safe to use in routes, file names and log lines.
     pub fn name(&self, key: &str) -> Result<Option<String>, ConfigError> {
-        let Some(value) = self.value(key) else {
+        let Some(value) = self.setting(key) else {
             return Ok(None);
         };
         let fits = value.len() <= 127
@@ -178,8 +195,12 @@ impl<'a> Source<'a> {
         }
         Err(self.error(
             key,
-            &format!("{key}={value} is no usable name"),
+            &format!("{key}={value} is not a valid name"),
             "Use at most 127 letters, digits, '-', '_' and '.'",
         ))
     }
+}
+
+fn definition(name: &str) -> &'static Key {
+    keys::find(name).unwrap_or_else(|| panic!("{name} is missing from the key table"))
 }

@@ -1,66 +1,61 @@
-//! The keys that say when old messages are deleted, with RocketMQ's defaults.
+//! Settings that decide when old messages are deleted. See `docs/retention.md`.
 
 use std::time::Duration;
 
 use super::ConfigError;
 use super::read::Source;
 
+/// The retention settings. Percentages refer to the usage of the data directory's file system.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetentionConfig {
-    /// `fileReservedTime`: messages have expired after so many hours.
+    /// The age in hours at which a segment expires (`fileReservedTime`).
     pub hours: u32,
-    /// `deleteWhen`: the hours of the local day in which expired messages are deleted.
+    /// The hours of the local day in which expired segments are deleted (`deleteWhen`).
     pub delete_hours: Vec<u32>,
-    /// `diskMaxUsedSpaceRatio`: above this percentage they are deleted at any hour.
+    /// The disk usage above which expired segments are deleted at any hour
+    /// (`diskMaxUsedSpaceRatio`).
     pub expired_percent: u8,
-    /// `diskSpaceCleanForciblyRatio`: above it the oldest ones are, expired or not.
+    /// The disk usage above which the oldest segments are deleted even if they have not expired
+    /// (`diskSpaceCleanForciblyRatio`).
     pub forced_percent: u8,
-    /// `cleanFileForciblyEnable`.
+    /// Whether disk usage may cause the deletion of unexpired segments (`cleanFileForciblyEnable`).
     pub forces: bool,
-    /// `diskSpaceWarningLevelRatio`: above it messages are refused.
+    /// The disk usage above which sends are refused (`diskSpaceWarningLevelRatio`).
     pub refused_percent: u8,
-    /// `fileReservedBytes`: what lies further back in the log is deleted.
+    /// The maximum size of the log in bytes, if there is a limit (`fileReservedBytes`).
     pub bytes: Option<u64>,
-    /// `cleanResourceInterval`.
+    /// The interval between retention rounds (`cleanResourceInterval`).
     pub interval: Duration,
-    /// `catchUpBytesPerSecond`: how fast a replica that is far behind may gain on its leader while writes go on.
+    /// The maximum rate, in bytes per second, at which a lagging replica gains on the leader while
+    /// writes continue (`catchUpBytesPerSecond`).
     pub catch_up_rate: u64,
 }
 
 pub(super) fn read(source: &Source<'_>) -> Result<RetentionConfig, ConfigError> {
-    let percent = |key, default| {
-        source
-            .number(key, 10, 100)
-            .map(|set| set.unwrap_or(default) as u8)
-    };
     Ok(RetentionConfig {
-        hours: source
-            .number("fileReservedTime", 0, i32::MAX as u64)?
-            .unwrap_or(72) as u32,
+        hours: source.number("fileReservedTime")?,
         delete_hours: delete_hours(source)?,
-        expired_percent: percent("diskMaxUsedSpaceRatio", 75)?,
-        forced_percent: percent("diskSpaceCleanForciblyRatio", 85)?,
-        forces: source.flag("cleanFileForciblyEnable", true)?,
-        refused_percent: percent("diskSpaceWarningLevelRatio", 90)?,
-        bytes: source.number("fileReservedBytes", 1 << 20, u64::MAX / 2)?,
-        interval: source.millis("cleanResourceInterval", 10, 300_000, 1_000)?,
-        catch_up_rate: source
-            .number("catchUpBytesPerSecond", 1 << 20, 1 << 40)?
-            .unwrap_or(32 << 20),
+        expired_percent: source.number("diskMaxUsedSpaceRatio")?,
+        forced_percent: source.number("diskSpaceCleanForciblyRatio")?,
+        forces: source.flag("cleanFileForciblyEnable")?,
+        refused_percent: source.number("diskSpaceWarningLevelRatio")?,
+        bytes: source.optional_number("fileReservedBytes")?,
+        interval: source.millis("cleanResourceInterval")?,
+        catch_up_rate: source.number("catchUpBytesPerSecond")?,
     })
 }
 
 fn delete_hours(source: &Source<'_>) -> Result<Vec<u32>, ConfigError> {
     const KEY: &str = "deleteWhen";
-    let value = source.value(KEY).unwrap_or("04");
+    let value = source.text(KEY);
     let hours = value
         .split_terminator(';')
         .map(|hour| hour.trim().parse().ok().filter(|hour| *hour < 24));
     hours.collect::<Option<_>>().ok_or_else(|| {
         source.error(
             KEY,
-            &format!("{KEY}={value} is no list of hours"),
-            "Write hours from 00 to 23 with ; between them, like 04;16",
+            &format!("{KEY}={value} is not a valid list of hours"),
+            "Use hours from 00 to 23, separated by ';', for example 04;16",
         )
     })
 }

@@ -1,8 +1,11 @@
-//! The table of errors and warnings, with their exact texts, and the files in `conf/`.
+//! Tests of the parser, including the exact texts of errors and warnings, and of the files in
+//! `conf/`.
+
+mod reference;
 
 use super::*;
 
-/// A good group configuration that the error cases change one line of.
+/// A valid DLedger configuration, which the error cases modify.
 const GROUP: &str = "brokerIP1=10.0.0.5
 enableDLegerCommitLog=true
 dLegerGroup=G
@@ -16,7 +19,7 @@ fn error(base: &str, line: &str) -> String {
     Config::parse(&text, "b.conf").unwrap_err().to_string()
 }
 
-/// The group with one of its lines exchanged.
+/// Returns `GROUP` with the line of `key` replaced by `line`.
 fn group_with(key: &str, line: &str) -> String {
     let lines: Vec<&str> = GROUP
         .lines()
@@ -35,7 +38,7 @@ fn a_broker_name_that_looks_like_a_write_front_is_rejected() {
 }
 
 #[test]
-fn the_defaults_are_those_of_the_documentation() {
+fn a_minimal_file_gets_the_expected_defaults() {
     let config = Config::parse(SINGLE, "b.conf").unwrap();
     assert_eq!(config.cluster, "DefaultCluster");
     assert_eq!(config.broker_name, "broker-a");
@@ -63,7 +66,7 @@ fn a_delay_may_be_written_in_any_unit() {
 }
 
 #[test]
-fn a_broker_without_a_group_is_alone_in_one_named_by_its_broker_name() {
+fn a_single_broker_forms_a_group_named_after_its_broker_name() {
     let config = Config::parse("brokerIP1=10.0.0.5\nbrokerName=b", "b.conf").unwrap();
     assert_eq!(config.group.name, "b");
     assert_eq!(config.group.node, 1);
@@ -103,13 +106,13 @@ fn a_host_name_with_hyphens_is_a_peer_address() {
 }
 
 #[test]
-fn each_wrong_value_is_named_with_file_line_and_fix() {
-    let port = "Give listenPort a number in these bounds, or remove it for the default";
+fn invalid_values_are_reported_with_file_line_and_fix() {
+    let port = "Set listenPort to a number in this range, or remove it to use the default";
     let own = "Give each its own port (writeFrontPort is listenPort + 1 unless set); change";
     let cases: &[(&str, String)] = &[
-        ("listenPort=0", format!("b.conf:2: listenPort=0 is not a whole number from 1 to 65535. {port}")),
-        ("listenPort=70000", format!("b.conf:2: listenPort=70000 is not a whole number from 1 to 65535. {port}")),
-        ("listenPort=ten", format!("b.conf:2: listenPort=ten is not a whole number from 1 to 65535. {port}")),
+        ("listenPort=0", format!("b.conf:2: listenPort=0 is not an integer from 1 to 65535. {port}")),
+        ("listenPort=70000", format!("b.conf:2: listenPort=70000 is not an integer from 1 to 65535. {port}")),
+        ("listenPort=ten", format!("b.conf:2: listenPort=ten is not an integer from 1 to 65535. {port}")),
         (
             "listenPort=65535",
             "b.conf:2: listenPort=65535 leaves no port above it for the write front. Use a smaller listenPort, or set writeFrontPort".into(),
@@ -124,43 +127,43 @@ fn each_wrong_value_is_named_with_file_line_and_fix() {
         ),
         (
             "brokerIP1=0.0.0.0",
-            "b.conf:2: brokerIP1=0.0.0.0 is no address or host name that clients can dial. Write the address that clients reach this node at, for example brokerIP1=10.0.0.5".into(),
+            "b.conf:2: brokerIP1=0.0.0.0 is not an address or host name that clients can connect to. Use the address at which clients reach this node, for example brokerIP1=10.0.0.5".into(),
         ),
         (
             "flushDiskType=SYNC",
-            "b.conf:2: flushDiskType=SYNC is no flush type. Write SYNC_FLUSH (the default) or ASYNC_FLUSH".into(),
+            "b.conf:2: flushDiskType=SYNC is not a valid flush type. Use SYNC_FLUSH (the default) or ASYNC_FLUSH".into(),
         ),
         (
             "slaveReadEnable=yes",
-            "b.conf:2: slaveReadEnable=yes is neither true nor false. Write true or false".into(),
+            "b.conf:2: slaveReadEnable=yes is neither true nor false. Use true or false".into(),
         ),
         (
             "raftElectionTimeoutMin=300",
-            "b.conf: raftElectionTimeoutMin (300 ms) is not below raftElectionTimeoutMax (300 ms). Make the maximum about twice the minimum, so that two nodes rarely stand at once".into(),
+            "b.conf: raftElectionTimeoutMin (300 ms) is not below raftElectionTimeoutMax (300 ms). Make the maximum about twice the minimum, so that two nodes rarely start an election at the same time".into(),
         ),
         (
             "raftHeartbeatInterval=76",
-            "b.conf:2: raftHeartbeatInterval (76 ms) is more than half of raftElectionTimeoutMin (150 ms). Make the heartbeat a third of the election timeout, so that one lost heartbeat costs no election".into(),
+            "b.conf:2: raftHeartbeatInterval (76 ms) is more than half of raftElectionTimeoutMin (150 ms). Set the interval to a third of the election timeout, so that one lost heartbeat does not cause an election".into(),
         ),
         (
             "maxMessageSize=0",
-            "b.conf:2: maxMessageSize=0 is not a whole number from 1 to 2147483647. Give maxMessageSize a number in these bounds, or remove it for the default".into(),
+            "b.conf:2: maxMessageSize=0 is not an integer from 1 to 2147483647. Set maxMessageSize to a number in this range, or remove it to use the default".into(),
         ),
         (
             "messageDelayLevel=1s 5x",
-            "b.conf:2: messageDelayLevel=1s 5x is not 1 to 64 delays. Write numbers with s, m, h or d between blanks, for example 1s 5s 1m 2h".into(),
+            "b.conf:2: messageDelayLevel=1s 5x is not a list of 1 to 64 delays. Use numbers with the unit s, m, h or d, separated by spaces, for example 1s 5s 1m 2h".into(),
         ),
         (
             "brokerName=a b",
-            "b.conf:2: brokerName=a b is no usable name. Use at most 127 letters, digits, '-', '_' and '.'".into(),
+            "b.conf:2: brokerName=a b is not a valid name. Use at most 127 letters, digits, '-', '_' and '.'".into(),
         ),
         (
             "dLegerPeers=n0-h:1",
-            "b.conf:2: dLegerPeers is given, but enableDLegerCommitLog=true is not: messages would have one copy. Add enableDLegerCommitLog=true, or remove the dLeger keys for a single broker".into(),
+            "b.conf:2: dLegerPeers is set, but enableDLegerCommitLog=true is not: messages would not be replicated. Add enableDLegerCommitLog=true, or remove the dLeger keys for a single broker".into(),
         ),
         (
             "x=\\u12",
-            "b.conf:2: the escape behind \\u is not four hexadecimal digits. Write the character itself (the file is UTF-8), or \\\\ for a backslash".into(),
+            "b.conf:2: \\u is not followed by four hexadecimal digits. Write the character itself (the file is UTF-8), or \\\\ for a backslash".into(),
         ),
     ];
     for (line, expected) in cases {
@@ -169,25 +172,27 @@ fn each_wrong_value_is_named_with_file_line_and_fix() {
 }
 
 #[test]
-fn each_wrong_group_key_is_named_with_the_fix() {
-    let form = "Write dLegerPeers=n0-host:port;n1-host:port;n2-host:port, the same on every node";
-    let self_form = "Say which of dLegerPeers this node is, for example dLegerSelfId=n0";
+fn invalid_dledger_keys_are_reported_with_a_fix() {
+    let form =
+        "Set dLegerPeers=n0-host:port;n1-host:port;n2-host:port, with the same value on every node";
+    let self_form =
+        "Set dLegerSelfId to this node's id in dLegerPeers, for example dLegerSelfId=n0";
     let cases: &[(&str, &str, String)] = &[
-        ("dLegerGroup", "", "b.conf: enableDLegerCommitLog=true needs dLegerGroup, which is missing. Name the group, as brokerName: dLegerGroup=RaftNode00".into()),
+        ("dLegerGroup", "", "b.conf: enableDLegerCommitLog=true needs dLegerGroup, which is missing. Set a group name, for example dLegerGroup=RaftNode00".into()),
         ("dLegerPeers", "", format!("b.conf: enableDLegerCommitLog=true needs dLegerPeers, which is missing. {form}")),
         ("dLegerSelfId", "", format!("b.conf: enableDLegerCommitLog=true needs dLegerSelfId, which is missing. {self_form}")),
         ("dLegerSelfId", "dLedgerSelfId = n0", "b.conf:5: enableDLegerCommitLog=true needs dLegerSelfId, which is missing; dLedgerSelfId is unknown. Did you mean dLegerSelfId?".into()),
         ("dLegerPeers", "dLedgerPeers=n0-h:1", "b.conf:4: enableDLegerCommitLog=true needs dLegerPeers, which is missing; dLedgerPeers is unknown. Did you mean dLegerPeers?".into()),
-        ("enableDLegerCommitLog", "enableDLedgerCommitLog=true", "b.conf:2: enableDLedgerCommitLog is unknown: messages would have one copy. Did you mean enableDLegerCommitLog?".into()),
+        ("enableDLegerCommitLog", "enableDLedgerCommitLog=true", "b.conf:2: enableDLedgerCommitLog is unknown: messages would not be replicated. Did you mean enableDLegerCommitLog?".into()),
         ("dLegerSelfId", "dLegerSelfId=n3", format!("b.conf:5: dLegerSelfId=n3 is not in dLegerPeers (n0, n1, n2). {self_form}")),
         ("dLegerPeers", "dLegerPeers=n0", format!("b.conf:4: dLegerPeers: n0 has no '-' between id and address. {form}")),
-        ("dLegerPeers", "dLegerPeers=0-h:1", format!("b.conf:4: dLegerPeers: id 0 is not a letter and a number, as n0. {form}")),
+        ("dLegerPeers", "dLegerPeers=0-h:1", format!("b.conf:4: dLegerPeers: id 0 is not a letter followed by a number, such as n0. {form}")),
         ("dLegerPeers", "dLegerPeers=n0-h", format!("b.conf:4: dLegerPeers: n0-h: the address has no port. {form}")),
         ("dLegerPeers", "dLegerPeers=n0-h:0", format!("b.conf:4: dLegerPeers: n0-h:0: port 0 is not from 1 to 65535. {form}")),
-        ("dLegerPeers", "dLegerPeers=n0-:1", format!("b.conf:4: dLegerPeers: n0-:1: host \"\" is no host name. {form}")),
+        ("dLegerPeers", "dLegerPeers=n0-:1", format!("b.conf:4: dLegerPeers: n0-:1: host \"\" is not a valid host name or IP address. {form}")),
         ("dLegerPeers", "dLegerPeers=n0-h:1;n0-h:2", format!("b.conf:4: dLegerPeers: n0 and n0 are the same id. {form}")),
-        ("dLegerPeers", "dLegerPeers=n0-h:1;n1-h:1", format!("b.conf:4: dLegerPeers: h:1 is given to two nodes. {form}")),
-        ("dLegerPeers", "dLegerPeers=;", format!("b.conf:4: dLegerPeers names 0 nodes; allowed are 1 to 9. {form}")),
+        ("dLegerPeers", "dLegerPeers=n0-h:1;n1-h:1", format!("b.conf:4: dLegerPeers: h:1 is assigned to two nodes. {form}")),
+        ("dLegerPeers", "dLegerPeers=;", format!("b.conf:4: dLegerPeers names 0 nodes, but must name 1 to 9. {form}")),
     ];
     for (key, line, expected) in cases {
         let text = group_with(key, line);
@@ -197,7 +202,7 @@ fn each_wrong_group_key_is_named_with_the_fix() {
 }
 
 #[test]
-fn a_peer_port_that_is_a_client_port_too_is_refused() {
+fn the_peer_port_must_differ_from_the_client_ports() {
     assert_eq!(
         error(GROUP, "namesrvListenPort=40911"),
         "b.conf:4: dLegerPeers and namesrvListenPort both use port 40911. Give each its own port \
@@ -206,7 +211,7 @@ fn a_peer_port_that_is_a_client_port_too_is_refused() {
 }
 
 #[test]
-fn what_would_promise_more_than_is_kept_is_refused() {
+fn unsupported_guarantees_are_rejected() {
     let cases = [
         (
             SINGLE,
@@ -226,22 +231,22 @@ fn what_would_promise_more_than_is_kept_is_refused() {
         (
             GROUP,
             "minInSyncReplicas=3",
-            "b.conf:6: minInSyncReplicas counts only with enableAutoInSyncReplicas",
+            "b.conf:6: minInSyncReplicas applies only with enableAutoInSyncReplicas",
         ),
         (
             SINGLE,
             "enableControllerMode=true\ncontrollerAddr=10.0.0.5:9878",
-            "b.conf:3: controllerAddr names one node: messages would have one copy",
+            "b.conf:3: controllerAddr names one node: messages would not be replicated",
         ),
         (
             SINGLE,
             "enableControllerMode=true\ncontrollerAddr=h:1;i:1;h:1",
-            "b.conf:3: controllerAddr: h:1 is there twice",
+            "b.conf:3: controllerAddr: h:1 is listed twice",
         ),
         (
             SINGLE,
             "controllerAddr=10.0.0.5:9878",
-            "b.conf:2: controllerAddr is given, but enableControllerMode=true is not",
+            "b.conf:2: controllerAddr is set, but enableControllerMode=true is not",
         ),
         (
             GROUP,
@@ -256,7 +261,7 @@ fn what_would_promise_more_than_is_kept_is_refused() {
         (
             GROUP,
             "enableControllerMode=true",
-            "b.conf:6: enableControllerMode=true and enableDLegerCommitLog=true exclude each other",
+            "b.conf:6: enableControllerMode=true and enableDLegerCommitLog=true are mutually exclusive",
         ),
         (
             SINGLE,
@@ -271,7 +276,7 @@ fn what_would_promise_more_than_is_kept_is_refused() {
         (
             GROUP,
             "aclEnable=true",
-            "b.conf:6: aclEnable=true: access control is not built yet",
+            "b.conf:6: aclEnable=true: access control is not implemented",
         ),
     ];
     for (base, line, expected) in cases {
@@ -281,22 +286,22 @@ fn what_would_promise_more_than_is_kept_is_refused() {
 }
 
 #[test]
-fn what_is_kept_anyway_is_only_named() {
+fn redundant_and_risky_settings_cause_warnings() {
     let cases = [
         (
             GROUP,
             "brokerRole=SLAVE",
-            "b.conf:6: brokerRole=SLAVE has no effect: the group elects its leader, and an acknowledged message is on a majority",
+            "b.conf:6: brokerRole=SLAVE has no effect: the group elects its leader, and a majority stores every acknowledged message",
         ),
         (
             GROUP,
             "haListenPort=10912",
-            "b.conf:6: haListenPort=10912 has no effect: replication runs between the addresses of dLegerPeers",
+            "b.conf:6: haListenPort=10912 has no effect: replication uses the addresses in dLegerPeers or controllerAddr",
         ),
         (
             GROUP,
             "inSyncReplicas=2",
-            "b.conf:6: inSyncReplicas=2 has no effect: an acknowledged message is on 2 of 3 nodes anyway",
+            "b.conf:6: inSyncReplicas=2 has no effect: every acknowledged message is already stored on 2 of 3 nodes",
         ),
         (
             GROUP,
@@ -306,7 +311,7 @@ fn what_is_kept_anyway_is_only_named() {
         (
             SINGLE,
             "flushDiskType=ASYNC_FLUSH",
-            "b.conf:2: flushDiskType=ASYNC_FLUSH acknowledges before the disk has a message: a power cut of several nodes can lose it",
+            "b.conf:2: flushDiskType=ASYNC_FLUSH acknowledges messages before fsync: a power failure can lose acknowledged messages",
         ),
     ];
     for (base, line, expected) in cases {
@@ -316,7 +321,7 @@ fn what_is_kept_anyway_is_only_named() {
 }
 
 #[test]
-fn more_replicas_than_a_majority_are_asked_for() {
+fn a_policy_can_require_more_replicas_than_a_majority() {
     for (lines, is_asked_for, copies, in_sync_min) in [
         ("", false, Copies::Exactly(1), 1),
         ("inSyncReplicas=3", true, Copies::Exactly(3), 3),
@@ -343,7 +348,7 @@ fn more_replicas_than_a_majority_are_asked_for() {
 }
 
 #[test]
-fn a_master_waits_for_as_many_slaves_as_its_keys_say() {
+fn a_master_waits_for_the_configured_number_of_slaves() {
     let master = Some(BrokerRole::Master);
     let slave = Some(BrokerRole::Slave { broker_id: 1 });
     for (lines, role, copies, in_sync_min) in [
@@ -373,7 +378,7 @@ fn a_master_waits_for_as_many_slaves_as_its_keys_say() {
 }
 
 #[test]
-fn a_role_that_the_numbers_contradict_is_warned_about() {
+fn a_role_that_contradicts_the_replica_counts_causes_a_warning() {
     for (lines, text) in [
         (
             "brokerRole=SYNC_MASTER\ninSyncReplicas=1",
@@ -385,7 +390,7 @@ fn a_role_that_the_numbers_contradict_is_warned_about() {
         ),
         (
             "brokerRole=ASYNC_MASTER\ninSyncReplicas=2",
-            "has no effect beside inSyncReplicas",
+            "is overridden by inSyncReplicas",
         ),
     ] {
         let warnings = Config::parse(&format!("{SINGLE}{lines}\n"), "b.conf")
@@ -399,7 +404,7 @@ fn a_role_that_the_numbers_contradict_is_warned_about() {
 }
 
 #[test]
-fn name_servers_elsewhere_take_the_built_in_one_s_place() {
+fn standalone_name_servers_disable_the_built_in_server() {
     for (lines, servers, port) in [
         ("", &[][..], 9876),
         ("namesrvAddr=h:9876; i:9877;", &["h:9876", "i:9877"], 0),
@@ -426,8 +431,8 @@ fn name_servers_elsewhere_take_the_built_in_one_s_place() {
 }
 
 #[test]
-fn the_controllers_are_the_voters_and_a_broker_finds_itself_among_them() {
-    // In whatever order a file has them.
+fn a_broker_finds_its_node_id_in_controller_addr() {
+    // The order of the addresses in the file does not matter.
     let addresses = "10.0.0.7:9878;10.0.0.5:9878;10.0.0.6:9878";
     let text = |ip, addresses| {
         format!("brokerIP1={ip}\nenableControllerMode=true\ncontrollerAddr={addresses}\n")
@@ -436,10 +441,10 @@ fn the_controllers_are_the_voters_and_a_broker_finds_itself_among_them() {
     assert_eq!((config.group.node, config.node_name()), (2, "n1"));
     assert_eq!(config.group.peers[&3], "10.0.0.7:9878");
     assert_eq!(config.warnings, Vec::<String>::new());
-    // Its directory knows better: the address may have changed.
+    // The id in the data directory takes precedence, because the address may have changed.
     let known = Config::read(&text("10.0.0.6", addresses), "b.conf", &|_| Some(3));
     assert_eq!(known.unwrap().group.node, 3);
-    // Another list would give the nodes other ids.
+    // A different list is rejected, because it would change the node ids.
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(
         dir.path().join(CONTROLLERS_FILE),
@@ -454,7 +459,7 @@ fn the_controllers_are_the_voters_and_a_broker_finds_itself_among_them() {
     let changed = Config::parse(&in_dir, "b.conf").unwrap_err();
     assert_eq!(
         changed.problem,
-        "controllerAddr was 10.0.0.5:9878;10.0.0.8:9878 when this group was founded"
+        "controllerAddr was 10.0.0.5:9878;10.0.0.8:9878 when this group was created"
     );
     std::fs::write(
         dir.path().join(CONTROLLERS_FILE),
@@ -464,7 +469,7 @@ fn the_controllers_are_the_voters_and_a_broker_finds_itself_among_them() {
     Config::parse(&in_dir, "b.conf").unwrap();
     let outside = Config::parse(&text("10.0.0.9", addresses), "b.conf").unwrap();
     assert_eq!(outside.role, Some(BrokerRole::Learner));
-    // On one machine each takes the first that is free.
+    // On one machine, each broker takes the first free address.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
     let addresses = format!("127.0.0.1:{port};127.0.0.2:{port};127.0.0.3:{port}");
@@ -473,7 +478,7 @@ fn the_controllers_are_the_voters_and_a_broker_finds_itself_among_them() {
 }
 
 #[test]
-fn every_other_key_is_named_with_a_reason_or_a_hint() {
+fn unused_keys_cause_a_warning_with_a_reason_or_a_suggestion() {
     let text = format!(
         "{SINGLE}listenport=1\nsendMessageThreadPoolNums=16\nfoo=bar\nhaMasterAddress=h:9876\nlistenPort=11000\nlistenPort=12000\nslaveReadEnable=\n"
     );
@@ -482,18 +487,18 @@ fn every_other_key_is_named_with_a_reason_or_a_hint() {
     assert_eq!(
         config.warnings,
         [
-            "b.conf:7: listenPort is set a second time; the value of line 6 is dropped",
-            "b.conf:8: slaveReadEnable has no value: it counts as not set",
+            "b.conf:7: listenPort is set a second time; the value of line 6 is ignored",
+            "b.conf:8: slaveReadEnable has an empty value and is treated as not set",
             "b.conf:4: foo is unknown and has no effect",
-            "b.conf:5: haMasterAddress has no effect: replication is Raft's; there is no separate HA service",
+            "b.conf:5: haMasterAddress has no effect: Raft replicates the log, and there is no separate HA service",
             "b.conf:2: listenport is unknown and has no effect; did you mean listenPort?",
-            "b.conf:3: sendMessageThreadPoolNums has no effect: there are no thread pools: requests run on one runtime with a thread for every two cores",
+            "b.conf:3: sendMessageThreadPoolNums has no effect: there are no thread pools, because all requests share one asynchronous runtime",
         ]
     );
 }
 
 #[test]
-fn an_even_number_of_voters_is_named() {
+fn an_even_number_of_voters_causes_a_warning() {
     let text = group_with(
         "dLegerPeers",
         "dLegerPeers=n0-10.0.0.5:40911;n1-10.0.0.6:40911",
@@ -502,13 +507,13 @@ fn an_even_number_of_voters_is_named() {
     assert_eq!(
         config.warnings,
         [
-            "b.conf:4: dLegerPeers=n0-10.0.0.5:40911;n1-10.0.0.6:40911 names 2 nodes: an even number survives no more failures than one node less"
+            "b.conf:4: dLegerPeers=n0-10.0.0.5:40911;n1-10.0.0.6:40911 names 2 nodes: a group with one node fewer would tolerate the same number of failures"
         ]
     );
 }
 
 #[test]
-fn hints_are_given_for_near_names_only() {
+fn only_similar_names_are_suggested() {
     assert_eq!(
         keys::nearest("enableDLedgerCommitLog"),
         Some("enableDLegerCommitLog")
@@ -520,9 +525,7 @@ fn hints_are_given_for_near_names_only() {
 
 #[test]
 fn no_key_is_in_two_tables() {
-    let mut names: Vec<&str> = keys::READ.to_vec();
-    names.extend(keys::PROMISES);
-    names.extend(keys::NO_EFFECT.iter().map(|(name, _)| *name));
+    let mut names: Vec<&str> = keys::names().collect();
     let count = names.len();
     names.sort_unstable();
     names.dedup();
@@ -530,7 +533,7 @@ fn no_key_is_in_two_tables() {
 }
 
 #[test]
-fn a_missing_file_is_named() {
+fn a_missing_file_is_reported_with_its_path() {
     let error = Config::load(Path::new("/no/such.conf"), "", &|_| None)
         .unwrap_err()
         .to_string();
@@ -541,7 +544,7 @@ fn a_missing_file_is_named() {
 }
 
 #[test]
-fn the_files_to_copy_load_without_a_warning() {
+fn the_example_files_load_without_a_warning() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("conf");
     let load = |name: &str| {
         let config = Config::load(&dir.join(name), "", &|_| None).unwrap();
@@ -569,7 +572,7 @@ fn the_files_to_copy_load_without_a_warning() {
 }
 
 #[test]
-fn all_that_is_wrong_with_a_file_is_told_at_once() {
+fn all_errors_in_a_file_are_reported_together() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("b.conf");
     let wrong = "listenPort=70000\nbrokerName=b\nslaveReadEnable=yes\nflushDiskType=MAYBE\n";
@@ -580,7 +583,7 @@ fn all_that_is_wrong_with_a_file_is_told_at_once() {
     for line in [1, 3, 4] {
         assert!(lines.contains(&Some(line)), "{errors:?}");
     }
-    // Without its wrong line the group has no node n9 either: that is not another fault.
+    // Removing the invalid line makes `dLegerSelfId` missing, which is not a second error.
     let text = GROUP.replace("dLegerSelfId=n0", "dLegerSelfId=n9");
     std::fs::write(&path, text).unwrap();
     let ConfigErrors(errors) = Config::load(&path, "", &|_| None).unwrap_err();

@@ -1,0 +1,139 @@
+//! Generates `docs/configuration.md` from the key table, and checks the table against the parser.
+
+use std::fmt::Write;
+use std::path::Path;
+
+use super::{GROUP, SINGLE};
+use crate::config::keys::{self, DefaultValue, Key, Kind};
+use crate::config::{AckPolicy, Config};
+
+const INTRODUCTION: &str = "\
+# Configuration reference
+
+<!-- Generated from src/config/keys.rs. Do not edit: CONTRIBUTING.md explains how to regenerate. -->
+
+A configuration file is a Java properties file in UTF-8, like RocketMQ's `broker.conf`. The
+[conf](../conf) directory has examples. Check a file with `quorumlog config check FILE`.
+
+- An invalid value prevents the start. An unknown or ignored key causes a warning.
+- An empty value counts as not set. If a key is set twice, the last value applies.
+- Numbers are plain integers without a unit suffix.
+- Keys with \"yes\" in the *Run time* column can be
+  [changed in a running group](administration.md#change-settings-at-run-time). All other keys need a
+  [restart](runbooks.md#restart-a-group).
+
+`quorumlog namesrv` reads only `listenPort` (default 9876), `bindAddress`, `adminWhitelist` and
+`proxyProtocolFrom`.
+";
+
+fn row(key: &Key) -> String {
+    let mut default = match key.default {
+        DefaultValue::Fixed(value) => format!("`{value}`"),
+        DefaultValue::Derived(description) => description.to_owned(),
+        DefaultValue::Unset => "not set".to_owned(),
+    };
+    if let (Kind::Number { unit, .. }, DefaultValue::Fixed(value)) = (&key.kind, &key.default)
+        && unit.starts_with("bytes")
+    {
+        let mebibytes = value.parse::<f64>().unwrap() / f64::from(1 << 20);
+        write!(default, " ({mebibytes} MiB)").unwrap();
+    }
+    let values = match key.kind {
+        Kind::Flag => "boolean".to_owned(),
+        Kind::Number { unit: "port", .. } => "port".to_owned(),
+        // Larger bounds only prevent overflow.
+        Kind::Number { unit, min, max } if max >= 1 << 40 => format!("{unit}, at least {min}"),
+        Kind::Number { unit, min, max } => format!("{unit}, {min} to {max}"),
+        Kind::Text(format) => format.to_owned(),
+    };
+    let live = if key.is_live { "yes" } else { "no" };
+    format!(
+        "| `{}` | {default} | {values} | {live} | {} |\n",
+        key.name, key.meaning
+    )
+}
+
+fn code_list(names: &[&str]) -> String {
+    format!("`{}`", names.join("`, `"))
+}
+
+fn sentence(text: &str) -> String {
+    format!("{}{}.", text[..1].to_uppercase(), &text[1..])
+}
+
+fn page() -> String {
+    let mut page = INTRODUCTION.to_owned();
+    for (title, keys) in keys::SECTIONS {
+        writeln!(page, "\n## {title}\n").unwrap();
+        page += "| Key | Default | Unit or format | Run time | Meaning |\n";
+        page += "| --- | --- | --- | --- | --- |\n";
+        page.extend(keys.iter().map(row));
+    }
+    page += "\n## Unsupported RocketMQ keys\n\nA node fails to start if one of these keys is `true`.\n\n";
+    page += "| Keys | Reason |\n| --- | --- |\n";
+    for (names, reason, _) in keys::UNSUPPORTED {
+        writeln!(page, "| {} | {} |", code_list(names), sentence(reason)).unwrap();
+    }
+    page += "\n## Ignored RocketMQ keys\n\nThese keys have no effect.\n\n";
+    page += "| Keys | Reason |\n| --- | --- |\n";
+    for (reason, names) in keys::IGNORED {
+        writeln!(page, "| {} | {} |", code_list(names), sentence(reason)).unwrap();
+    }
+    page
+}
+
+#[test]
+fn the_configuration_reference_is_up_to_date() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/configuration.md");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(&path, page()).unwrap();
+    }
+    assert!(
+        std::fs::read_to_string(&path).unwrap() == page(),
+        "docs/configuration.md is stale. Run: \
+         UPDATE_DOCS=1 cargo test -p quorumlog --lib configuration_reference"
+    );
+}
+
+#[test]
+fn setting_a_key_to_its_documented_default_changes_nothing() {
+    // Warnings and the audit record show which keys the file contains.
+    let parse = |text: &str| Config {
+        warnings: Vec::new(),
+        durability_settings: Vec::new(),
+        ..Config::parse(text, "b.conf").unwrap()
+    };
+    for key in keys::all() {
+        if let DefaultValue::Fixed(value) = key.default {
+            let explicit = format!("{}={value}\n{GROUP}", key.name);
+            assert_eq!(parse(&explicit), parse(GROUP), "{}", key.name);
+        }
+    }
+    // A single broker uses this policy without reading the keys.
+    assert_eq!(AckPolicy::default(), parse(GROUP).acks);
+}
+
+#[test]
+fn derived_defaults_match_their_descriptions() {
+    let parse = |lines: &str| Config::parse(&format!("{SINGLE}{lines}"), "b.conf").unwrap();
+    let description = |name: &str| match keys::find(name).unwrap().default {
+        DefaultValue::Derived(description) => description,
+        _ => panic!("{name} has no derived default"),
+    };
+    let single = parse("listenPort=7000");
+    let name = format!("`dLegerGroup`, else `{}`", single.broker_name);
+    assert_eq!(description("brokerName"), name);
+    let port = format!("`listenPort` + {}", single.front_port - 7000);
+    assert_eq!(description("writeFrontPort"), port);
+    let master = parse("listenPort=7000\nbrokerRole=SYNC_MASTER").values();
+    let port = format!(
+        "`listenPort` + {}",
+        master["haListenPort"].parse::<u16>().unwrap() - 7000
+    );
+    assert_eq!(description("haListenPort"), port);
+    let dir = format!("`$HOME/{}`", single.dir.file_name().unwrap().display());
+    assert_eq!(description("storePathRootDir"), dir);
+    let (first, last) = single.web.unwrap().ports().into_inner();
+    let ports = format!("the first free port from {first} to {last}");
+    assert_eq!(description("metricsPromExporterPort"), ports);
+}
