@@ -4,8 +4,7 @@
 
 use std::time::Duration;
 
-use super::ConfigError;
-use super::read::Source;
+use super::read::{ConfigError, Source};
 
 /// The lower bound of `haMaxGapNotInSync`, in bytes. A healthy replica can lag this far while a
 /// large message and the entries after it are in flight.

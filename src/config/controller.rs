@@ -13,8 +13,8 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 
-use super::read::Source;
-use super::{ConfigError, MembershipConfig, group};
+use super::group::{self, MembershipConfig};
+use super::read::{ConfigError, Source};
 
 const FORM: &str = "Set controllerAddr=host:port;host:port;host:port to the addresses of the brokers, with the same value on every broker";
 
@@ -80,7 +80,7 @@ pub(super) fn read(
     }
     let list = addresses.join(";");
     let peers = voters(&list);
-    let dir = super::dir(source);
+    let dir = source.data_dir();
     // A changed list would assign the node ids to different nodes.
     if let Ok(before) = std::fs::read_to_string(dir.join(CONTROLLERS_FILE))
         && before.trim() != list

@@ -3,8 +3,8 @@
 //! A value that requests an unsupported guarantee is an error. A value that has no effect causes a
 //! warning.
 
-use super::read::Source;
-use super::{ConfigError, keys};
+use super::keys;
+use super::read::{ConfigError, Source};
 
 /// The kind of node that a file configures: a single broker, a master or slave, a voter, or a
 /// controller-mode learner.

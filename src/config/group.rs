@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use super::keys;
 use super::properties::Property;
-use super::read::Source;
-use super::{ConfigError, MembershipConfig, keys};
+use super::read::{ConfigError, Source};
 
 /// The maximum number of voters in a group.
 pub(super) const MEMBERS_MAX: usize = 9;
@@ -19,6 +19,32 @@ const SELF_FORM: &str =
 
 /// The peer address of a single broker. No peer connects, so any free loopback port is sufficient.
 const SINGLE_BROKER_ADDRESS: &str = "127.0.0.1:0";
+
+/// The configured members of this node's Raft group.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MembershipConfig {
+    /// The name of the Raft group.
+    pub name: String,
+    /// The id of this node. As in RocketMQ, it is the number in `dLegerSelfId` plus one.
+    pub node: u64,
+    /// The name of each member, such as `n0`, by node id.
+    pub names: BTreeMap<u64, String>,
+    /// The peer address (`host:port`) of each member, by node id. A single broker has the
+    /// placeholder `127.0.0.1:0`.
+    pub peers: BTreeMap<u64, String>,
+}
+
+impl MembershipConfig {
+    /// Returns a membership that contains only the given node. Node 1 is named `n0`.
+    pub fn alone(name: &str, node: u64, address: String) -> MembershipConfig {
+        MembershipConfig {
+            name: name.to_string(),
+            node,
+            names: BTreeMap::from([(node, format!("n{}", node - 1))]),
+            peers: BTreeMap::from([(node, address)]),
+        }
+    }
+}
 
 /// Reads the membership. Without DLedger keys, returns a group of one that is named `broker_name`.
 pub(super) fn read(

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use super::ConfigError;
-use super::read::Source;
+use super::read::{ConfigError, Source};
 use crate::protocol::pop::{Mode, RequestMode};
 
 /// The settings for transactional messages.

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-use super::{BrokerRole, Config, keys, properties};
+use super::node::Config;
+use super::pair::BrokerRole;
+use super::{keys, properties};
 use crate::protocol::names::TRACE_TOPIC;
 
 const VALUE_BYTES_MAX: usize = 128;

@@ -5,9 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
 use ipnet::IpNet;
 use quorumlog_raft::env::real::source_towards;
 
-use super::ConfigError;
 use super::group::check_address;
-use super::read::Source;
+use super::read::{ConfigError, Source};
 
 /// The source addresses that have more rights than an ordinary client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::read::Source;
-use super::{ConfigError, keys, properties};
+use super::read::{ConfigError, Source};
+use super::{keys, properties};
 
 /// The settings of the HTTP port, which serves metrics, health probes and the web page.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,7 +1,7 @@
 //! Master/slave mode: `brokerRole`, `brokerId` and `haListenPort`.
 
-use super::read::Source;
-use super::{ConfigError, MembershipConfig};
+use super::group::MembershipConfig;
+use super::read::{ConfigError, Source};
 
 /// The configured role of a broker that takes no part in elections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

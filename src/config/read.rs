@@ -4,12 +4,31 @@
 //! Callers pass only literal names, so the content of a file cannot cause that panic.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::ConfigError;
 use super::keys::{self, DefaultValue, Key, Kind, is_read};
 use super::properties::{self, Property};
 use crate::protocol::names::FRONT;
+
+/// An error in a configuration file. It displays as `file:line: problem. fix`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{file}{}: {problem}. {fix}", line.map(|l| format!(":{l}")).unwrap_or_default())]
+pub struct ConfigError {
+    /// The path of the file.
+    pub file: String,
+    /// The 1-based line number, or `None` if the error is not about a line in the file.
+    pub line: Option<usize>,
+    /// The cause, without a final period.
+    pub problem: String,
+    /// The action that the operator should take.
+    pub fix: String,
+}
+
+/// All errors in a configuration file. It displays one error per line.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .0.iter().map(ConfigError::to_string).collect::<Vec<_>>().join("\n"))]
+pub struct ConfigErrors(pub Vec<ConfigError>);
 
 /// The properties of one file, by key.
 pub(super) struct Source<'a> {
@@ -158,6 +177,17 @@ impl<'a> Source<'a> {
     /// Returns the value or default of a boolean key.
     pub fn flag(&self, key: &str) -> Result<bool, ConfigError> {
         Ok(self.boolean(key)?.unwrap_or(self.text(key) == "true"))
+    }
+
+    /// Returns the data directory. The default is `~/store`, as in RocketMQ.
+    pub fn data_dir(&self) -> PathBuf {
+        if let Some(dir) = self.value("storePathRootDir") {
+            return PathBuf::from(dir);
+        }
+        match std::env::var_os("HOME") {
+            Some(home) if !home.is_empty() => Path::new(&home).join("store"),
+            _ => PathBuf::from("store"),
+        }
     }
 
     /// Returns `brokerName`, which defaults to `dLegerGroup` and then to `broker-a`.

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use super::ConfigError;
-use super::read::Source;
+use super::read::{ConfigError, Source};
 
 /// The retention settings. Percentages refer to the usage of the data directory's file system.
 #[derive(Clone, Debug, PartialEq, Eq)]

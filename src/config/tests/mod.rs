@@ -3,6 +3,9 @@
 
 mod reference;
 
+use std::path::Path;
+use std::time::Duration;
+
 use super::*;
 
 /// A valid DLedger configuration, which the error cases modify.

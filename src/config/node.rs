@@ -1,0 +1,543 @@
+//! The configuration of a node or a standalone name server, and the checks that span several keys.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::acks::{self, AckPolicy};
+use super::controller::{self, OwnerOf};
+use super::durability_settings::{self, Shape};
+use super::group::{self, MembershipConfig};
+use super::keys;
+use super::kinds::{self, TimerConfig, TransactionConfig};
+use super::network::{self, Access};
+use super::operations::{self, LoggingConfig, WebConfig};
+use super::pair::{self, BrokerRole};
+use super::read::{ConfigError, ConfigErrors, Source};
+use super::retention::{self, RetentionConfig};
+use crate::protocol::pop::RequestMode;
+
+/// The validated configuration of one node.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Config {
+    /// The name of the cluster (`brokerClusterName`).
+    pub cluster: String,
+    /// The name of the broker group (`brokerName`). It is the same on all nodes of the group.
+    pub broker_name: String,
+    /// The IP address or host name that clients connect to (`brokerIP1`). An IPv6 address is in
+    /// brackets.
+    pub broker_host: String,
+    /// The IPv4 address that is written into stored messages and message ids.
+    pub broker_ip: Ipv4Addr,
+    /// The local address of the client, name server and peer ports (`bindAddress`). The unspecified
+    /// address means all IPv4 and IPv6 addresses.
+    pub bind_address: IpAddr,
+    /// The client port (`listenPort`).
+    pub listen_port: u16,
+    /// The port of this node's write front (`writeFrontPort`).
+    pub front_port: u16,
+    /// Whether the node also listens on RocketMQ's VIP ports, which are the client port and the
+    /// write front port minus 2 (`vipChannelEnabled`).
+    pub vip_channel: bool,
+    /// The source addresses that have admin, peer or proxy rights.
+    pub access: Access,
+    /// The broker's permission bits (`brokerPermission`). Without the write bit, routes contain no
+    /// writable queues.
+    pub permission: u32,
+    /// The port of the built-in name server (`namesrvListenPort`), or 0 if that server is disabled.
+    pub namesrv_port: u16,
+    /// The standalone name servers that this node registers with, as `host:port` (`namesrvAddr`).
+    pub name_servers: Vec<String>,
+    /// The data directory (`storePathRootDir`).
+    pub dir: PathBuf,
+    /// The configured Raft membership. It contains only this node for a single broker, a master, a
+    /// slave or a learner.
+    pub group: MembershipConfig,
+    /// The role in master/slave mode, or of a controller-mode learner. `None` for a single broker
+    /// and for a voter in DLedger or controller mode.
+    pub role: Option<BrokerRole>,
+    /// In controller mode, the addresses of `controllerAddr`, sorted and joined with `;`. Node ids
+    /// follow from this order, so the data directory stores a copy to detect changes.
+    pub controllers: Option<String>,
+    /// The replicas that must store a message before it is acknowledged.
+    pub acks: AckPolicy,
+    /// Whether entries are fsynced before they count as durable (`flushDiskType=SYNC_FLUSH`).
+    pub sync_flush: bool,
+    /// The interval between fsyncs with `ASYNC_FLUSH` (`flushIntervalCommitLog`).
+    pub flush_interval: Duration,
+    /// The size of a log segment in bytes (`mappedFileSizeCommitLog`).
+    pub segment_bytes: u64,
+    /// The interval of Raft heartbeats (`raftHeartbeatInterval`). At most half of `election_min`.
+    pub heartbeat: Duration,
+    /// The lower bound of the election timeout (`raftElectionTimeoutMin`).
+    pub election_min: Duration,
+    /// The upper bound of the election timeout, and the leader lease (`raftElectionTimeoutMax`).
+    pub election_max: Duration,
+    /// The free disk space in bytes below which sends are refused (`diskReserveBytes`).
+    pub disk_reserve: u64,
+    /// Whether routes contain write fronts (`writeFronts`). Always false if `role` is set.
+    pub write_fronts: bool,
+    /// The time that a write waits for a leader before it is refused (`writeHoldTimeout`).
+    pub write_hold: Duration,
+    /// Whether a repeated send with the same unique key and body is dropped
+    /// (`brokerDeduplication`).
+    pub deduplicate: bool,
+    /// Whether followers and slaves serve pulls from their own log (`slaveReadEnable`).
+    pub slave_read: bool,
+    /// Whether consumers may use SQL92 filters (`enablePropertyFilter`).
+    pub property_filter: bool,
+    /// Whether an offset reset reaches consumers in a pull response instead of a request from the
+    /// broker (`useServerSideResetOffset`).
+    pub reset_by_pull: bool,
+    /// The message trace topic to create (`msgTraceTopicName`), if `traceTopicEnable` is set.
+    pub trace_topic: Option<String>,
+    /// The consumer backlog, as a percentage of the machine's memory, above which the consumer is
+    /// redirected to a follower (`accessMessageInMemoryMaxRatio`).
+    pub in_memory_percent: u64,
+    /// Whether a send creates a missing topic (`autoCreateTopicEnable`).
+    pub auto_create_topic: bool,
+    /// Whether a consumer group is created at its first use (`autoCreateSubscriptionGroup`).
+    pub auto_create_group: bool,
+    /// The number of queues of the template topic `TBW102` (`defaultTopicQueueNums`).
+    pub default_topic_queues: u32,
+    /// The maximum size of a message body or a batch, in bytes (`maxMessageSize`).
+    pub message_bytes_max: usize,
+    /// The delay of each delay level, starting with level 1 (`messageDelayLevel`). Never empty.
+    pub delay_levels: Vec<Duration>,
+    /// The settings of the HTTP port, or `None` if `metricsExporterType=DISABLE`.
+    pub web: Option<WebConfig>,
+    /// The destination and format of the node's log output.
+    pub log: LoggingConfig,
+    /// The settings for transactional messages.
+    pub transactions: TransactionConfig,
+    /// The settings for timer messages.
+    pub timers: TimerConfig,
+    /// The settings that decide when old messages are deleted.
+    pub retention: RetentionConfig,
+    /// The default pull or POP mode of consumers (`defaultMessageRequestMode`,
+    /// `defaultPopShareQueueNum`).
+    pub request_mode: RequestMode,
+    /// The audited keys that affect durability, with their values in the file, or `-` if not set.
+    pub durability_settings: Vec<(String, String)>,
+    /// Startup warnings for the operator, such as unknown and ignored keys.
+    pub warnings: Vec<String>,
+}
+
+/// The upper bound of `maxMessageSize`: the largest body that fits into a frame.
+const MESSAGE_BYTES_MAX: u64 = crate::protocol::message::BODY_BYTES_MAX as u64;
+/// The longest allowed delay of a delay level.
+const DELAY_SECONDS_MAX: u64 = 1_000 * 86_400;
+
+impl Config {
+    /// Reads and validates a properties file.
+    ///
+    /// `more` contains additional lines, which override the file. In controller mode, `owner_of`
+    /// identifies this node from its data directory. This function blocks on file I/O and DNS.
+    ///
+    /// # Errors
+    ///
+    /// Returns all errors that were found, or one error if the file cannot be read.
+    pub fn load(path: &Path, more: &str, owner_of: OwnerOf<'_>) -> Result<Config, ConfigErrors> {
+        let file = path.display().to_string();
+        let text = read_file(path).map_err(|error| ConfigErrors(vec![error]))?;
+        let text = format!("{text}\n{more}");
+        Config::read(&text, &file, owner_of)
+            .map_err(|first| ConfigErrors(all_errors(first, &text, &file, owner_of)))
+    }
+
+    /// Validates a configuration text. `file` is the name that errors and warnings use.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first error in the text.
+    pub fn parse(text: &str, file: &str) -> Result<Config, ConfigError> {
+        Config::read(text, file, &|_| None)
+    }
+
+    pub(super) fn read(
+        text: &str,
+        file: &str,
+        owner_of: OwnerOf<'_>,
+    ) -> Result<Config, ConfigError> {
+        let mut warnings = Vec::new();
+        let source = Source::parse(text, file, &mut warnings)?;
+        let broker_name = source.broker_name()?;
+        let bind_address = network::bind_address(&source)?;
+        let (broker_host, broker_ip) = network::broker_host(&source, bind_address, &mut warnings)?;
+        let is_controller_mode = source.flag("enableControllerMode")?;
+        let elects_leader = is_controller_mode || source.flag("enableDLegerCommitLog")?;
+        let (group, controllers) = if is_controller_mode {
+            let read = controller::read(&source, &broker_name, owner_of, &mut warnings);
+            let (group, controllers) = read?;
+            (group, Some(controllers))
+        } else {
+            (
+                Some(group::read(&source, &broker_name, &mut warnings)?),
+                None,
+            )
+        };
+        let role = if elects_leader {
+            group.is_none().then_some(BrokerRole::Learner)
+        } else {
+            pair::read(&source, &mut warnings)?
+        };
+        let group = match group.filter(|_| role.is_none()) {
+            Some(group) => group,
+            None => pair::group(&source, &broker_name, &broker_host)?,
+        };
+        let voters = controllers.as_deref().map(controller::voters);
+        let voters = voters.as_ref().unwrap_or(&group.peers).len();
+        if is_controller_mode {
+            group::warn_of_even_voter_count(&source, "controllerAddr", voters, &mut warnings);
+        }
+        let shape = match (elects_leader, role) {
+            (true, None) => Shape::Group,
+            (true, Some(_)) => Shape::Learner,
+            (false, Some(_)) => Shape::Pair,
+            (false, None) => Shape::Single,
+        };
+        durability_settings::check(&source, shape, &mut warnings)?;
+        let mut acks = match shape {
+            Shape::Group | Shape::Learner => acks::read(&source, voters, &mut warnings)?,
+            Shape::Pair => acks::read_master_slave(&source, &mut warnings)?,
+            Shape::Single => AckPolicy::default(),
+        };
+        let message_bytes_max = message_bytes_max(&source, &mut warnings)?;
+        // A single large message in flight must not put a replica out of sync.
+        acks.behind_max = acks.behind_max.max(2 * message_bytes_max);
+        warn_of_unused_keys(&source, &mut warnings);
+        let name_servers = name_servers(&source)?;
+        let config = Config {
+            cluster: source.name("brokerClusterName")?.unwrap_or_default(),
+            broker_name,
+            broker_host,
+            broker_ip,
+            bind_address,
+            listen_port: source.number("listenPort")?,
+            front_port: 0,
+            vip_channel: source.flag("vipChannelEnabled")?,
+            access: network::access(&source)?,
+            permission: source.number("brokerPermission")?,
+            namesrv_port: if name_servers.is_empty() || source.value("namesrvListenPort").is_some()
+            {
+                source.number("namesrvListenPort")?
+            } else {
+                0
+            },
+            name_servers,
+            dir: source.data_dir(),
+            group,
+            role,
+            controllers,
+            acks,
+            sync_flush: sync_flush(&source, &mut warnings)?,
+            flush_interval: source.millis("flushIntervalCommitLog")?,
+            segment_bytes: source.number("mappedFileSizeCommitLog")?,
+            heartbeat: source.millis("raftHeartbeatInterval")?,
+            election_min: source.millis("raftElectionTimeoutMin")?,
+            election_max: source.millis("raftElectionTimeoutMax")?,
+            disk_reserve: source.number("diskReserveBytes")?,
+            // Master/slave mode has no failover for a write front to hide, and uses the same
+            // default port for replication.
+            write_fronts: source.flag("writeFronts")? && role.is_none(),
+            write_hold: source.millis("writeHoldTimeout")?,
+            deduplicate: source.flag("brokerDeduplication")?,
+            slave_read: source.flag("slaveReadEnable")?,
+            property_filter: source.flag("enablePropertyFilter")?,
+            trace_topic: trace_topic(&source)?,
+            reset_by_pull: source.flag("useServerSideResetOffset")?,
+            in_memory_percent: source.number("accessMessageInMemoryMaxRatio")?,
+            auto_create_topic: source.flag("autoCreateTopicEnable")?,
+            auto_create_group: source.flag("autoCreateSubscriptionGroup")?,
+            default_topic_queues: source.number("defaultTopicQueueNums")?,
+            message_bytes_max: message_bytes_max as usize,
+            delay_levels: delay_levels(&source)?,
+            web: operations::web(&source, &mut warnings)?,
+            log: operations::log(&source)?,
+            transactions: kinds::transactions(&source)?,
+            timers: kinds::timers(&source)?,
+            retention: retention::read(&source)?,
+            request_mode: kinds::request_mode(&source)?,
+            durability_settings: durability_settings::values(&source),
+            warnings,
+        };
+        check_raft_timeouts(&source, &config)?;
+        with_front_port(&source, config)
+    }
+
+    /// Returns the listen address of the peer port. The port is that of this node's own peer
+    /// address. The host is the peer address if that is on loopback, and otherwise `bindAddress`,
+    /// because the peer address may be a translated one.
+    pub fn peer_listen(&self) -> String {
+        let own = &self.group.peers[&self.group.node];
+        let port = own.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        match (own.parse::<SocketAddr>(), port) {
+            (Ok(address), _) if address.ip().is_loopback() => own.clone(),
+            (Ok(SocketAddr::V6(_)), Some(port)) if self.bind_address.is_unspecified() => {
+                format!("[::]:{port}")
+            }
+            (_, Some(port)) => SocketAddr::new(self.bind_address, port).to_string(),
+            (_, None) => own.clone(),
+        }
+    }
+
+    /// Returns the `host:port` that clients connect to.
+    pub fn address(&self) -> String {
+        format!("{}:{}", self.broker_host, self.listen_port)
+    }
+
+    /// Returns the broker id under which routes list this node while it is not the leader.
+    pub fn broker_id(&self) -> u64 {
+        match self.role {
+            Some(BrokerRole::Slave { broker_id }) => broker_id,
+            Some(BrokerRole::Master | BrokerRole::Learner) | None => self.group.node,
+        }
+    }
+
+    /// Returns this node's name in the group, such as `n0`.
+    pub fn node_name(&self) -> &str {
+        &self.group.names[&self.group.node]
+    }
+}
+
+fn trace_topic(source: &Source<'_>) -> Result<Option<String>, ConfigError> {
+    let name = source.name("msgTraceTopicName")?;
+    let is_enabled = source.flag("traceTopicEnable")?;
+    Ok(name.filter(|_| is_enabled))
+}
+
+fn message_bytes_max(source: &Source<'_>, warnings: &mut Vec<String>) -> Result<u64, ConfigError> {
+    let configured: u64 = source.number("maxMessageSize")?;
+    if configured > MESSAGE_BYTES_MAX {
+        let text =
+            format!("is lowered to {MESSAGE_BYTES_MAX}, because a frame is limited to 16 MiB");
+        warnings.push(source.warn("maxMessageSize", &text));
+    }
+    Ok(configured.min(MESSAGE_BYTES_MAX))
+}
+
+/// Collects further errors after the first, by removing each invalid line and parsing again.
+fn all_errors(
+    first: ConfigError,
+    text: &str,
+    file: &str,
+    owner_of: OwnerOf<'_>,
+) -> Vec<ConfigError> {
+    let mut lines: Vec<&str> = text.lines().collect();
+    let mut removed: Vec<&str> = Vec::new();
+    let mut wrong = first.line;
+    let mut errors = vec![first];
+    while let Some(line) = wrong.and_then(|line| lines.get_mut(line - 1))
+        && !line.is_empty()
+    {
+        removed.extend(line.split(['=', ':']).next().map(str::trim));
+        *line = "";
+        let Err(next) = Config::read(&lines.join("\n"), file, owner_of) else {
+            break;
+        };
+        wrong = next.line;
+        // Skip errors that the removal of an earlier line may have caused.
+        if wrong.is_some() && !removed.iter().any(|key| next.to_string().contains(key)) {
+            errors.push(next);
+        }
+    }
+    errors
+}
+
+/// Reads the listen address and the access lists from RocketMQ's `namesrv.conf`. Returns the
+/// defaults if there is no file.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read or contains an invalid value.
+pub fn name_server(
+    path: Option<&Path>,
+    warnings: &mut Vec<String>,
+) -> Result<(SocketAddr, Access), ConfigError> {
+    const DEFAULT: u16 = 9876;
+    const READ: &[&str] = &[
+        "listenPort",
+        "bindAddress",
+        "adminWhitelist",
+        "proxyProtocolFrom",
+    ];
+    let Some(path) = path else {
+        return Ok(((Ipv4Addr::UNSPECIFIED, DEFAULT).into(), Access::default()));
+    };
+    let file = path.display().to_string();
+    let text = read_file(path)?;
+    let source = Source::parse(&text, &file, warnings)?;
+    for property in source.properties() {
+        if !READ.contains(&property.key.as_str()) {
+            warnings.push(source.warn(&property.key, "has no effect on a standalone name server"));
+        }
+    }
+    let port = match source.value("listenPort") {
+        Some(_) => source.number("listenPort")?,
+        None => DEFAULT,
+    };
+    let address = SocketAddr::new(network::bind_address(&source)?, port);
+    Ok((address, network::access(&source)?))
+}
+
+fn read_file(path: &Path) -> Result<String, ConfigError> {
+    // Comments may be in any encoding.
+    let text = std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    text.map_err(|error| ConfigError {
+        file: path.display().to_string(),
+        line: None,
+        problem: format!("the configuration cannot be read: {error}"),
+        fix: "Check the path".to_string(),
+    })
+}
+
+/// Adds a warning for each ignored or unknown key, with the reason or a spelling suggestion.
+fn warn_of_unused_keys(source: &Source<'_>, warnings: &mut Vec<String>) {
+    for property in source.properties() {
+        let key = property.key.as_str();
+        if keys::is_read(key) {
+            continue;
+        }
+        let text = match (keys::no_effect(key), keys::nearest(key)) {
+            (Some(reason), _) => format!("has no effect: {reason}"),
+            (None, Some(near)) => format!("is unknown and has no effect; did you mean {near}?"),
+            (None, None) => "is unknown and has no effect".to_string(),
+        };
+        warnings.push(source.warn(key, &text));
+    }
+}
+
+fn name_servers(source: &Source<'_>) -> Result<Vec<String>, ConfigError> {
+    let list = source.text("namesrvAddr").split(';');
+    let list = list.map(str::trim).filter(|address| !address.is_empty());
+    let checked = list.map(|address| match group::check_address(address) {
+        Ok(()) => Ok(address.to_string()),
+        Err(why) => Err(source.error(
+            "namesrvAddr",
+            &format!("namesrvAddr: {address}: {why}"),
+            "Use the form namesrvAddr=host:port;host:port",
+        )),
+    });
+    checked.collect()
+}
+
+fn sync_flush(source: &Source<'_>, warnings: &mut Vec<String>) -> Result<bool, ConfigError> {
+    match source.text("flushDiskType") {
+        "SYNC_FLUSH" => Ok(true),
+        "ASYNC_FLUSH" => {
+            warnings.push(source.warn(
+                "flushDiskType",
+                "acknowledges messages before fsync: a power failure can lose acknowledged messages",
+            ));
+            Ok(false)
+        }
+        other => Err(source.error(
+            "flushDiskType",
+            &format!("flushDiskType={other} is not a valid flush type"),
+            "Use SYNC_FLUSH (the default) or ASYNC_FLUSH",
+        )),
+    }
+}
+
+fn delay_levels(source: &Source<'_>) -> Result<Vec<Duration>, ConfigError> {
+    let text = source.text("messageDelayLevel");
+    let levels: Option<Vec<Duration>> = text.split_whitespace().map(delay_level).collect();
+    match levels {
+        Some(levels) if (1..=64).contains(&levels.len()) => Ok(levels),
+        _ => Err(source.error(
+            "messageDelayLevel",
+            &format!("messageDelayLevel={text} is not a list of 1 to 64 delays"),
+            "Use numbers with the unit s, m, h or d, separated by spaces, for example 1s 5s 1m 2h",
+        )),
+    }
+}
+
+fn delay_level(text: &str) -> Option<Duration> {
+    let unit = match text.chars().last()? {
+        's' => 1,
+        'm' => 60,
+        'h' => 3600,
+        'd' => 86_400,
+        _ => return None,
+    };
+    let number: u64 = text[..text.len() - 1].parse().ok()?;
+    let seconds = number.checked_mul(unit)?;
+    (seconds <= DELAY_SECONDS_MAX).then(|| Duration::from_secs(seconds))
+}
+
+fn check_raft_timeouts(source: &Source<'_>, config: &Config) -> Result<(), ConfigError> {
+    let ms = |d: Duration| d.as_millis();
+    if config.election_min >= config.election_max {
+        return Err(source.error(
+            "raftElectionTimeoutMax",
+            &format!(
+                "raftElectionTimeoutMin ({} ms) is not below raftElectionTimeoutMax ({} ms)",
+                ms(config.election_min),
+                ms(config.election_max)
+            ),
+            "Make the maximum about twice the minimum, so that two nodes rarely start an election at the same time",
+        ));
+    }
+    if config.heartbeat * 2 > config.election_min {
+        return Err(source.error(
+            "raftHeartbeatInterval",
+            &format!(
+                "raftHeartbeatInterval ({} ms) is more than half of raftElectionTimeoutMin ({} ms)",
+                ms(config.heartbeat),
+                ms(config.election_min)
+            ),
+            "Set the interval to a third of the election timeout, so that one lost heartbeat does not cause an election",
+        ));
+    }
+    Ok(())
+}
+
+/// Sets the write front port, and verifies that the node's ports are all different.
+fn with_front_port(source: &Source<'_>, mut config: Config) -> Result<Config, ConfigError> {
+    config.front_port = match (
+        source.optional_number("writeFrontPort")?,
+        config.listen_port,
+    ) {
+        (Some(port), _) => port,
+        (None, u16::MAX) => {
+            return Err(source.error(
+                "listenPort",
+                "listenPort=65535 leaves no port above it for the write front",
+                "Use a smaller listenPort, or set writeFrontPort",
+            ));
+        }
+        (None, listen) => listen + 1,
+    };
+    let peer = config.group.peers[&config.group.node]
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse::<u16>().ok())
+        .unwrap_or(0);
+    let peers_key = match (&config.controllers, config.role) {
+        (Some(_), None) => "controllerAddr",
+        (_, Some(_)) => "haListenPort",
+        (None, None) => "dLegerPeers",
+    };
+    let mut ports = vec![
+        ("listenPort", config.listen_port),
+        ("namesrvListenPort", config.namesrv_port),
+        (peers_key, peer),
+    ];
+    if config.write_fronts {
+        ports.insert(1, ("writeFrontPort", config.front_port));
+    }
+    for (at, (key, port)) in ports.iter().enumerate() {
+        let clash = ports[..at]
+            .iter()
+            .find(|(_, other)| *port != 0 && other == port);
+        if let Some((other, _)) = clash {
+            return Err(source.error(
+                key,
+                &format!("{key} and {other} both use port {port}"),
+                &format!(
+                    "Give each its own port (writeFrontPort is listenPort + 1 unless set); change {key} or {other}"
+                ),
+            ));
+        }
+    }
+    Ok(config)
+}
