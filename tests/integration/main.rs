@@ -11,6 +11,7 @@
 
 mod architecture;
 mod common;
+mod docs;
 mod golden;
 mod messaging;
 mod offline;

@@ -23,7 +23,7 @@ pub const BROKER: &str = cluster::BROKER;
 
 /// Number of clusters that may run at a time. With more, timing depends on the machine's load.
 const CLUSTERS_MAX: u32 = 2;
-static CLUSTERS: Semaphore = Semaphore::const_new(CLUSTERS_MAX as usize);
+pub static CLUSTERS: Semaphore = Semaphore::const_new(CLUSTERS_MAX as usize);
 
 /// Generous: test machines are busy.
 const ROUTED_WITHIN: Duration = Duration::from_secs(30);

@@ -1,0 +1,182 @@
+//! Runs the shell commands of the READMEs and of the getting-started page against the built binary.
+//!
+//! Each line of an `sh` code block is one command. The two Cargo commands are not run by Cargo:
+//!
+//! - `cargo run --release -- ARGS` starts the binary in the background. `--base-port` is added, so
+//!   that the group cannot collide with other tests or with a developer's own group.
+//! - `cargo test` would recurse, so the test only checks that `.ci/run` runs the same command.
+
+use std::fs::File;
+use std::path::Path;
+use std::process::{Child, Command, Output, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag, TagEnd};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{read, root};
+use crate::common::CLUSTERS;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_quorumlog");
+/// Generous, because other tests share the machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+fn shell_commands(page: &str) -> Vec<String> {
+    let (mut script, mut in_block) = (String::new(), false);
+    for event in Parser::new(&read(&root().join(page))) {
+        match event {
+            Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(name))) => in_block = &*name == "sh",
+            Event::End(TagEnd::CodeBlock) => in_block = false,
+            Event::Text(text) if in_block => script.push_str(&text),
+            _ => {}
+        }
+    }
+    script.lines().map(str::to_owned).collect()
+}
+
+/// A running `quorumlog cluster`. Dropping it stops the nodes.
+struct DemoGroup {
+    process: Child,
+    /// The command's output, up to the point where the group was ready.
+    output: String,
+}
+
+impl DemoGroup {
+    /// Starts the group and waits until it has passed its self-check.
+    fn start(arguments: &str) -> DemoGroup {
+        let log = tempfile::NamedTempFile::new().expect("a temporary file");
+        for attempt in 0.. {
+            // These base ports keep all ports of the group above those that the harness assigns.
+            let seed = std::process::id() + attempt * 7;
+            let base_port = 52_100 + seed % 20 * 30;
+            let file = File::create(log.path()).expect("the output file");
+            let process = Command::new(BINARY)
+                .args(arguments.split(' '))
+                .args(["--base-port", &base_port.to_string()])
+                .stderr(file.try_clone().expect("the output file"))
+                .stdout(file)
+                .spawn()
+                .expect("the binary starts");
+            let mut group = DemoGroup {
+                process,
+                output: String::new(),
+            };
+            if group.wait_until_ready(log.path()) {
+                return group;
+            }
+            // The command checks its ports before it starts any node. Other failures are real.
+            let port_in_use = group.output.contains("--base-port");
+            assert!(port_in_use && attempt < 10, "{}", group.output);
+        }
+        unreachable!("the attempts are bounded")
+    }
+
+    /// Returns false if the command has exited instead.
+    fn wait_until_ready(&mut self, log: &Path) -> bool {
+        let started = Instant::now();
+        loop {
+            let has_exited = self.process.try_wait().expect("a status").is_some();
+            self.output = read(log);
+            if has_exited || self.output.contains("Ctrl-C") {
+                return !has_exited;
+            }
+            assert!(started.elapsed() < TIMEOUT, "not ready:\n{}", self.output);
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Returns the columns of the printed table: node, role, term, address and name server.
+    fn rows(&self) -> impl Iterator<Item = Vec<&str>> {
+        let rows = self
+            .output
+            .lines()
+            .map(|line| Vec::from_iter(line.split_whitespace()));
+        rows.filter(|row| matches!(row.first(), Some(&("n0" | "n1" | "n2"))))
+    }
+
+    /// Finds the process id of the leader in the output, as the getting-started page describes.
+    fn leader_pid(&self) -> &str {
+        let leader = self.rows().position(|row| row[1] == "leader");
+        let (_, pids) = self.output.split_once("pids ").expect("the process ids");
+        let mut pids = pids.split([',', ')']).map(str::trim);
+        pids.nth(leader.expect("a leader")).expect("a process id")
+    }
+
+    fn shell(&self, command: &str) -> Output {
+        let name_servers = Vec::from_iter(self.rows().map(|row| row[4])).join(";");
+        let directory = Path::new(BINARY).parent().expect("a directory").display();
+        let path = format!("{directory}:{}", std::env::var("PATH").unwrap_or_default());
+        Command::new("sh")
+            .args(["-c", command])
+            .current_dir(root())
+            .env("PATH", path)
+            .env("NAMESRV_ADDR", name_servers)
+            .env("LEADER_PID", self.leader_pid())
+            .stdin(Stdio::null())
+            .output()
+            .expect("the shell starts")
+    }
+
+    /// Runs a command and returns its output. A script is faster than a reader, so this first
+    /// waits for the end of any election.
+    fn run(&self, command: &str) -> String {
+        let started = Instant::now();
+        while !self.shell("quorumlog status").status.success() {
+            assert!(started.elapsed() < TIMEOUT, "no leader before `{command}`");
+            sleep(POLL_INTERVAL);
+        }
+        let output = self.shell(command);
+        assert!(output.status.success(), "`{command}` failed: {output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+}
+
+impl Drop for DemoGroup {
+    fn drop(&mut self) {
+        if let Ok(None) = self.process.try_wait() {
+            let _ = kill_process(Pid::from_child(&self.process), Signal::TERM);
+            let _ = self.process.wait();
+        }
+    }
+}
+
+/// Runs the commands of a page in order, and returns the output of the last shell command.
+fn run_page(page: &str) -> String {
+    let (mut group, mut output) = (None, String::new());
+    for command in shell_commands(page) {
+        if let Some(arguments) = command.strip_prefix("cargo run --release -- ") {
+            group = Some(DemoGroup::start(arguments));
+        } else if command.starts_with("cargo test") {
+            let script = read(&root().join(".ci/run"));
+            let mut lines = script.lines().map(|line| line.replace(" --locked", ""));
+            assert!(
+                lines.any(|line| line == command),
+                ".ci/run does not run `{command}`"
+            );
+        } else {
+            output = group.as_ref().expect("a running group").run(&command);
+        }
+    }
+    assert!(group.is_some(), "{page} does not start a group");
+    output
+}
+
+#[tokio::test]
+async fn the_commands_of_the_readmes_and_the_tutorial_work() {
+    let _permit = CLUSTERS
+        .acquire()
+        .await
+        .expect("the semaphore is never closed");
+    assert_eq!(
+        shell_commands("README.zh-CN.md"),
+        shell_commands("README.md")
+    );
+    run_page("README.md");
+    // The last command reads the topic after the leader was killed.
+    let messages = run_page("docs/getting-started.md");
+    for body in ["one", "two", "three", "four"] {
+        assert!(messages.contains(body), "{body} is missing:\n{messages}");
+    }
+}

@@ -1,0 +1,130 @@
+//! Checks that links in Markdown files, and references to `docs/` in other files, name existing
+//! files and headings. External URLs are not checked.
+
+use std::path::{Path, PathBuf};
+
+use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
+
+use super::{read, root};
+
+/// Returns the files below `dir`, except for build output and hidden directories other than CI's.
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(dir).expect("a readable directory") {
+        let entry = entry.expect("a directory entry");
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_hidden = name.starts_with('.') && ![".ci", ".github"].contains(&name.as_str());
+        if is_hidden || ["target", "node_modules"].contains(&name.as_str()) {
+            continue;
+        }
+        let kind = entry.file_type().expect("a file type");
+        if kind.is_dir() {
+            found.extend(files(&entry.path()));
+        } else if kind.is_file() {
+            found.push(entry.path());
+        }
+    }
+    found
+}
+
+fn is_markdown(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "md")
+}
+
+/// Returns the anchor of each heading, as GitHub generates it.
+fn anchors(markdown: &str) -> Vec<String> {
+    let mut anchors = Vec::new();
+    let mut title = String::new();
+    for event in Parser::new(markdown) {
+        match event {
+            Event::Start(Tag::Heading { .. }) => title.clear(),
+            Event::Text(text) | Event::Code(text) => title.push_str(&text),
+            Event::End(TagEnd::Heading(_)) => {
+                let mut anchor = title.to_lowercase().replace(' ', "-");
+                anchor.retain(|c| c.is_alphanumeric() || "-_".contains(c));
+                anchors.push(anchor);
+            }
+            _ => {}
+        }
+    }
+    anchors
+}
+
+/// Returns whether `link`, relative to the file `from`, names an existing file and heading.
+fn resolves(from: &Path, link: &str) -> bool {
+    let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let target = match file {
+        "" => from.to_owned(),
+        file => from.parent().expect("a directory").join(file),
+    };
+    target.exists() && (anchor.is_empty() || anchors(&read(&target)).iter().any(|a| a == anchor))
+}
+
+fn markdown_links(markdown: &str) -> Vec<String> {
+    let targets =
+        Parser::new_ext(markdown, Options::ENABLE_TABLES).filter_map(|event| match event {
+            Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => {
+                Some(dest_url)
+            }
+            _ => None,
+        });
+    let local = targets.filter(|target| !target.contains("://"));
+    local.map(|target| target.to_string()).collect()
+}
+
+/// Returns each mention of a Markdown page in `docs/`, with its anchor if it has one.
+fn page_references(text: &str) -> Vec<String> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"/.#-_".contains(c));
+    let words = words.map(|word| word.trim_end_matches('.'));
+    let pages = words.filter(|word| word.starts_with("docs/") && word.contains(".md"));
+    pages.map(str::to_owned).collect()
+}
+
+#[test]
+fn missing_files_and_headings_are_detected() {
+    let readme = root().join("README.md");
+    assert!(resolves(&readme, "docs/format.md#nodeid"));
+    assert!(resolves(&readme, "#guarantees"));
+    assert!(!resolves(&readme, "#no-such-heading"));
+    assert!(!resolves(&readme, "no-such-page.md"));
+}
+
+#[test]
+fn links_in_markdown_files_resolve() {
+    let (mut count, mut broken) = (0, Vec::new());
+    for file in files(root()).iter().filter(|file| is_markdown(file)) {
+        for link in markdown_links(&read(file)) {
+            count += 1;
+            if !resolves(file, &link) {
+                broken.push(format!("{}: {link}", file.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+    assert!(count > 100, "only {count} links were found");
+}
+
+#[test]
+fn references_to_documentation_pages_resolve() {
+    let readme = root().join("README.md");
+    let (mut count, mut broken) = (0, Vec::new());
+    for file in files(root()) {
+        // Binary files, such as images, contain no references.
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        if is_markdown(&file) || !text.contains("docs/") {
+            continue;
+        }
+        for reference in page_references(&text) {
+            count += 1;
+            if !resolves(&readme, &reference) {
+                broken.push(format!("{}: {reference}", file.display()));
+            }
+        }
+    }
+    assert!(
+        broken.is_empty(),
+        "broken references:\n{}",
+        broken.join("\n")
+    );
+    assert!(count > 10, "only {count} references were found");
+}
