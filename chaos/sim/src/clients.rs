@@ -1,4 +1,5 @@
-//! The clients, all on one host: the same recorded load that real processes get, over the simulated network.
+//! Simulated clients. They share one host and run the same recorded workload as the tests on real
+//! processes, over the simulated network.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,19 +17,23 @@ use turmoil::net::TcpStream;
 use crate::plan::Plan;
 use crate::trace::Trace;
 
-pub const TOPIC: &str = "t";
-/// What a client waits for an answer, and for a connection.
-pub const ANSWER: Duration = Duration::from_secs(3);
-const CONNECT: Duration = Duration::from_millis(500);
+pub(crate) const TOPIC: &str = "t";
+/// Timeout of a client request.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What the run and its clients tell each other.
+/// State shared between the simulation driver and the clients.
 #[derive(Default)]
-pub struct Signals {
+pub(crate) struct Signals {
+    /// Set by the driver to stop the clients.
     pub stop: AtomicBool,
+    /// Set by the clients after their last request has completed.
     pub stopped: AtomicBool,
+    /// Number of acknowledged sends.
     pub acknowledged: AtomicU64,
+    /// Number of pulled messages.
     pub pulled: AtomicU64,
-    /// How often each delayed message may be there at the end: at most, at least.
+    /// Maximum and minimum number of deliveries allowed for each delayed message, by message key.
     delayed: Mutex<BTreeMap<String, (usize, usize)>>,
 }
 
@@ -42,25 +47,29 @@ impl Signals {
     }
 }
 
-/// Connects to the client port of a simulated node.
-pub async fn connect(to: SocketAddr, answer: Duration) -> Result<Connection, WireError> {
+/// Connects to the client port of a simulated node. `request_timeout` applies to each request.
+///
+/// # Errors
+///
+/// Returns [`WireError::Connect`] if the connection is refused or takes more than 500 ms.
+pub async fn connect(to: SocketAddr, request_timeout: Duration) -> Result<Connection, WireError> {
     let failed = |why: String| WireError::Connect { to, why };
-    let stream = timeout(CONNECT, TcpStream::connect(to))
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to))
         .await
-        .map_err(|_| failed("no answer".to_string()))?
+        .map_err(|_| failed("timed out".to_string()))?
         .map_err(|error| failed(error.to_string()))?;
     let (read, write) = stream.into_split();
-    Ok(Connection::over(read, write, to, answer))
+    Ok(Connection::over(read, write, to, request_timeout))
 }
 
-/// Runs all clients until they are told to stop.
-pub async fn run(
+/// Runs the producers, offset committers and readers until [`Signals::stop`] is set.
+pub(crate) async fn run(
     plan: Arc<Plan>,
     nodes: Vec<Node>,
     trace: Arc<Trace>,
     signals: Arc<Signals>,
 ) -> turmoil::Result {
-    make_topic(&nodes, &plan, &signals).await;
+    create_test_topic(&nodes, &plan, &signals).await;
     let environment = Environment {
         recorder: trace.recorder.clone(),
         dial: |to, within| Box::pin(connect(to, within)),
@@ -70,13 +79,13 @@ pub async fn run(
         seed: plan.seed,
         body: plan.body,
         attempts: plan.attempts,
-        pace: plan.think / 2,
+        pace: plan.think_time / 2,
         ..Producers::new(nodes.clone(), TOPIC, plan.queues)
     };
     let producers = producers.start(environment.clone());
     let offsets = Offsets {
-        every: plan.think,
-        ..Offsets::new(nodes.clone(), TOPIC, plan.queues, ANSWER)
+        every: plan.think_time,
+        ..Offsets::new(nodes.clone(), TOPIC, plan.queues, REQUEST_TIMEOUT)
     };
     let offsets = offsets.start(environment.clone());
     let mut readers = JoinSet::new();
@@ -94,14 +103,14 @@ pub async fn run(
     Ok(())
 }
 
-/// Makes the topic, however long that takes.
-async fn make_topic(nodes: &[Node], plan: &Plan, signals: &Signals) {
+/// Creates the test topic. Retries on each node in turn until it succeeds or the run stops.
+async fn create_test_topic(nodes: &[Node], plan: &Plan, signals: &Signals) {
     let topic = Topic::new(TOPIC, plan.queues);
     for node in nodes.iter().cycle() {
         if signals.is_stopped() {
             return;
         }
-        if let Ok(connection) = connect(node.address, ANSWER).await
+        if let Ok(connection) = connect(node.address, REQUEST_TIMEOUT).await
             && connection.create_topic(&topic).await.is_ok()
         {
             return;
@@ -110,22 +119,24 @@ async fn make_topic(nodes: &[Node], plan: &Plan, signals: &Signals) {
     }
 }
 
-/// Follows one node, and asks it for the ends of queues; all the time when clocks run apart.
+/// Pulls messages from one node and queries its maximum queue offsets. Polls more often when the
+/// clock rates differ, to catch stale reads.
 async fn read(node: Node, plan: Arc<Plan>, environment: Environment, signals: Arc<Signals>) {
     let mut next = vec![0; plan.queues as usize];
     let pause = if plan.is_skewed() { 5 } else { 30 };
     for connection in 1.. {
-        // One actor is one connection: a node that comes back may have less to show at first.
+        // Each connection is a new actor in the history, because a restarted node may return older
+        // state at first.
         let actor = format!("r-{}-{connection}", node.name);
         let environment = environment.clone();
-        let mut client = Client::new(&actor, node.clone(), TOPIC, ANSWER, environment);
-        // Every other connection waits for new messages.
+        let mut client = Client::new(&actor, node.clone(), TOPIC, REQUEST_TIMEOUT, environment);
+        // Every second connection uses long polling.
         client.hold = (connection % 2 == 0).then_some(Duration::from_millis(300));
         for queue in (0..next.len()).cycle() {
             if signals.is_stopped() {
                 return;
             }
-            // Without reads from followers the leader answers.
+            // Without follower reads the leader serves the pull, so the pull must be linearizable.
             let linear = !plan.follower_reads;
             let Ok(pulled) = client.pull(queue as i32, next[queue], linear).await else {
                 break;

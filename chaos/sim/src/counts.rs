@@ -1,29 +1,40 @@
-//! What a run saw, counted.
+//! Coverage counters of one run.
 
 use quorumlog_chaos::checker::Coverage;
 use serde::{Deserialize, Serialize};
 
-/// What happened in a run. Shows whether it means anything.
+/// Numbers of faults and operations in one run. A sweep uses them to check its coverage.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Counts {
+    /// Process crashes.
     pub crashes: u64,
+    /// Power losses, including those that follow a disk failure.
     pub power_losses: u64,
+    /// Graceful shutdowns.
     pub stops: u64,
+    /// Network partitions that drop messages.
     pub partitions: u64,
+    /// Network faults that delay messages until the fault ends.
     pub holds: u64,
+    /// Injected full disks, slow disks and I/O errors.
     pub disk_faults: u64,
+    /// Processes that exited because of an injected I/O error.
     pub ended_by_disk: u64,
+    /// Jumps of a wall clock.
     pub clock_jumps: u64,
-    /// Leaders cut off from all others while clocks ran at different rates.
+    /// Leaders isolated from all other nodes while the clocks ran at different rates.
     pub stranded: u64,
-    /// Times that no node could have a majority any more.
+    /// Transitions to a state in which no node can reach a majority.
     pub majority_losses: u64,
-    /// Nodes that started again from a leader's snapshot.
+    /// Restarts of a node to install a snapshot from the leader.
     pub snapshots: u64,
+    /// Committed log entries.
     pub entries: u64,
+    /// Messages that readers pulled.
     pub pulled: u64,
+    /// Length of the run in simulated milliseconds.
     pub simulated_ms: u64,
-    /// What the checker counted.
+    /// Counters of the history checker.
     #[serde(flatten)]
     pub coverage: Coverage,
 }

@@ -1,4 +1,7 @@
-//! Messages that are due a little later, to a topic that becomes smaller meanwhile: none is dropped, doubled or early.
+//! Delayed-message workload and its check.
+//!
+//! The workload sends delayed messages to a topic whose queue count shrinks during the run. No
+//! message may be lost, duplicated or delivered early.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,28 +11,29 @@ use quorumlog_chaos::wire::{Message, SendOptions, SendOutcome, Topic, decode_rec
 use quorumlog_chaos::workload::Node;
 use tokio::time::sleep;
 
-use crate::broker::Running;
-use crate::clients::{ANSWER, Signals, connect};
-use crate::watch::{Verdict, broken};
+use crate::check::step::{Verdict, violated};
+use crate::clients::{REQUEST_TIMEOUT, Signals, connect};
+use crate::host::broker::NodeHandles;
 
 const TOPIC: &str = "later";
 const QUEUES: i32 = 4;
-/// Where messages of the first level wait, and for how long.
-const WAITING: (&str, i32) = ("SCHEDULE_TOPIC_XXXX", 0);
+/// Topic and queue that hold pending messages of delay level 1.
+const SCHEDULE_QUEUE: (&str, i32) = ("SCHEDULE_TOPIC_XXXX", 0);
+/// Delay of level 1 in the simulated configuration.
 const DELAY_MS: i64 = 1_000;
-/// After so many messages the topic has one queue.
+/// Number of send attempts after which the topic shrinks to one queue.
 const SHRINKS_AT: u64 = 60;
 const PAUSE: Duration = Duration::from_millis(60);
 
-/// Sends until told to stop.
-pub async fn send(nodes: Vec<Node>, signals: Arc<Signals>) -> turmoil::Result {
+/// Sends delayed messages to each node in turn until [`Signals::stop`] is set.
+pub(crate) async fn send(nodes: Vec<Node>, signals: Arc<Signals>) -> turmoil::Result {
     let mut queues = 0;
     for (number, node) in (0..).zip(nodes.iter().cycle()) {
         if signals.is_stopped() {
             break;
         }
         sleep(PAUSE).await;
-        let Ok(connection) = connect(node.address, ANSWER).await else {
+        let Ok(connection) = connect(node.address, REQUEST_TIMEOUT).await else {
             continue;
         };
         let wanted = if number < SHRINKS_AT { QUEUES } else { 1 };
@@ -51,16 +55,16 @@ pub async fn send(nodes: Vec<Node>, signals: Arc<Signals>) -> turmoil::Result {
     Ok(())
 }
 
-/// Whether all that waited was delivered, as this node knows it.
-pub fn is_done(running: &Running) -> bool {
-    running.queue_bounds(WAITING.0, WAITING.1).1 == running.delivered(1)
+/// Returns whether the node has delivered all pending delayed messages.
+pub(crate) fn is_done(running: &NodeHandles) -> bool {
+    running.queue_bounds(SCHEDULE_QUEUE.0, SCHEDULE_QUEUE.1).1 == running.delivered(1)
 }
 
-/// Compares what was sent with what a node has at the end.
-pub fn judge(running: &Running, signals: &Signals) -> Verdict {
-    let invariant = "I-1 what is delayed comes once, and not before its time";
-    // Of what retention has deleted only the number is left.
-    if running.queue_bounds(WAITING.0, WAITING.1).0 > 0 {
+/// Checks the delayed messages stored on a node against the send results.
+pub(crate) fn check(running: &NodeHandles, signals: &Signals) -> Verdict {
+    let invariant = "I-1 a delayed message is delivered once and not early";
+    // Once retention has deleted messages, only their number can be checked.
+    if running.queue_bounds(SCHEDULE_QUEUE.0, SCHEDULE_QUEUE.1).0 > 0 {
         let count = (0..QUEUES)
             .map(|queue| running.queue_bounds(TOPIC, queue).1 as usize)
             .sum();
@@ -68,12 +72,13 @@ pub fn judge(running: &Running, signals: &Signals) -> Verdict {
             .delayed()
             .values()
             .fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
-        return match (least..=most).contains(&count) {
-            true => Ok(()),
-            false => broken(invariant, format!("{count} came of {least} to {most}")),
-        };
+        if (least..=most).contains(&count) {
+            return Ok(());
+        }
+        let evidence = format!("{count} messages delivered, expected {least} to {most}");
+        return violated(invariant, evidence);
     }
-    let waited = stored(running, WAITING.0, WAITING.1)?;
+    let waited = stored(running, SCHEDULE_QUEUE.0, SCHEDULE_QUEUE.1)?;
     let mut delivered: BTreeMap<String, Vec<i64>> = BTreeMap::new();
     for queue in 0..QUEUES {
         for (key, store_ms) in stored(running, TOPIC, queue)? {
@@ -84,31 +89,31 @@ pub fn judge(running: &Running, signals: &Signals) -> Verdict {
     for (key, (most, least)) in signals.delayed().iter() {
         let times = delivered.remove(key).unwrap_or_default();
         if !(*least..=*most).contains(&times.len()) {
-            return broken(
+            return violated(
                 invariant,
-                format!("{key}, {least} to {most} times: {times:?}"),
+                format!("{key}: expected {least} to {most} deliveries, delivered at {times:?}"),
             );
         }
         let due = begun.get(key).map(|store_ms| store_ms + DELAY_MS);
         if times.iter().any(|time| due.is_none_or(|due| *time < due)) {
-            return broken(
+            return violated(
                 invariant,
-                format!("{key}, due at {due:?}, came at {times:?}"),
+                format!("{key}: due at {due:?}, delivered at {times:?}"),
             );
         }
     }
     match delivered.pop_first() {
-        Some(nobodys) => broken(invariant, format!("nobody sent {nobodys:?}")),
+        Some(unsent) => violated(invariant, format!("delivered but never sent: {unsent:?}")),
         None => Ok(()),
     }
 }
 
-/// Keys and store times of a queue's messages.
+/// Returns the key and the store timestamp of each message in a queue.
 fn stored(
-    running: &Running,
+    running: &NodeHandles,
     topic: &str,
     queue: i32,
-) -> Result<Vec<(String, i64)>, crate::watch::Violation> {
+) -> Result<Vec<(String, i64)>, crate::check::step::Violation> {
     let (mut from, end) = running.queue_bounds(topic, queue);
     let mut all = Vec::new();
     while from < end {
@@ -124,7 +129,7 @@ fn stored(
                     record.store_ms,
                 )
             })),
-            Err(why) => return broken("I-1 everything can be read", why).map(|()| Vec::new()),
+            Err(why) => return violated("I-1 every message is readable", why).map(|()| Vec::new()),
         }
     }
     Ok(all)

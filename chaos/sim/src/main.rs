@@ -1,5 +1,7 @@
-//! `quorumlog-sim`: one seed, many seeds, or one seed twice. Exit status 0: everything held; 1: a violation
-//! or a difference; 2: the run means nothing, or could not be made.
+//! Command line of the simulation: runs one seed, a range of seeds, or one seed twice.
+//!
+//! Exit status: 0 if all checks pass; 1 on a violation or a nondeterministic run; 2 if coverage is
+//! too low or the run could not start.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -8,20 +10,21 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use quorumlog_sim::plan::Plan;
-use quorumlog_sim::report::{Line, repeat};
+use quorumlog_sim::report::{SeedResult, repeat};
 use quorumlog_sim::sweep::{self, Sweep};
 use quorumlog_sim::trace::Trace;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-const BUILD: &str = "this program was built without the flag that makes a seed mean one run; build it with\n\
+const BUILD: &str = "this program was built without the flag that makes runs deterministic; build it with\n\
     RUSTFLAGS=\"--cfg tokio_unstable\" cargo build --profile sim -p quorumlog-sim";
 
-/// This program as it runs, even when its file has been replaced since.
-const OURSELVES: &str = "/proc/self/exe";
+/// Path of the running executable. It stays valid after the file is replaced by a new build.
+const OWN_EXECUTABLE: &str = "/proc/self/exe";
 
-const PROCESSOR_SECONDS: u64 = 120;
-/// However busy the machine is.
-const HANGS_AFTER: Duration = Duration::from_secs(600);
+/// CPU time limit of one seed.
+const CPU_SECONDS_LIMIT: u64 = 120;
+/// Wall-clock limit of one seed, long enough for a heavily loaded machine.
+const WALL_CLOCK_LIMIT: Duration = Duration::from_secs(600);
 
 #[derive(Parser)]
 #[command(about = "Deterministic simulation of quorumlog", version)]
@@ -34,9 +37,9 @@ struct Args {
 enum What {
     /// Run one seed and print its verdict as one line of JSON
     Seed(Seed),
-    /// Run many seeds, one process each
+    /// Run a range of seeds, each in its own process
     Sweep(Sweep),
-    /// Run one seed in two fresh processes and compare all that happened, by its hash
+    /// Run one seed in two separate processes and compare the hashes of their traces
     Determinism {
         #[arg(long)]
         seed: u64,
@@ -48,13 +51,13 @@ enum What {
 #[derive(clap::Args)]
 struct Seed {
     seed: u64,
-    /// Simulated seconds, at least
+    /// Minimum length of the run in simulated seconds
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// Write everything that happens to this file
+    /// Write the trace of all events to this file
     #[arg(long)]
     trace: Option<PathBuf>,
-    /// Print the plan first
+    /// Print the plan (sizes, timers and faults) before the run
     #[arg(long)]
     plan: bool,
 }
@@ -77,8 +80,8 @@ fn main() -> ExitCode {
 
 fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
     start_logging();
-    end_if_it_hangs()?;
-    quorumlog_sim::panics::remember();
+    limit_run_time()?;
+    quorumlog_sim::panics::install_hook();
     let Seed { seed, seconds, .. } = args;
     let trace = Arc::new(Trace::new(args.trace.as_deref())?);
     let plan = Plan::new(seed, seconds);
@@ -87,7 +90,7 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
     }
     let outcome = quorumlog_sim::world::run(plan, trace.clone());
     trace.finish()?;
-    let line = Line::new(seed, &outcome, trace.digest());
+    let line = SeedResult::new(seed, &outcome, trace.digest());
     println!("{}", serde_json::to_string(&line)?);
     let Some(violation) = outcome.violation else {
         return Ok(ExitCode::SUCCESS);
@@ -100,22 +103,23 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
     Ok(ExitCode::FAILURE)
 }
 
-/// A run takes seconds. The kernel ends one that works for much longer, a thread one that waits.
-fn end_if_it_hangs() -> std::io::Result<()> {
-    let limit = Some(PROCESSOR_SECONDS);
+/// Terminates a run that hangs. `RLIMIT_CPU` catches a busy loop, and a watchdog thread catches a
+/// deadlock.
+fn limit_run_time() -> std::io::Result<()> {
+    let limit = Some(CPU_SECONDS_LIMIT);
     let limit = Rlimit {
         current: limit,
         maximum: limit,
     };
     setrlimit(Resource::Cpu, limit)?;
     std::thread::spawn(|| {
-        std::thread::sleep(HANGS_AFTER);
+        std::thread::sleep(WALL_CLOCK_LIMIT);
         std::process::abort();
     });
     Ok(())
 }
 
-/// The nodes' own lines, for whoever looks for the cause of a violation: `RUST_LOG` decides, none by default.
+/// Enables the nodes' log output if `RUST_LOG` is set.
 fn start_logging() {
     if std::env::var_os("RUST_LOG").is_some() {
         let started = tracing_subscriber::fmt()
@@ -123,18 +127,18 @@ fn start_logging() {
             .with_writer(std::io::stderr)
             .without_time()
             .try_init();
-        // Only a second subscriber can fail.
+        // This fails only if a subscriber is already installed.
         drop(started);
     }
 }
 
 fn run_sweep(plan: Sweep) -> std::io::Result<ExitCode> {
-    let swept = sweep::sweep(Path::new(OURSELVES), &plan);
+    let swept = sweep::sweep(Path::new(OWN_EXECUTABLE), &plan);
     let (from, to) = (plan.from, plan.from + plan.count - 1);
     println!("coverage: {}", serde_json::to_string(&swept.totals)?);
     let missing = swept.totals.missing();
     for what in &missing {
-        println!("too little of {what}");
+        println!("insufficient coverage of {what}");
     }
     let (passed, failed) = (swept.passed, swept.failed.len());
     let word = match (failed, missing.is_empty()) {
@@ -153,19 +157,22 @@ fn run_sweep(plan: Sweep) -> std::io::Result<ExitCode> {
     })
 }
 
-/// Compares what two processes say of a seed: the hash of all that happened is part of it.
+/// Runs a seed in two processes and compares the hash and length of their traces.
 fn run_twice(seed: u64, seconds: u64) -> std::io::Result<ExitCode> {
     let run = || {
-        let line = sweep::run(Path::new(OURSELVES), seed, seconds);
+        let line = sweep::run(Path::new(OWN_EXECUTABLE), seed, seconds);
         line.map(|line| (line.trace_hash, line.trace_lines))
             .map_err(std::io::Error::other)
     };
     let (first, second) = (run()?, run()?);
     if first == second {
-        println!("seed {seed}: two runs, the same {} lines", first.1);
+        println!(
+            "seed {seed}: both runs have the same trace of {} lines",
+            first.1
+        );
         return Ok(ExitCode::SUCCESS);
     }
     println!("seed {seed}: the runs differ, {first:?} and {second:?}");
-    println!("  see where: write both with --trace, and compare them");
+    println!("  to find the difference, run the seed twice with --trace and compare the files");
     Ok(ExitCode::FAILURE)
 }

@@ -1,11 +1,11 @@
-//! Panics of a simulated host: remembered as evidence, with where they happened.
+//! Captures the panic of a simulated host, with its source location, as evidence of a violation.
 
 use std::sync::{Mutex, PoisonError};
 
 static LAST: Mutex<Option<String>> = Mutex::new(None);
 
-/// From now on the first panic is remembered instead of printed.
-pub fn remember() {
+/// Installs a panic hook that stores the first panic message instead of printing it.
+pub fn install_hook() {
     std::panic::set_hook(Box::new(|panic| {
         let place = panic.location().map(ToString::to_string);
         let what = panic.payload_as_str().unwrap_or_default();
@@ -16,7 +16,7 @@ pub fn remember() {
     }));
 }
 
-/// The first panic since the last call.
-pub fn last() -> Option<String> {
+/// Takes the first panic message since the previous call.
+pub(crate) fn take() -> Option<String> {
     LAST.lock().unwrap_or_else(PoisonError::into_inner).take()
 }

@@ -1,123 +1,144 @@
-//! What a seed means: sizes, timers, load and the schedule of faults. A pure function of the seed.
+//! Plan of a run: sizes, timers, workload and fault schedule. The plan is a pure function of the
+//! seed.
 
 use std::time::Duration;
 
 use quorumlog_chaos::rng::Rng;
 use quorumlog_raft::env::faulty::Op;
 
-/// Number of a node, from 1 on; [`CLIENTS`] stands for the host of all clients.
+/// Node id, starting at 1. Id 0 is the host of the clients.
 pub type Node = u64;
-pub const CLIENTS: Node = 0;
+pub(crate) const CLIENTS: Node = 0;
 
-/// Rate of a clock that is as fast as simulated time.
-pub const EVEN: u32 = 1000;
-/// The fastest clock, in thousandths of simulated time.
-pub const FASTEST: u32 = 2 * EVEN;
+/// Rate of a clock that runs exactly as fast as simulated time. Rates are in thousandths.
+pub const NORMAL_RATE: u32 = 1000;
+/// Highest clock rate: twice as fast as simulated time.
+pub const MAX_RATE: u32 = 2 * NORMAL_RATE;
 
-/// Simulated time at the beginning in which nothing is hurt, so that a group can be founded.
-const FOUNDING_MS: u64 = 1500;
-/// Simulated time after the faults in which the group must serve again.
-pub const HEALED_MS: u64 = 5000;
+/// Fault-free time at the start of a run, in which the group bootstraps.
+const BOOTSTRAP_MS: u64 = 1500;
+/// Minimum fault-free time at the end of a run.
+pub(crate) const HEALED_MS: u64 = 5000;
 
-/// One run.
+/// Parameters of one run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
+    /// Seed of all randomness in the run.
     pub seed: u64,
-    /// Nodes of the group.
+    /// Number of nodes in the group.
     pub nodes: u64,
-    /// Faults begin and end before this.
-    pub safety_ms: u64,
+    /// End of the fault phase in simulated milliseconds. All faults end by this time.
+    pub fault_phase_ms: u64,
+    /// Size of a log segment in bytes.
     pub segment_bytes: u64,
-    /// Bytes of the log that retention keeps; `None`: all.
-    pub kept_bytes: Option<u64>,
+    /// Bytes of log that retention keeps. `None` keeps the whole log.
+    pub retention_bytes: Option<u64>,
+    /// Size of each node's cache of recent log entries, in bytes.
     pub cache_bytes: usize,
-    /// Of a message on the network, from and to.
+    /// Minimum and maximum latency of a network message.
     pub latency: (Duration, Duration),
-    /// What a group of writes takes, from and below.
-    pub disk_pace: (Duration, Duration),
-    /// Reads in a hundred that must wait for the disk.
-    pub cold_percent: u64,
+    /// Minimum and maximum (exclusive) latency of one batch of log writes.
+    pub disk_latency: (Duration, Duration),
+    /// Percentage of reads that miss the page cache.
+    pub cache_miss_percent: u64,
+    /// Raft heartbeat interval.
     pub heartbeat: Duration,
+    /// Minimum and maximum Raft election timeout.
     pub election: (Duration, Duration),
+    /// Number of queues of the test topic.
     pub queues: i32,
+    /// Number of producer connections.
     pub producers: usize,
-    /// Longest pause of a producer between two messages.
-    pub think: Duration,
-    /// Body lengths, from and below.
+    /// Maximum pause of a producer between two messages.
+    pub think_time: Duration,
+    /// Minimum and maximum (exclusive) size of a message body in bytes.
     pub body: (usize, usize),
-    /// Attempts to send one message.
+    /// Maximum number of attempts to send one message.
     pub attempts: u32,
+    /// Value of `brokerDeduplication`.
     pub deduplication: bool,
-    /// Followers answer pulls.
+    /// Whether followers serve pulls (`slaveReadEnable`).
     pub follower_reads: bool,
-    /// How fast each node's monotonic clock runs, from node 1 on, in thousandths of the network's time.
+    /// Rate of each node's monotonic clock in thousandths of simulated time, in node order.
     pub clock_rates: Vec<u32>,
+    /// Fault schedule, sorted by start time.
     pub faults: Vec<Fault>,
 }
 
-/// A fault and when it is on.
+/// One scheduled fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
+    /// Start time in simulated milliseconds.
     pub at_ms: u64,
+    /// Duration in simulated milliseconds.
     pub for_ms: u64,
-    pub kind: Kind,
+    /// Type and targets of the fault.
+    pub kind: FaultKind,
 }
 
+/// Type and targets of a fault. Nodes that a fault takes down restart after the fault ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// The processes end at once; the page cache survives. Restarted at the end.
+pub enum FaultKind {
+    /// Kills the processes of the nodes. The page cache survives.
     Crash(Vec<Node>),
-    /// The power goes after each disk has done so many more operations. Restarted at the end.
-    PowerLoss { nodes: Vec<Node>, operations: u64 },
-    /// The node is told to stop: it hands leadership over. Restarted at the end.
+    /// Cuts the power of the nodes. Data that was not fsynced may be lost.
+    PowerLoss {
+        /// Nodes that lose power.
+        nodes: Vec<Node>,
+        /// Number of operations that each disk completes before the power fails.
+        operations: u64,
+    },
+    /// Shuts the node down gracefully. A leader transfers leadership first.
     Stop(Node),
-    /// Messages of these directions are lost.
+    /// Drops all messages in the given `(from, to)` directions.
     Cut(Vec<(Node, Node)>),
-    /// Whoever leads is cut off from the other nodes, and the connections end; clients reach it, and its
-    /// clock is now the slowest.
-    Strand,
-    /// Messages between two hosts wait, and arrive at the end.
+    /// Partitions the current leader from the other nodes, resets its peer connections and gives it
+    /// the slowest clock. Clients can still reach it.
+    IsolateLeader,
+    /// Delays all messages between two hosts until the fault ends.
     Hold(Node, Node),
-    /// Messages take up to so many milliseconds.
+    /// Raises the maximum network latency to the given number of milliseconds.
     Latency(u64),
-    /// A node's wall clock jumps by so many milliseconds, for ever.
+    /// Shifts the node's wall clock permanently by the given number of milliseconds.
     ClockJump(Node, i64),
-    /// Less than the reserve is free.
+    /// Reduces the node's free disk space below its disk reserve.
     NearlyFull(Node),
-    /// Nothing is free: files cannot be made or grow.
+    /// Fills the node's disk, so that files can neither be created nor grow.
     Full(Node),
-    /// One operation fails after so many of its kind. The node must end; it is restarted without power.
+    /// Fails one disk operation of the given type, after the given number of them have succeeded.
+    /// The node must exit, and then restarts as after a power loss.
     Fail(Node, Op, u64),
-    /// Each group of writes takes so many milliseconds.
+    /// Delays each batch of log writes on the node by the given number of milliseconds.
     Slow(Node, u64),
 }
 
 const KINDS: usize = 14;
 
 impl Plan {
-    /// The plan of `seed`, for at least `seconds` of simulated time.
+    /// Derives the plan of `seed` for a run of at least `seconds` simulated seconds.
     pub fn new(seed: u64, seconds: u64) -> Plan {
         let mut rng = Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x51ed_270b);
         let ms = |from: usize, below: usize, rng: &mut Rng| {
             Duration::from_millis((from + rng.below(below - from)) as u64)
         };
         let nodes = if rng.percent(15) { 5 } else { 3 };
-        let safety_ms = (seconds * 1000).saturating_sub(HEALED_MS).max(FOUNDING_MS);
+        let fault_phase_ms = (seconds * 1000).saturating_sub(HEALED_MS).max(BOOTSTRAP_MS);
         let latency_to = *pick(&[1, 2, 5, 15], &mut rng);
         let pace_to = *pick(&[1, 3, 10, 30], &mut rng);
         let heartbeat = *pick(&[30, 50], &mut rng);
         let body_to = *pick(&[120, 400, 3000], &mut rng);
-        let kept_bytes = seed.is_multiple_of(4).then_some(16 << 10);
+        let retention_bytes = seed.is_multiple_of(4).then_some(16 << 10);
         let mut plan = Plan {
             seed,
             nodes,
-            safety_ms,
-            segment_bytes: kept_bytes.unwrap_or(*pick(&[16 << 10, 64 << 10, 256 << 10], &mut rng)),
-            kept_bytes,
+            fault_phase_ms,
+            segment_bytes: retention_bytes
+                .unwrap_or(*pick(&[16 << 10, 64 << 10, 256 << 10], &mut rng)),
+            retention_bytes,
             cache_bytes: *pick(&[4 << 10, 64 << 10, 1 << 20], &mut rng),
             latency: (Duration::ZERO, Duration::from_millis(latency_to)),
-            disk_pace: (Duration::ZERO, Duration::from_millis(pace_to)),
-            cold_percent: *pick(&[0, 10, 50], &mut rng),
+            disk_latency: (Duration::ZERO, Duration::from_millis(pace_to)),
+            cache_miss_percent: *pick(&[0, 10, 50], &mut rng),
             heartbeat: Duration::from_millis(heartbeat),
             election: (
                 Duration::from_millis(heartbeat * 3),
@@ -125,15 +146,15 @@ impl Plan {
             ),
             queues: 1 + rng.below(4) as i32,
             producers: 2 + rng.below(5),
-            think: ms(5, 120, &mut rng),
+            think_time: ms(5, 120, &mut rng),
             body: (40, body_to),
             attempts: 1 + rng.below(4) as u32,
             deduplication: rng.percent(40),
             follower_reads: rng.percent(60),
-            clock_rates: vec![EVEN; nodes as usize],
+            clock_rates: vec![NORMAL_RATE; nodes as usize],
             faults: Vec::new(),
         };
-        // Now and then nothing is hurt: what fails then needs no fault.
+        // Every 50th seed has no faults, to expose bugs that need none.
         if !seed.is_multiple_of(50) {
             plan.faults = plan.schedule(&mut rng);
             plan.skew(&mut Rng::new(seed.wrapping_mul(0xd605_1a2b_9c4f_e377)));
@@ -141,57 +162,62 @@ impl Plan {
         plan
     }
 
-    /// Whether the clocks run at different rates.
-    pub fn is_skewed(&self) -> bool {
-        self.clock_rates.iter().any(|rate| *rate != EVEN)
+    /// Returns whether any clock runs faster than simulated time.
+    pub(crate) fn is_skewed(&self) -> bool {
+        self.clock_rates.iter().any(|rate| *rate != NORMAL_RATE)
     }
 
-    /// Lets the clocks of every third seed run apart, often as far as they may, and strands leaders. From a
-    /// source of its own: what else a seed means does not depend on it.
+    /// Adds clock drift and leader isolation to a third of the seeds. `rng` is a separate
+    /// generator, so this step does not change the rest of the plan.
     fn skew(&mut self, rng: &mut Rng) {
         if !rng.percent(33) {
             return;
         }
         let one_slow = rng.percent(50);
-        let slowest = if one_slow { 3 * FASTEST / 4 } else { EVEN };
+        let slowest = if one_slow {
+            3 * MAX_RATE / 4
+        } else {
+            NORMAL_RATE
+        };
         for rate in &mut self.clock_rates {
-            *rate = slowest + rng.below((FASTEST - slowest + 1) as usize) as u32;
+            *rate = slowest + rng.below((MAX_RATE - slowest + 1) as usize) as u32;
         }
         if one_slow {
             let node = rng.below(self.clock_rates.len());
-            self.clock_rates[node] = EVEN;
+            self.clock_rates[node] = NORMAL_RATE;
         }
         if rng.percent(50) {
             self.faults.clear();
         }
         for _ in 0..2 + rng.below(6) {
             let for_ms = 400 + rng.below(1200) as u64;
-            let latest = (self.safety_ms - FOUNDING_MS).saturating_sub(for_ms);
+            let latest = (self.fault_phase_ms - BOOTSTRAP_MS).saturating_sub(for_ms);
             if latest == 0 {
                 continue;
             }
             self.faults.push(Fault {
-                at_ms: FOUNDING_MS + rng.below(latest as usize) as u64,
+                at_ms: BOOTSTRAP_MS + rng.below(latest as usize) as u64,
                 for_ms,
-                kind: Kind::Strand,
+                kind: FaultKind::IsolateLeader,
             });
         }
         self.faults.sort_by_key(|fault| fault.at_ms);
     }
 
-    /// Phases, some without faults, some with several at a time.
+    /// Generates the fault schedule as a sequence of phases, each with zero to three faults.
     fn schedule(&self, rng: &mut Rng) -> Vec<Fault> {
-        // Each seed knows some kinds only: what always happens together hides what happens alone.
+        // Swarm testing: each seed enables a random subset of the fault types, because one fault
+        // type can mask the bugs that another would expose.
         let known: Vec<usize> = (0..KINDS).filter(|_| rng.percent(55)).collect();
         let mut faults = Vec::new();
-        let mut begin = FOUNDING_MS;
-        while begin < self.safety_ms && !known.is_empty() {
-            let length = (600 + rng.below(2400) as u64).min(self.safety_ms - begin);
+        let mut begin = BOOTSTRAP_MS;
+        while begin < self.fault_phase_ms && !known.is_empty() {
+            let length = (600 + rng.below(2400) as u64).min(self.fault_phase_ms - begin);
             let count = if rng.percent(25) { 0 } else { 1 + rng.below(3) };
             for _ in 0..count {
                 let at_ms = begin + rng.below(length as usize) as u64;
                 let longest = *pick(&[50, 400, 1500, 4000], rng);
-                let for_ms = (10 + rng.below(longest) as u64).min(self.safety_ms - at_ms);
+                let for_ms = (10 + rng.below(longest) as u64).min(self.fault_phase_ms - at_ms);
                 let kind = self.kind(*pick(&known, rng), rng);
                 faults.push(Fault {
                     at_ms,
@@ -205,42 +231,40 @@ impl Plan {
         faults
     }
 
-    fn kind(&self, which: usize, rng: &mut Rng) -> Kind {
+    fn kind(&self, which: usize, rng: &mut Rng) -> FaultKind {
         let one = |rng: &mut Rng| 1 + rng.below(self.nodes as usize) as u64;
         match which {
-            0 => Kind::Crash(self.some(rng)),
+            0 => FaultKind::Crash(self.some(rng)),
             1 | 2 => {
                 let most = *pick(&[1, 8, 60], rng);
-                Kind::PowerLoss {
+                FaultKind::PowerLoss {
                     nodes: self.some(rng),
                     operations: rng.below(most) as u64,
                 }
             }
-            3 => Kind::Stop(one(rng)),
-            4 => Kind::Cut(self.around(one(rng), rng)),
-            5 => Kind::Cut(self.one_way(one(rng), rng)),
-            6 => Kind::Cut(self.bridge(one(rng))),
+            3 => FaultKind::Stop(one(rng)),
+            4 => FaultKind::Cut(self.around(one(rng), rng)),
+            5 => FaultKind::Cut(self.one_way(one(rng), rng)),
+            6 => FaultKind::Cut(self.bridge(one(rng))),
             7 => {
                 let node = one(rng);
                 let others: Vec<Node> = (CLIENTS..=self.nodes).filter(|n| *n != node).collect();
-                Kind::Hold(node, *pick(&others, rng))
+                FaultKind::Hold(node, *pick(&others, rng))
             }
-            8 => Kind::Latency(20 + rng.below(230) as u64),
+            8 => FaultKind::Latency(20 + rng.below(230) as u64),
             9 => {
                 let far = *pick(&[50, 5_000, 86_400_000], rng);
-                Kind::ClockJump(one(rng), rng.below(2 * far) as i64 - far as i64)
+                FaultKind::ClockJump(one(rng), rng.below(2 * far) as i64 - far as i64)
             }
-            10 => match rng.percent(50) {
-                true => Kind::NearlyFull(one(rng)),
-                false => Kind::Full(one(rng)),
-            },
-            11 => Kind::Fail(one(rng), Op::Write, rng.below(50) as u64),
-            12 => Kind::Fail(one(rng), Op::Sync, rng.below(50) as u64),
-            _ => Kind::Slow(one(rng), 20 + rng.below(1500) as u64),
+            10 if rng.percent(50) => FaultKind::NearlyFull(one(rng)),
+            10 => FaultKind::Full(one(rng)),
+            11 => FaultKind::Fail(one(rng), Op::Write, rng.below(50) as u64),
+            12 => FaultKind::Fail(one(rng), Op::Sync, rng.below(50) as u64),
+            _ => FaultKind::Slow(one(rng), 20 + rng.below(1500) as u64),
         }
     }
 
-    /// One node, a majority, or all.
+    /// Picks the targets of a fault: one node, a majority, or all nodes.
     fn some(&self, rng: &mut Rng) -> Vec<Node> {
         let count = match rng.below(10) {
             0..6 => 1,
@@ -255,30 +279,38 @@ impl Plan {
         nodes
     }
 
-    /// Both directions between a node and all others; sometimes the clients, too.
+    /// Returns the links that isolate `node` from the other nodes, and in 30 % of the cases also
+    /// from the clients.
     fn around(&self, node: Node, rng: &mut Rng) -> Vec<(Node, Node)> {
         let first = if rng.percent(30) { CLIENTS } else { 1 };
-        self.apart(node, first)
+        self.links_of(node, first)
     }
 
-    /// Both directions between a node and all others from `first` on.
-    pub fn apart(&self, node: Node, first: Node) -> Vec<(Node, Node)> {
+    /// Returns both directions of the links between `node` and all other hosts with an id of at
+    /// least `first`.
+    pub(crate) fn links_of(&self, node: Node, first: Node) -> Vec<(Node, Node)> {
         let others = (first..=self.nodes).filter(|other| *other != node);
         others
             .flat_map(|other| [(node, other), (other, node)])
             .collect()
     }
 
-    /// What a node says is lost, or what it is told.
+    /// Returns either all inbound or all outbound peer links of `node`.
     fn one_way(&self, node: Node, rng: &mut Rng) -> Vec<(Node, Node)> {
-        let deaf = rng.percent(50);
+        let inbound = rng.percent(50);
         let others = (1..=self.nodes).filter(|other| *other != node);
         others
-            .map(|other| if deaf { (other, node) } else { (node, other) })
+            .map(|other| {
+                if inbound {
+                    (other, node)
+                } else {
+                    (node, other)
+                }
+            })
             .collect()
     }
 
-    /// Two halves that only `node` connects.
+    /// Returns the links that split the other nodes into two halves connected only through `node`.
     fn bridge(&self, node: Node) -> Vec<(Node, Node)> {
         let rest: Vec<Node> = (1..=self.nodes).filter(|other| *other != node).collect();
         let (left, right) = rest.split_at(rest.len() / 2);
@@ -287,7 +319,7 @@ impl Plan {
     }
 }
 
-/// One of some values.
+/// Picks a random element of `values`.
 fn pick<'a, T>(values: &'a [T], rng: &mut Rng) -> &'a T {
     &values[rng.below(values.len())]
 }
@@ -299,28 +331,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_one_plan_and_others_are_others() {
+    fn the_plan_is_a_function_of_the_seed() {
         assert_eq!(Plan::new(7, 20), Plan::new(7, 20));
         assert_ne!(Plan::new(7, 20), Plan::new(8, 20));
     }
 
     #[test]
-    fn every_fault_ends_before_the_group_must_be_whole() {
+    fn every_fault_ends_within_the_fault_phase() {
         for seed in 0..500 {
             let plan = Plan::new(seed, 20);
-            assert_eq!(plan.safety_ms, 15_000);
+            assert_eq!(plan.fault_phase_ms, 15_000);
             assert!(plan.faults.is_sorted_by_key(|fault| fault.at_ms));
             for fault in &plan.faults {
-                assert!(fault.at_ms >= FOUNDING_MS, "{fault:?}");
-                assert!(fault.at_ms + fault.for_ms <= plan.safety_ms, "{fault:?}");
+                assert!(fault.at_ms >= BOOTSTRAP_MS, "{fault:?}");
+                assert!(
+                    fault.at_ms + fault.for_ms <= plan.fault_phase_ms,
+                    "{fault:?}"
+                );
             }
         }
     }
 
     #[test]
-    fn a_few_hundred_seeds_know_every_kind_of_fault_alone_and_overlapping() {
+    fn a_few_hundred_seeds_cover_every_fault_type_and_overlapping_faults() {
         let plans: Vec<Plan> = (0..300).map(|seed| Plan::new(seed, 20)).collect();
-        let all: Vec<&Kind> = plans
+        let all: Vec<&FaultKind> = plans
             .iter()
             .flat_map(|plan| plan.faults.iter().map(|fault| &fault.kind))
             .collect();
@@ -330,18 +365,18 @@ mod tests {
             .collect();
         assert_eq!(kinds.len(), 12);
         for special in [
-            |kind: &Kind| matches!(kind, Kind::Crash(nodes) if nodes.len() == 1),
-            |kind: &Kind| matches!(kind, Kind::PowerLoss { nodes, .. } if nodes.len() >= 3),
-            |kind: &Kind| matches!(kind, Kind::Cut(cuts) if cuts.len() == 2),
-            |kind: &Kind| matches!(kind, Kind::ClockJump(_, ms) if *ms < -10_000),
-            |kind: &Kind| matches!(kind, Kind::Fail(_, Op::Write, _)),
-            |kind: &Kind| matches!(kind, Kind::Fail(_, Op::Sync, _)),
+            |kind: &FaultKind| matches!(kind, FaultKind::Crash(nodes) if nodes.len() == 1),
+            |kind: &FaultKind| matches!(kind, FaultKind::PowerLoss { nodes, .. } if nodes.len() >= 3),
+            |kind: &FaultKind| matches!(kind, FaultKind::Cut(cuts) if cuts.len() == 2),
+            |kind: &FaultKind| matches!(kind, FaultKind::ClockJump(_, ms) if *ms < -10_000),
+            |kind: &FaultKind| matches!(kind, FaultKind::Fail(_, Op::Write, _)),
+            |kind: &FaultKind| matches!(kind, FaultKind::Fail(_, Op::Sync, _)),
         ] {
             assert!(all.iter().any(|kind| special(kind)));
         }
         assert!(
             plans.iter().any(|plan| plan.faults.is_empty()),
-            "an undisturbed seed"
+            "expected a seed without faults"
         );
         let overlap = |plan: &Plan| {
             let pairs = plan.faults.windows(2);
@@ -353,16 +388,17 @@ mod tests {
     }
 
     #[test]
-    fn the_clocks_of_a_third_of_the_seeds_run_apart_by_twice_at_most() {
+    fn a_third_of_the_seeds_have_clock_drift_within_a_factor_of_two() {
         let plans = (0..300).map(|seed| Plan::new(seed, 20));
         let skewed: Vec<Plan> = plans.filter(Plan::is_skewed).collect();
         assert!((70..130).contains(&skewed.len()), "{}", skewed.len());
         for plan in &skewed {
             assert_eq!(plan.clock_rates.len() as u64, plan.nodes);
-            let in_bounds = |rate: &u32| (EVEN..=FASTEST).contains(rate);
+            let in_bounds = |rate: &u32| (NORMAL_RATE..=MAX_RATE).contains(rate);
             assert!(plan.clock_rates.iter().all(in_bounds), "{plan:?}");
         }
-        // One that is slow, and all others fast enough to make an end of a lease before it does.
+        // Many plans have one slow clock and all others fast, so that the lease expires on the
+        // followers before it expires on a slow leader.
         let fast = |plan: &&Plan| {
             plan.clock_rates
                 .iter()
@@ -376,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bridge_leaves_only_the_bridge() {
+    fn a_bridge_partition_keeps_only_the_links_of_the_bridge_node() {
         let plan = Plan {
             nodes: 3,
             ..Plan::new(1, 20)

@@ -1,4 +1,4 @@
-//! The line that a seed ends with, the totals of many, and what they must have seen to mean anything.
+//! Results of single seeds, totals of a sweep, and the minimum coverage that a sweep must reach.
 
 use std::collections::BTreeMap;
 
@@ -8,26 +8,33 @@ use serde_json::Value;
 use crate::counts::Counts;
 use crate::world::Outcome;
 
-/// One seed's result, one line of JSON.
+/// Result of one seed, printed as one line of JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Line {
+pub struct SeedResult {
+    /// Seed of the run.
     pub seed: u64,
+    /// `ok` or `FAILED`.
     pub verdict: String,
+    /// Name of the violated invariant, if any.
     pub violation: Option<String>,
+    /// Observations that show the violation, if any.
     pub evidence: Option<String>,
+    /// Coverage counters of the run.
     #[serde(flatten)]
     pub counts: Counts,
-    /// Of the trace, hexadecimal; equal for every run of the seed.
+    /// Hexadecimal hash of the trace. It is the same for every run of the seed.
     pub trace_hash: String,
+    /// Number of lines in the trace.
     pub trace_lines: u64,
 }
 
-impl Line {
-    pub fn new(seed: u64, outcome: &Outcome, (hash, lines): (u64, u64)) -> Line {
+impl SeedResult {
+    /// Builds the result from the outcome of a run and the digest of its trace.
+    pub fn new(seed: u64, outcome: &Outcome, (hash, lines): (u64, u64)) -> SeedResult {
         let violation = outcome.violation.clone();
         let verdict = if violation.is_none() { "ok" } else { "FAILED" };
         let (violation, evidence) = violation.map(|v| (v.invariant, v.evidence)).unzip();
-        Line {
+        SeedResult {
             seed,
             verdict: verdict.to_string(),
             violation,
@@ -39,12 +46,12 @@ impl Line {
     }
 }
 
-/// The command that repeats a seed.
+/// Returns the command line that reproduces a seed and writes its trace.
 pub fn repeat(seed: u64, seconds: u64) -> String {
     format!("quorumlog-sim seed {seed} --seconds {seconds} --trace seed-{seed}.trace")
 }
 
-/// What a hundred seeds must have seen to mean anything, by the names of [`Counts`]; far below what they see on average.
+/// Minimum totals per 100 seeds, by field name of [`Counts`]. They are far below the averages.
 const FLOORS: [(&str, u64); 17] = [
     ("crashes", 50),
     ("power_losses", 100),
@@ -65,16 +72,16 @@ const FLOORS: [(&str, u64); 17] = [
     ("records_drained", 60_000),
 ];
 
-/// What many seeds saw.
+/// Coverage counters summed over the seeds of a sweep.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Totals {
-    pub seeds: u64,
+    seeds: u64,
     #[serde(flatten)]
     sums: BTreeMap<String, u64>,
 }
 
 impl Totals {
-    pub fn add(&mut self, counts: &Counts) {
+    pub(crate) fn add(&mut self, counts: &Counts) {
         self.seeds += 1;
         if let Ok(Value::Object(counts)) = serde_json::to_value(counts) {
             for (name, count) in counts {
@@ -83,12 +90,13 @@ impl Totals {
         }
     }
 
-    /// What these seeds did not see enough of. Judged by their number, so that small sweeps are judged alike.
+    /// Describes each counter that is below its minimum. The minimums scale with the number of
+    /// seeds.
     pub fn missing(&self) -> Vec<String> {
         let floors = FLOORS.iter().filter_map(|(name, per_hundred)| {
             let seen = self.sums.get(*name).copied().unwrap_or(0);
             let floor = per_hundred * self.seeds / 100;
-            (seen < floor).then(|| format!("{name}: {seen}, at least {floor}"))
+            (seen < floor).then(|| format!("{name}: {seen}, expected at least {floor}"))
         });
         floors.collect()
     }
@@ -99,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sweep_that_saw_nothing_is_not_green() {
+    fn a_sweep_without_coverage_misses_every_minimum() {
         let mut totals = Totals::default();
         for _ in 0..100 {
             totals.add(&Counts::default());
@@ -114,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_read_back() {
+    fn a_seed_result_round_trips_through_json() {
         let outcome = Outcome {
             violation: None,
             counts: Counts {
@@ -122,9 +130,9 @@ mod tests {
                 ..Counts::default()
             },
         };
-        let line = Line::new(7, &outcome, (1, 2));
+        let line = SeedResult::new(7, &outcome, (1, 2));
         let text = serde_json::to_string(&line).unwrap();
-        let back: Line = serde_json::from_str(&text).unwrap();
+        let back: SeedResult = serde_json::from_str(&text).unwrap();
         assert_eq!(
             (back.seed, back.counts.crashes, back.trace_lines),
             (7, 3, 2)

@@ -1,38 +1,45 @@
-//! Many seeds, each in a process of its own: what a seed does may depend on nothing that an earlier one left.
+//! Runs a range of seeds. Each seed gets its own process, so no state carries over between seeds.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use crate::report::{Line, Totals, repeat};
+use crate::report::{SeedResult, Totals, repeat};
 
-/// Which seeds, and how.
+/// Seed range and parallelism of a sweep.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Sweep {
+    /// First seed
     #[arg(long)]
     pub from: u64,
+    /// Number of seeds
     #[arg(long)]
     pub count: u64,
+    /// Minimum length of each run in simulated seconds
     #[arg(long, default_value_t = 20)]
     pub seconds: u64,
-    /// Processes at a time
+    /// Number of processes to run in parallel
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     pub jobs: usize,
 }
 
-/// What became of all of them.
+/// Result of a sweep.
 #[derive(Debug, Default)]
-pub struct Swept {
+pub struct SweepResult {
+    /// Number of seeds without a violation.
     pub passed: u64,
+    /// Seeds that had a violation or produced no result, in ascending order.
     pub failed: Vec<u64>,
+    /// Coverage summed over all seeds that produced a result.
     pub totals: Totals,
 }
 
-/// Runs the seeds with `program`, this one; says on standard output which fail.
-pub fn sweep(program: &Path, sweep: &Sweep) -> Swept {
+/// Runs each seed in a child process of `program`, the simulation executable. Prints every failing
+/// seed to standard output.
+pub fn sweep(program: &Path, sweep: &Sweep) -> SweepResult {
     let next = AtomicU64::new(sweep.from);
-    let swept = Mutex::new(Swept::default());
+    let swept = Mutex::new(SweepResult::default());
     let work = || loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if seed >= sweep.from + sweep.count {
@@ -52,8 +59,12 @@ pub fn sweep(program: &Path, sweep: &Sweep) -> Swept {
     swept
 }
 
-/// The seed's verdict; or why there is none.
-pub fn run(program: &Path, seed: u64, seconds: u64) -> Result<Line, String> {
+/// Runs one seed in a child process of `program` and returns its result.
+///
+/// # Errors
+///
+/// Returns a description if the process cannot be started or exits without printing a result.
+pub fn run(program: &Path, seed: u64, seconds: u64) -> Result<SeedResult, String> {
     let run = Command::new(program)
         .args(["seed", &seed.to_string(), "--seconds", &seconds.to_string()])
         .stdin(Stdio::null())
@@ -63,8 +74,8 @@ pub fn run(program: &Path, seed: u64, seconds: u64) -> Result<Line, String> {
     serde_json::from_slice(&run.stdout).map_err(|_| format!("no verdict, {}", run.status))
 }
 
-impl Swept {
-    fn ended(&mut self, seed: u64, seconds: u64, line: Result<Line, String>) {
+impl SweepResult {
+    fn ended(&mut self, seed: u64, seconds: u64, line: Result<SeedResult, String>) {
         let why = match line {
             Ok(line) => {
                 self.totals.add(&line.counts);

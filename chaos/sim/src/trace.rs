@@ -1,5 +1,5 @@
-//! What a run leaves behind: the history of its clients, and a trace of everything, hashed line by line. Two
-//! runs of one seed have the same trace.
+//! Record of a run: the client history, and a hashed trace of all events. Two runs of the same seed
+//! produce the same trace.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -10,18 +10,18 @@ use std::time::Duration;
 
 use quorumlog_chaos::history::{Event, Recorder, nanos};
 
-/// Shared by everything in a run.
+/// History and trace of one run, shared by all its hosts.
 pub struct Trace {
-    /// Writes the history, whose events are lines of the trace, too.
-    pub recorder: Arc<Recorder>,
+    /// Records the history. Each history event also becomes a line of the trace.
+    pub(crate) recorder: Arc<Recorder>,
     lines: Arc<Mutex<Lines>>,
 }
 
 struct Lines {
-    /// Simulated time of the newest line, ns. Each event has a time of its own: the order in which things
-    /// happened is the order of their times.
+    /// Timestamp of the latest line, in simulated nanoseconds. Timestamps strictly increase, so
+    /// they define a total order of events.
     last: u64,
-    /// FNV-1a.
+    /// FNV-1a hash of all lines so far.
     hash: u64,
     count: u64,
     file: Option<BufWriter<File>>,
@@ -29,7 +29,11 @@ struct Lines {
 }
 
 impl Trace {
-    /// `file`: where to write the lines, too.
+    /// Creates an empty trace. If `file` is given, all lines are also written to that file.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file cannot be created.
     pub fn new(file: Option<&Path>) -> std::io::Result<Trace> {
         let file = file.map(File::create).transpose()?;
         let lines = Arc::new(Mutex::new(Lines {
@@ -50,31 +54,35 @@ impl Trace {
         })
     }
 
-    /// Sets the time where no host runs.
-    pub fn tick(&self, elapsed: Duration) {
+    /// Advances the trace clock, for events that are recorded outside any host.
+    pub(crate) fn tick(&self, elapsed: Duration) {
         let mut lines = lock(&self.lines);
         lines.last = lines.last.max(nanos(elapsed));
     }
 
-    /// A line about the run.
-    pub fn note(&self, line: impl Display) {
+    /// Appends a timestamped line that is not part of the history.
+    pub(crate) fn note(&self, line: impl Display) {
         let mut lines = lock(&self.lines);
         let time = lines.now();
         lines.line(format_args!("{time} {line}"));
     }
 
-    /// The history so far.
-    pub fn events(&self) -> Vec<Event> {
-        self.recorder.events().expect("it is kept in memory")
+    /// Returns the history recorded so far.
+    pub(crate) fn events(&self) -> Vec<Event> {
+        self.recorder.events().expect("the history is in memory")
     }
 
-    /// Hash and number of the lines so far.
+    /// Returns the hash and the number of the lines so far.
     pub fn digest(&self) -> (u64, u64) {
         let lines = lock(&self.lines);
         (lines.hash, lines.count)
     }
 
-    /// Writes everything out; the first error on the way.
+    /// Flushes the trace file.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first error that occurred while the file was written.
     pub fn finish(&self) -> std::io::Result<()> {
         let mut lines = lock(&self.lines);
         if let Some(error) = lines.failed.take() {

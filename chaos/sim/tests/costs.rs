@@ -1,5 +1,5 @@
-//! What an acknowledged write costs a group of three, counted exactly: no figure depends on how busy the machine is.
-//! A commit that raises one says why in its message.
+//! Cost of an acknowledged write in a group of three nodes. The costs are counted, not timed, so
+//! they do not depend on machine load. A commit that raises a cost must explain why in its message.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,15 +8,16 @@ use std::time::Duration;
 use quorumlog_chaos::wire::{Message, SendOptions, Topic, WireError};
 use quorumlog_raft::env::faulty::Op;
 use quorumlog_sim::clients::connect;
-use quorumlog_sim::host::{self, Seat};
-use quorumlog_sim::plan::{EVEN, Plan};
+use quorumlog_sim::host::{self, Host};
+use quorumlog_sim::plan::{NORMAL_RATE, Plan};
 use quorumlog_sim::trace::Trace;
 
 const TOPIC: &str = "costs";
-const ANSWER: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const WRITES: u64 = 200;
 
-/// Totals of all nodes. Bytes allocated are also those of the clients and of the simulated disks and network.
+/// Totals over all nodes. `allocated` also includes the clients and the simulated disks and
+/// network.
 #[derive(Clone, Copy)]
 struct Costs {
     messages: u64,
@@ -25,28 +26,28 @@ struct Costs {
     allocated: u64,
 }
 
-/// Nothing is hurt, nothing takes time but the steps of the simulation, and no heartbeat is due within a write.
+/// Returns a plan without faults or latency, whose heartbeat interval is much longer than a write.
 fn plan() -> Plan {
     Plan {
         nodes: 3,
         segment_bytes: 8 << 20,
         cache_bytes: 1 << 20,
         latency: (Duration::ZERO, Duration::ZERO),
-        disk_pace: (Duration::ZERO, Duration::ZERO),
-        cold_percent: 0,
+        disk_latency: (Duration::ZERO, Duration::ZERO),
+        cache_miss_percent: 0,
         heartbeat: Duration::from_millis(500),
         election: (Duration::from_millis(1000), Duration::from_millis(1500)),
         deduplication: false,
         follower_reads: false,
-        clock_rates: vec![EVEN; 3],
+        clock_rates: vec![NORMAL_RATE; 3],
         faults: Vec::new(),
         ..Plan::new(1, 20)
     }
 }
 
-/// Sends messages one after the other.
+/// Sends `count` messages of `body` bytes, one at a time.
 async fn send(leader: SocketAddr, producer: u64, count: u64, body: usize) -> Result<(), WireError> {
-    let connection = connect(leader, ANSWER).await?;
+    let connection = connect(leader, REQUEST_TIMEOUT).await?;
     for number in 0..count {
         let key = format!("{producer:04}-{number:04}");
         let message = Message::new(TOPIC, 0, &key, vec![b'x'; body]);
@@ -57,7 +58,7 @@ async fn send(leader: SocketAddr, producer: u64, count: u64, body: usize) -> Res
     Ok(())
 }
 
-/// What `WRITES` messages cost, from so many producers at once.
+/// Measures the cost of `WRITES` messages sent by `producers` concurrent producers.
 fn measure(producers: u64, body: usize) -> Costs {
     let trace = Arc::new(Trace::new(None).unwrap());
     let mut sim = turmoil::Builder::new()
@@ -68,23 +69,23 @@ fn measure(producers: u64, body: usize) -> Costs {
         .max_message_latency(Duration::ZERO)
         .tcp_capacity(1024)
         .build();
-    let seats = host::add_nodes(&mut sim, &plan(), &trace);
+    let hosts = host::add_nodes(&mut sim, &plan(), &trace);
     let leader = loop {
         sim.step().unwrap();
-        if let Some(node) = host::leader(&seats) {
-            break seats[node as usize - 1].address().address;
+        if let Some(node) = host::leader(&hosts) {
+            break hosts[node as usize - 1].address().address;
         }
     };
     sim.client("first", async move {
         let topic = Topic::new(TOPIC, 1);
-        while connect(leader, ANSWER)
+        while connect(leader, REQUEST_TIMEOUT)
             .await?
             .create_topic(&topic)
             .await
             .is_err()
         {}
         send(leader, 0, 10, body).await?;
-        // What the nodes write for themselves after a start is written by then.
+        // Let the nodes finish their own startup writes.
         tokio::time::sleep(Duration::from_secs(2)).await;
         Ok(())
     });
@@ -93,9 +94,9 @@ fn measure(producers: u64, body: usize) -> Costs {
         let load = send(leader, producer, WRITES / producers, body);
         sim.client(format!("p{producer}"), async { Ok(load.await?) });
     }
-    let before = totals(&seats);
+    let before = totals(&hosts);
     let allocated = allocation_counter::measure(|| sim.run().unwrap()).bytes_total;
-    let after = totals(&seats);
+    let after = totals(&hosts);
     Costs {
         messages: after.messages - before.messages,
         syncs: after.syncs - before.syncs,
@@ -104,17 +105,17 @@ fn measure(producers: u64, body: usize) -> Costs {
     }
 }
 
-fn totals(seats: &[Arc<Seat>]) -> Costs {
+fn totals(hosts: &[Arc<Host>]) -> Costs {
     Costs {
-        messages: seats[0].breaks.frames(),
-        syncs: seats.iter().map(|seat| seat.disk.count(Op::Sync)).sum(),
-        written: seats.iter().map(|seat| seat.disk.written()).sum(),
+        messages: hosts[0].connections.frames(),
+        syncs: hosts.iter().map(|host| host.disk.count(Op::Sync)).sum(),
+        written: hosts.iter().map(|host| host.disk.written()).sum(),
         allocated: 0,
     }
 }
 
-/// Per write: messages between nodes, syncs, bytes written, and copies of the body (by how much more is allocated when bodies
-/// are longer).
+/// Returns the costs per write: peer messages, fsyncs, bytes written, and copies of the body. The
+/// number of copies is derived from the extra allocation for a larger body.
 fn per_write(producers: u64) -> [f64; 4] {
     const SHORT: usize = 1 << 10;
     const MORE: usize = 16 << 10;
@@ -128,15 +129,16 @@ fn per_write(producers: u64) -> [f64; 4] {
     ]
 }
 
-/// Each of two followers gets the entry, with the commit index of the one before, and answers; the rest are heartbeats.
+/// Each of the two followers receives one append request and sends one response. The request
+/// carries the previous entry's commit index. The remaining messages are heartbeats.
 #[test]
-fn a_write_alone() {
+fn cost_of_a_write_with_one_producer() {
     assert_eq!(per_write(1), [4.1, 3.0, 3960.0, 11.0]);
 }
 
-/// Which writes share an entry depends on which task runs first, and the runtime draws lots for that: these are bounds.
+/// Batching depends on task order, which the runtime randomizes, so this test checks upper bounds.
 #[test]
-fn a_write_among_many() {
+fn cost_of_a_write_with_twenty_producers() {
     let costs = per_write(20);
     let most = [1.2, 0.6, 3830.0, 15.0];
     let within = costs.iter().zip(most).all(|(cost, most)| *cost <= most);

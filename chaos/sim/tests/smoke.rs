@@ -1,15 +1,16 @@
-//! A few short seeds in whatever way the tests are built: everything holds. Without `--cfg tokio_unstable` the
-//! order of events is not the seed's, so a failure here is real but may not come again; `quorumlog-sim`
-//! built with the flag repeats a seed.
+//! Short simulation runs that work in any build.
+//!
+//! Without `--cfg tokio_unstable` the seed does not determine the order of events. A failure is
+//! then real but may not repeat. Use `quorumlog-sim`, built with that flag, to reproduce a seed.
 
 use std::sync::Arc;
 
-use quorumlog_sim::plan::{EVEN, FASTEST, Fault, Kind, Plan};
+use quorumlog_sim::plan::{Fault, FaultKind, MAX_RATE, NORMAL_RATE, Plan};
 use quorumlog_sim::trace::Trace;
 use quorumlog_sim::world;
 
 #[test]
-fn a_few_short_seeds_hold() {
+fn short_runs_have_no_violations() {
     for seed in [2, 5] {
         let trace = Arc::new(Trace::new(None).unwrap());
         let outcome = world::run(Plan::new(seed, 8), trace);
@@ -23,20 +24,21 @@ fn a_few_short_seeds_hold() {
     }
 }
 
-/// A leader whose clock runs half as fast as its followers' is cut off from them again and again, while clients ask
-/// it for the ends of queues: once another one may lead it must not answer.
+/// A leader whose clock runs at half the rate of its followers' clocks is isolated repeatedly while
+/// clients query its maximum queue offsets. The leader must stop serving these reads before another
+/// node can be elected.
 #[test]
-fn a_leader_with_a_slow_clock_shows_nothing_old() {
+fn an_isolated_leader_with_a_slow_clock_serves_no_stale_reads() {
     for seed in [1, 4] {
-        let strand = |at_ms| Fault {
+        let isolate_leader = |at_ms| Fault {
             at_ms,
             for_ms: 800,
-            kind: Kind::Strand,
+            kind: FaultKind::IsolateLeader,
         };
         let plan = Plan {
             nodes: 3,
-            clock_rates: vec![EVEN, FASTEST, FASTEST],
-            faults: (2000..12_000).step_by(1500).map(strand).collect(),
+            clock_rates: vec![NORMAL_RATE, MAX_RATE, MAX_RATE],
+            faults: (2000..12_000).step_by(1500).map(isolate_leader).collect(),
             ..Plan::new(seed, 18)
         };
         let trace = Arc::new(Trace::new(None).unwrap());

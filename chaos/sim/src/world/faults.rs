@@ -1,12 +1,12 @@
-//! Bringing faults on, and ending them.
+//! Starts and ends the faults of a plan.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{Due, Process, RESTART_AFTER_MS, World};
+use super::{Event, Process, RESTART_AFTER_MS, World};
 use crate::host::{RESERVE, host_name, leader};
-use crate::plan::{CLIENTS, Fault, Kind, Node};
+use crate::plan::{CLIENTS, Fault, FaultKind, Node};
 
 impl World<'_> {
     pub(super) fn begin(&mut self, number: usize) {
@@ -15,135 +15,135 @@ impl World<'_> {
             .note(format_args!("begin {number} for {for_ms} ms: {kind:?}"));
         let end_ms = self.now_ms + for_ms;
         match kind {
-            Kind::Crash(nodes) => {
-                for node in self.those_up(nodes) {
+            FaultKind::Crash(nodes) => {
+                for node in self.running_among(nodes) {
                     self.counts.crashes += 1;
-                    self.process_goes(&self.seat(node));
-                    self.at(end_ms, Due::Restart(node));
+                    self.kill_process(&self.host(node));
+                    self.at(end_ms, Event::Restart(node));
                 }
             }
-            Kind::PowerLoss { nodes, operations } => {
-                for node in self.those_up(nodes) {
-                    self.seat(node).disk.cut_after(operations);
+            FaultKind::PowerLoss { nodes, operations } => {
+                for node in self.running_among(nodes) {
+                    self.host(node).disk.cut_after(operations);
                     let latest_ms = end_ms;
                     self.processes
                         .insert(node, Process::LosingPower { latest_ms });
-                    self.at(end_ms + RESTART_AFTER_MS, Due::Restart(node));
+                    self.at(end_ms + RESTART_AFTER_MS, Event::Restart(node));
                 }
             }
-            Kind::Stop(node) => {
+            FaultKind::Stop(node) => {
                 if self.up(node) {
                     self.counts.stops += 1;
                     self.processes.insert(node, Process::Stopping);
-                    self.seat(node).stop.notify_one();
-                    self.at(end_ms + 1000, Due::Restart(node));
+                    self.host(node).stop.notify_one();
+                    self.at(end_ms + 1000, Event::Restart(node));
                 }
             }
-            Kind::Cut(_) | Kind::Hold(..) => {
+            FaultKind::Cut(_) | FaultKind::Hold(..) => {
                 match kind {
-                    Kind::Cut(_) => self.counts.partitions += 1,
+                    FaultKind::Cut(_) => self.counts.partitions += 1,
                     _ => self.counts.holds += 1,
                 }
                 self.network.insert(number);
                 self.apply_network();
             }
-            Kind::Strand => self.strand(number),
-            Kind::Latency(ms) => self.sim.set_max_message_latency(Duration::from_millis(ms)),
-            Kind::ClockJump(node, ms) => {
+            FaultKind::IsolateLeader => self.isolate_leader(number),
+            FaultKind::Latency(ms) => self.sim.set_max_message_latency(Duration::from_millis(ms)),
+            FaultKind::ClockJump(node, ms) => {
                 self.counts.clock_jumps += 1;
-                self.seat(node)
+                self.host(node)
                     .clock_offset
                     .fetch_add(ms, Ordering::Relaxed);
             }
-            Kind::NearlyFull(node) => {
+            FaultKind::NearlyFull(node) => {
                 self.counts.disk_faults += 1;
-                self.seat(node).disk.set_free(Some(RESERVE / 2));
+                self.host(node).disk.set_free(Some(RESERVE / 2));
             }
-            Kind::Full(node) => {
+            FaultKind::Full(node) => {
                 self.counts.disk_faults += 1;
-                self.seat(node).disk.set_free(Some(0));
-                self.seat(node).disk.set_full(true);
+                self.host(node).disk.set_free(Some(0));
+                self.host(node).disk.set_full(true);
             }
-            Kind::Fail(node, op, skip) => {
+            FaultKind::Fail(node, op, skip) => {
                 self.counts.disk_faults += 1;
-                self.seat(node).disk.fail_after(op, skip);
+                self.host(node).disk.fail_after(op, skip);
             }
-            Kind::Slow(node, ms) => {
+            FaultKind::Slow(node, ms) => {
                 self.counts.disk_faults += 1;
                 let ms = Duration::from_millis(ms);
-                self.seat(node).disk.set_pace(ms, ms);
+                self.host(node).disk.set_pace(ms, ms);
             }
         }
-        self.at(end_ms, Due::End(number));
+        self.at(end_ms, Event::End(number));
     }
 
-    fn those_up(&self, nodes: Vec<Node>) -> Vec<Node> {
+    fn running_among(&self, nodes: Vec<Node>) -> Vec<Node> {
         let up = nodes.into_iter().filter(|node| self.up(*node));
         up.collect()
     }
 
-    /// Cuts off whoever leads.
-    fn strand(&mut self, number: usize) {
-        let Some(node) = leader(&self.seats) else {
+    /// Isolates the current leader, if there is one, and gives it the slowest clock.
+    fn isolate_leader(&mut self, number: usize) {
+        let Some(node) = leader(&self.hosts) else {
             return;
         };
         self.counts.stranded += 1;
         self.clocks.slow_down(node);
         self.trace.note(format_args!(
-            "n{node} leads and is cut off, clocks {:?}",
+            "leader n{node} is isolated, clock rates {:?}",
             self.clocks.rates()
         ));
         self.stranded.insert(number, node);
         self.apply_network();
-        self.reset(&self.plan.apart(node, 1));
+        self.reset(&self.plan.links_of(node, 1));
     }
 
-    /// Undoes what does not end by itself.
+    /// Reverts a network or disk fault. Restarts of nodes are scheduled separately.
     pub(super) fn end(&mut self, number: usize) {
         match self.plan.faults[number].kind.clone() {
-            Kind::Cut(_) | Kind::Hold(..) => {
+            FaultKind::Cut(_) | FaultKind::Hold(..) => {
                 self.trace.note(format_args!("end {number}"));
                 self.network.remove(&number);
                 self.apply_network();
-                if let Kind::Cut(pairs) = &self.plan.faults[number].kind {
+                if let FaultKind::Cut(pairs) = &self.plan.faults[number].kind {
                     self.reset(pairs);
                 }
             }
-            Kind::Strand => {
+            FaultKind::IsolateLeader => {
                 self.trace.note(format_args!("end {number}"));
                 if let Some(node) = self.stranded.remove(&number) {
                     self.apply_network();
-                    self.reset(&self.plan.apart(node, 1));
+                    self.reset(&self.plan.links_of(node, 1));
                 }
             }
-            Kind::Latency(_) => self.sim.set_max_message_latency(self.plan.latency.1),
-            Kind::NearlyFull(node) | Kind::Full(node) => {
-                self.seat(node).disk.set_free(None);
-                self.seat(node).disk.set_full(false);
+            FaultKind::Latency(_) => self.sim.set_max_message_latency(self.plan.latency.1),
+            FaultKind::NearlyFull(node) | FaultKind::Full(node) => {
+                self.host(node).disk.set_free(None);
+                self.host(node).disk.set_full(false);
             }
-            Kind::Slow(node, _) => {
-                let (from, below) = self.plan.disk_pace;
-                self.seat(node).disk.set_pace(from, below);
+            FaultKind::Slow(node, _) => {
+                let (from, below) = self.plan.disk_latency;
+                self.host(node).disk.set_pace(from, below);
             }
             _ => {}
         }
     }
 
-    /// Brings every link into the state that the faults that are on ask for.
+    /// Sets the state of every link according to the active network faults.
     fn apply_network(&mut self) {
         let mut cuts = BTreeSet::new();
         let mut holds = BTreeSet::new();
         for number in &self.network {
             match &self.plan.faults[*number].kind {
-                Kind::Cut(pairs) => cuts.extend(pairs.iter().copied()),
-                Kind::Hold(a, b) => {
+                FaultKind::Cut(pairs) => cuts.extend(pairs.iter().copied()),
+                FaultKind::Hold(a, b) => {
                     holds.insert((*a.min(b), *a.max(b)));
                 }
                 _ => {}
             }
         }
         for node in self.stranded.values() {
-            cuts.extend(self.plan.apart(*node, 1));
+            cuts.extend(self.plan.links_of(*node, 1));
         }
         self.cuts = cuts;
         let nodes = CLIENTS..=self.plan.nodes;
@@ -163,20 +163,21 @@ impl World<'_> {
                     (&left, &right, self.cuts.contains(&(a, b))),
                     (&right, &left, self.cuts.contains(&(b, a))),
                 ] {
-                    match cut {
-                        true => self.sim.partition_oneway(from.as_str(), to.as_str()),
-                        false => self.sim.repair_oneway(from.as_str(), to.as_str()),
+                    if cut {
+                        self.sim.partition_oneway(from.as_str(), to.as_str());
+                    } else {
+                        self.sim.repair_oneway(from.as_str(), to.as_str());
                     }
                 }
             }
         }
     }
 
-    /// Ends the connections between nodes that have lost messages.
+    /// Resets the peer connections on links that may have dropped messages.
     fn reset(&self, pairs: &[(Node, Node)]) {
         for (a, b) in pairs.iter().filter(|(a, b)| *a != CLIENTS && *b != CLIENTS) {
-            let ip = |node: Node| self.seat(node).ip();
-            self.seats[0].breaks.reset(ip(*a), ip(*b));
+            let ip = |node: Node| self.host(node).ip();
+            self.hosts[0].connections.reset(ip(*a), ip(*b));
         }
     }
 
@@ -186,11 +187,11 @@ impl World<'_> {
         for number in 0..self.plan.faults.len() {
             self.end(number);
         }
-        for seat in self.seats.clone() {
-            if let Process::LosingPower { .. } = self.processes[&seat.node] {
-                self.power_goes(&seat);
+        for host in self.hosts.clone() {
+            if let Process::LosingPower { .. } = self.processes[&host.node] {
+                self.cut_power(&host);
             }
-            seat.disk.forget_failure();
+            host.disk.forget_failure();
         }
         self.due.clear();
         for node in 1..=self.plan.nodes {

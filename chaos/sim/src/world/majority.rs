@@ -1,43 +1,50 @@
-//! Times in which no node can have a majority, written into the history: nothing that is begun then may be acknowledged
-//! before they end (I-11).
+//! Detects periods of quorum loss, in which no node can reach a majority.
 //!
-//! A leader needs answers from enough others, so each needs both ways of a link. What was sent before a link was cut
-//! may still arrive, and over a later link come back; so a time ends with every change of who reaches whom, and
-//! another one begins if there is still no majority. Within one, nothing begun in it can have been answered.
+//! The history checker requires that a write which starts in such a period is not acknowledged
+//! before the period ends. A leader needs responses, so a link counts only if it works in both
+//! directions. A message sent before a partition may still arrive, and its response may return over
+//! a link that was repaired later. Every change of connectivity therefore ends the period, and a
+//! new period starts if there is still no majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::plan::Node;
 
-/// Pairs of nodes that run and reach each other both ways; each running node is in a pair with itself.
-pub type Joined = BTreeSet<(Node, Node)>;
+/// Pairs of running nodes that reach each other in both directions. Each running node is also
+/// paired with itself.
+pub(crate) type Connectivity = BTreeSet<(Node, Node)>;
 
-/// Who reaches whom. `cuts` are directions, `held` pairs.
-pub fn joined(up: &[Node], cuts: &BTreeSet<(Node, Node)>, held: &BTreeSet<(Node, Node)>) -> Joined {
-    let mut joined = Joined::new();
+/// Computes the connectivity of the nodes in `up`. `cuts` lists the directions that drop messages,
+/// and `held` lists the pairs whose messages are delayed.
+pub(crate) fn connectivity(
+    up: &[Node],
+    cuts: &BTreeSet<(Node, Node)>,
+    held: &BTreeSet<(Node, Node)>,
+) -> Connectivity {
+    let mut connectivity = Connectivity::new();
     for a in up {
         for b in up {
             let apart = [(*a, *b), (*b, *a)]
                 .iter()
                 .any(|pair| cuts.contains(pair) || held.contains(pair));
             if !apart {
-                joined.insert((*a, *b));
+                connectivity.insert((*a, *b));
             }
         }
     }
-    joined
+    connectivity
 }
 
-/// How a run begins.
-pub fn all_joined(nodes: u64) -> Joined {
+/// Returns the connectivity of a group without faults.
+pub(crate) fn fully_connected(nodes: u64) -> Connectivity {
     let up: Vec<Node> = (1..=nodes).collect();
-    joined(&up, &BTreeSet::new(), &BTreeSet::new())
+    connectivity(&up, &BTreeSet::new(), &BTreeSet::new())
 }
 
-/// Whether a node reaches a majority, itself among them.
-pub fn has_majority(joined: &Joined, nodes: u64) -> bool {
+/// Returns whether some node reaches a majority, counting itself.
+pub(crate) fn has_majority(connectivity: &Connectivity, nodes: u64) -> bool {
     let mut reached: BTreeMap<Node, u64> = BTreeMap::new();
-    for (a, _) in joined {
+    for (a, _) in connectivity {
         *reached.entry(*a).or_default() += 1;
     }
     reached.into_values().any(|count| count > nodes / 2)
@@ -48,17 +55,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_majority_is_who_is_up_and_reached_both_ways() {
+    fn a_majority_needs_running_nodes_and_links_in_both_directions() {
         let none = BTreeSet::new;
         for (up, cuts, held, majority) in [
             (vec![1, 2, 3], none(), none(), true),
             (vec![1, 2], none(), none(), true),
             (vec![2], none(), none(), false),
             (vec![], none(), none(), false),
-            // One direction is enough to be apart, as is a link that holds its messages.
+            // A one-way partition or a held link disconnects the pair.
             (vec![1, 2], [(2, 1)].into(), none(), false),
             (vec![1, 2], none(), [(1, 2)].into(), false),
-            // A bridge: the one in the middle can lead.
+            // In a bridge partition, the node in the middle reaches a majority.
             (vec![1, 2, 3], [(1, 3), (3, 1)].into(), none(), true),
             (
                 vec![1, 2, 3],
@@ -66,14 +73,14 @@ mod tests {
                 none(),
                 false,
             ),
-            // Cuts between clients and nodes part no nodes.
+            // Partitions between clients and nodes do not affect the quorum.
             (vec![1, 2], [(0, 1), (1, 0)].into(), none(), true),
         ] {
-            let joined = joined(&up, &cuts, &held);
+            let connectivity = connectivity(&up, &cuts, &held);
             let case = format!("{up:?} {cuts:?} {held:?}");
-            assert_eq!(has_majority(&joined, 3), majority, "{case}");
+            assert_eq!(has_majority(&connectivity, 3), majority, "{case}");
         }
-        let pairs = all_joined(3);
+        let pairs = fully_connected(3);
         assert!(has_majority(&pairs, 5));
         assert!(!has_majority(&pairs, 7));
     }

@@ -1,88 +1,55 @@
-//! The real broker as a simulated node runs it. The only file of the simulation that names the broker's modules.
+//! Adapter between the simulation and the broker crate: read access to a running node, and a client
+//! port on the simulated network.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use quorumlog::api::{Listener, Principal};
-use quorumlog::broker::context::long_poll::LongPolls;
 use quorumlog::broker::context::node::Node;
 use quorumlog::cluster::router::Router;
-use quorumlog::cluster::router::peer_slot::PeerSlot;
-pub use quorumlog::config::Config;
+use quorumlog::node::RunningNode;
 use quorumlog::protocol::filter::Filter;
 use quorumlog::protocol::frame::{Frame, Reply};
 use quorumlog::server::remoting::{Origin, dispatch};
-use quorumlog::store::{Machine, ReadLimits, ReadOutcome, Store, StoreOptions, Wait};
-use quorumlog_raft::env::Env;
-use quorumlog_raft::{Group, LogReader, RaftConfig, StateMachine, Status};
+use quorumlog::store::{ReadLimits, ReadOutcome, Store, Wait};
+use quorumlog_raft::{Group, Status};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use turmoil::net::TcpListener;
 use turmoil::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
-/// The real broker of one node.
-pub type Broker = Router<Node>;
+/// Request router of one node.
+type Broker = Router<Node>;
 
-/// A running node's handles.
+/// Handles through which the checks observe a running node.
 #[derive(Clone)]
-pub struct Running {
+pub(crate) struct NodeHandles {
     pub group: Group,
-    /// The first status after the start, before any message came.
+    /// Status right after the start, before the node has received any message.
     pub boot: Status,
     store: Store,
 }
 
-/// Reads a configuration as the broker does.
-pub fn parse_config(text: &str) -> Config {
-    Config::parse(text, "sim").expect("the simulation's own configuration is right")
-}
+impl NodeHandles {
+    /// Takes the handles of a node that has just started.
+    pub async fn of(node: &RunningNode) -> NodeHandles {
+        let cluster = &node.router().node.cluster;
+        NodeHandles {
+            boot: cluster.group.status().await,
+            group: cluster.group.clone(),
+            store: cluster.store.clone(),
+        }
+    }
 
-/// Starts a node. Its state machine is the one that `observe` makes of the real one.
-pub async fn start<M: StateMachine>(
-    config: Config,
-    group: RaftConfig,
-    env: Env,
-    observe: impl FnOnce(Machine) -> M + Send + 'static,
-    on_fatal: quorumlog_raft::group::OnFatal,
-) -> Result<(Running, Arc<Broker>), String> {
-    let long_polls = Arc::new(LongPolls::default());
-    let slot = PeerSlot::default();
-    let options = StoreOptions {
-        dir: PathBuf::from(&config.dir),
-        env: env.clone(),
-    };
-    let (opened, store) = std::sync::mpsc::sync_channel(1);
-    let arrivals = long_polls.clone();
-    let open = move |log: LogReader| -> Result<M, String> {
-        let (store, machine) = Store::open(options, log).map_err(|error| error.to_string())?;
-        store.set_arriving_listener(arrivals);
-        let _taken_below = opened.send(store);
-        Ok(observe(machine))
-    };
-    let group = Group::start_over_with(group, env, open, Arc::new(slot.clone()), on_fatal)
-        .await
-        .map_err(|error| error.to_string())?;
-    let running = Running {
-        boot: group.status().await,
-        store: store.try_recv().map_err(|error| error.to_string())?,
-        group: group.clone(),
-    };
-    let broker = quorumlog::broker::start(config, group, running.store.clone(), long_polls);
-    slot.set(&broker);
-    Ok((running, broker))
-}
-
-impl Running {
-    /// First offset of a queue, and the one after its last.
+    /// Returns the first offset of a queue and the offset after its last message.
     pub fn queue_bounds(&self, topic: &str, queue: i32) -> (i64, i64) {
         self.store.queue_bounds(topic, queue).unwrap_or((0, 0))
     }
 
-    /// Records from an offset on as clients get them, and the offset after them.
+    /// Returns the records from offset `from` in wire format, and the offset that follows them.
     pub fn read(&self, topic: &str, queue: i32, from: i64) -> Result<(Bytes, i64), String> {
         let limits = ReadLimits {
             messages_max: 64,
@@ -98,12 +65,12 @@ impl Running {
         }
     }
 
-    /// The state's clock, ms.
+    /// Returns the time of the state machine's clock, in milliseconds.
     pub fn now_ms(&self) -> i64 {
         self.store.now_ms()
     }
 
-    /// Up to which queue offset a delay level was delivered.
+    /// Returns the queue offset up to which messages of a delay level have been delivered.
     pub fn delivered(&self, level: u32) -> i64 {
         self.store.delay_progress(level)
     }
@@ -112,7 +79,7 @@ impl Running {
         self.store.consumer_offset(group, topic, queue)
     }
 
-    /// Topics, groups and nodes in words, to compare with another node's.
+    /// Formats the clock, topics, consumer groups and members for comparison between nodes.
     pub fn tables(&self) -> String {
         let store = &self.store;
         format!(
@@ -125,9 +92,10 @@ impl Running {
     }
 }
 
-/// Serves clients at a port until the node ends: real frames, handed to the broker's dispatch. Stands where
-/// the broker's own listeners stand in production; their limits are not under test here.
-pub async fn serve(listener: TcpListener, broker: Arc<Broker>) -> io::Result<()> {
+/// Accepts client connections and passes their requests to the broker's router. This replaces the
+/// production listeners, so the simulation does not test their connection limits.
+pub(crate) async fn serve(port: u16, broker: &Arc<Broker>) -> io::Result<()> {
+    let listener = TcpListener::bind(("0.0.0.0", port)).await?;
     loop {
         let (stream, from) = listener.accept().await?;
         let (read, write) = stream.into_split();
@@ -148,7 +116,7 @@ async fn read_requests(
     loop {
         match Frame::decode(&mut buffer) {
             Ok(Some(frame)) => {
-                // A connection that cannot be written to any more is not read from, either.
+                // Stop reading once the writer has failed.
                 let Ok(()) = replies.send(handle(&broker, client, frame)) else {
                     return;
                 };
@@ -178,13 +146,14 @@ fn handle(broker: &Arc<Broker>, client: SocketAddrV4, frame: Frame) -> oneshot::
     replied
 }
 
-/// Each client here has one request under way at a time: replies in the order of the requests are enough.
+/// Writes responses in request order. That is sufficient, because each simulated client has at most
+/// one request in flight.
 async fn write_replies(
     mut write: OwnedWriteHalf,
     mut queued: mpsc::UnboundedReceiver<oneshot::Receiver<Reply>>,
 ) {
     while let Some(replied) = queued.recv().await {
-        // A handler that dropped its request without a word leaves the client to its own time limit.
+        // If a handler drops a request without a response, the client times out.
         let Ok(reply) = replied.await else { continue };
         let mut frame = BytesMut::new();
         reply.encode(&mut frame);

@@ -1,4 +1,5 @@
-//! The end of a run: everything that every node has is read, and the history goes through the checker.
+//! End-of-run checks: reads all queues from every node, compares the nodes' state, and runs the
+//! history checker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,52 +9,58 @@ use quorumlog_chaos::history::{Call, Got, Reply, What};
 use quorumlog_chaos::wire::decode_records;
 use quorumlog_chaos::workload::got_of;
 
-use crate::broker::Running;
+use crate::check::step::{Verdict, violated};
 use crate::clients::TOPIC;
 use crate::counts::Counts;
-use crate::host::{Seat, host_name};
+use crate::host::broker::NodeHandles;
+use crate::host::{Host, host_name};
 use crate::plan::Plan;
 use crate::trace::Trace;
-use crate::watch::{Verdict, broken};
 
-/// Drains all nodes, and checks the whole history.
-pub fn judge(plan: &Plan, seats: &[Arc<Seat>], trace: &Trace, counts: &mut Counts) -> Verdict {
+/// Runs the end-of-run checks, and stores the history checker's coverage in `counts`.
+pub(crate) fn check(
+    plan: &Plan,
+    hosts: &[Arc<Host>],
+    trace: &Trace,
+    counts: &mut Counts,
+) -> Verdict {
     let mut views = Vec::new();
-    for seat in seats {
-        let Some(running) = seat.seen().running.clone() else {
-            return broken(
+    for host in hosts {
+        let Some(running) = host.process().running.clone() else {
+            return violated(
                 "I-20 all nodes are up at the end",
-                format!("n{} is not", seat.node),
+                format!("n{} is down", host.node),
             );
         };
-        drain(plan, seat, &running, trace)?;
-        views.push((seat.node, view(&running, plan)));
+        drain(plan, host, &running, trace)?;
+        views.push((host.node, view(&running, plan)));
     }
     if let Some((node, other)) = views.iter().find(|(_, view)| *view != views[0].1) {
-        return broken(
+        return violated(
             "I-18 the state is a function of the log",
             format!("n{}: {}\nn{node}: {other}", views[0].0, views[0].1),
         );
     }
     let options = Options {
         deduplication: plan.deduplication,
-        retention: plan.kept_bytes.is_some(),
-        // What was begun with a majority may be answered at any time: links hold answers, disks take their time.
+        retention: plan.retention_bytes.is_some(),
+        // A write that started with a majority may be acknowledged arbitrarily late, because faults
+        // delay network messages and disk writes.
         lease: Duration::MAX,
         ..Options::default()
     };
     let report = checker::check(&trace.events(), &options);
     counts.coverage = report.coverage.clone();
     match report.violations.first() {
-        Some(first) => broken(&first.invariant.to_string(), report.to_string()),
+        Some(first) => violated(&first.invariant.to_string(), report.to_string()),
         None => Ok(()),
     }
 }
 
-/// Reads everything that a node has, through its own read path.
-fn drain(plan: &Plan, seat: &Seat, running: &Running, trace: &Trace) -> Verdict {
+/// Reads all queues of a node through its store, and records the messages in the history.
+fn drain(plan: &Plan, host: &Host, running: &NodeHandles, trace: &Trace) -> Verdict {
     for queue in 0..plan.queues {
-        let node = host_name(seat.node);
+        let node = host_name(host.node);
         let actor = format!("drain-{node}");
         let call = Call::Drain {
             topic: TOPIC.to_owned(),
@@ -72,8 +79,8 @@ fn drain(plan: &Plan, seat: &Seat, running: &Running, trace: &Trace) -> Verdict 
                     from = next;
                 }
                 other => {
-                    let evidence = format!("n{} queue {queue} offset {from}: {other:?}", seat.node);
-                    return broken("I-1 everything can be read", evidence);
+                    let evidence = format!("n{} queue {queue} offset {from}: {other:?}", host.node);
+                    return violated("I-1 every message is readable", evidence);
                 }
             }
         }
@@ -83,15 +90,15 @@ fn drain(plan: &Plan, seat: &Seat, running: &Running, trace: &Trace) -> Verdict 
     Ok(())
 }
 
-fn read(running: &Running, queue: i32, from: i64) -> Result<(Vec<Got>, i64), String> {
+fn read(running: &NodeHandles, queue: i32, from: i64) -> Result<(Vec<Got>, i64), String> {
     let (records, next) = running.read(TOPIC, queue, from)?;
     let records = decode_records(records).map_err(|error| error.to_string())?;
     let got = records.iter().map(|record| got_of(record, TOPIC, queue));
     Ok((got.collect(), next))
 }
 
-/// A node's tables in words, to compare with the others'.
-fn view(running: &Running, plan: &Plan) -> String {
+/// Formats a node's metadata, queue bounds and consumer offsets for comparison between nodes.
+fn view(running: &NodeHandles, plan: &Plan) -> String {
     let bounds: Vec<_> = (0..plan.queues)
         .map(|queue| running.queue_bounds(TOPIC, queue))
         .collect();

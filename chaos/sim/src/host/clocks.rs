@@ -1,39 +1,43 @@
-//! The nodes' monotonic clocks, each at a rate of its own: everything that a node measures and waits for, in
-//! openraft and in the broker alike, goes by the clock of its host's runtime, which is put forward here.
+//! Clock drift: runs the monotonic clock of each node at its own rate.
 //!
-//! The network goes by the simulation's own time. A clock never runs slower than that, and never more than
-//! twice as fast, so no node's clock runs more than twice as fast as another's.
+//! All timers of a node, in openraft and in the broker, use the paused Tokio clock of its host.
+//! This module advances that clock. The network uses simulated time. A node's clock runs at one to
+//! two times simulated time, so the rates of any two nodes differ by a factor of at most 2.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 
-use crate::host::Seat;
-use crate::plan::{EVEN, FASTEST, Node};
+use crate::host::Host;
+use crate::plan::{MAX_RATE, NORMAL_RATE, Node};
 
-/// Rates are in thousandths, steps of the simulation 1 ms.
-pub struct Clocks {
+/// Clock rates of all nodes, in thousandths of simulated time.
+pub(crate) struct Clocks {
     rates: Vec<u32>,
-    /// What each clock is still to be put forward, µs.
-    owed: Vec<u32>,
+    /// Drift of each clock that has not been applied yet, in microseconds.
+    pending_drift_us: Vec<u32>,
 }
 
 impl Clocks {
-    /// One clock for each node, from node 1 on.
+    /// Creates the clocks from their rates, in node order.
+    ///
+    /// # Panics
+    ///
+    /// Panics if a rate is outside `NORMAL_RATE..=MAX_RATE`.
     pub fn new(rates: &[u32]) -> Clocks {
-        let in_bounds = |rate: &u32| (EVEN..=FASTEST).contains(rate);
+        let in_bounds = |rate: &u32| (NORMAL_RATE..=MAX_RATE).contains(rate);
         assert!(
             rates.iter().all(in_bounds),
-            "rates beyond the bound: {rates:?}"
+            "clock rates out of range: {rates:?}"
         );
         Clocks {
             rates: rates.to_vec(),
-            owed: vec![0; rates.len()],
+            pending_drift_us: vec![0; rates.len()],
         }
     }
 
-    /// From now on this node has the slowest of the clocks, and another one its.
+    /// Swaps the clock rate of `node` with the slowest rate.
     pub fn slow_down(&mut self, node: Node) {
         let slowest = (0..self.rates.len()).min_by_key(|at| self.rates[*at]);
         if let Some(slowest) = slowest {
@@ -45,26 +49,27 @@ impl Clocks {
         &self.rates
     }
 
-    /// Before a step: puts each clock forward by what it gains in one. Timers count whole milliseconds, so
-    /// that a gain is saved up until it is one.
-    pub fn step(&mut self, seats: &[Arc<Seat>]) {
-        for (at, seat) in seats.iter().enumerate() {
-            self.owed[at] += self.rates[at] - EVEN;
-            let due = self.owed[at] / 1000;
-            self.owed[at] %= 1000;
+    /// Advances each clock by its drift over one 1 ms step. Tokio timers have millisecond
+    /// resolution, so drift accumulates until it reaches a whole millisecond.
+    pub fn step(&mut self, hosts: &[Arc<Host>]) {
+        for (at, host) in hosts.iter().enumerate() {
+            self.pending_drift_us[at] += self.rates[at] - NORMAL_RATE;
+            let due = self.pending_drift_us[at] / 1000;
+            self.pending_drift_us[at] %= 1000;
             if due > 0 {
-                put_forward(seat, Duration::from_millis(u64::from(due)));
+                advance_clock(host, Duration::from_millis(u64::from(due)));
             }
         }
     }
 }
 
-fn put_forward(seat: &Seat, by: Duration) {
-    let Some(runtime) = seat.seen().runtime.clone() else {
+fn advance_clock(host: &Host, by: Duration) {
+    let Some(runtime) = host.process().runtime.clone() else {
         return;
     };
     let _here = runtime.enter();
-    // Done when it is first polled; the rest of it lets tasks run, which the next step does.
+    // The first poll advances the clock. The rest of the future only yields to other tasks, which
+    // the next step runs anyway.
     let _waits = tokio::time::advance(by).now_or_never();
 }
 
@@ -73,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slowest_clock_goes_to_the_node_and_none_is_lost() {
+    fn slow_down_swaps_in_the_slowest_rate() {
         let mut clocks = Clocks::new(&[1700, 1000, 2000]);
         clocks.slow_down(3);
         assert_eq!(clocks.rates(), [1700, 2000, 1000]);
@@ -83,13 +88,13 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "rates")]
-    fn no_clock_is_beyond_the_bound() {
+    fn rates_out_of_range_are_rejected() {
         Clocks::new(&[1000, 2001]);
     }
 
-    /// What a host sees of its clock while the simulation's own goes on by 100 ms, in timers and in instants.
+    /// A host at twice the normal rate observes 200 ms during 100 ms of simulated time.
     #[test]
-    fn timers_and_instants_of_a_host_go_by_its_own_clock() {
+    fn timers_and_instants_use_the_clock_of_their_host() {
         let ticks = Arc::new(std::sync::Mutex::new((0, Duration::ZERO)));
         let mut sim = turmoil::Builder::new()
             .tick_duration(crate::world::TICK)

@@ -1,4 +1,5 @@
-//! What the disks of the nodes really hold, read from their durable images and not from what the nodes say.
+//! Reads log entries and votes from the durable image of a simulated disk, so that durability
+//! checks do not depend on the state that nodes report.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,13 +8,14 @@ use quorumlog_chaos::offline::{SEGMENT_HEADER_BYTES, Vote, vote};
 use quorumlog_chaos::workload::hash;
 use quorumlog_raft::env::faulty::FaultyFiles;
 
-use crate::host::{AppliedEntry, DIR, Seat};
+use crate::host::{AppliedEntry, DIR, Host};
 
-/// Nodes whose disk durably holds an entry; `start` is the position of its first byte.
-pub fn holders(entry: &AppliedEntry, start: u64, seats: &[Arc<Seat>]) -> usize {
-    let images: Vec<Vec<u8>> = seats
+/// Returns the number of nodes whose disks hold an identical durable copy of `entry`. `start` is
+/// the log position of the entry's first byte.
+pub(crate) fn durable_copies(entry: &AppliedEntry, start: u64, hosts: &[Arc<Host>]) -> usize {
+    let images: Vec<Vec<u8>> = hosts
         .iter()
-        .filter_map(|seat| durable_log(&seat.disk, start, (entry.end - start) as usize))
+        .filter_map(|host| durable_log(&host.disk, start, (entry.end - start) as usize))
         .collect();
     let payload = (entry.payload_position - start) as usize;
     let payload = payload..payload + entry.payload_bytes as usize;
@@ -26,7 +28,7 @@ pub fn holders(entry: &AppliedEntry, start: u64, seats: &[Arc<Seat>]) -> usize {
     images.iter().filter(is_entry).map(same).max().unwrap_or(0)
 }
 
-/// Durable bytes of a node's log.
+/// Returns `len` durable bytes of a node's log, starting at log position `position`.
 fn durable_log(disk: &FaultyFiles, position: u64, len: usize) -> Option<Vec<u8>> {
     let dir = Path::new(DIR).join("log");
     let segments = disk.durable_names(&dir).into_iter().rev();
@@ -37,8 +39,8 @@ fn durable_log(disk: &FaultyFiles, position: u64, len: usize) -> Option<Vec<u8>>
     disk.durable(&dir.join(name), offset, len)
 }
 
-/// The vote that a disk durably holds.
-pub fn durable_vote(disk: &FaultyFiles) -> Option<Vote> {
+/// Returns the vote that would survive a power loss of `disk`.
+pub(crate) fn durable_vote(disk: &FaultyFiles) -> Option<Vote> {
     let file = disk.durable(&Path::new(DIR).join("vote"), 0, 2 * 4096)?;
     vote(&file).ok()?
 }

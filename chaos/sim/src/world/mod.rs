@@ -1,5 +1,5 @@
-//! One run: the hosts, the schedule of faults, a look after every step, and at the end what a healed group
-//! must be able to do.
+//! Simulation driver. It steps the hosts, injects the planned faults, and checks the safety
+//! invariants after every step. It then heals all faults and checks that the group recovers.
 
 mod faults;
 mod majority;
@@ -12,48 +12,51 @@ use std::time::Duration;
 use quorumlog_chaos::history::QUORUM_LOSS;
 use turmoil::Sim;
 
-use self::majority::Joined;
+use self::majority::Connectivity;
+use crate::check::end_of_run;
+use crate::check::step::{StepChecker, Verdict, Violation, violated};
 use crate::clients::{self, Signals};
-use crate::clocks::Clocks;
 use crate::counts::Counts;
 use crate::delayed;
-use crate::host::{self, Seat, host_name};
-use crate::judge;
+use crate::host::clocks::Clocks;
+use crate::host::{self, Host, host_name};
 use crate::plan::{CLIENTS, Node, Plan};
 use crate::trace::Trace;
-use crate::watch::{Verdict, Violation, Watch, broken};
 
-/// One step.
-pub const TICK: Duration = Duration::from_millis(1);
-/// A node that ended by itself is started again after this long.
+/// Simulated time per step.
+pub(crate) const TICK: Duration = Duration::from_millis(1);
+/// Delay before a node that exited by itself is restarted.
 const RESTART_AFTER_MS: u64 = 300;
-/// Messages that must be acknowledged by a healed group, and within what time.
-const FRESH: u64 = 20;
+/// A healed group must acknowledge this many sends within `SERVES_WITHIN_MS`.
+const ACKS_AFTER_HEALING: u64 = 20;
 const SERVES_WITHIN_MS: u64 = 6000;
-/// How long the last requests of stopped clients may take, and the nodes to agree without new writes.
+/// Time limit for the clients' last requests to complete.
 const CLIENTS_STOP_WITHIN_MS: u64 = 6000;
+/// Time limit for all nodes to apply the whole log after the clients have stopped.
 const CONVERGES_WITHIN_MS: u64 = 5000;
 
-/// A run that is over.
+/// Result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
+    /// The first violated invariant, or `None` if the run passed.
     pub violation: Option<Violation>,
+    /// Coverage counters of the run.
     pub counts: Counts,
 }
 
-/// A change that is due.
+/// A scheduled event. Faults are identified by their index in the plan.
 #[derive(Clone, Debug)]
-enum Due {
+enum Event {
     Begin(usize),
     End(usize),
     Restart(Node),
 }
 
-/// Whether a node's process is there.
+/// State of a node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Process {
     Up,
-    /// The power goes as soon as its disk says so, at the latest at that time.
+    /// The power fails when the disk has completed its remaining operations, or at `latest_ms`.
     LosingPower {
         latest_ms: u64,
     },
@@ -61,24 +64,24 @@ enum Process {
     Down,
 }
 
-pub struct World<'a> {
+struct World<'a> {
     plan: Arc<Plan>,
     sim: Sim<'a>,
-    pub seats: Vec<Arc<Seat>>,
-    pub trace: Arc<Trace>,
+    hosts: Vec<Arc<Host>>,
+    trace: Arc<Trace>,
     signals: Arc<Signals>,
-    watch: Watch,
+    checker: StepChecker,
     processes: BTreeMap<Node, Process>,
-    due: BTreeMap<(u64, u64), Due>,
+    due: BTreeMap<(u64, u64), Event>,
     due_number: u64,
-    /// Faults of the network that are on, by their number.
+    /// Active network faults, by index in the plan.
     network: BTreeSet<usize>,
     held: BTreeSet<(Node, Node)>,
-    /// Directions in which messages are lost.
+    /// `(from, to)` directions in which messages are dropped.
     cuts: BTreeSet<(Node, Node)>,
-    joined: Joined,
+    connectivity: Connectivity,
     clocks: Clocks,
-    /// Leaders that are cut off, by the number of the fault.
+    /// Isolated leaders, by index of the fault in the plan.
     stranded: BTreeMap<usize, Node>,
     counts: Counts,
     now_ms: u64,
@@ -87,12 +90,12 @@ pub struct World<'a> {
 /// Runs a plan to its end or to the first violation.
 pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome {
     let mut world = World::new(plan, trace);
-    let verdict = world.live();
+    let verdict = world.run_phases();
     if let Err(violation) = &verdict {
         world.trace.note(format_args!("violation: {violation:?}"));
     }
     world.counts.simulated_ms = world.now_ms;
-    world.counts.entries = world.watch.entries() as u64;
+    world.counts.entries = world.checker.entries() as u64;
     world.counts.pulled = world.signals.pulled.load(Ordering::Relaxed);
     Outcome {
         violation: verdict.err(),
@@ -112,25 +115,25 @@ impl World<'_> {
             .tcp_capacity(1024)
             .build();
         let plan = Arc::new(plan);
-        let seats = host::add_nodes(&mut sim, &plan, &trace);
+        let hosts = host::add_nodes(&mut sim, &plan, &trace);
         let signals = Arc::new(Signals::default());
-        let nodes: Vec<_> = seats.iter().map(|seat| seat.address()).collect();
+        let nodes: Vec<_> = hosts.iter().map(|host| host.address()).collect();
         sim.client("later", delayed::send(nodes.clone(), signals.clone()));
         let load = clients::run(plan.clone(), nodes, trace.clone(), signals.clone());
         sim.client(host_name(CLIENTS), load);
         let mut world = World {
             sim,
-            seats,
+            hosts,
             trace,
             signals,
-            watch: Watch::default(),
+            checker: StepChecker::default(),
             processes: (1..=plan.nodes).map(|node| (node, Process::Up)).collect(),
             due: BTreeMap::new(),
             due_number: 0,
             network: BTreeSet::new(),
             held: BTreeSet::new(),
             cuts: BTreeSet::new(),
-            joined: majority::all_joined(plan.nodes),
+            connectivity: majority::fully_connected(plan.nodes),
             clocks: Clocks::new(&plan.clock_rates),
             stranded: BTreeMap::new(),
             counts: Counts::default(),
@@ -138,24 +141,28 @@ impl World<'_> {
             plan: plan.clone(),
         };
         for (number, fault) in plan.faults.iter().enumerate() {
-            world.at(fault.at_ms, Due::Begin(number));
+            world.at(fault.at_ms, Event::Begin(number));
         }
         world
     }
 
-    fn at(&mut self, ms: u64, due: Due) {
+    fn at(&mut self, ms: u64, due: Event) {
         self.due_number += 1;
         self.due.insert((ms, self.due_number), due);
     }
 
-    /// Safety, then liveness.
-    fn live(&mut self) -> Verdict {
-        while self.now_ms < self.plan.safety_ms {
+    /// Runs the fault phase, heals all faults, and runs the liveness and end-of-run checks.
+    fn run_phases(&mut self) -> Verdict {
+        while self.now_ms < self.plan.fault_phase_ms {
             self.step()?;
         }
         self.heal();
-        self.until("I-20 a healed group serves", SERVES_WITHIN_MS, FRESH)?;
-        let least = self.plan.safety_ms + crate::plan::HEALED_MS;
+        self.await_acks(
+            "I-20 a healed group accepts writes",
+            SERVES_WITHIN_MS,
+            ACKS_AFTER_HEALING,
+        )?;
+        let least = self.plan.fault_phase_ms + crate::plan::HEALED_MS;
         while self.now_ms < least {
             self.step()?;
         }
@@ -163,62 +170,68 @@ impl World<'_> {
         let late = self.now_ms + CLIENTS_STOP_WITHIN_MS;
         while !self.signals.stopped.load(Ordering::Relaxed) {
             if self.now_ms > late {
-                return broken("I-11 every request ends", "clients still wait");
+                return violated("I-11 every request completes", "clients are still waiting");
             }
             self.step()?;
         }
         let late = self.now_ms + CONVERGES_WITHIN_MS;
         while let Err(why) = self.converged() {
             if self.now_ms > late {
-                let states: Vec<String> = self.seats.iter().map(|seat| state_of(seat)).collect();
+                let states: Vec<String> = self.hosts.iter().map(|host| state_of(host)).collect();
                 let evidence = format!("{why}; {states:?}");
-                return broken("I-20 all nodes come to agree without new writes", evidence);
+                return violated("I-20 all nodes converge without new writes", evidence);
             }
             self.step()?;
         }
-        if let Some(running) = &self.seats[0].seen().running {
-            delayed::judge(running, &self.signals)?;
+        if let Some(running) = &self.hosts[0].process().running {
+            delayed::check(running, &self.signals)?;
         }
-        judge::judge(&self.plan, &self.seats, &self.trace, &mut self.counts)
+        end_of_run::check(&self.plan, &self.hosts, &self.trace, &mut self.counts)
     }
 
     /// Steps until `fresh` more messages are acknowledged.
-    fn until(&mut self, what: &str, within_ms: u64, fresh: u64) -> Verdict {
+    fn await_acks(&mut self, what: &str, within_ms: u64, fresh: u64) -> Verdict {
         let acknowledged = |world: &Self| world.signals.acknowledged.load(Ordering::Relaxed);
         let (goal, late) = (acknowledged(self) + fresh, self.now_ms + within_ms);
         while acknowledged(self) < goal {
             if self.now_ms > late {
-                let states: Vec<String> = self.seats.iter().map(|seat| state_of(seat)).collect();
+                let states: Vec<String> = self.hosts.iter().map(|host| state_of(host)).collect();
                 let missing = goal - acknowledged(self);
                 let evidence = format!("{missing} of {fresh} acknowledgements missing: {states:?}");
-                return broken(what, evidence);
+                return violated(what, evidence);
             }
             self.step()?;
         }
         Ok(())
     }
 
-    /// All nodes are up and have applied all there is; or what is different.
+    /// Succeeds if all nodes are up and have applied the same complete log. The error describes the
+    /// difference.
     fn converged(&self) -> Result<(), String> {
         use futures_util::FutureExt;
         let mut states = Vec::new();
-        for seat in &self.seats {
-            let running = seat.seen().running.clone();
+        for host in &self.hosts {
+            let running = host.process().running.clone();
             let status = running.and_then(|running| running.group.status().now_or_never());
             let Some(status) = status else {
-                return Err(format!("n{} is not up", seat.node));
+                return Err(format!("n{} is not up", host.node));
             };
-            if !seat.seen().running.as_ref().is_some_and(delayed::is_done) {
-                return Err(format!("n{} has messages that are due", seat.node));
+            if !host
+                .process()
+                .running
+                .as_ref()
+                .is_some_and(delayed::is_done)
+            {
+                return Err(format!("n{} has undelivered delayed messages", host.node));
             }
             states.push((status.appended, status.committed, status.applied));
         }
         let first = states[0];
         let same = states.iter().all(|state| *state == first);
-        match same && first.0 == first.1 && first.1 == first.2 {
-            true => Ok(()),
-            false => Err(format!("(appended, committed, applied): {states:?}")),
+        if same && first.0 == first.1 && first.1 == first.2 {
+            return Ok(());
         }
+        Err(format!("(appended, committed, applied): {states:?}"))
     }
 
     fn step(&mut self) -> Verdict {
@@ -228,40 +241,41 @@ impl World<'_> {
                 break;
             }
             match entry.remove() {
-                Due::Begin(number) => self.begin(number),
-                Due::End(number) => self.end(number),
-                Due::Restart(node) => self.restart(node),
+                Event::Begin(number) => self.begin(number),
+                Event::End(number) => self.end(number),
+                Event::Restart(node) => self.restart(node),
             }
         }
-        self.note_majority();
-        self.clocks.step(&self.seats);
+        self.record_quorum_loss();
+        self.clocks.step(&self.hosts);
         let stepped = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.sim.step()));
         self.trace.tick(self.sim.elapsed());
         match stepped {
             Ok(Ok(_)) => {}
-            Ok(Err(error)) => return broken("I-22 no host fails", error.to_string()),
+            Ok(Err(error)) => return violated("I-22 no host fails", error.to_string()),
             Err(_) => {
-                let text = crate::panics::last().unwrap_or_default();
-                return broken("I-22 nothing panics", text);
+                let text = crate::panics::take().unwrap_or_default();
+                return violated("I-22 nothing panics", text);
             }
         }
-        self.watch.look(&self.seats)?;
-        self.processes_that_end()
+        self.checker.check(&self.hosts)?;
+        self.reap_processes()
     }
 
-    /// Called when all changes of a step are made, and before any host runs.
-    fn note_majority(&mut self) {
+    /// Records the start and end of quorum loss in the history. Must be called after the step's
+    /// faults are applied and before any host runs.
+    fn record_quorum_loss(&mut self) {
         let runs = |node: &Node| self.processes[node] != Process::Down;
         let up: Vec<Node> = (1..=self.plan.nodes).filter(runs).collect();
-        let now = majority::joined(&up, &self.cuts, &self.held);
-        if now == self.joined {
+        let now = majority::connectivity(&up, &self.cuts, &self.held);
+        if now == self.connectivity {
             return;
         }
         let (before, after) = (
-            majority::has_majority(&self.joined, self.plan.nodes),
+            majority::has_majority(&self.connectivity, self.plan.nodes),
             majority::has_majority(&now, self.plan.nodes),
         );
-        self.joined = now;
+        self.connectivity = now;
         if !before {
             self.trace.recorder.fault_end(QUORUM_LOSS);
         }
@@ -271,16 +285,16 @@ impl World<'_> {
         }
     }
 
-    /// Ends what has lost its power or cannot go on.
-    fn processes_that_end(&mut self) -> Verdict {
-        for seat in self.seats.clone() {
-            let node = seat.node;
-            let ended = seat.seen().ended.clone();
+    /// Takes down the hosts whose power has failed or whose process has exited.
+    fn reap_processes(&mut self) -> Verdict {
+        for host in self.hosts.clone() {
+            let node = host.node;
+            let ended = host.process().ended.clone();
             match self.processes[&node] {
                 Process::Down => {}
                 Process::LosingPower { latest_ms } => {
-                    if seat.disk.is_off() || self.now_ms >= latest_ms || ended.is_some() {
-                        self.power_goes(&seat);
+                    if host.disk.is_off() || self.now_ms >= latest_ms || ended.is_some() {
+                        self.cut_power(&host);
                     }
                 }
                 Process::Up | Process::Stopping => match ended {
@@ -288,20 +302,20 @@ impl World<'_> {
                     Some((_, true)) => {
                         if self.up(node) {
                             self.counts.snapshots += 1;
-                            self.at(self.now_ms + RESTART_AFTER_MS, Due::Restart(node));
+                            self.at(self.now_ms + RESTART_AFTER_MS, Event::Restart(node));
                         }
-                        self.process_goes(&seat);
+                        self.kill_process(&host);
                     }
-                    Some((why, false)) if seat.disk.failed() > 0 => {
+                    Some((why, false)) if host.disk.failed() > 0 => {
                         self.counts.ended_by_disk += 1;
                         self.trace
-                            .note(format_args!("n{node} ended by its disk: {why}"));
-                        self.power_goes(&seat);
-                        self.at(self.now_ms + RESTART_AFTER_MS, Due::Restart(node));
+                            .note(format_args!("n{node} exited after a disk error: {why}"));
+                        self.cut_power(&host);
+                        self.at(self.now_ms + RESTART_AFTER_MS, Event::Restart(node));
                     }
                     Some((why, false)) => {
-                        return broken(
-                            "I-22 a node ends only when its disk fails",
+                        return violated(
+                            "I-22 a node exits only after a disk error",
                             format!("n{node}: {why}"),
                         );
                     }
@@ -311,33 +325,33 @@ impl World<'_> {
         Ok(())
     }
 
-    fn power_goes(&mut self, seat: &Arc<Seat>) {
+    fn cut_power(&mut self, host: &Arc<Host>) {
         self.counts.power_losses += 1;
-        self.trace.note(format_args!("n{} loses power", seat.node));
-        self.watch.process_ends(seat);
-        seat.disk.power_cycle();
-        self.remove(seat);
+        self.trace.note(format_args!("n{} loses power", host.node));
+        self.checker.on_process_exit(host);
+        host.disk.power_cycle();
+        self.remove(host);
     }
 
-    fn process_goes(&mut self, seat: &Arc<Seat>) {
-        self.trace
-            .note(format_args!("n{}'s process is gone", seat.node));
-        self.watch.process_ends(seat);
-        seat.disk.crash();
-        self.remove(seat);
+    fn kill_process(&mut self, host: &Arc<Host>) {
+        self.trace.note(format_args!("n{} is killed", host.node));
+        self.checker.on_process_exit(host);
+        host.disk.crash();
+        self.remove(host);
     }
 
-    /// The disk has forgotten the process already: nothing it does while it is taken down has an effect.
-    fn remove(&mut self, seat: &Arc<Seat>) {
-        self.sim.crash(host_name(seat.node));
-        let mut seen = seat.seen();
+    /// Destroys the host's tasks. The caller has already invalidated the process's file handles, so
+    /// destructors cannot change the disk.
+    fn remove(&mut self, host: &Arc<Host>) {
+        self.sim.crash(host_name(host.node));
+        let mut seen = host.process();
         let running = seen.running.take();
         seen.runtime = None;
         seen.applied.clear();
         seen.ended = None;
         drop(seen);
         drop(running);
-        self.processes.insert(seat.node, Process::Down);
+        self.processes.insert(host.node, Process::Down);
     }
 
     fn restart(&mut self, node: Node) {
@@ -347,15 +361,15 @@ impl World<'_> {
                 self.sim.bounce(host_name(node));
             }
             Process::Up => {}
-            // Its last process has not ended yet.
+            // The previous process has not exited yet.
             Process::Stopping | Process::LosingPower { .. } => {
-                self.at(self.now_ms + RESTART_AFTER_MS, Due::Restart(node));
+                self.at(self.now_ms + RESTART_AFTER_MS, Event::Restart(node));
             }
         }
     }
 
-    fn seat(&self, node: Node) -> Arc<Seat> {
-        self.seats[node as usize - 1].clone()
+    fn host(&self, node: Node) -> Arc<Host> {
+        self.hosts[node as usize - 1].clone()
     }
 
     fn up(&self, node: Node) -> bool {
@@ -363,11 +377,11 @@ impl World<'_> {
     }
 }
 
-fn state_of(seat: &Seat) -> String {
+fn state_of(host: &Host) -> String {
     use futures_util::FutureExt;
-    let running = seat.seen().running.clone();
+    let running = host.process().running.clone();
     match running.and_then(|running| running.group.status().now_or_never()) {
         Some(status) => format!("{status:?}"),
-        None => format!("n{} is not up", seat.node),
+        None => format!("n{} is not up", host.node),
     }
 }

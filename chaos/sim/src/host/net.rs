@@ -1,4 +1,4 @@
-//! The peer network on turmoil's TCP.
+//! The peer network, implemented on turmoil's simulated TCP.
 
 use std::io;
 use std::net::IpAddr;
@@ -12,50 +12,57 @@ use quorumlog_raft::env::{Net, PeerListener, PeerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 
-/// Connections between nodes, of one of them.
-pub struct SimNet {
-    pub us: IpAddr,
-    pub breaks: Arc<Breaks>,
+/// Network interface through which one node connects to its peers.
+pub(super) struct SimNet {
+    pub local: IpAddr,
+    pub connections: Arc<PeerConnections>,
 }
 
-/// All connections between nodes, so that a lossy link can end them. turmoil's TCP sends nothing twice: after a
-/// loss a connection would stay open and deliver nothing, as no real one does.
+/// Registry of all connections between nodes, used to reset them after a partition.
+///
+/// turmoil's TCP does not retransmit. Without a reset, a connection that lost a segment would stay
+/// open and never deliver data again.
 #[derive(Default)]
-pub struct Breaks {
-    open: Mutex<Vec<(IpAddr, IpAddr, Weak<Break>)>>,
+pub struct PeerConnections {
+    open: Mutex<Vec<(IpAddr, IpAddr, Weak<ResetSignal>)>>,
     frames: AtomicU64,
 }
 
 #[derive(Default)]
-struct Break {
+struct ResetSignal {
     broken: AtomicBool,
     reader: Mutex<Option<Waker>>,
     writer: Mutex<Option<Waker>>,
 }
 
-impl Breaks {
-    /// Frames that nodes have sent each other.
+impl PeerConnections {
+    /// Returns the total number of frames sent between nodes.
     pub fn frames(&self) -> u64 {
         self.frames.load(Ordering::Relaxed)
     }
 
-    fn wrap(self: &Arc<Self>, stream: TcpStream, us: IpAddr, them: IpAddr) -> Box<dyn PeerStream> {
-        let breaks = Arc::new(Break::default());
+    fn wrap(
+        self: &Arc<Self>,
+        stream: TcpStream,
+        local: IpAddr,
+        remote: IpAddr,
+    ) -> Box<dyn PeerStream> {
+        let reset = Arc::new(ResetSignal::default());
         let mut open = lock(&self.open);
         open.retain(|(_, _, known)| known.strong_count() > 0);
-        open.push((us, them, Arc::downgrade(&breaks)));
-        Box::new(Breakable {
+        open.push((local, remote, Arc::downgrade(&reset)));
+        Box::new(ResettableStream {
             stream,
-            breaks,
+            reset,
             all: self.clone(),
             sent: FrameCounter::default(),
         })
     }
 
     /// Resets all connections between two nodes.
-    pub fn reset(&self, a: IpAddr, b: IpAddr) {
+    pub(crate) fn reset(&self, a: IpAddr, b: IpAddr) {
         let between = |from: &IpAddr, to: &IpAddr| (*from, *to) == (a, b) || (*from, *to) == (b, a);
-        let all: Vec<Arc<Break>> = lock(&self.open)
+        let all: Vec<Arc<ResetSignal>> = lock(&self.open)
             .iter()
             .filter(|(from, to, _)| between(from, to))
             .filter_map(|(_, _, one)| one.upgrade())
@@ -72,8 +79,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Break {
-    /// Fails when the connection was reset; otherwise wakes the task when it is.
+impl ResetSignal {
+    /// Fails if the connection was reset. Otherwise registers the task to be woken by a reset.
     fn check(&self, side: &Mutex<Option<Waker>>, cx: &Context<'_>) -> io::Result<()> {
         if self.broken.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::ConnectionReset.into());
@@ -83,25 +90,25 @@ impl Break {
     }
 }
 
-/// A stream that can be reset from outside.
-struct Breakable {
+/// A TCP stream that the simulation can reset.
+struct ResettableStream {
     stream: TcpStream,
-    breaks: Arc<Break>,
-    all: Arc<Breaks>,
+    reset: Arc<ResetSignal>,
+    all: Arc<PeerConnections>,
     sent: FrameCounter,
 }
 
-/// Finds the frames among bytes that are sent piece by piece.
+/// Counts peer frames in a byte stream that is written in arbitrary pieces.
 #[derive(Default)]
 struct FrameCounter {
-    /// What has been sent of a frame's length field.
+    /// Bytes of the current frame's length field written so far.
     length: Vec<u8>,
-    /// Bytes to come of a frame that was counted.
+    /// Remaining bytes of the frame that was counted last.
     rest: usize,
 }
 
 impl FrameCounter {
-    /// Frames whose length field is complete with these bytes.
+    /// Consumes `bytes` and returns the number of length fields that they complete.
     fn add(&mut self, mut bytes: &[u8]) -> u64 {
         let mut frames = 0;
         while !bytes.is_empty() {
@@ -109,7 +116,7 @@ impl FrameCounter {
                 self.length.push(bytes[0]);
                 bytes = &bytes[1..];
                 if let Ok(length) = self.length.as_slice().try_into() {
-                    // The checksum stands between the length and what it counts.
+                    // A 4-byte checksum lies between the length field and the payload.
                     self.rest = 4 + u32::from_le_bytes(length) as usize;
                     self.length.clear();
                     frames += 1;
@@ -124,24 +131,24 @@ impl FrameCounter {
     }
 }
 
-impl AsyncRead for Breakable {
+impl AsyncRead for ResettableStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.breaks.check(&self.breaks.reader, cx)?;
+        self.reset.check(&self.reset.reader, cx)?;
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
-impl AsyncWrite for Breakable {
+impl AsyncWrite for ResettableStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.breaks.check(&self.breaks.writer, cx)?;
+        self.reset.check(&self.reset.writer, cx)?;
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, buf))?;
         let frames = self.sent.add(&buf[..written]);
         self.all.frames.fetch_add(frames, Ordering::Relaxed);
@@ -159,15 +166,16 @@ impl AsyncWrite for Breakable {
 
 struct Listener {
     listener: TcpListener,
-    us: IpAddr,
-    breaks: Arc<Breaks>,
+    local: IpAddr,
+    connections: Arc<PeerConnections>,
 }
 
 impl PeerListener for Listener {
     fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn PeerStream>, IpAddr)>> {
         Box::pin(async move {
             let (stream, from) = self.listener.accept().await?;
-            Ok((self.breaks.wrap(stream, self.us, from.ip()), from.ip()))
+            let stream = self.connections.wrap(stream, self.local, from.ip());
+            Ok((stream, from.ip()))
         })
     }
 }
@@ -177,8 +185,8 @@ impl Net for SimNet {
         Box::pin(async move {
             let listener = Listener {
                 listener: TcpListener::bind(address).await?,
-                us: self.us,
-                breaks: self.breaks.clone(),
+                local: self.local,
+                connections: self.connections.clone(),
             };
             Ok(Box::new(listener) as Box<dyn PeerListener>)
         })
@@ -187,8 +195,8 @@ impl Net for SimNet {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
         Box::pin(async move {
             let stream = TcpStream::connect(address).await?;
-            let them = stream.peer_addr()?.ip();
-            Ok(self.breaks.wrap(stream, self.us, them))
+            let remote = stream.peer_addr()?.ip();
+            Ok(self.connections.wrap(stream, self.local, remote))
         })
     }
 }
@@ -198,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_counted_however_they_are_cut() {
+    fn frame_count_does_not_depend_on_write_boundaries() {
         let mut sent = Vec::new();
         for payload in [0, 3, 300] {
             sent.extend_from_slice(&u32::to_le_bytes(payload));

@@ -1,0 +1,259 @@
+//! Invariants that are checked after every simulation step.
+//!
+//! The checks compare what the nodes apply and report with the durable contents of their disks.
+//! Status changes are also recorded in the history, which the history checker examines at the end
+//! of the run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use quorumlog_chaos::offline::Vote;
+use quorumlog_raft::{Role, Status};
+
+use super::disks::{durable_copies, durable_vote};
+use crate::host::broker::NodeHandles;
+use crate::host::{AppliedEntry, Host, host_name};
+use crate::plan::Node;
+
+/// A violated invariant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    /// Identifier and name of the invariant.
+    pub invariant: String,
+    /// Observations that show the violation.
+    pub evidence: String,
+}
+
+pub(crate) type Verdict = Result<(), Violation>;
+
+pub(crate) fn violated(invariant: &str, evidence: impl Into<String>) -> Verdict {
+    Err(Violation {
+        invariant: invariant.to_string(),
+        evidence: evidence.into(),
+    })
+}
+
+/// Latest observed state of one node.
+#[derive(Default)]
+struct LastObserved {
+    status: Option<Status>,
+    /// Index of the last entry that the current process applied.
+    applied: Option<u64>,
+    /// Time of the state machine's clock, in milliseconds.
+    now_ms: i64,
+    /// Last index that the previous process reported as durable. It must survive the restart.
+    durable_floor: Option<u64>,
+}
+
+/// Checks the per-step invariants against all earlier observations of the run.
+#[derive(Default)]
+pub(crate) struct StepChecker {
+    /// Terms in which a leader was observed.
+    led: BTreeSet<u64>,
+    entries: BTreeMap<u64, AppliedEntry>,
+    nodes: BTreeMap<Node, LastObserved>,
+    /// Highest commit index that any node has reported.
+    committed: Option<u64>,
+    /// Commit index advances that are not verified yet, as `(leader, term, index)`.
+    counted: Vec<(Node, u64, u64)>,
+}
+
+impl StepChecker {
+    /// Returns the number of committed entries observed so far.
+    pub fn entries(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Records that a node's process has exited or is about to be killed.
+    pub fn on_process_exit(&mut self, host: &Host) {
+        let last = self.nodes.entry(host.node).or_default();
+        last.applied = None;
+        last.now_ms = 0;
+        if let Some(status) = last.status.take() {
+            last.durable_floor = status.durable;
+        }
+    }
+
+    /// Checks the current state of all nodes.
+    pub fn check(&mut self, hosts: &[Arc<Host>]) -> Verdict {
+        for host in hosts {
+            let (applied, running) = {
+                let mut seen = host.process();
+                (std::mem::take(&mut seen.applied), seen.running.clone())
+            };
+            for entry in applied {
+                self.applied(host, entry, hosts)?;
+            }
+            if let Some(running) = running {
+                self.node(host, &running, hosts)?;
+            }
+        }
+        self.check_commit_terms()
+    }
+
+    /// Checks that a leader advances the commit index only to entries of its own term (Raft paper,
+    /// section 5.4.2). The term of an entry is known once some node has applied it.
+    fn check_commit_terms(&mut self) -> Verdict {
+        let entries = &self.entries;
+        let mut found = None;
+        self.counted
+            .retain(|counted| match entries.get(&counted.2) {
+                Some(entry) if entry.id.term < counted.1 => {
+                    found.get_or_insert((*counted, entry.id));
+                    false
+                }
+                Some(_) => false,
+                None => true,
+            });
+        match found {
+            None => Ok(()),
+            Some(((node, term, index), id)) => violated(
+                "I-16 a leader commits only through an entry of its own term",
+                format!(
+                    "n{node}, leader of term {term}, advanced the commit index to {index}, which is {id:?}"
+                ),
+            ),
+        }
+    }
+
+    /// Checks a newly applied entry: it follows the previous entry, matches the other nodes' entry
+    /// at that index, and is durable on a majority.
+    fn applied(&mut self, host: &Host, entry: AppliedEntry, hosts: &[Arc<Host>]) -> Verdict {
+        let index = entry.id.index;
+        let last = self.nodes.entry(host.node).or_default();
+        if let Some(before) = last.applied.replace(index)
+            && before + 1 != index
+        {
+            return violated(
+                "I-14 applied in order",
+                format!("n{}: {before}, then {index}", host.node),
+            );
+        }
+        match self.entries.get(&index) {
+            Some(known) if *known == entry => Ok(()),
+            Some(known) => violated(
+                "I-15 all nodes apply the same entries",
+                format!("n{} applied {entry:?}, another node {known:?}", host.node),
+            ),
+            None => {
+                let start = index
+                    .checked_sub(1)
+                    .and_then(|before| self.entries.get(&before));
+                let start = start.map_or(entry.payload_position, |before| before.end);
+                let durable = durable_copies(&entry, start, hosts);
+                self.entries.insert(index, entry.clone());
+                if durable <= hosts.len() / 2 {
+                    return violated(
+                        "I-17 committed is durable on a majority",
+                        format!(
+                            "n{} applied {entry:?}, which is durable on only {durable} of {} nodes",
+                            host.node,
+                            hosts.len()
+                        ),
+                    );
+                }
+                Ok(())
+            }
+        }
+    }
+
+    fn node(&mut self, host: &Host, running: &NodeHandles, hosts: &[Arc<Host>]) -> Verdict {
+        let Some(status) = running.group.status().now_or_never() else {
+            return violated("harness", "Group::status did not complete immediately");
+        };
+        let last = self.nodes.entry(host.node).or_default();
+        let now_ms = running.now_ms();
+        if now_ms < last.now_ms {
+            let evidence = format!("n{}: {}, then {now_ms}", host.node, last.now_ms);
+            return violated("I-14 the state machine's clock is monotonic", evidence);
+        }
+        last.now_ms = now_ms;
+        let before = match last.status.take() {
+            Some(before) => before,
+            None => {
+                check_restart(host.node, &running.boot, last)?;
+                record(host, &running.boot);
+                running.boot.clone()
+            }
+        };
+        if status.role == Role::Stopped {
+            last.status = Some(before);
+            return Ok(());
+        }
+        if before.role != status.role || status_fields(&before) != status_fields(&status) {
+            record(host, &status);
+        }
+        let led = |status: &Status| status.role == Role::Leader;
+        // Only advances within a term count: a new leader may still learn a commit index from a
+        // late message of the previous leader.
+        if led(&before) && led(&status) && status.term == before.term {
+            let first = status
+                .committed
+                .filter(|_| status.committed > self.committed);
+            self.counted
+                .extend(first.map(|index| (host.node, status.term, index)));
+        }
+        self.committed = self.committed.max(status.committed);
+        let newly = led(&status) && self.led.insert(status.term);
+        let term = status.term;
+        last.status = Some(status);
+        if newly {
+            check_election(host.node, term, hosts)?;
+        }
+        Ok(())
+    }
+}
+
+/// Checks that a majority of the disks hold a vote for the new leader, or a vote of a later term.
+fn check_election(node: Node, term: u64, hosts: &[Arc<Host>]) -> Verdict {
+    let votes: Vec<_> = hosts.iter().map(|host| durable_vote(&host.disk)).collect();
+    let agree = |vote: &&Option<Vote>| {
+        vote.is_some_and(|vote| vote.term > term || (vote.term == term && vote.voted_for == node))
+    };
+    if votes.iter().filter(agree).count() <= hosts.len() / 2 {
+        return violated(
+            "I-13 votes are durable",
+            format!("n{node} leads in term {term}, but the durable votes are {votes:?}"),
+        );
+    }
+    Ok(())
+}
+
+/// Checks that a restarted node still has every entry that it had reported as durable.
+fn check_restart(node: Node, boot: &Status, last: &LastObserved) -> Verdict {
+    if boot.appended < last.durable_floor {
+        return violated(
+            "I-19 durable entries survive a restart",
+            format!(
+                "n{node} had reported {:?} as durable, but its log ends at {:?} after the restart",
+                last.durable_floor, boot.appended
+            ),
+        );
+    }
+    Ok(())
+}
+
+/// Returns the status fields that the history checker reads, under their runtime info names.
+fn status_fields(status: &Status) -> [(&'static str, Option<u64>); 7] {
+    [
+        ("raftTerm", Some(status.term)),
+        ("raftVotedFor", status.voted_for),
+        ("raftLeader", status.leader),
+        ("raftAppended", status.appended),
+        ("raftDurable", status.durable),
+        ("raftCommitted", status.committed),
+        ("raftApplied", status.applied),
+    ]
+}
+
+/// Records a node's status in the history.
+fn record(host: &Host, status: &Status) {
+    let known = status_fields(status).into_iter();
+    let known = known.filter_map(|(name, value)| Some((name.to_owned(), value?.to_string())));
+    let role = format!("{:?}", status.role).to_lowercase();
+    let more = [("raftRole", role), ("raftNode", host.node.to_string())];
+    let more = more.map(|(name, value)| (name.to_owned(), value));
+    let table = known.chain(more).collect();
+    host.trace.recorder.observe(&host_name(host.node), table);
+}
