@@ -3,6 +3,7 @@
 //! Each module may import those below it in this list, and no others:
 //!
 //! ```text
+//! node        assembles and runs a node: startup, role, registration, shutdown
 //! server      the listeners: sockets, limits, the name server's port
 //! broker      what each request does: one file a family, each with its routes
 //! cluster     which node serves a request, and how a write gets its outcome
@@ -18,6 +19,7 @@ pub mod broker;
 pub mod client;
 pub mod cluster;
 pub mod config;
+pub mod node;
 pub mod protocol;
 pub mod server;
 pub mod store;

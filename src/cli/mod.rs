@@ -13,10 +13,8 @@ mod error;
 mod logging;
 mod manual;
 mod namesrv;
-mod node;
 mod promote;
 mod serve;
-mod slave;
 mod table;
 
 use std::path::PathBuf;

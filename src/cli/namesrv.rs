@@ -26,14 +26,14 @@ pub(super) fn run(args: &NamesrvArgs) -> CliResult {
     }
     let runtime = runtime(&mut Builder::new_current_thread())?;
     runtime.block_on(async {
-        let mut stop = serve::Stop::new(false)?;
+        let mut stop = serve::StopSignals::new(false)?;
         let port = address.port();
         let bound = listener::bind(address, "listenPort").map_err(CliError::new)?;
         let socket = bound.listen().map_err(CliError::new)?;
-        serve::say(std::io::stdout(), &format!("name server listening on port {port}"));
+        serve::print_line(std::io::stdout(), &format!("name server listening on port {port}"));
         tokio::select! {
             () = name_server::serve(socket, port, access) => Err(CliError::new("the name server can no longer accept connections. Restart it")),
-            reason = stop.asked() => {
+            reason = stop.recv() => {
                 tracing::info!("stopped: {reason}");
                 Ok(ExitCode::SUCCESS)
             }

@@ -1,182 +1,206 @@
-//! `quorumlog promote`: makes a slave the master, as an operator does it by hand: changes its configuration file, and has the broker
-//! start again with it.
+//! `quorumlog promote`: turns a running slave into the master.
+//!
+//! The command automates the manual procedure. It rewrites `brokerRole` and `brokerId` in the
+//! slave's configuration file and signals the broker to restart. The promotion itself happens at
+//! startup; see [`quorumlog::node::role`]. If the broker does not become the master in time and has not
+//! voted for itself, the command restores the file.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorumlog_chaos::wire::{Connection, WireError};
 use quorumlog_raft::env::Env;
 use quorumlog_raft::log::{identity_of, vote_of};
 use rustix::process::{Pid, kill_process};
+use tempfile::NamedTempFile;
 use tokio::runtime::Builder;
 use tokio::time::{sleep, timeout};
 
-use super::serve::START_AGAIN;
-use super::{CliError, CliResult, runtime, slave};
-use quorumlog::config::{BrokerRole, Config};
-use quorumlog::store::replace_file;
+use super::error::{CliError, CliResult, runtime};
+use super::serve::RESTART_SIGNAL;
+use quorumlog::client::{ClientError, Connector};
+use quorumlog::config::{BrokerRole, Config, promoted};
+use quorumlog::node::role::RoleFiles;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct PromoteArgs {
-    /// The configuration file that the slave was started with, on its own machine
+    /// Configuration file of the running slave; run this command on the slave's machine
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// What brokerRole becomes
+    /// New value of brokerRole
     #[arg(long, default_value = "SYNC_MASTER", value_parser = ["SYNC_MASTER", "ASYNC_MASTER"])]
     role: String,
-    /// Take the change back if the broker has not become the master after so many seconds
+    /// Undo the change if the broker has not become the master within this time
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(2..=86_400))]
     wait: u64,
 }
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn run(args: &PromoteArgs) -> CliResult {
     let owner_of = |dir: &Path| identity_of(dir).map(|identity| identity.node);
     let config =
         Config::load(&args.file, "", &owner_of).map_err(|e| CliError::new(e.to_string()))?;
-    let file = args.file.display();
     if !matches!(config.role, Some(BrokerRole::Slave { .. })) {
-        let text =
-            format!("{file} is not the file of a slave (brokerRole=SLAVE): nothing is changed");
-        return Err(CliError::new(text));
+        return Err(CliError::new(format!(
+            "{} does not configure a slave (brokerRole=SLAVE). Nothing was changed",
+            args.file.display()
+        )));
     }
     let runtime = runtime(&mut Builder::new_current_thread())?;
-    let begun = Instant::now();
+    let started = Instant::now();
     runtime.block_on(promote(args, &config))?;
     println!(
-        "{}:{} is the master of {} after {:.1} s. The old one follows it; write brokerRole=SLAVE into its file",
-        config.broker_host,
-        config.listen_port,
+        "{} is the master of {} after {:.1} s. Set brokerRole=SLAVE in the old master's \
+         configuration file",
+        config.address(),
         config.broker_name,
-        begun.elapsed().as_secs_f64()
+        started.elapsed().as_secs_f64()
     );
     Ok(ExitCode::SUCCESS)
 }
 
 async fn promote(args: &PromoteArgs, config: &Config) -> Result<(), CliError> {
     let (path, file) = (&args.file, args.file.display());
-    let address = SocketAddr::from((config.broker_ip, config.listen_port));
-    let slave = find_slave(address, path).await?;
-    let failed = |error: std::io::Error| CliError::new(format!("{file}: {error}"));
-    let write = |text: &[u8]| replace_file(&*Env::real().files, path, &[text]).map_err(failed);
-    let before = std::fs::read(path).map_err(failed)?;
-    // An old master that follows may have been started with a file that said master.
-    slave::write_part(&config.dir, "slave")?;
-    write(&promoted(&before, &args.role))?;
-    if let Err(error) = kill_process(slave, START_AGAIN) {
-        write(&before)?;
+    let address = SocketAddr::from((config.broker_ip, config.listen_port)).to_string();
+    let slave = find_slave(&address, path).await?;
+    let failed = |error: io::Error| CliError::new(format!("cannot update {file}: {error}"));
+    let original = std::fs::read(path).map_err(failed)?;
+    let changed = promoted(&original, &args.role);
+    // A broker that rejects its file exits, so check the file before the restart.
+    Config::parse(&String::from_utf8_lossy(&changed), &file.to_string())
+        .map_err(|error| CliError::new(format!("{error}. Nothing was changed")))?;
+    // A replaced master runs as a slave, but its last start may have recorded the master role.
+    RoleFiles::new(&Env::real(), &config.dir)
+        .record_role(config.role)
+        .map_err(|error| CliError::new(error.to_string()))?;
+    rewrite(path, &changed).map_err(failed)?;
+    if let Err(error) = kill_process(slave, RESTART_SIGNAL) {
+        rewrite(path, &original).map_err(failed)?;
         return Err(CliError::new(format!(
-            "the slave cannot be told: {error}. Nothing is changed"
+            "cannot signal the slave's process: {error}. Nothing was changed"
         )));
     }
-    println!("{file} makes it the master; waiting until it leads (its log says for whom it waits)");
-    if timeout(Duration::from_secs(args.wait), until_it_leads(address))
-        .await
-        .is_ok()
-    {
+    println!("updated {file}; waiting for the broker to become the master (see its log)");
+    let wait = Duration::from_secs(args.wait);
+    if timeout(wait, wait_until_leader(&address)).await.is_ok() {
         return Ok(());
     }
     let late = format!(
-        "the broker does not lead after {} s: its log says why",
+        "the broker is not serving as the master after {} s; see its log for the reason",
         args.wait
     );
-    if has_vote(&config.dir) {
+    if has_voted_for_itself(&config.dir) {
         return Err(CliError::new(format!(
-            "{late}. It has taken the master's place, so {file} stays as it is now"
+            "{late}. The promotion can no longer be undone, so {file} keeps the master role"
         )));
     }
-    write(&before)?;
-    let next = if serves_with(slave, path) && kill_process(slave, START_AGAIN).is_ok() {
-        "the broker starts again as a slave"
+    rewrite(path, &original).map_err(failed)?;
+    let next = if is_broker(slave) && kill_process(slave, RESTART_SIGNAL).is_ok() {
+        "the broker restarts as a slave"
     } else {
-        "the broker has ended: start it again"
+        "the broker has exited: start it again"
     };
     Err(CliError::new(format!(
-        "{late}. {file} is as it was, and {next}"
+        "{late}. {file} was restored, and {next}"
     )))
 }
 
-/// From then on there is no way back: the other brokers follow no older master.
-fn has_vote(dir: &Path) -> bool {
+/// Atomically and durably replaces the content of a file. Follows symbolic links, and keeps the
+/// file's owner, group and mode, because a configuration file can contain credentials.
+fn rewrite(path: &Path, content: &[u8]) -> io::Result<()> {
+    let path = path.canonicalize()?;
+    let dir = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
+    let old = path.metadata()?;
+    // The temporary file is created with mode 0600.
+    let mut new = NamedTempFile::new_in(dir)?;
+    new.write_all(content)?;
+    fchown(new.as_file(), Some(old.uid()), Some(old.gid()))?;
+    new.as_file().set_permissions(old.permissions())?;
+    new.as_file().sync_all()?;
+    new.persist(&path)?;
+    File::open(dir)?.sync_all()
+}
+
+/// Returns whether the broker has begun its own epoch. The promotion is then irreversible, because
+/// the other brokers reject a master of an older epoch.
+fn has_voted_for_itself(dir: &Path) -> bool {
     let known = vote_of(dir).zip(identity_of(dir));
     known.is_some_and(|(vote, own)| vote.voted_for == own.node)
 }
 
-/// The process of the slave.
-async fn find_slave(address: SocketAddr, file: &Path) -> Result<Pid, CliError> {
-    let by_hand = "start it, or write brokerId=0 and brokerRole=SYNC_MASTER into its file by hand, and start it then";
-    let gone =
-        |why: String| CliError::new(format!("no slave answers at {address} ({why}): {by_hand}"));
-    let table = ask(address)
-        .await
-        .map_err(|error| gone(error.to_string()))?;
-    let id = table.get("processId").and_then(|id| id.parse().ok());
+/// Returns the process id of the broker at `address`, if it runs on this machine with `file`.
+async fn find_slave(address: &str, file: &Path) -> Result<Pid, CliError> {
+    let info = runtime_info(address).await.map_err(|error| {
+        CliError::new(format!(
+            "the slave at {address} is unreachable ({error}). Start it and try again, or set \
+             brokerId=0 and brokerRole=SYNC_MASTER in its configuration file and then start it"
+        ))
+    })?;
+    let reported = info.get("configFile").map(std::fs::canonicalize);
+    let same_file = matches!((reported, file.canonicalize()), (Some(Ok(a)), Ok(b)) if a == b);
+    let id = info.get("processId").and_then(|id| id.parse().ok());
     match id.and_then(Pid::from_raw) {
-        Some(process) if serves_with(process, file) => Ok(process),
+        Some(process) if same_file && is_broker(process) => Ok(process),
         _ => Err(CliError::new(format!(
-            "the slave at {address} was not started with this file, or runs on another machine. Nothing is changed"
+            "the slave at {address} was not started with this file, or runs on another machine. \
+             Nothing was changed"
         ))),
     }
 }
 
-/// Whether a process is a broker that was started with this file.
-fn serves_with(process: Pid, file: &Path) -> bool {
-    let about = PathBuf::from(format!("/proc/{}", process.as_raw_nonzero()));
-    let (Ok(words), Ok(file)) = (std::fs::read(about.join("cmdline")), file.canonicalize()) else {
-        return false;
-    };
-    let words = words.split(|byte| *byte == 0).map(OsStr::from_bytes);
-    let mut files = words.map(|word| about.join("cwd").join(word));
-    files.any(|word| word.canonicalize().is_ok_and(|word| word == file))
+/// Returns whether a local process runs the `serve` command. [`RESTART_SIGNAL`] would kill most
+/// other programs, and a process id from another machine or container can belong to any of them.
+fn is_broker(process: Pid) -> bool {
+    let arguments = std::fs::read(format!("/proc/{}/cmdline", process.as_raw_nonzero()));
+    arguments.is_ok_and(|all| all.split(|byte| *byte == 0).nth(1) == Some(b"serve"))
 }
 
-async fn ask(address: SocketAddr) -> Result<BTreeMap<String, String>, WireError> {
-    let broker = Connection::open(address, ANSWER_WITHIN).await?;
+async fn runtime_info(address: &str) -> Result<BTreeMap<String, String>, ClientError> {
+    let broker = Connector::tcp(REQUEST_TIMEOUT).connect(address).await?;
     broker.runtime_info().await
 }
 
-fn leads(table: &BTreeMap<String, String>) -> bool {
-    let role = table.get("raftRole");
-    role.is_some_and(|role| role.eq_ignore_ascii_case("leader"))
-}
-
-/// A slave's file with the master's keys, and all other lines as they are.
-fn promoted(text: &[u8], role: &str) -> Vec<u8> {
-    let line = |line: &[u8]| match line
-        .split(|byte| b"=: ".contains(byte))
-        .find(|word| !word.is_empty())
-    {
-        Some(b"brokerId") => b"brokerId=0\n".to_vec(),
-        Some(b"brokerRole") => format!("brokerRole={role}\n").into_bytes(),
-        _ => line.to_vec(),
+async fn wait_until_leader(address: &str) {
+    let is_leader = |info: BTreeMap<String, String>| {
+        let role = info.get("raftRole");
+        role.is_some_and(|role| role.eq_ignore_ascii_case("leader"))
     };
-    text.split_inclusive(|byte| *byte == b'\n')
-        .flat_map(line)
-        .collect()
-}
-
-async fn until_it_leads(address: SocketAddr) {
-    while !ask(address).await.is_ok_and(|table| leads(&table)) {
+    while !runtime_info(address).await.is_ok_and(is_leader) {
         sleep(Duration::from_millis(50)).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::{PermissionsExt, chown, symlink};
+
     use super::*;
 
     #[test]
-    fn only_the_lines_of_the_part_change() {
-        let text =
-            b"# brokerRole \xd6\xf7\nbrokerName = b\n brokerId = 2\nbrokerRole=SLAVE\nlistenPort=1";
-        let expected =
-            b"# brokerRole \xd6\xf7\nbrokerName = b\nbrokerId=0\nbrokerRole=ASYNC_MASTER\nlistenPort=1";
-        assert_eq!(promoted(text, "ASYNC_MASTER"), expected);
+    fn rewriting_follows_a_link_and_keeps_owner_and_mode() {
+        let dir = tempfile::tempdir().unwrap();
+        let (target, link) = (dir.path().join("target"), dir.path().join("link"));
+        fs::write(&target, "a long old text").unwrap();
+        fs::set_permissions(&target, Permissions::from_mode(0o640)).unwrap();
+        if rustix::process::geteuid().is_root() {
+            chown(&target, Some(1234), Some(5678)).unwrap();
+        }
+        symlink(&target, &link).unwrap();
+        let attributes = || target.metadata().map(|m| (m.uid(), m.gid(), m.mode()));
+        let before = attributes().unwrap();
+
+        rewrite(&link, b"new").unwrap();
+
+        assert!(link.is_symlink());
+        assert_eq!(fs::read(&target).unwrap(), b"new");
+        assert_eq!(attributes().unwrap(), before);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
     }
 }

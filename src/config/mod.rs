@@ -29,5 +29,6 @@ pub use network::Access;
 pub use node::{Config, name_server};
 pub use operations::{LoggingConfig, WebConfig, without_secrets};
 pub use pair::BrokerRole;
+pub use properties::promoted;
 pub use read::{ConfigError, ConfigErrors};
 pub use retention::RetentionConfig;

@@ -20,6 +20,8 @@ use crate::protocol::pop::RequestMode;
 /// The validated configuration of one node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
+    /// Absolute path of the configuration file. `None` if the text was parsed from a string.
+    pub file: Option<PathBuf>,
     /// The name of the cluster (`brokerClusterName`).
     pub cluster: String,
     /// The name of the broker group (`brokerName`). It is the same on all nodes of the group.
@@ -141,8 +143,10 @@ impl Config {
         let file = path.display().to_string();
         let text = read_file(path).map_err(|error| ConfigErrors(vec![error]))?;
         let text = format!("{text}\n{more}");
-        Config::read(&text, &file, owner_of)
-            .map_err(|first| ConfigErrors(all_errors(first, &text, &file, owner_of)))
+        let mut config = Config::read(&text, &file, owner_of)
+            .map_err(|first| ConfigErrors(all_errors(first, &text, &file, owner_of)))?;
+        config.file = std::path::absolute(path).ok();
+        Ok(config)
     }
 
     /// Validates a configuration text. `file` is the name that errors and warnings use.
@@ -208,6 +212,7 @@ impl Config {
         warn_of_unused_keys(&source, &mut warnings);
         let name_servers = name_servers(&source)?;
         let config = Config {
+            file: None,
             cluster: source.name("brokerClusterName")?.unwrap_or_default(),
             broker_name,
             broker_host,

@@ -7,6 +7,8 @@
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Property {
     pub line: usize,
+    /// Last line of the property. It differs from `line` if the property has continuation lines.
+    last_line: usize,
     pub key: String,
     pub value: String,
 }
@@ -23,10 +25,14 @@ pub(super) fn parse(text: &str) -> Result<Vec<Property>, usize> {
             continue;
         }
         let mut logical = first.to_string();
+        let mut last_line = index + 1;
         while ends_in_continuation(&logical) {
             logical.pop();
             match lines.next() {
-                Some((_, next)) => logical.push_str(next.trim_start_matches(BLANKS)),
+                Some((index, next)) => {
+                    logical.push_str(next.trim_start_matches(BLANKS));
+                    last_line = index + 1;
+                }
                 None => break,
             }
         }
@@ -34,11 +40,32 @@ pub(super) fn parse(text: &str) -> Result<Vec<Property>, usize> {
         let (key, value) = split(&logical);
         properties.push(Property {
             line,
+            last_line,
             key: unescape(key).ok_or(line)?,
             value: unescape(value.trim_end_matches(BLANKS)).ok_or(line)?,
         });
     }
     Ok(properties)
+}
+
+/// Returns a slave's configuration file with `brokerId` set to 0 and `brokerRole` set to `role`.
+///
+/// All other lines are kept byte for byte, including comments that are not UTF-8. A file with an
+/// invalid escape sequence is returned unchanged.
+pub fn promoted(file: &[u8], role: &str) -> Vec<u8> {
+    let lines = file.split_inclusive(|byte| *byte == b'\n');
+    let mut lines: Vec<Vec<u8>> = lines.map(<[u8]>::to_vec).collect();
+    for property in parse(&String::from_utf8_lossy(file)).unwrap_or_default() {
+        let value = match property.key.as_str() {
+            "brokerId" => "0",
+            "brokerRole" => role,
+            _ => continue,
+        };
+        let replaced = &mut lines[property.line - 1..property.last_line];
+        replaced.fill(Vec::new());
+        replaced[0] = format!("{}={value}\n", property.key).into_bytes();
+    }
+    lines.concat()
 }
 
 const BLANKS: [char; 3] = [' ', '\t', '\u{c}'];
@@ -174,5 +201,28 @@ mod tests {
     #[test]
     fn a_byte_order_mark_is_not_part_of_the_first_key() {
         assert_eq!(pairs("\u{feff}a=1"), [pair(1, "a", "1")]);
+    }
+
+    #[test]
+    fn promotion_changes_only_the_role_and_the_id() {
+        let text =
+            b"# brokerRole \xd6\xf7\nbrokerName = b\n brokerId = 2\nbrokerRole=SLAVE\nlistenPort=1";
+        let expected =
+            b"# brokerRole \xd6\xf7\nbrokerName = b\nbrokerId=0\nbrokerRole=ASYNC_MASTER\nlistenPort=1";
+        assert_eq!(promoted(text, "ASYNC_MASTER"), expected);
+    }
+
+    #[test]
+    fn promotion_recognizes_every_syntax_of_the_parser() {
+        for text in [
+            "brokerId\t1\nbrokerRole\t=\tSLAVE\n",
+            "\u{feff}brokerId:1\r\n\tbrokerRole SLAVE",
+            "brokerId=\\\n  1\nbroker\\u0052ole=SLA\\\nVE\n",
+        ] {
+            let changed = promoted(text.as_bytes(), "SYNC_MASTER");
+            assert_eq!(changed, b"brokerId=0\nbrokerRole=SYNC_MASTER\n", "{text:?}");
+        }
+        let continued = b"comment=a \\\nbrokerRole=SLAVE\n";
+        assert_eq!(promoted(continued, "SYNC_MASTER"), continued);
     }
 }

@@ -1,5 +1,4 @@
-//! Client sockets: accepting, cutting frames, writing replies, and their limits. The only place with client sockets. Also registers the node with
-//! name servers.
+//! Client sockets: accepting, cutting frames, writing replies, and their limits. The only place with client sockets.
 //!
 //! Reads are paused while a connection's replies pile up. A connection is closed when it is idle for 120 s or
 //! does not complete a frame in that time, and, with a log line, when it sends what is no frame, lets its replies
@@ -9,9 +8,5 @@ pub mod listener;
 mod log_rate_limit;
 pub mod name_server;
 mod proxy;
-pub mod registration;
 pub mod remoting;
 pub mod web;
-
-#[cfg(test)]
-mod tests;

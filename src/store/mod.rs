@@ -47,6 +47,7 @@ pub use self::format::entry::{EntryBuilder, WriteOutcome};
 pub use self::format::pending::PendingMessage;
 pub use self::format::send_id::SendId;
 pub use self::index::key_item::KeyKind;
+pub(crate) use self::persist::files::read_file;
 pub use self::persist::files::replace_file;
 pub use self::read::handle::{ReadLimits, ReadOutcome, Store, Wait};
 pub use self::read::key_lookup::KeyQuery;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/`, each allowed to import those before it.
-const ORDER: [&str; 8] = [
-    "protocol", "config", "client", "store", "cluster", "broker", "server", "cli",
+const ORDER: [&str; 9] = [
+    "protocol", "config", "client", "store", "cluster", "broker", "server", "node", "cli",
 ];
 
 /// The workspace's crates, by the folders of their sources.

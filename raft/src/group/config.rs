@@ -30,6 +30,37 @@ impl Default for Timers {
     }
 }
 
+/// Role with which a node starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StartRole {
+    /// One of the voters in `peers`. If it is the only voter, this is the same as
+    /// [`StartRole::SoleVoter`] with the default wait.
+    Voter,
+    /// The only voter, which learners may follow. Before it leads, it asks its learners whether one
+    /// of them was promoted while it was down.
+    SoleVoter(LearnerWait),
+    /// A former learner that an operator promotes to the only voter, in a new epoch.
+    Promote(LearnerWait),
+    /// A node that replicates the log without a vote. It never bootstraps the group or leads.
+    Learner {
+        /// Peer addresses of possible leaders, which the learner's log may not list yet.
+        leaders: BTreeMap<NodeId, String>,
+    },
+    /// A former sole voter or learner whose `peers` now lists several nodes. The former sole voter
+    /// makes all of them voters.
+    ExpandToVoters,
+}
+
+/// Limits how long a sole voter waits for unreachable learners before it leads. The default waits
+/// for all learners without a time limit. Entries that only a skipped learner has are lost.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LearnerWait {
+    /// Time after which the node leads without the unreachable learners. `None` means no limit.
+    pub timeout: Option<Duration>,
+    /// Learners that an operator has declared lost. The node does not wait for them.
+    pub lost: BTreeSet<NodeId>,
+}
+
 /// What one node needs to know to take part in its group.
 #[derive(Clone, Debug)]
 pub struct RaftConfig {
@@ -38,19 +69,9 @@ pub struct RaftConfig {
     pub node: NodeId,
     /// All voters, this node included: id to `host:port` of the peer listener. Of a learner: itself; its leader may be met later.
     pub peers: BTreeMap<NodeId, String>,
-    /// This node follows without a vote: it neither founds the group nor leads.
-    pub is_learner: bool,
-    /// Where a learner's leader may be, which its log need not name yet.
-    pub leaders: BTreeMap<NodeId, String>,
-    /// An operator gives this node, a learner until now, the only vote.
-    pub promote: bool,
-    /// The directory was last used in a group of one voter, and `peers` names several: they are to become the voters.
-    pub grows: bool,
-    /// Learners may follow this node, and one of them may have got the only vote while it was away. How long to wait for
-    /// those that do not say; `None`: for ever.
-    pub alone_after: Option<Duration>,
-    /// Learners that are lost for good, by an operator's word: nobody waits for them.
-    pub lost: BTreeSet<NodeId>,
+    /// Role with which the node starts. Startup changes it to [`StartRole::Learner`] if another node
+    /// has been promoted in the meantime.
+    pub role: StartRole,
     /// Address to listen on for peers.
     pub listen: String,
     /// Networks that may connect to the peer port, in addition to this machine and the members.
@@ -93,12 +114,7 @@ impl RaftConfig {
             group: group.to_string(),
             node,
             peers: peers.clone(),
-            is_learner: false,
-            leaders: BTreeMap::new(),
-            promote: false,
-            grows: false,
-            alone_after: None,
-            lost: BTreeSet::new(),
+            role: StartRole::Voter,
             listen: listen.to_string(),
             peer_whitelist: Vec::new(),
             dir: dir.to_path_buf(),
@@ -118,12 +134,32 @@ impl RaftConfig {
 
     /// Other voters know of every vote of this node that counted.
     pub(super) fn outlives_lost_vote(&self) -> bool {
-        self.repairs && self.peers.len() > 2 && !self.grows && !self.accept_empty
+        self.repairs && self.peers.len() > 2 && !self.expands_to_voters() && !self.accept_empty
     }
 
     /// Nobody else has a vote.
     pub(super) fn is_alone(&self) -> bool {
-        self.peers.len() == 1 && !self.is_learner
+        self.peers.len() == 1 && !self.is_learner()
+    }
+
+    pub(super) fn is_learner(&self) -> bool {
+        matches!(self.role, StartRole::Learner { .. })
+    }
+
+    pub(super) fn expands_to_voters(&self) -> bool {
+        self.role == StartRole::ExpandToVoters
+    }
+
+    pub(super) fn requests_promotion(&self) -> bool {
+        matches!(self.role, StartRole::Promote(_))
+    }
+
+    /// Returns the peer addresses of a learner's possible leaders.
+    pub(super) fn leaders(&self) -> BTreeMap<NodeId, String> {
+        match &self.role {
+            StartRole::Learner { leaders } => leaders.clone(),
+            _ => BTreeMap::new(),
+        }
     }
 }
 

@@ -28,14 +28,12 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-pub use self::config::{RaftConfig, StartError, Timers};
+pub use self::config::{LearnerWait, RaftConfig, StartError, StartRole, Timers};
 pub use self::gate::proposal::{Done, MAX_PAYLOAD_BYTES, Proposal, ProposeError};
 use self::gate::quorum::Quorum;
 use self::gate::{admission, proposal};
 use self::inner::Inner;
-use self::maintenance::watchdog;
-pub use self::maintenance::watchdog::OnFatal;
-use self::start::MakeMachine;
+pub use self::maintenance::watchdog::{OnFatal, exit_process};
 use self::view::RoleState;
 pub use self::voters::VoterError;
 use crate::env::{DEAD_AFTER, Env};
@@ -74,63 +72,28 @@ pub struct Group {
 }
 
 impl Group {
-    /// Opens the data directory (taking its lock, recovering the log), starts listening for peers, and
-    /// starts Raft. On the first start of all, proposes the configured peers as the group's membership.
+    /// Locks the data directory, recovers the log, starts Raft and listens for peers. On the first
+    /// start of a group, the configured peers become its voters.
     ///
-    /// When the Raft core dies later (an I/O error, a panic), the process is ended with one clear line:
-    /// a node that cannot write must not look alive.
+    /// `make_machine` restores the state machine from the recovered log. It runs before Raft starts,
+    /// on a thread that may block. `on_fatal` is called if the log or the Raft core fails later;
+    /// production code passes [`exit_process`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configuration is invalid, the log cannot be opened or repaired, `make_machine`
+    /// fails, or the peer port is unavailable.
     pub async fn start(
         config: RaftConfig,
         env: Env,
-        machine: impl StateMachine,
-        service: Arc<dyn PeerService>,
-    ) -> Result<Group, StartError> {
-        let on_fatal = watchdog::end_process();
-        Group::start_with(config, env, machine, service, on_fatal).await
-    }
-
-    /// As [`Group::start`], with something else to do when the node cannot go on.
-    pub async fn start_with(
-        config: RaftConfig,
-        env: Env,
-        machine: impl StateMachine,
+        make_machine: impl FnOnce(LogReader) -> Result<Box<dyn StateMachine>, String> + Send + 'static,
         service: Arc<dyn PeerService>,
         on_fatal: OnFatal,
     ) -> Result<Group, StartError> {
-        let make: MakeMachine = Box::new(|_| Ok(Box::new(machine)));
-        let inner = start::start(config, env, make, service, on_fatal).await?;
-        Ok(Group::of(inner))
-    }
-
-    /// As [`Group::start`], for a machine that needs the log to restore itself: `make` is called with the
-    /// recovered log, on a thread that may block, before anything runs. Its error ends the start.
-    pub async fn start_over<M: StateMachine>(
-        config: RaftConfig,
-        env: Env,
-        make: impl FnOnce(LogReader) -> Result<M, String> + Send + 'static,
-        service: Arc<dyn PeerService>,
-    ) -> Result<Group, StartError> {
-        let on_fatal = watchdog::end_process();
-        Group::start_over_with(config, env, make, service, on_fatal).await
-    }
-
-    /// As [`Group::start_over`], with something else to do when the node cannot go on.
-    pub async fn start_over_with<M: StateMachine>(
-        config: RaftConfig,
-        env: Env,
-        make: impl FnOnce(LogReader) -> Result<M, String> + Send + 'static,
-        service: Arc<dyn PeerService>,
-        on_fatal: OnFatal,
-    ) -> Result<Group, StartError> {
-        let make: MakeMachine = Box::new(|log| Ok(Box::new(make(log)?)));
-        let inner = start::start(config, env, make, service, on_fatal).await?;
-        Ok(Group::of(inner))
-    }
-
-    fn of(inner: Inner) -> Group {
-        Group {
+        let inner = start::start(config, env, Box::new(make_machine), service, on_fatal).await?;
+        Ok(Group {
             inner: Arc::new(inner),
-        }
+        })
     }
 
     pub fn node(&self) -> NodeId {
@@ -139,7 +102,7 @@ impl Group {
 
     /// Whether this node follows without a vote: as configured, or because another one got it meanwhile.
     pub fn is_learner(&self) -> bool {
-        self.inner.config.is_learner
+        self.inner.config.is_learner()
     }
 
     /// Waits until this node cannot go on without being started again, and says why.

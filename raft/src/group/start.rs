@@ -34,10 +34,9 @@ use crate::storage::{LogStore, Machine, RaftNode};
 use crate::types::{NodeName, PeerService, StateMachine};
 
 /// Makes the state machine from the recovered log.
-pub(super) type MakeMachine =
-    Box<dyn FnOnce(LogReader) -> Result<Box<dyn StateMachine>, String> + Send>;
+type MakeMachine = Box<dyn FnOnce(LogReader) -> Result<Box<dyn StateMachine>, String> + Send>;
 
-/// Everything [`super::Group::start_with`] does.
+/// Everything [`super::Group::start`] does.
 pub(super) async fn start(
     mut config: RaftConfig,
     env: Env,
@@ -70,7 +69,7 @@ pub(super) async fn start(
     check_vote(&config, &log).await?;
     accept_empty_directory(&config, &log).await?;
     let tag = ConfigChecksum::of(&config.peers, &config.must_match);
-    if config.grows {
+    if config.expands_to_voters() {
         sole_voter::expand_to_voters(&config, &log, &us, &env).await?;
     }
     let compared = sole_voter::resolve_role(&mut config, &log, &us, &env).await?;
@@ -81,10 +80,10 @@ pub(super) async fn start(
     let machine = Machine::new(log.clone(), machine).map_err(|error| core(&error))?;
     let applied = machine.applied();
     let links = Links::start(&us, &config.peers, env.net.clone());
-    for (node, address) in &config.leaders {
+    for (node, address) in &config.leaders() {
         links.set_peer_address(*node, address);
     }
-    let founds = (!config.is_learner).then_some(tag);
+    let founds = (!config.is_learner()).then_some(tag);
     let lost_data = LostDataGuard::new(config.node, log.clone(), links.clone(), founds);
     let lost_data = Arc::new(lost_data);
     let voted = log.clone();
@@ -131,7 +130,7 @@ pub(super) async fn start(
     let handover = config
         .is_alone()
         .then(|| Handover::new(raft.clone(), later_epoch.clone()));
-    let install = Arc::new(Install::new(log.clone(), config.is_learner));
+    let install = Arc::new(Install::new(log.clone(), config.is_learner()));
     let inbound = Arc::new(RaftInbound {
         install: install.clone(),
         raft: raft.clone(),
@@ -142,10 +141,10 @@ pub(super) async fn start(
         disk_space: disk_space.clone(),
         log: log.clone(),
         // One that waits for its group turns a later master away without starting again.
-        later_epoch: replaced.or_else(|| config.grows.then(LaterEpoch::default)),
+        later_epoch: replaced.or_else(|| config.expands_to_voters().then(LaterEpoch::default)),
         handover: handover.clone(),
         compared,
-        is_learner: config.is_learner,
+        is_learner: config.is_learner(),
         incarnation: us.incarnation,
         config: tag,
         lease: config.timers.election_max,
@@ -161,7 +160,7 @@ pub(super) async fn start(
     tasks.spawn(purge::run(raft.clone(), catch_up));
     let asking = lost_data.clone();
     tasks.spawn(async move { asking.run().await });
-    if !config.is_learner {
+    if !config.is_learner() {
         tasks.spawn(bootstrap::bootstrap_group(
             raft.clone(),
             config.clone(),
@@ -170,7 +169,7 @@ pub(super) async fn start(
         ));
     }
     // A sole voter elects itself from its start, and its others are in no configuration.
-    if !config.is_learner && config.peers.len() > 1 {
+    if !config.is_learner() && config.peers.len() > 1 {
         tasks.spawn(bootstrap::compare_config(links.clone(), config.clone()));
         tasks.spawn(campaign(
             raft.clone(),
@@ -326,7 +325,7 @@ async fn accept_empty_directory(config: &RaftConfig, log: &Log) -> Result<(), St
         return Ok(());
     }
     // What has entries was cut back, or is being filled.
-    let is_new = config.is_alone() && !config.promote && log.appended().is_none();
+    let is_new = config.is_alone() && !config.requests_promotion() && log.appended().is_none();
     if !(config.accept_empty || is_new) {
         return Ok(());
     }
@@ -408,7 +407,7 @@ fn identity(config: &RaftConfig) -> Identity {
         // Any number that differs from the one of the run before.
         incarnation: random::thread_rng().next_u64(),
         lease: config.timers.election_max,
-        takes_all: config.is_learner || config.peers.len() == 1,
+        takes_all: config.is_learner() || config.peers.len() == 1,
         whitelist: config.peer_whitelist.clone(),
     }
 }

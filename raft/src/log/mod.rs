@@ -31,7 +31,7 @@ use tokio::sync::{oneshot, watch};
 pub(crate) use self::check::Held;
 pub use self::error::{OpenError, ReadError};
 pub use self::format::header::Mark;
-pub use self::format::identity::{Identity, identity_of};
+pub use self::format::identity::{Identity, identity_in, identity_of};
 pub use self::format::purged::Purged;
 pub use self::format::vote::{Vote, vote_of};
 pub use self::options::FlushMode;

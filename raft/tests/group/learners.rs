@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::support::{Cluster, eventually};
+use quorumlog_raft::group::{LearnerWait, StartRole};
 use quorumlog_raft::log::inspect::inspect;
 use quorumlog_raft::{InSync, Role};
 
@@ -22,7 +23,7 @@ async fn leader() -> Cluster {
 async fn start_learner(cluster: &mut Cluster, node: u64) {
     let mut config = cluster.config(node);
     config.peers.retain(|peer, _| *peer == node);
-    config.is_learner = true;
+    config.role = StartRole::Learner { leaders: [].into() };
     cluster.start_node_with(node, config).await;
     cluster.group(node).set_peer_address(1, &cluster.peers[&1]);
 }
@@ -86,8 +87,10 @@ async fn with_learners(mut cluster: Cluster, learners: &[u64]) -> Cluster {
 async fn promote(cluster: &mut Cluster, node: u64, lost: Option<u64>) {
     let mut config = cluster.config(node);
     config.peers.retain(|peer, _| *peer == node);
-    config.promote = true;
-    config.lost.extend(lost);
+    config.role = StartRole::Promote(LearnerWait {
+        timeout: None,
+        lost: lost.into_iter().collect(),
+    });
     cluster.start_node_with(node, config).await;
     assert_eq!(cluster.leader_among(&[node]).await, node);
 }
@@ -243,7 +246,10 @@ async fn a_leader_that_runs_hands_over_with_all_that_it_has_and_leads_no_more() 
     // Nobody is there to tell it.
     let mut config = cluster.config(1);
     config.peers.retain(|peer, _| *peer == 1);
-    config.alone_after = Some(Duration::ZERO);
+    config.role = StartRole::SoleVoter(LearnerWait {
+        timeout: Some(Duration::ZERO),
+        ..LearnerWait::default()
+    });
     cluster.start_node_with(1, config).await;
     assert!(cluster.group(1).is_learner());
 }

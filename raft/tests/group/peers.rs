@@ -180,10 +180,10 @@ async fn a_link_that_goes_silent_is_replaced() {
 async fn a_node_that_cannot_start_says_why() {
     let cluster = Cluster::start(1).await;
     let start = |config| {
-        Group::start_with(
+        Group::start(
             config,
             cluster.env(1),
-            Recorder::default(),
+            |_| Ok(Box::new(Recorder::default())),
             std::sync::Arc::new(Echo { node: 1 }),
             Box::new(|_| {}),
         )
@@ -216,10 +216,10 @@ async fn a_node_that_was_founded_alone_joins_nobody() {
     cluster.start_node_with(3, alone).await;
     cluster.acknowledge(&[1]).await;
     cluster.stop_node(3).await;
-    let joined = Group::start_with(
+    let joined = Group::start(
         cluster.config(3),
         cluster.env(3),
-        Recorder::default(),
+        |_| Ok(Box::new(Recorder::default())),
         std::sync::Arc::new(Echo { node: 3 }),
         Box::new(|_| {}),
     );

@@ -48,6 +48,9 @@ fn add_node_keys(node: &Node, table: &mut BTreeMap<String, String>) {
     let active = node.cluster.accepts(WriteKind::Messages);
     put("brokerActive", active.to_string());
     put("processId", std::process::id().to_string());
+    if let Some(file) = &node.config.file {
+        put("configFile", file.display().to_string());
+    }
     put("quorumlogVersion", env!("CARGO_PKG_VERSION").to_string());
     // These settings determine which guarantees a drill may check on this node.
     put("slaveReadEnable", node.config.slave_read.to_string());

@@ -10,6 +10,7 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use procfs::process::{LimitValue, Process};
+use quorumlog_raft::env::Env;
 use quorumlog_raft::log::identity_of;
 
 use crate::cli::bench;
@@ -17,6 +18,8 @@ use crate::cli::client::group_report;
 use crate::cli::serve;
 use quorumlog::broker::status::health::{GroupReport, State};
 use quorumlog::config::Config;
+use quorumlog::node::data_dir::holds_rocketmq;
+use quorumlog::node::listeners::client_ports;
 
 #[derive(clap::Args, Debug)]
 #[command(
@@ -89,7 +92,7 @@ pub(in crate::cli) struct Examined {
 pub(in crate::cli) fn run(args: &DoctorArgs) -> ExitCode {
     let findings = examine(&args.config).findings;
     for finding in &findings {
-        serve::say(io::stdout(), &finding.to_string());
+        serve::print_line(io::stdout(), &finding.to_string());
     }
     let fails = if args.strict {
         Level::Warn
@@ -182,7 +185,9 @@ fn disk(config: &Config) -> Vec<Finding> {
         }
     };
     let (level, fact) = match () {
-        () if serve::holds_rocketmq(&config.dir) => (Level::Fail, "contains a RocketMQ store"),
+        () if holds_rocketmq(&*Env::real().files, &config.dir) => {
+            (Level::Fail, "contains a RocketMQ store")
+        }
         () if system.f_type as u32 == TMPFS => (
             Level::Warn,
             "is in memory (tmpfs): a reboot or power failure loses all data",
@@ -332,7 +337,7 @@ fn ports(config: &Config, group: Option<&GroupReport>) -> Finding {
             "Set metricsPromExporterPort to a free port",
         );
     }
-    let mut bound: Vec<_> = serve::ports(config)
+    let mut bound: Vec<_> = client_ports(config)
         .into_iter()
         .map(|(key, port, _)| {
             (

@@ -12,6 +12,6 @@ pub(super) mod write;
 
 pub use self::decode::{decode, kind_of};
 pub use self::dispatch::{Origin, dispatch};
-pub(super) use self::encode::Encoder;
+pub(crate) use self::encode::Encoder;
 #[cfg(test)]
 pub(crate) use self::encode::response_code;

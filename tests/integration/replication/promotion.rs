@@ -1,7 +1,7 @@
 //! The manual switch of a master and its slave, as operators of RocketMQ do it, under load.
 
 use std::net::SocketAddr;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -111,7 +111,7 @@ async fn disks_are_lost(pair: &mut Pair) {
         sleep(Duration::from_millis(50)).await;
     }
     pair.spawn(1);
-    while !pair.log(1).contains("a new log would begin beside theirs") {
+    while !pair.log(1).contains("would create a second log") {
         assert!(begun.elapsed() < PATIENCE, "{}", pair.log(1));
         sleep(Duration::from_millis(50)).await;
     }
@@ -150,7 +150,7 @@ async fn a_slave_takes_its_master_s_place_and_nothing_acknowledged_is_missing() 
         }
         // Its own file still says that it is the master.
         let follows = Instant::now();
-        let says = "whatever brokerRole says";
+        let says = "regardless of brokerRole";
         while pair.log(old).matches(says).count() < round / 2 + 1 {
             assert!(follows.elapsed() < PATIENCE, "{}", pair.log(old));
             sleep(Duration::from_millis(50)).await;
@@ -234,7 +234,7 @@ async fn a_promotion_that_waits_in_vain_is_taken_back() {
     let output = pair.run_promote(2, &["--wait", "4"]).await;
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(
-        !output.status.success() && said.contains("starts again as a slave"),
+        !output.status.success() && said.contains("restarts as a slave"),
         "{said}"
     );
     assert_eq!(pair.file_text(2), before);
@@ -242,4 +242,29 @@ async fn a_promotion_that_waits_in_vain_is_taken_back() {
     // It was waiting for this one.
     let forget = Frame::request(1011).with("brokerControllerIdsToClean", 1);
     master.call(forget).await.expect("it is forgotten");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promote_accepts_any_syntax_of_flags_and_file_and_keeps_the_process_name() {
+    let mut pair = Pair::start(1, "").await;
+    pair.until_filled(1).await;
+    pair.kill(1);
+    let file = pair.store(1).with_file_name("broker1.conf");
+    let text = pair.file_text(1) + "\nbrokerRole\t=\tSLAVE\n";
+    std::fs::write(&file, text).expect("a writable file");
+    let slave = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlog"))
+        .args(["serve", "-n", &pair.name_server.to_string()])
+        .arg(format!("--config={}", file.display()))
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()
+        .expect("the program starts");
+    pair.until_filled(1).await;
+    pair.kill(0);
+
+    pair.promote_by_command(1).await;
+
+    let name = std::fs::read_to_string(format!("/proc/{}/comm", slave.id().expect("a process")));
+    assert_eq!(name.expect("a running process"), "quorumlog\n");
 }

@@ -290,7 +290,7 @@ impl Starting {
                 }
             }
         }
-        for (node, address) in &self.config.leaders {
+        for (node, address) in &self.config.leaders() {
             links.set_peer_address(*node, address);
         }
         (!links.all().is_empty()).then_some(links)

@@ -22,8 +22,8 @@ const PROBE_EVERY: Duration = Duration::from_millis(500);
 /// this is longer than any stall from which a disk comes back.
 const HANGS_AFTER: Duration = Duration::from_secs(60);
 
-/// Says why, and ends the process.
-pub(crate) fn end_process() -> OnFatal {
+/// Returns the handler that logs the reason of a fatal error and exits with status 70.
+pub fn exit_process() -> OnFatal {
     Box::new(|reason| {
         let text = format!("quorumlog stops: {reason}");
         tracing::error!("{text}");
@@ -135,7 +135,13 @@ mod tests {
         let on_fatal: OnFatal = Box::new(move |reason| {
             last_words.lock().unwrap().get_or_insert(reason);
         });
-        let group = Group::start_with(config, Env::real(), Empty, Arc::new(Empty), on_fatal);
+        let group = Group::start(
+            config,
+            Env::real(),
+            |_| Ok(Box::new(Empty)),
+            Arc::new(Empty),
+            on_fatal,
+        );
         (group.await.unwrap(), said)
     }
 

@@ -36,10 +36,10 @@ pub(crate) async fn bootstrap_group(
     lost_data: Arc<LostDataGuard>,
     heard: watch::Receiver<Option<LeaderCommitIndex>>,
 ) {
-    let RaftConfig { node, peers, .. } = config;
+    let (node, peers) = (config.node, &config.peers);
     let nodes: BTreeSet<NodeId> = peers.keys().copied().collect();
     match raft.is_initialized().await {
-        Ok(true) if config.grows => return,
+        Ok(true) if config.expands_to_voters() => return,
         Ok(true) => return compare(&raft, &nodes),
         Ok(false) => {}
         // The core is gone, which is noticed elsewhere.

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::rules::{CannotExpand, Step, is_sole_voter, may_expand, next_epoch, next_step};
 use crate::env::Env;
 use crate::group::before_start::{ANSWER_BOUND, StartupPeers};
-use crate::group::config::{RaftConfig, StartError};
+use crate::group::config::{LearnerWait, RaftConfig, StartError, StartRole};
 use crate::group::membership::lost_data_rules::Others;
 use crate::log::format::codec::{Kind, encode_members};
 use crate::log::{Log, NewEntry, Vote};
@@ -44,17 +44,27 @@ pub(crate) async fn resolve_role(
     }
     let members = log.last_members().await.map_err(core)?.unwrap_or_default();
     let is_voter = is_sole_voter(config.node, &members, log.vote(), log.appended());
-    let promoted = config.promote && !is_voter;
-    // It was the master once, and its configuration still says so.
-    config.is_learner |= !members.voters.is_empty() && !is_voter && !promoted;
-    // Or its log was cut back, and still ends with the old membership.
-    config.is_learner |= log.needs_resync() && log.appended().is_some() && !promoted;
+    let promoted = config.requests_promotion() && !is_voter;
+    let wait = match &config.role {
+        StartRole::SoleVoter(wait) | StartRole::Promote(wait) => wait.clone(),
+        _ => LearnerWait::default(),
+    };
+    let learner = StartRole::Learner {
+        leaders: config.leaders(),
+    };
+    // A replaced master may still be configured as the master. Its log then names another voter,
+    // or was truncated and still ends with the old membership.
+    let is_replaced = (!members.voters.is_empty() && !is_voter)
+        || (log.needs_resync() && log.appended().is_some());
+    if is_replaced && !promoted {
+        config.role = learner.clone();
+    }
     let others: BTreeMap<NodeId, String> = members
         .nodes
         .iter()
         .filter(|(node, peer)| **node != config.node && !peer.address.is_empty())
         .map(|(node, peer)| (*node, peer.address.clone()))
-        .chain(config.leaders.clone())
+        .chain(config.leaders())
         .collect();
     let mut old_voters = Vec::new();
     if promoted {
@@ -69,12 +79,13 @@ pub(crate) async fn resolve_role(
         log,
         startup_peers: &startup_peers,
         old_voters,
+        wait,
     };
     let outcome = settling.run().await;
     startup_peers.close().await;
     match outcome.map_err(core)? {
         Outcome::Follows { epoch } => {
-            config.is_learner = true;
+            config.role = learner;
             Ok(epoch)
         }
         Outcome::Leads => {
@@ -163,6 +174,7 @@ struct Settling<'a> {
     startup_peers: &'a StartupPeers,
     /// Those whose place this node takes: one that answers hands over, and none is waited for.
     old_voters: Vec<NodeId>,
+    wait: LearnerWait,
 }
 
 impl Settling<'_> {
@@ -173,7 +185,7 @@ impl Settling<'_> {
         let mut others: Others = links.keys().map(|node| (*node, None)).collect();
         self.ask(&mut others).await;
         loop {
-            let limit = self.config.alone_after;
+            let limit = self.wait.timeout;
             let goes_alone = limit.is_some_and(|limit| begun.elapsed() >= limit);
             let waits_for = match next_step(self.config.node, self.log.appended(), &others) {
                 Step::Follow(node) => match self.follow(node, &others).await? {
@@ -184,12 +196,12 @@ impl Settling<'_> {
                     ),
                 },
                 Step::Find(_) | Step::Wait(_)
-                    if self.config.is_learner && begun.elapsed() < LEARNER_LOOKS_FOR =>
+                    if self.config.is_learner() && begun.elapsed() < LEARNER_LOOKS_FOR =>
                 {
                     String::new()
                 }
                 // A learner is sent what it lacks.
-                _ if self.config.is_learner => return Ok(Outcome::Follows { epoch: 0 }),
+                _ if self.config.is_learner() => return Ok(Outcome::Follows { epoch: 0 }),
                 // Without asking again: a master that runs always has more.
                 Step::Fetch(node) => {
                     let fetching = Instant::now();
@@ -225,7 +237,7 @@ impl Settling<'_> {
     }
 
     fn why_it_waits(&self, silent: &[NodeId]) -> String {
-        let until = match self.config.alone_after {
+        let until = match self.wait.timeout {
             Some(limit) => format!("after {} s it leads without them", limit.as_secs()),
             None => "if they are lost for good, start it with --alone".to_string(),
         };
@@ -306,7 +318,7 @@ impl Settling<'_> {
         for (node, said) in self.startup_peers.ask().await {
             if said.is_some() {
                 others.insert(node, said);
-            } else if self.old_voters.contains(&node) || self.config.lost.contains(&node) {
+            } else if self.old_voters.contains(&node) || self.wait.lost.contains(&node) {
                 others.remove(&node);
             }
         }

@@ -31,7 +31,12 @@ impl std::fmt::Display for Identity {
 
 /// The node whose data lies in a directory, if it has been used.
 pub fn identity_of(dir: &Path) -> Option<Identity> {
-    read(&*Env::real().files, &dir.join(super::names::NODE_ID)).ok()?
+    identity_in(&*Env::real().files, dir)
+}
+
+/// Same as [`identity_of`], but reads from the given file system.
+pub fn identity_in(files: &dyn Files, dir: &Path) -> Option<Identity> {
+    read(files, &dir.join(super::names::NODE_ID)).ok()?
 }
 
 /// Reads the file. `Ok(None)`: there is none.

@@ -224,10 +224,11 @@ impl Cluster {
         };
         let fatal = Arc::new(Mutex::new(None));
         let said = fatal.clone();
-        let group = Group::start_with(
+        let recorder = machine.clone();
+        let group = Group::start(
             config,
             self.env(node),
-            machine.clone(),
+            |_| Ok(Box::new(recorder)),
             Arc::new(Echo { node }),
             Box::new(move |reason| {
                 said.lock().unwrap().get_or_insert(reason);

@@ -7,8 +7,8 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use super::*;
-use crate::cli::node::{self, StartArgs};
 use quorumlog::config::Config;
+use quorumlog::node::{self, StartOptions};
 use quorumlog::protocol::message::{NewRecord, push_property};
 use quorumlog::store::{EntryBuilder, TopicConfig, WriteOutcome};
 
@@ -27,10 +27,15 @@ fn topic(name: &str) -> TopicConfig {
 /// Writes a log with one topic and two messages to `dir`.
 async fn written_log(dir: &Path) {
     let text = format!("brokerIP1=127.0.0.1\nstorePathRootDir={}\n", dir.display());
-    let router = node::start(Config::parse(&text, "test").unwrap(), &StartArgs::default())
+    let options = StartOptions {
+        open_ports: false,
+        ..StartOptions::default()
+    };
+    let config = Config::parse(&text, "test").unwrap();
+    let running = node::start(config, quorumlog_raft::env::Env::real(), options)
         .await
         .unwrap();
-    let cluster = &router.node.cluster;
+    let cluster = &running.router().node.cluster;
     let mut view = cluster.group.view();
     let leads = view.wait_for(|view| view.ready && view.leader == Some(1));
     tokio::time::timeout(Duration::from_secs(20), leads)
@@ -75,7 +80,7 @@ async fn written_log(dir: &Path) {
             ..
         }
     ));
-    cluster.group.shutdown().await;
+    running.shutdown().await;
 }
 
 fn dumped(dir: &Path, messages: bool) -> String {

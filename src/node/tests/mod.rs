@@ -7,30 +7,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use quorumlog_raft::WriteKind;
 use quorumlog_raft::env::Env;
-use quorumlog_raft::{Group, LogReader, RaftConfig, WriteKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::listener::serve;
 use crate::api::{ClientResponse, Listener, Principal, RequestKind};
-use crate::broker;
-use crate::broker::context::long_poll::LongPolls;
 use crate::broker::context::node::Node;
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Audience, Endpoint, Endpoints, Placement};
 use crate::cluster::request::{PeerReply, ReplyTo, Request};
 use crate::cluster::router::Router;
-use crate::cluster::router::peer_slot::PeerSlot;
 use crate::config::{BrokerRole, Config, MembershipConfig};
+use crate::node::{self, RunningNode, StartOptions};
 use crate::protocol::codes::request as code;
 use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::SentExt;
 use crate::protocol::message::records;
+use crate::server::listener::serve;
 use crate::server::remoting::{Encoder, Origin, kind_of};
-use crate::store::{Store, StoreOptions};
 
 /// Longest wait for what must come.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -44,6 +41,7 @@ fn config(dir: &std::path::Path, lines: &str) -> Config {
     config.broker_name = "b".into();
     config.timers.recall = true;
     config.disk_reserve = 0;
+    config.segment_bytes = 1 << 20;
     config.role = Some(BrokerRole::Master);
     config.group = MembershipConfig {
         name: "b".into(),
@@ -59,6 +57,7 @@ struct Server {
     router: Arc<Router<Node>>,
     listener: SocketAddr,
     naming: SocketAddr,
+    _running: RunningNode,
     _dir: tempfile::TempDir,
 }
 
@@ -70,35 +69,19 @@ impl Server {
     async fn with(lines: &str) -> Server {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path(), lines);
-        let long_polls = Arc::new(LongPolls::default());
-        let slot = PeerSlot::default();
-        let raft = RaftConfig {
-            segment_bytes: 1 << 20,
-            cache_bytes: 1 << 20,
-            ..RaftConfig::voter("b", 1, &config.group.peers, "127.0.0.1:0", &config.dir)
+        let options = StartOptions {
+            open_ports: false,
+            adjust_raft: Box::new(|raft| raft.listen = "127.0.0.1:0".into()),
+            ..StartOptions::default()
         };
-        let env = Env::real();
-        let options = StoreOptions {
-            dir: config.dir.clone(),
-            env: env.clone(),
-        };
-        let (opened, store) = std::sync::mpsc::sync_channel(1);
-        let arrivals = long_polls.clone();
-        let open = move |log: LogReader| -> Result<_, String> {
-            let (store, machine) = Store::open(options, log).map_err(|e| e.to_string())?;
-            store.set_arriving_listener(arrivals);
-            opened.send(store).unwrap();
-            Ok(machine)
-        };
-        let service = Arc::new(slot.clone());
-        let group = Group::start_over(raft, env, open, service).await.unwrap();
-        let router = broker::start(config, group, store.recv().unwrap(), long_polls);
-        slot.set(&router);
+        let running = node::start(config, Env::real(), options).await.unwrap();
+        let router = running.router().clone();
         let server = Server {
             listener: open_port(&router, Listener::Broker).await,
             naming: open_port(&router, Listener::NameServer).await,
             node: router.node.clone(),
             router,
+            _running: running,
             _dir: dir,
         };
         until("it leads", || {
@@ -645,3 +628,4 @@ mod limits;
 mod order;
 mod recall;
 mod routes;
+mod startup;

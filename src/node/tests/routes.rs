@@ -217,7 +217,7 @@ pub(super) async fn message_named_by(
 
 /// Returns each request code that the broker port serves, with its name and endpoint.
 fn all() -> Vec<(i32, &'static str, &'static Endpoint<Node>)> {
-    let endpoints = broker::endpoints();
+    let endpoints = crate::broker::endpoints();
     let served =
         |&(code, name)| Some((code, name, endpoints.find(Listener::Broker, kind_of(code))?));
     let mut rows: Vec<_> = code::ALL.iter().filter_map(served).collect();

@@ -1,0 +1,71 @@
+//! Errors of node startup.
+
+use std::io;
+use std::path::PathBuf;
+
+use quorumlog_raft::NodeName;
+use quorumlog_raft::log::Identity;
+
+/// Reason why a node did not start. Each message states the cause and the corrective action.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The data directory contains Apache RocketMQ's files. They are left untouched.
+    #[error(
+        "{0} holds a RocketMQ store, which quorumlog cannot read. Set storePathRootDir to an \
+         empty directory"
+    )]
+    RocketMqStore(PathBuf),
+    /// The data directory or a file in it cannot be written.
+    #[error(
+        "{path} cannot be written: {source}. Give this user write permission and free space \
+         there, or change storePathRootDir"
+    )]
+    Write {
+        /// The directory or file.
+        path: PathBuf,
+        /// The error of the file system.
+        source: io::Error,
+    },
+    /// A client port or the HTTP port cannot be opened. The text names its configuration key.
+    #[error("{0}")]
+    Listen(String),
+    /// A slave or learner has no data and no name server through which to find its master.
+    #[error(
+        "no name server is configured, but a slave, or a broker that is not listed in \
+         controllerAddr, needs one to find its master. Start the broker with -n HOST:PORT, or set \
+         namesrvAddr"
+    )]
+    NoNameServer,
+    /// A master has no data, although other brokers with its `brokerName` are registered.
+    #[error(
+        "{dir} is empty, but other brokers named {broker_name} are registered with the name \
+         server ({others}). Starting this broker as the master would create a second log. If one \
+         of them is the master, set brokerRole=SLAVE and an unused brokerId here. If this broker \
+         was the master, promote a slave and start this broker as its slave. If losing their \
+         messages is acceptable, start with --accept-empty"
+    )]
+    EmptyMaster {
+        /// The data directory.
+        dir: PathBuf,
+        /// Value of `brokerName`.
+        broker_name: String,
+        /// Addresses and broker ids of the other brokers.
+        others: String,
+    },
+    /// A former master or slave is started as a voter with another group name or node id.
+    #[error(
+        "{} belongs to a master or a slave. To convert these brokers into a Raft group, set \
+         enableDLegerCommitLog=true and dLegerGroup={} in all their configuration files, and \
+         dLegerSelfId={} in this broker's file (docs/runbooks.md#grow-a-pair-into-a-group)",
+        dir.display(), identity.group, NodeName(identity.node)
+    )]
+    IdentityChanged {
+        /// The data directory.
+        dir: PathBuf,
+        /// The group name and node id that the data directory records.
+        identity: Identity,
+    },
+    /// The log, the store or Raft failed to start.
+    #[error(transparent)]
+    Raft(#[from] quorumlog_raft::StartError),
+}

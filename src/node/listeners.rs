@@ -1,0 +1,90 @@
+//! The client ports and the HTTP port of a node.
+//!
+//! Client ports are bound before the log is opened, but listen only once the node can respond.
+//! Until then a connect is refused, so a client moves on to another node without a timeout.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+
+use super::error::StartError;
+use crate::api::Listener;
+use crate::broker::context::node::Node;
+use crate::cluster::router::Router;
+use crate::config::Config;
+use crate::server::listener::{self, BoundPort};
+use crate::server::web::{self, Site};
+
+/// Returns the client ports that a node needs, each with its configuration key.
+pub fn client_ports(config: &Config) -> Vec<(&'static str, u16, Listener)> {
+    let mut ports = vec![("listenPort", config.listen_port, Listener::Broker)];
+    if config.write_fronts {
+        ports.push(("writeFrontPort", config.front_port, Listener::WriteFront));
+    }
+    if config.namesrv_port != 0 {
+        let port = config.namesrv_port;
+        ports.push(("namesrvListenPort", port, Listener::NameServer));
+    }
+    ports
+}
+
+fn bind(config: &Config, port: u16, key: &'static str) -> Result<BoundPort, String> {
+    listener::bind(SocketAddr::new(config.bind_address, port), key)
+}
+
+/// The ports of a node that is still starting.
+pub(super) struct BoundPorts {
+    clients: Vec<(BoundPort, Listener)>,
+    /// The HTTP port, which already reports that the node is starting.
+    site: Option<Arc<Site>>,
+}
+
+impl BoundPorts {
+    /// Binds the client ports and opens the HTTP port.
+    pub(super) async fn bind(config: &Config) -> Result<BoundPorts, StartError> {
+        let mut clients = Vec::new();
+        for (key, port, kind) in client_ports(config) {
+            clients.push((bind(config, port, key).map_err(StartError::Listen)?, kind));
+        }
+        let site = match &config.web {
+            Some(keys) => web::open(keys).await.map_err(StartError::Listen)?,
+            None => None,
+        };
+        Ok(BoundPorts { clients, site })
+    }
+
+    /// Starts to listen, and adds the accept loops to `loops`.
+    ///
+    /// Fails if another process that had bound the same port started to listen first.
+    pub(super) fn serve(
+        self,
+        router: &Arc<Router<Node>>,
+        loops: &mut JoinSet<()>,
+    ) -> Result<(), StartError> {
+        if let Some(site) = self.site {
+            site.attach(&router.node);
+        }
+        for (port, kind) in self.clients {
+            let socket = port.listen().map_err(StartError::Listen)?;
+            loops.spawn(listener::serve(socket, kind, router.clone()));
+        }
+        // RocketMQ's VIP channel is the port two below a broker port. Few clients use it, so the
+        // node runs without it if that port is taken.
+        let config = &router.node.config;
+        for (key, port, kind) in client_ports(config) {
+            let wanted = config.vip_channel && kind != Listener::NameServer;
+            let Some(port) = port.checked_sub(2).filter(|_| wanted) else {
+                continue;
+            };
+            match bind(config, port, key).and_then(BoundPort::listen) {
+                Ok(socket) => drop(loops.spawn(listener::serve(socket, kind, router.clone()))),
+                Err(why) => tracing::warn!(
+                    "the VIP channel ({key} - 2) is unavailable: {why}, or set \
+                     vipChannelEnabled=false"
+                ),
+            }
+        }
+        Ok(())
+    }
+}

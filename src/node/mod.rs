@@ -1,0 +1,263 @@
+//! Assembles and runs one node.
+//!
+//! [`start`] is the only way to build a node: `quorumlog serve`, the in-process tests and the
+//! simulation all call it. Startup has these steps:
+//!
+//! 1. Check the data directory, and bind the client ports without listening on them. A port
+//!    conflict therefore fails the start before the log is opened.
+//! 2. Determine the node's identity and role. A new slave waits here until it finds its master.
+//! 3. Recover the log and the store, and start Raft. A promotion happens in this step.
+//! 4. Record the role, start the broker, listen for clients, and register with the name servers.
+//!
+//! Files, time and outgoing connections go through [`Env`]. Only the client ports and the HTTP port
+//! use the operating system directly; see [`StartOptions::open_ports`].
+
+pub mod data_dir;
+mod error;
+pub mod listeners;
+mod master_discovery;
+mod registration;
+pub mod role;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorumlog_raft::env::Env;
+use quorumlog_raft::group::{FlushMode, OnFatal, StartRole, Timers, exit_process};
+use quorumlog_raft::{Group, LogReader, RaftConfig, StateMachine};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+pub use self::error::StartError;
+use self::listeners::BoundPorts;
+use self::role::RoleFiles;
+use crate::broker::context::long_poll::LongPolls;
+use crate::broker::context::node::Node;
+use crate::broker::naming::BrokerName;
+use crate::cluster::router::Router;
+use crate::cluster::router::peer_slot::PeerSlot;
+use crate::config::{BrokerRole, Config};
+use crate::store::{Machine, Store, StoreOptions};
+
+/// Time limit of [`RunningNode::shutdown`].
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Part of [`SHUTDOWN_TIMEOUT`] that client connections get to receive their last responses.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Settings of one start that are not in the configuration file. The default suits production.
+pub struct StartOptions {
+    /// Treats an empty data directory as complete, so that the node votes and bootstraps without
+    /// waiting for all peers. This can lose messages.
+    pub accept_empty: bool,
+    /// Lets a master lead without waiting for unreachable slaves. This can lose messages.
+    pub alone: bool,
+    /// Whether to open the client ports and the HTTP port. If `false`, the caller passes requests
+    /// to [`RunningNode::router`].
+    pub open_ports: bool,
+    /// Called when the node can no longer write its log. The default exits the process.
+    pub on_fatal: OnFatal,
+    /// Wraps the state machine, so that the simulation can observe applied entries.
+    pub wrap_machine: Box<dyn FnOnce(Machine) -> Box<dyn StateMachine> + Send>,
+    /// Overrides Raft settings that have no configuration key.
+    pub adjust_raft: Box<dyn FnOnce(&mut RaftConfig) + Send>,
+}
+
+impl Default for StartOptions {
+    fn default() -> Self {
+        StartOptions {
+            accept_empty: false,
+            alone: false,
+            open_ports: true,
+            on_fatal: exit_process(),
+            wrap_machine: Box::new(|machine| Box::new(machine)),
+            adjust_raft: Box::new(|_| {}),
+        }
+    }
+}
+
+/// A started node. Call [`RunningNode::shutdown`] to stop it: dropping the value closes the client
+/// ports but leaves Raft running.
+pub struct RunningNode {
+    router: Arc<Router<Node>>,
+    /// Accept loops of the client ports. Each loop ends after its last connection has closed.
+    listeners: JoinSet<()>,
+    /// Registration, master discovery and upkeep of the role files.
+    tasks: JoinSet<()>,
+}
+
+/// Starts a node on the current Tokio runtime. The node may not know a leader yet when this
+/// returns.
+///
+/// The call has no time limit: a new slave waits for its master, and a master may wait for its
+/// slaves. Cancelling it leaves the data directory as consistent as a crash would.
+///
+/// # Errors
+///
+/// Fails if the data directory or a port is unusable, or if the configured role conflicts with the
+/// data directory or with the other brokers. See [`StartError`].
+pub async fn start(
+    mut config: Config,
+    env: Env,
+    options: StartOptions,
+) -> Result<RunningNode, StartError> {
+    data_dir::prepare(&*env.files, &config)?;
+    let ports = if options.open_ports {
+        Some(BoundPorts::bind(&config).await?)
+    } else {
+        None
+    };
+
+    let role_files = RoleFiles::new(&env, &config.dir);
+    let history = role_files.read();
+    role::identify(&mut config, &env, &history, options.accept_empty).await?;
+    let master = master_discovery::probe(&config, &env).await;
+    let role = role::plan_start(&config, &history, options.alone, master);
+    let expands = role == StartRole::ExpandToVoters;
+    let mut raft = RaftConfig {
+        role,
+        accept_empty: options.accept_empty,
+        ..raft_config(&config)
+    };
+    (options.adjust_raft)(&mut raft);
+
+    // The store needs the recovered log, and Raft needs the store's state machine. Raft therefore
+    // calls `open_store` between the two steps.
+    let long_polls = Arc::new(LongPolls::default());
+    let (store_sender, store) = std::sync::mpsc::sync_channel(1);
+    let store_options = StoreOptions {
+        dir: config.dir.clone(),
+        env: env.clone(),
+    };
+    let arrivals = long_polls.clone();
+    let open_store = move |log: LogReader| {
+        let (store, machine) = Store::open(store_options, log).map_err(|e| e.to_string())?;
+        store.set_arriving_listener(arrivals);
+        // Sending fails only if the start was cancelled.
+        let _ = store_sender.send(store);
+        Ok((options.wrap_machine)(machine))
+    };
+    let slot = PeerSlot::default();
+    let service = Arc::new(slot.clone());
+    let group = Group::start(raft, env, open_store, service, options.on_fatal).await?;
+    let store = store.try_recv().expect("Group::start has opened the store");
+
+    if let Err(error) = role_files.record_role(config.role) {
+        group.shutdown().await;
+        return Err(error);
+    }
+    if group.is_learner() && config.role == Some(BrokerRole::Master) {
+        tracing::warn!(
+            "another broker is now the master of {}, so this broker runs as a slave regardless of \
+             brokerRole. Set brokerRole=SLAVE and a brokerId in its configuration file and restart \
+             it. A broker is promoted only when brokerRole changes from SLAVE to a master role",
+            config.broker_name
+        );
+        let broker_id = config.group.node;
+        config.role = Some(BrokerRole::Slave { broker_id });
+    }
+    let mut tasks = JoinSet::new();
+    match config.role {
+        Some(BrokerRole::Slave { .. } | BrokerRole::Learner) => {
+            tasks.spawn(master_discovery::follow(config.clone(), group.clone()));
+        }
+        Some(BrokerRole::Master) => {
+            let lost = if options.alone {
+                group.others().into_iter().collect()
+            } else {
+                history.lost_slaves
+            };
+            tasks.spawn(role_files.track_lost_slaves(group.clone(), lost));
+        }
+        None if expands => {
+            tasks.spawn(role_files.clear_role_when_expanded(group.clone()));
+        }
+        None => {}
+    }
+
+    let router = crate::broker::start(config, group, store, long_polls);
+    slot.set(&router);
+    let mut node = RunningNode {
+        router,
+        listeners: JoinSet::new(),
+        tasks,
+    };
+    if let Some(ports) = ports
+        && let Err(error) = ports.serve(&node.router, &mut node.listeners)
+    {
+        node.shutdown().await;
+        return Err(error);
+    }
+    for server in &node.router.node.config.name_servers {
+        for name in [BrokerName::Group, BrokerName::Front] {
+            let registration = registration::run(node.router.node.clone(), server.clone(), name);
+            node.tasks.spawn(registration);
+        }
+    }
+    Ok(node)
+}
+
+impl RunningNode {
+    /// Returns the entry point for client requests, which also gives access to the node's state.
+    pub fn router(&self) -> &Arc<Router<Node>> {
+        &self.router
+    }
+
+    /// Waits until the node must be shut down and started again, and returns the reason. This
+    /// happens when another broker has been promoted, or when the node has received a snapshot.
+    pub async fn must_restart(&self) -> &'static str {
+        self.router.node.cluster.group.must_restart().await
+    }
+
+    /// Stops the node gracefully, within 5 seconds.
+    ///
+    /// A leader first transfers leadership, and forwards client requests to its successor until
+    /// its connections are closed. The HTTP port stays open until the runtime ends.
+    pub async fn shutdown(self) {
+        let node = &self.router.node;
+        let steps = async {
+            node.cluster.group.transfer().await;
+            node.stop_serving();
+            let _ = timeout(DRAIN_TIMEOUT, self.listeners.join_all()).await;
+            node.cluster.group.shutdown().await;
+        };
+        if timeout(SHUTDOWN_TIMEOUT, steps).await.is_err() {
+            tracing::warn!(
+                "shutdown did not finish within {SHUTDOWN_TIMEOUT:?}; acknowledged messages are \
+                 already in the log"
+            );
+        }
+    }
+}
+
+fn raft_config(config: &Config) -> RaftConfig {
+    let (group, listen) = (&config.group, config.peer_listen());
+    RaftConfig {
+        peer_whitelist: [&config.access.admins[..], &config.access.peers].concat(),
+        segment_bytes: config.segment_bytes,
+        flush: if config.sync_flush {
+            FlushMode::Sync
+        } else {
+            FlushMode::Async {
+                interval: config.flush_interval,
+            }
+        },
+        timers: Timers {
+            heartbeat: config.heartbeat,
+            election_min: config.election_min,
+            election_max: config.election_max,
+        },
+        disk_reserve: config.disk_reserve,
+        disk_percent_max: config.retention.refused_percent,
+        catch_up_rate: config.retention.catch_up_rate,
+        must_match: vec![
+            ("brokerName", config.broker_name.clone()),
+            ("brokerClusterName", config.cluster.clone()),
+            ("writeFronts", config.write_fronts.to_string()),
+            ("messageDelayLevel", format!("{:?}", config.delay_levels)),
+        ],
+        ..RaftConfig::voter(&group.name, group.node, &group.peers, &listen, &config.dir)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,110 @@
+//! Registers this node with the external name servers in `namesrvAddr`.
+//!
+//! A node registers its broker name and the name of its write front. Each name uses a separate
+//! connection, because RocketMQ's name server unregisters only one broker per closed connection.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorumlog_raft::Role;
+use tokio::time::{Instant, sleep};
+
+use crate::broker::context::node::Node;
+use crate::broker::naming::{ALL_TOPICS, BrokerName, Registration, WANTS_HEARTBEATS, registration};
+use crate::client::{ClientError, Connector, Request};
+use crate::cluster::wait_for_change;
+use crate::protocol::codes::request as code;
+
+/// Interval at which an unchanged registration is sent again, as in RocketMQ.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval between checks for changed topics. A change of leader is registered immediately.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Heartbeat interval of a write front. `mqadmin` contacts every broker in a route, so the name
+/// server must quickly drop the write front of an unreachable node.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Keeps `name` registered with the name server at `server` until the node stops.
+pub(super) async fn run(node: Arc<Node>, server: String, name: BrokerName) {
+    let group = &node.cluster.group;
+    let connector = Connector::new(group.env().net.clone(), REQUEST_TIMEOUT);
+    let mut logged = None;
+    while group.view().borrow().role != Role::Stopped {
+        let Err(error) = stay_registered(&node, &connector, &server, name, &mut logged).await;
+        if logged.as_ref() != Some(&error) {
+            tracing::warn!(%server, reason = %error, "not registered with the name server (namesrvAddr)");
+            logged = Some(error);
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Registers over one connection until that connection fails. The first successful registration
+/// clears `logged`, so that the next failure is logged again.
+async fn stay_registered(
+    node: &Node,
+    connector: &Connector,
+    server: &str,
+    name: BrokerName,
+    logged: &mut Option<ClientError>,
+) -> Result<Infallible, ClientError> {
+    let mut connection = connector.connect(server).await?;
+    let mut view = node.cluster.group.view();
+    let mut last: Option<(Registration, Instant)> = None;
+    // Only quorumlog's name server asks for heartbeats.
+    let mut wants_heartbeats = false;
+    let mut next_heartbeat = Instant::now();
+    loop {
+        view.borrow_and_update();
+        let is_registered = |current: &Registration| {
+            let last = last.as_ref();
+            last.is_some_and(|(last, at)| last == current && at.elapsed() < REFRESH_INTERVAL)
+        };
+        let current = registration(node, name, last.is_some());
+        if let Some(current) = current.filter(|current| !is_registered(current)) {
+            let response = connection.call(&register_request(node, &current)).await?;
+            wants_heartbeats = response.ext.text(WANTS_HEARTBEATS).is_some();
+            if last.is_none() {
+                tracing::info!(broker = %current.broker, "registered with the name server");
+                *logged = None;
+            }
+            last = Some((current, Instant::now()));
+        }
+        if let (BrokerName::Front, Some((front, _))) = (name, &last)
+            && wants_heartbeats
+            && next_heartbeat <= Instant::now()
+        {
+            next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
+            let heartbeat = broker_request(code::BROKER_HEARTBEAT, node, front);
+            connection.send_oneway(&heartbeat).await?;
+        }
+        tokio::select! {
+            biased;
+            // A restarted name server has lost all registrations.
+            error = connection.closed() => return Err(error),
+            _ = wait_for_change(&mut view, POLL_INTERVAL) => {}
+        }
+    }
+}
+
+/// Returns a request with the fields that identify a broker to a name server.
+fn broker_request(code: i32, node: &Node, registration: &Registration) -> Request {
+    Request::new(code)
+        .with("brokerName", &registration.broker)
+        .with("brokerAddr", &registration.address)
+        .with("clusterName", &node.config.cluster)
+}
+
+fn register_request(node: &Node, registration: &Registration) -> Request {
+    broker_request(code::REGISTER_BROKER, node, registration)
+        .with("haServerAddr", &registration.address)
+        .with("brokerId", registration.id)
+        .with("enableActingMaster", false)
+        .with("compressed", false)
+        .with(ALL_TOPICS, true)
+        // 0 disables the checksum test.
+        .with("bodyCrc32", 0)
+        .with_body(registration.body(node.store.applied_index(), node.wall_ms()))
+}
