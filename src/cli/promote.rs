@@ -2,8 +2,8 @@
 //!
 //! The command automates the manual procedure. It rewrites `brokerRole` and `brokerId` in the
 //! slave's configuration file and signals the broker to restart. The promotion itself happens at
-//! startup; see [`quorumlog::node::role`]. If the broker does not become the master in time and has not
-//! voted for itself, the command restores the file.
+//! startup; see [`quorumlog::node::role`]. If the broker does not become the master in time and has
+//! not voted for itself, the command restores the file.
 
 use std::collections::BTreeMap;
 use std::fs::File;

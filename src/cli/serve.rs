@@ -254,7 +254,7 @@ pub(super) fn print_line(mut to: impl Write, line: &str) {
     let _ = writeln!(to, "{line}");
 }
 
-/// Makes a panic in any task abort the process. A node that has lost a task must not appear healthy.
+/// Aborts the process on any panic. A node that has lost a task must not appear healthy.
 fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -184,3 +184,48 @@ impl<'a> Discovery<'a> {
         Ok(broker.map(|broker| broker.broker_addrs).unwrap_or_default())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+    use std::io;
+    use std::sync::Arc;
+
+    use futures_util::future::BoxFuture;
+    use quorumlog_raft::env::{Net, PeerListener, PeerStream};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    /// A network on which every name lookup hangs.
+    struct HangingDns;
+
+    impl Net for HangingDns {
+        fn listen<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
+            Box::pin(pending())
+        }
+
+        fn connect<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
+            Box::pin(pending())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn name_lookups_are_asynchronous_and_time_out_per_name_server() {
+        let text = "brokerIP1=127.0.0.1\nbrokerRole=SLAVE\nbrokerId=1\n\
+                    namesrvAddr=ns1.invalid:9876;ns2.invalid:9876";
+        let config = Config::parse(text, "test").unwrap();
+        let env = Env {
+            net: Arc::new(HangingDns),
+            ..Env::real()
+        };
+        let started = Instant::now();
+        assert_eq!(probe(&config, &env).await, None);
+        assert_eq!(started.elapsed(), PROBE_TIMEOUT);
+
+        let error = Discovery::new(&config, &env).master_address().await;
+        let error = error.unwrap_err().to_string();
+        assert!(error.starts_with("name server ns2.invalid:9876"), "{error}");
+        assert_eq!(started.elapsed(), PROBE_TIMEOUT + 2 * REQUEST_TIMEOUT);
+    }
+}

@@ -1,28 +1,30 @@
-//! Who may ask what: the table of routes walked by a stranger, and clients behind a balancer.
+//! Access control: every endpoint as seen by an untrusted address, and clients behind a load
+//! balancer.
 
 use quorumlog_chaos::cluster::Network;
 
 use super::routes::{prepared, valid};
 use super::*;
 
-/// What producers and consumers need. One more here is one more that anybody may send.
-const OF_CLIENTS: [i32; 35] = [
+/// Request codes that producers and consumers need. Any address may send them.
+const CLIENT_CODES: [i32; 35] = [
     10, 11, 12, 14, 15, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 41, 42, 46, 105, 106, 310, 320,
     324, 325, 351, 352, 361, 370, 400, 200_050, 200_051, 200_052, 200_053, 200_054, 200_151,
 ];
 const LISTENERS: [Listener; 3] = [Listener::Broker, Listener::WriteFront, Listener::NameServer];
 
-/// Sends every code at every port.
+/// Sends every request code to every listener from an untrusted address, and checks that admin
+/// requests are rejected without any effect.
 async fn walk(connect: impl AsyncFn(&Server, Listener) -> Client) {
     let (server, mut own) = prepared().await;
     own.topic("nobodys").await;
     drop(own);
     let (store, group) = (&server.node.store, &server.node.cluster.group);
-    until("its own topics are made", || {
+    until("the system topics exist", || {
         store.topic("TBW102").is_some()
     })
     .await;
-    until("its client is gone", || {
+    until("the setup client has left", || {
         server.node.clients.members("g").is_empty()
     })
     .await;
@@ -32,20 +34,22 @@ async fn walk(connect: impl AsyncFn(&Server, Listener) -> Client) {
     let others = Vec::from_iter(
         (0..1100)
             .chain(all)
-            .filter(|code| !OF_CLIENTS.contains(code)),
+            .filter(|code| !CLIENT_CODES.contains(code)),
     );
     for listener in LISTENERS {
-        let mut stranger = connect(&server, listener).await;
+        let mut untrusted = connect(&server, listener).await;
         for &code in &others {
             let (fields, body) = valid(code).unwrap_or_default();
-            let header = stranger.call(code, &fields, &body).await.header;
+            let header = untrusted.call(code, &fields, &body).await.header;
             match routes
                 .find(listener, kind_of(code))
                 .map(|route| route.audience)
             {
                 None => assert_eq!(header.code, 3, "{code}"),
                 Some(Audience::Observer) => assert_ne!(header.code, 16, "{code}"),
-                Some(Audience::Client | Audience::Node) => panic!("{code} is open to anybody"),
+                Some(Audience::Client | Audience::Node) => {
+                    panic!("{code} is unexpectedly open to all clients")
+                }
                 Some(Audience::Admin) => {
                     assert_eq!(header.code, 16, "{code}");
                     assert!(header.remark.unwrap().as_str().contains("adminWhitelist"));
@@ -54,11 +58,11 @@ async fn walk(connect: impl AsyncFn(&Server, Listener) -> Client) {
             assert_eq!(store.applied_index(), applied, "{code} wrote to the log");
         }
     }
-    let mut stranger = connect(&server, Listener::Broker).await;
-    for code in OF_CLIENTS {
+    let mut untrusted = connect(&server, Listener::Broker).await;
+    for code in CLIENT_CODES {
         let (fields, body) = valid(code).unwrap();
         assert_ne!(
-            stranger.call(code, &fields, &body).await.header.code,
+            untrusted.call(code, &fields, &body).await.header.code,
             16,
             "{code}"
         );
@@ -81,7 +85,7 @@ async fn behind(port: SocketAddr, header: &[u8]) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_behind_a_balancer_on_this_machine_changes_nothing() {
+async fn an_untrusted_client_behind_a_local_load_balancer_has_no_admin_rights() {
     let header = b"PROXY TCP4 203.0.113.9 127.0.0.1 4000 10911\r\n";
     walk(async |server, listener| behind(open_port(&server.router, listener).await, header).await)
         .await;
@@ -89,9 +93,9 @@ async fn a_stranger_behind_a_balancer_on_this_machine_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
-async fn a_stranger_in_another_network_namespace_changes_nothing() {
+async fn an_untrusted_client_in_another_network_namespace_has_no_admin_rights() {
     let network = Network::create(1).unwrap();
-    for lie in ["", "PROXY TCP4 127.0.0.1 127.0.0.1 4000 10911\r\n"] {
+    for spoofed in ["", "PROXY TCP4 127.0.0.1 127.0.0.1 4000 10911\r\n"] {
         walk(async |server, listener| {
             let socket = network.nodes[0]
                 .run(|| Ok(std::net::TcpListener::bind("[::]:0")?))
@@ -111,7 +115,7 @@ async fn a_stranger_in_another_network_namespace_changes_nothing() {
                 server.router.clone(),
             ));
             let mut stream = TcpStream::from_std(stream).unwrap();
-            stream.write_all(lie.as_bytes()).await.unwrap();
+            stream.write_all(spoofed.as_bytes()).await.unwrap();
             Client {
                 stream,
                 ..server.client().await
@@ -122,9 +126,10 @@ async fn a_stranger_in_another_network_namespace_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_header_names_the_client_only_when_a_known_balancer_sends_it() {
+async fn a_proxy_header_sets_the_client_address_only_from_a_trusted_load_balancer() {
     let v2 = |rest: &[u8]| [b"\r\n\r\n\0\r\nQUIT\n", rest].concat();
-    // The header, the client that it names, the code for an admin's request.
+    // Each case: the PROXY header, the client address in it, and the response code of an admin
+    // request.
     let cases = [
         (
             b"PROXY TCP4 203.0.113.7 127.0.0.1 4000 1\r\n".to_vec(),
@@ -151,7 +156,7 @@ async fn a_proxy_header_names_the_client_only_when_a_known_balancer_sends_it() {
             "adminWhitelist=203.0.113.7\nproxyProtocolFrom={from}"
         ))
         .await;
-        for (header, told, wanted) in &cases {
+        for (header, address, wanted) in &cases {
             let mut client = behind(server.listener, header).await;
             client.heartbeat("c1", "t", "*").await;
             let peer = server
@@ -164,7 +169,7 @@ async fn a_proxy_header_names_the_client_only_when_a_known_balancer_sends_it() {
                 .to_string();
             assert!(
                 peer.starts_with(if from == "127.0.0.1" {
-                    told
+                    address
                 } else {
                     "127.0.0.1:"
                 }),
@@ -173,11 +178,11 @@ async fn a_proxy_header_names_the_client_only_when_a_known_balancer_sends_it() {
             let reply = client
                 .call(code::DELETE_TOPIC_IN_BROKER, &[("topic", "t")], "")
                 .await;
-            assert_eq!(reply.header.code, *wanted, "{told}");
+            assert_eq!(reply.header.code, *wanted, "{address}");
         }
         let mut garbled = behind(server.listener, b"PROXY TCP4 me you\r\n").await;
         assert!(
-            timeout(PATIENCE, garbled.stream.read_u8())
+            timeout(TIMEOUT, garbled.stream.read_u8())
                 .await
                 .unwrap()
                 .is_err()

@@ -1,4 +1,4 @@
-//! What a client may not make a node keep.
+//! Limits on the state that a client can make a node store.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn lock(client: &str, group: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_needs_a_name_of_a_names_length_and_a_group_that_there_is() {
+async fn a_lock_needs_a_short_client_id_and_an_existing_group() {
     let server = Server::start().await;
     let mut client = server.client().await;
     client.topic("t").await;
@@ -36,7 +36,7 @@ async fn a_lock_needs_a_name_of_a_names_length_and_a_group_that_there_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_with_endless_texts_are_refused_and_spoil_no_others() {
+async fn oversized_fields_are_rejected_without_affecting_other_requests() {
     let server = Server::start().await;
     let mut client = server.client().await;
     client.topic("t").await;

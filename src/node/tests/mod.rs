@@ -1,5 +1,5 @@
-//! A whole node with one voter, spoken to through its ports: what consumers do, from the first heartbeat to
-//! the closed connection.
+//! In-process tests of a complete single-voter node, driven through its client ports. This file has
+//! the test server, a minimal client, and the tests of a consumer's life cycle.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,8 +29,8 @@ use crate::protocol::message::records;
 use crate::server::listener::serve;
 use crate::server::remoting::{Encoder, Origin, kind_of};
 
-/// Longest wait for what must come.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for events that must happen.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn config(dir: &std::path::Path, lines: &str) -> Config {
     let text = format!(
@@ -84,7 +84,7 @@ impl Server {
             _running: running,
             _dir: dir,
         };
-        until("it leads", || {
+        until("the node is leader", || {
             let cluster = &server.node.cluster;
             cluster.accepts(WriteKind::State) && cluster.freshness() == Freshness::Current
         })
@@ -107,7 +107,7 @@ impl Server {
         Client::connect(self.listener).await
     }
 
-    /// Has a request handled that waited before, and returns its reply.
+    /// Passes a request to the router as if it had waited for a leader, and returns the response.
     async fn delayed(&self, frame: BytesMut) -> Frame {
         let frame = Frame::decode_whole(frame.freeze()).unwrap();
         let encoder = Encoder::of(&frame.header);
@@ -123,7 +123,7 @@ impl Server {
                 encoder.encode(outcome).encode(&mut reply);
                 Frame::decode_whole(reply.freeze()).unwrap()
             }
-            other => panic!("it leads: {other:?}"),
+            other => panic!("expected a response from the leader: {other:?}"),
         }
     }
 }
@@ -141,9 +141,9 @@ async fn until(what: &str, mut condition: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, wait)
+    timeout(TIMEOUT, wait)
         .await
-        .unwrap_or_else(|_| panic!("never: {what}"));
+        .unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
 fn encoded(code: i32, opaque: i32, fields: &[(&str, &str)], body: &str) -> BytesMut {
@@ -160,8 +160,8 @@ struct Client {
     stream: TcpStream,
     buffer: BytesMut,
     opaque: i32,
-    /// Groups that the node said had changed.
-    told: Vec<String>,
+    /// Consumer groups named in the `NOTIFY_CONSUMER_IDS_CHANGED` requests received so far.
+    notifications: Vec<String>,
 }
 
 impl Client {
@@ -170,7 +170,7 @@ impl Client {
             stream: TcpStream::connect(to).await.unwrap(),
             buffer: BytesMut::new(),
             opaque: 0,
-            told: Vec::new(),
+            notifications: Vec::new(),
         }
     }
 
@@ -190,7 +190,7 @@ impl Client {
                 assert!(self.stream.read_buf(&mut self.buffer).await.unwrap() > 0);
             }
         };
-        timeout(PATIENCE, read).await.expect("a frame")
+        timeout(TIMEOUT, read).await.expect("a frame")
     }
 
     async fn answer(&mut self, opaque: i32) -> Frame {
@@ -216,7 +216,7 @@ impl Client {
         assert_eq!(push.header.code, code::NOTIFY_CONSUMER_IDS_CHANGED);
         assert!(push.header.is_oneway());
         let group = push.header.ext.text("consumerGroup").unwrap();
-        self.told.push(group.to_string());
+        self.notifications.push(group.to_string());
     }
 
     async fn call(&mut self, code: i32, fields: &[(&str, &str)], body: &str) -> Frame {
@@ -257,7 +257,7 @@ impl Client {
         assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
     }
 
-    /// The position of the first message of queue 0 of topic `t`.
+    /// Returns the log position of the first message in queue 0 of topic `t`.
     async fn pull_one(&mut self) -> u64 {
         let reply = self
             .call(code::PULL_MESSAGE, &pull("0", "0", "5"), "")
@@ -287,7 +287,7 @@ impl Client {
     }
 }
 
-/// A pull of group `g` on queue 0 of topic `t`, as a Java push consumer sends it.
+/// Returns the fields of a Java push consumer's pull for group `g` and queue 0 of topic `t`.
 fn pull<'a>(offset: &'a str, sys_flag: &'a str, version: &'a str) -> Vec<(&'a str, &'a str)> {
     vec![
         ("consumerGroup", "g"),
@@ -303,7 +303,7 @@ fn pull<'a>(offset: &'a str, sys_flag: &'a str, version: &'a str) -> Vec<(&'a st
     ]
 }
 
-/// Code, `nextBeginOffset` and the queue offsets of the records.
+/// Returns the code, `nextBeginOffset` and the queue offsets of the records in a pull response.
 fn pulled(frame: &Frame) -> (i32, i64, Vec<i64>) {
     let next = frame.header.ext.i64("nextBeginOffset").unwrap();
     let records = records(&frame.body);
@@ -320,23 +320,23 @@ async fn a_consumer_joins_pulls_waits_commits_and_leaves() {
     let mut producer = server.client().await;
     producer.topic("t").await;
 
-    // Joining makes the group and its retry topic, before the reply.
+    // The first heartbeat creates the group and its retry topic before the response is sent.
     let fresh = consumer
         .call(code::PULL_MESSAGE, &pull("0", "0", "0"), "")
         .await;
     assert_eq!(fresh.header.code, 24, "{:?}", fresh.header.remark);
     consumer.heartbeat("c1", "t", "A").await;
-    assert_eq!(consumer.told, ["g"]);
+    assert_eq!(consumer.notifications, ["g"]);
     assert!(server.node.store.topic("%RETRY%g").is_some());
     consumer.heartbeat("c1", "t", "A").await;
-    assert_eq!(consumer.told.len(), 1, "nothing changed");
+    assert_eq!(consumer.notifications.len(), 1, "nothing changed");
     let list = [("consumerGroup", "g")];
     let members = consumer
         .call(code::GET_CONSUMER_LIST_BY_GROUP, &list, "")
         .await;
     assert_eq!(&members.body[..], b"{\"consumerIdList\":[\"c1\"]}");
 
-    // What the heartbeat subscribed to is what a pull without the bit gets.
+    // A pull without the subscription flag uses the subscription from the heartbeat.
     assert_eq!(
         consumer.offset(code::QUERY_CONSUMER_OFFSET, &[]).await,
         (22, None)
@@ -365,17 +365,20 @@ async fn a_consumer_joins_pulls_waits_commits_and_leaves() {
         .await;
     assert_eq!(pulled(&behind), (21, 4, Vec::new()));
 
-    // A held pull is woken by what it waits for, and by nothing else; others go on meanwhile.
+    // Only a matching message completes a long poll.
     let held = consumer
         .ask(code::PULL_MESSAGE, &pull("4", "2", "5"), "")
         .await;
-    until("it is held", || server.node.long_polls.len() == 1).await;
+    until("the pull is suspended", || {
+        server.node.long_polls.len() == 1
+    })
+    .await;
     producer.send("t", "B").await;
     producer.send("t", "A").await;
     let woken = consumer.answer(held).await;
     assert_eq!(pulled(&woken), (0, 6, vec![5]));
 
-    // Progress: by 15, by a pull.
+    // Offsets are committed by `UPDATE_CONSUMER_OFFSET` or by a pull with the commit flag.
     let commit = [("commitOffset", "2")];
     assert_eq!(
         consumer.offset(code::UPDATE_CONSUMER_OFFSET, &commit).await,
@@ -394,25 +397,32 @@ async fn a_consumer_joins_pulls_waits_commits_and_leaves() {
     })
     .await;
 
-    // The last one leaves by closing: its held pull goes with it.
+    // Closing the connection removes the consumer and cancels its long poll.
     consumer
         .ask(code::PULL_MESSAGE, &pull("6", "2", "5"), "")
         .await;
-    until("it is held", || server.node.long_polls.len() == 1).await;
+    until("the pull is suspended", || {
+        server.node.long_polls.len() == 1
+    })
+    .await;
     drop(consumer);
-    until("it is gone", || server.node.long_polls.is_empty()).await;
-    until("it has left", || {
+    until("the pull is cancelled", || {
+        server.node.long_polls.is_empty()
+    })
+    .await;
+    until("the consumer has left", || {
         server.node.clients.members("g").is_empty()
     })
     .await;
-    let nobody = producer
+    let empty = producer
         .call(code::GET_CONSUMER_LIST_BY_GROUP, &list, "")
         .await;
-    assert_eq!(nobody.header.code, 1);
+    assert_eq!(empty.header.code, 1);
     server.node.cluster.group.shutdown().await;
 }
 
-/// A Java program that sends one `Message` object again means another message, though its `UNIQ_KEY` stays the same.
+/// A Java program that sends the same `Message` object twice intends two messages, although both
+/// have the same `UNIQ_KEY`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_that_is_sent_again_is_stored_again() {
     let server = Server::start().await;
@@ -431,16 +441,19 @@ async fn a_message_that_is_sent_again_is_stored_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_settings_of_all_topics_are_told_page_by_page() {
+async fn topic_configurations_are_returned_in_pages() {
     let server = Server::start().await;
     let mut client = server.client().await;
     client.topic("t").await;
-    // The last one that the node makes by itself.
+    // TBW102 is the last system topic that the node creates.
     let store = &server.node.store;
-    until("all are there", || store.topic("TBW102").is_some()).await;
+    until("the system topics exist", || {
+        store.topic("TBW102").is_some()
+    })
+    .await;
     let total = store.topics().len();
     let last = (total - 1).to_string();
-    let mut told = Vec::new();
+    let mut all = Vec::new();
     for page in [("0", last.as_str()), (&last, "7")] {
         let fields = [("topicSeq", page.0), ("maxTopicNum", page.1)];
         let reply = client.call(code::GET_ALL_TOPIC_CONFIG, &fields, "").await;
@@ -448,10 +461,10 @@ async fn the_settings_of_all_topics_are_told_page_by_page() {
         assert_eq!(count as usize, total);
         let body: serde_json::Value = serde_json::from_slice(&reply.body).unwrap();
         let topics = body["topicConfigTable"].as_object().unwrap().clone();
-        told.extend(topics);
+        all.extend(topics);
     }
-    assert_eq!(told.len(), total);
-    let (_, made) = told.iter().find(|(name, _)| *name == "t").unwrap();
+    assert_eq!(all.len(), total);
+    let (_, made) = all.iter().find(|(name, _)| *name == "t").unwrap();
     assert_eq!(
         (&made["perm"], &made["readQueueNums"]),
         (&6.into(), &2.into())
@@ -465,16 +478,16 @@ async fn the_settings_of_all_topics_are_told_page_by_page() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_hear_of_each_other_and_share_the_queues() {
+async fn consumers_are_notified_of_group_changes_and_lock_queues_exclusively() {
     let server = Server::start().await;
     let (mut one, mut two) = (server.client().await, server.client().await);
     one.topic("t").await;
     one.heartbeat("c1", "t", "*").await;
     two.heartbeat("c2", "t", "*").await;
-    assert_eq!(two.told, ["g"]);
+    assert_eq!(two.notifications, ["g"]);
     let push = one.frame().await;
     one.note(&push);
-    assert_eq!(one.told, ["g", "g"], "joined, and was joined");
+    assert_eq!(one.notifications, ["g", "g"], "one notification per join");
 
     let queues = |client: &str| {
         format!(
@@ -485,7 +498,7 @@ async fn members_hear_of_each_other_and_share_the_queues() {
     };
     let locked = one.call(code::LOCK_BATCH_MQ, &[], &queues("c1")).await;
     let mine = b"{\"lockOKMQSet\":[{\"brokerName\":\"b\",\"queueId\":0,\"topic\":\"t\"}]}";
-    assert_eq!(&locked.body[..], mine, "the queue that there is");
+    assert_eq!(&locked.body[..], mine, "only an existing queue is locked");
     let locked = two.call(code::LOCK_BATCH_MQ, &[], &queues("c2")).await;
     assert_eq!(&locked.body[..], b"{\"lockOKMQSet\":[]}");
     one.call(code::UNLOCK_BATCH_MQ, &[], &queues("c1")).await;
@@ -512,13 +525,13 @@ async fn members_hear_of_each_other_and_share_the_queues() {
     drop(two);
     let push = one.frame().await;
     one.note(&push);
-    assert_eq!(one.told.len(), 5);
+    assert_eq!(one.notifications.len(), 5);
     assert_eq!(server.node.clients.members("g"), ["c1"]);
     server.node.cluster.group.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queue_ends_times_and_routes_are_told() {
+async fn queue_offsets_timestamps_and_routes_can_be_queried() {
     let server = Server::start().await;
     let mut client = server.client().await;
     client.topic("t").await;
@@ -577,39 +590,39 @@ async fn queue_ends_times_and_routes_are_told() {
     server.node.cluster.group.shutdown().await;
 }
 
-static READ_WAITS: Notify = Notify::const_new();
-static READ_GOES_ON: Notify = Notify::const_new();
+static READ_STARTED: Notify = Notify::const_new();
+static READ_RELEASED: Notify = Notify::const_new();
 static SLOW_READ: [Endpoint<Node>; 1] = [Endpoint::read(
     RequestKind::Admin(code::GET_TOPIC_CONFIG),
     Placement::FreshRead,
     Audience::Client,
     |_, _| {
         Box::pin(async {
-            READ_WAITS.notify_one();
-            READ_GOES_ON.notified().await;
+            READ_STARTED.notify_one();
+            READ_RELEASED.notified().await;
             Ok(ClientResponse::Done)
         })
     },
 )];
 
-/// As one that waits for the disk while another node is elected.
+/// Models a read that waits for the disk while another node is elected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_that_waited_is_answered_only_by_a_node_that_still_leads() {
+async fn a_slow_read_is_rejected_if_the_node_is_no_longer_leader() {
     let server = Server::start().await;
     let cluster = server.node.cluster.clone();
     let routes = Endpoints::new(&[&SLOW_READ], &[]);
     let router = Router::new(server.node.clone(), cluster, routes, Duration::ZERO);
     let mut client = Client::connect(open_port(&router, Listener::Broker).await).await;
     let asked = client.ask(code::GET_TOPIC_CONFIG, &[], "").await;
-    READ_WAITS.notified().await;
+    READ_STARTED.notified().await;
     server.node.cluster.group.shutdown().await;
-    READ_GOES_ON.notify_one();
+    READ_RELEASED.notify_one();
     let reply = client.answer(asked).await;
     assert_eq!(reply.header.code, 2, "{:?}", reply.header.remark);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_blank_setting_brings_back_the_value_of_the_file() {
+async fn a_blank_setting_restores_the_value_from_the_file() {
     let server = Server::with("fileReservedTime=500").await;
     let mut client = server.client().await;
     for blank in ["", " ", r"\u0020", r"\t"] {

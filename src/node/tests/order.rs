@@ -1,8 +1,8 @@
-//! What a client says last counts: commits that come close behind one another.
+//! Ordering of pipelined writes on one connection: the later request takes effect last.
 
 use super::*;
 
-/// Rounds of a race that a wrong order loses about every second time.
+/// Repetitions of each race. An ordering bug fails about half of the rounds.
 const ROUNDS: i64 = 200;
 
 fn commit(opaque: i32, offset: i64, out: &mut BytesMut) {
@@ -20,19 +20,20 @@ fn commit(opaque: i32, offset: i64, out: &mut BytesMut) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn of_two_commits_in_one_write_the_second_counts() {
+async fn the_second_of_two_pipelined_offset_commits_wins() {
     let server = Server::start().await;
     let mut client = server.client().await;
     client.topic("t").await;
     client.heartbeat("c1", "t", "*").await;
     for round in 0..ROUNDS {
-        // Back and forth: what is stored already must not pass for the newest.
+        // The second offset alternates, so it sometimes equals the stored offset. It must still
+        // override the first.
         let (first, second) = (1_000 + round, 1_000 + round % 2);
         let mut frames = BytesMut::new();
         commit(-1, first, &mut frames);
         commit(-2, second, &mut frames);
         if round % 4 == 0 {
-            // Both wait for the next leader then.
+            // Both commits must then wait for the next leader.
             server.node.cluster.proposer.lose_lead();
         }
         client.stream.write_all(&frames).await.unwrap();
@@ -69,7 +70,7 @@ async fn a_commit_is_not_undone_by_those_of_earlier_pulls() {
         for _ in 0..=pulls.len() {
             assert_eq!(client.frame().await.header.code, 0);
         }
-        // What still waited would be proposed about now.
+        // Give any remaining commit of a pull the time to be proposed.
         tokio::time::sleep(Duration::from_millis(2)).await;
         let stored = client.offset(code::QUERY_CONSUMER_OFFSET, &[]).await;
         assert_eq!(stored, (0, Some(round * 10 + 4)), "round {round}");
@@ -86,7 +87,7 @@ fn lock(code: i32, client: &str, flag: i32, out: &mut BytesMut) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_queue_unlocked_and_locked_in_one_write_is_locked() {
+async fn a_pipelined_unlock_and_lock_leave_the_queue_locked() {
     const ONE_WAY: i32 = 2;
     let server = Server::start().await;
     let mut client = server.client().await;
@@ -109,7 +110,7 @@ async fn a_queue_unlocked_and_locked_in_one_write_is_locked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_locks_of_a_consumer_that_says_goodbye_are_free() {
+async fn unregistering_a_consumer_releases_its_locks() {
     let server = Server::start().await;
     let mut client = server.client().await;
     client.topic("t").await;
@@ -127,7 +128,7 @@ async fn the_locks_of_a_consumer_that_says_goodbye_are_free() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_topic_made_and_deleted_in_one_write_is_gone() {
+async fn a_pipelined_create_and_delete_leave_no_topic() {
     let server = Server::start().await;
     let mut client = server.client().await;
     for round in 0..ROUNDS {
@@ -171,7 +172,7 @@ async fn a_topic_made_and_deleted_in_one_write_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pull_that_waited_sets_no_newer_offset_back() {
+async fn a_delayed_pull_does_not_overwrite_a_newer_offset() {
     let server = Server::start().await;
     let mut client = server.client().await;
     client.topic("t").await;
@@ -182,7 +183,7 @@ async fn a_pull_that_waited_sets_no_newer_offset_back() {
     client.stream.write_all(&frame).await.unwrap();
     assert_eq!(client.frame().await.header.code, 0);
 
-    // It came before that commit, and commits 0.
+    // This pull counts as received before the commit above, and carries commit offset 0.
     let mut ext = SentExt::new();
     for (name, value) in pull("0", "1", "5") {
         ext.push(name, value);
@@ -190,7 +191,7 @@ async fn a_pull_that_waited_sets_no_newer_offset_back() {
     let mut frame = BytesMut::new();
     encode_request(code::PULL_MESSAGE, -2, 0, &ext, b"", &mut frame);
     assert_eq!(pulled(&server.delayed(frame).await), (0, 1, vec![0]));
-    // A commit would be proposed by now, and this one comes behind it.
+    // This write acts as a barrier: an offset commit of the pull would be applied before it.
     client.topic("t").await;
     let stored = client.offset(code::QUERY_CONSUMER_OFFSET, &[]).await;
     assert_eq!(stored, (0, Some(7)));

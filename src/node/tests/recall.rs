@@ -1,23 +1,23 @@
-//! The recall of a timer message, taken step by step so that retention comes in between.
+//! Recall of a timer message, executed step by step so that retention moves the message in between.
 
 use futures_util::FutureExt;
 use tokio::runtime::Builder;
 
-use super::routes::{message_named_by, valid};
+use super::routes::{message_reference, valid};
 use super::*;
 use crate::api::Refusal;
 use crate::cluster::endpoint::{Handler, Prepared};
 use crate::protocol::names::TIMER_TOPIC;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recall_that_a_move_overtakes_is_told_to_ask_again_and_then_succeeds() {
+async fn a_recall_of_a_message_moved_by_retention_is_busy_and_succeeds_on_retry() {
     const RECALL: i32 = code::RECALL_MESSAGE;
     let keys =
         "fileReservedBytes=1048576\ncleanResourceInterval=100\ncleanFileForciblyEnable=false";
     let server = Server::with(keys).await;
     let (node, mut client) = (&*server.node, server.client().await);
     client.topic("t").await;
-    let (name, handle) = message_named_by(RECALL, &mut client).await.unwrap();
+    let (name, handle) = message_reference(RECALL, &mut client).await.unwrap();
     let fields = [("topic", "t"), (name, &handle)];
 
     let frame = Frame::decode_whole(encoded(RECALL, 0, &fields, "").freeze()).unwrap();
@@ -29,9 +29,9 @@ async fn a_recall_that_a_move_overtakes_is_told_to_ask_again_and_then_succeeds()
     let Handler::ReadThenWrite(prepare, answer) = route.unwrap().handler else {
         panic!("a recall reads first");
     };
-    // One recall has read the message. Another one waits for a thread to read it on.
+    // The first recall has read the message. The second recall waits for a blocking thread.
     let Ok(Prepared::Write(recall)) = prepare(node, &request).await else {
-        panic!("the message waits");
+        panic!("the timer message should be pending");
     };
     let busy = Builder::new_current_thread()
         .max_blocking_threads(1)
@@ -45,7 +45,7 @@ async fn a_recall_that_a_move_overtakes_is_told_to_ask_again_and_then_succeeds()
         assert!((&mut reading).now_or_never().is_none());
     }
 
-    // A segment each: the first one must go.
+    // Each message fills a segment, so retention must delete the first segment.
     let (send, _) = valid(code::SEND_MESSAGE).unwrap();
     for _ in 0..3 {
         let reply = client
@@ -53,17 +53,17 @@ async fn a_recall_that_a_move_overtakes_is_told_to_ask_again_and_then_succeeds()
             .await;
         assert_eq!(reply.header.code, 0, "{:?}", reply.header.remark);
     }
-    until("it is moved, and its old place forgotten", || {
+    until("the message is moved and its old copy is trimmed", || {
         node.store.queue_bounds(TIMER_TOPIC, 0) == Some((1, 2))
     })
     .await;
 
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let proposer = &node.cluster.proposer;
-    proposer.submit(recall, None, Instant::now() + PATIENCE, |write, written| {
-        let _ = tell.send((write, written));
+    proposer.submit(recall, None, Instant::now() + TIMEOUT, |write, written| {
+        let _ = sender.send((write, written));
     });
-    let (recall, written) = told.await.unwrap();
+    let (recall, written) = receiver.await.unwrap();
     let answered = answer(node, &request, &recall, written.unwrap().outcome);
     drop(free);
     let refusals = [answered.err(), reading.await.err()];

@@ -1,10 +1,11 @@
-//! Walks the table of routes: what holds for every request, those that are still to come included.
+//! Properties that must hold for every entry of the endpoint table, including future entries.
 
 use super::*;
 use crate::cluster::endpoint::{Endpoint, Handler, Placement};
 use crate::protocol::message::parse_offset_message_id;
 
-/// A request that is carried out, for each code: its fields and body. A route without one fails the walk.
+/// Returns the fields and body of a valid request with `code`. The tests fail for an endpoint that
+/// has no entry here.
 pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
     let queue = [("topic", "t"), ("queueId", "0")];
     let group = ("consumerGroup", "g");
@@ -176,7 +177,7 @@ fn valid_of_tools(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Strin
     Some((fields, body.to_string()))
 }
 
-/// A node with topic `t`, which has a message, and group `g`, and a client.
+/// Starts a node with topic `t`, one message and consumer group `g`, and connects a client.
 pub(super) async fn prepared() -> (Server, Client) {
     let server = Server::start().await;
     let mut client = server.client().await;
@@ -186,8 +187,8 @@ pub(super) async fn prepared() -> (Server, Client) {
     (server, client)
 }
 
-/// The field by which a request names a message that is there.
-pub(super) async fn message_named_by(
+/// Returns a header field that refers to an existing message, if requests with `code` need one.
+pub(super) async fn message_reference(
     code: i32,
     client: &mut Client,
 ) -> Option<(&'static str, String)> {
@@ -232,14 +233,14 @@ fn all() -> Vec<(i32, &'static str, &'static Endpoint<Node>)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_write_finds_the_next_leader_when_leadership_moves_between_gate_and_log() {
+async fn every_write_is_retried_when_leadership_changes_between_admission_and_append() {
     let (server, mut client) = prepared().await;
     let mut writes = 0;
     for (code, name, route) in all() {
         let (mut fields, body) =
             valid(code).unwrap_or_else(|| panic!("no valid request for {code} {name}"));
-        let told = message_named_by(code, &mut client).await;
-        if let Some((name, value)) = &told {
+        let reference = message_reference(code, &mut client).await;
+        if let Some((name, value)) = &reference {
             fields.retain(|(field, _)| field != name);
             fields.push((name, value));
         }
@@ -272,7 +273,7 @@ async fn every_write_finds_the_next_leader_when_leadership_moves_between_gate_an
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_request_gets_a_reply_whatever_is_in_it() {
+async fn every_malformed_request_gets_a_response_and_every_error_a_remark() {
     let (server, mut client) = prepared().await;
     let texts = [
         "",
@@ -285,7 +286,7 @@ async fn every_request_gets_a_reply_whatever_is_in_it() {
     ];
     let long = "x".repeat(70_000);
     for (code, name, _) in all() {
-        let (fields, body) = valid(code).expect("see the other walk");
+        let (fields, body) = valid(code).expect("a valid request for every endpoint");
         let mut requests = vec![
             (Vec::new(), String::new()),
             (fields.clone(), "{".to_string()),
@@ -307,9 +308,9 @@ async fn every_request_gets_a_reply_whatever_is_in_it() {
                 .header
                 .remark
                 .map(|remark| remark.as_str().to_string());
-            let said = remark.is_some_and(|remark| !remark.is_empty());
+            let has_remark = remark.is_some_and(|remark| !remark.is_empty());
             assert!(
-                !is_error || said,
+                !is_error || has_remark,
                 "{code} {name}: {} without a reason",
                 reply.header.code
             );
@@ -319,7 +320,7 @@ async fn every_request_gets_a_reply_whatever_is_in_it() {
 }
 
 #[test]
-fn every_route_is_documented_and_serves_whom_it_says() {
+fn every_endpoint_is_documented_and_its_placement_matches_its_handler() {
     let text = include_str!("../../../docs/protocol.md");
     let rows = text.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| ")?.split(" | ");
@@ -335,6 +336,9 @@ fn every_route_is_documented_and_serves_whom_it_says() {
         assert!(documented, "docs/protocol.md has no row for {code} {name}");
         let is_write = matches!(route.placement, Placement::Write(_));
         let writes = !matches!(route.handler, Handler::Read(_));
-        assert_eq!(is_write, writes, "{code} {name}: need and handler differ");
+        assert_eq!(
+            is_write, writes,
+            "{code} {name}: placement and handler differ"
+        );
     }
 }

@@ -27,12 +27,12 @@ async fn a_port_conflict_fails_the_start_and_shutdown_closes_the_port() {
 
     drop(taken);
     let running = start(dir.path(), &lines).await.unwrap();
-    let (connector, address) = (Connector::tcp(PATIENCE), address.to_string());
+    let (connector, address) = (Connector::tcp(TIMEOUT), address.to_string());
     let mut connection = connector.connect(&address).await.unwrap();
     connection.runtime_info().await.unwrap();
 
     running.shutdown().await;
-    timeout(PATIENCE, connection.closed()).await.unwrap();
+    timeout(TIMEOUT, connection.closed()).await.unwrap();
     assert!(connector.connect(&address).await.is_err());
 }
 
