@@ -1,7 +1,8 @@
-//! Work that begins where it is asked for and ends in a task of its own.
+//! Helpers that poll a future once on the calling task, before the future is spawned.
 //!
-//! The runtime runs the newest task first: what is only spawned is overtaken by what came later. Requests that
-//! must take effect in the order in which they came take their place in a queue before their tasks are spawned.
+//! tokio runs the most recently spawned task first, so spawning alone does not preserve order. A
+//! request that must take effect in arrival order is polled once, which enters it in the wait queue
+//! of its first lock or channel, and is spawned afterwards.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -10,15 +11,18 @@ use std::task::Poll;
 use futures_util::FutureExt;
 use tokio::task::unconstrained;
 
-/// Runs `work` up to where it first has to wait. Whoever goes on with it asks again: nobody is woken by this.
+/// Polls `work` once, without tokio's cooperative budget.
+///
+/// No waker is registered: after `Poll::Pending` the caller must poll `work` again, usually by
+/// awaiting or spawning it.
 pub fn poll_once<W: Future>(work: &mut Pin<Box<W>>) -> Poll<W::Output> {
     let once = poll_fn(|context| Poll::Ready(work.as_mut().poll(context)));
-    // A task that has done much is made to pause by the next lock or channel that it comes to, even by a free
-    // one, and has no place in its queue then. So this does not count.
+    // A task that has used up its cooperative budget yields at the next lock or channel, even a
+    // free one, without entering the wait queue. `unconstrained` prevents that.
     unconstrained(once).now_or_never().unwrap_or(Poll::Pending)
 }
 
-/// Runs `work` up to where it first has to wait, and returns the rest of it, to be spawned.
+/// Polls `work` once and returns a future for the remaining work, which the caller spawns.
 pub fn begin<W>(work: W) -> impl Future<Output = W::Output> + Send + 'static
 where
     W: Future + Send + 'static,

@@ -1,15 +1,19 @@
-//! Bytes that stand in several frames, each behind a header of its own: their CRC32C is computed once.
+//! Byte buffers with a cached CRC32C.
+//!
+//! An entry's payload is written to the log and to every peer, each time behind a different header.
+//! The payload's CRC is computed once and then combined with the CRC of each header.
 
 use std::ops::Deref;
 
 use bytes::Bytes;
 
-/// CRC32C's polynomial. As in every value here, the highest bit stands for x^0.
+/// The CRC32C polynomial. All values in this module are bit-reflected: the highest bit is x^0.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
-/// x^8, x^16, x^32, ... modulo the polynomial: what 1, 2, 4, ... more bytes multiply a CRC by.
+/// x^8, x^16, x^32, ... modulo the polynomial: the factors by which appending 1, 2, 4, ... bytes
+/// multiplies a CRC.
 const BYTE_POWERS: [u32; 32] = byte_powers();
 
-/// Bytes and their CRC32C.
+/// A byte buffer and its CRC32C.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Checksummed {
     bytes: Bytes,
@@ -17,18 +21,18 @@ pub(crate) struct Checksummed {
 }
 
 impl Checksummed {
-    /// CRC32C of these bytes behind others, whose CRC32C is `front`.
-    pub fn crc_behind(&self, front: u32) -> u32 {
-        moved_ahead(front, self.len()) ^ self.crc
+    /// Returns the CRC32C of a prefix followed by this buffer. `front` is the CRC32C of the prefix.
+    pub fn crc_after(&self, front: u32) -> u32 {
+        shift_crc(front, self.len()) ^ self.crc
     }
 
-    /// Takes the first `len` bytes off. Only these are read again.
+    /// Splits off and returns the first `len` bytes. Only those bytes are checksummed again.
     pub fn split_to(&mut self, len: usize) -> Checksummed {
         if len == self.len() {
             return std::mem::take(self);
         }
         let front = Checksummed::from(self.bytes.split_to(len));
-        self.crc ^= moved_ahead(front.crc, self.len());
+        self.crc ^= shift_crc(front.crc, self.len());
         front
     }
 }
@@ -54,9 +58,11 @@ impl Deref for Checksummed {
     }
 }
 
-/// What a CRC contributes to that of bytes with `len` (below 4 GiB) more behind them. The crate's `crc32c_combine` gives the same,
-/// but takes as long as reading 150 to 300 KiB.
-fn moved_ahead(mut crc: u32, len: usize) -> u32 {
+/// Returns the contribution of `crc` to the CRC of the same data followed by `len` more bytes.
+///
+/// `len` must be below 4 GiB. `crc32c::crc32c_combine` gives the same result, but costs as much as
+/// checksumming 150 to 300 KiB.
+fn shift_crc(mut crc: u32, len: usize) -> u32 {
     for (bit, power) in BYTE_POWERS.into_iter().enumerate() {
         if len >> bit & 1 == 1 {
             crc = product(crc, power);
@@ -75,7 +81,7 @@ const fn byte_powers() -> [u32; 32] {
     powers
 }
 
-/// The product of two polynomials, modulo CRC32C's.
+/// Multiplies two polynomials modulo the CRC32C polynomial.
 const fn product(a: u32, mut b: u32) -> u32 {
     let mut sum = 0;
     let mut bit = 1 << 31;
@@ -103,7 +109,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn parts_and_the_whole_agree(
+        fn split_and_combined_checksums_match_a_direct_computation(
             bytes in proptest::collection::vec(any::<u8>(), 0..5000),
             at in any::<prop::sample::Index>(),
         ) {
@@ -113,7 +119,7 @@ mod tests {
             let front = back.split_to(at);
             prop_assert_eq!(&front, &Checksummed::from(Bytes::copy_from_slice(&bytes[..at])));
             prop_assert_eq!(&back, &Checksummed::from(Bytes::copy_from_slice(&bytes[at..])));
-            prop_assert_eq!(back.crc_behind(front.crc), whole);
+            prop_assert_eq!(back.crc_after(front.crc), whole);
         }
     }
 }

@@ -1,33 +1,38 @@
-//! The replicated log of quorumlog, on openraft.
+//! The replicated log of quorumlog, built on openraft.
 //!
-//! It owns the log's files (segments, vote, identity, lock), the connections between the group's nodes,
-//! leadership and its lease, and the *gate* in front of every proposal. It knows no broker word: an entry
-//! is an opaque payload, applied by the [`StateMachine`] that the caller brings, and a result is opaque
-//! bytes.
+//! This crate owns the log files (segments, vote, identity, lock), the connections between the
+//! nodes of a group, leadership and the leader lease, and the *gate*: the admission check in front
+//! of every proposal. Entries and their results are opaque bytes, which the caller's
+//! [`StateMachine`] interprets. [`Group`] is the entry point.
 //!
-//! Layers, lower ones never import higher ones:
+//! A module imports only the modules below it:
 //!
 //! ```text
-//! group      one node of a group: start, gate, propose, status, calls between nodes
-//! peer       connections: handshake, frames, pipelined AppendEntries, votes, calls
+//! group      a running node: startup, gate, proposals, membership, promotion, repair
+//! peer       peer connections: handshake, frames, pipelined AppendEntries, votes, calls
 //! storage    openraft's storage traits over the log and the state machine
 //! log        segments, log writer, vote file, recovery, positioned reads
-//! types      ids, positions, entries, what a state machine is
-//! env        files, network and clock behind small traits
-//! begin      work that takes its place in a queue before it has a task
-//! checksum   bytes with their CRC32C
+//! types      ids, positions, entries, the state machine trait
+//! env        traits for files, network and clock
+//! sabotage   deliberate bugs for mutation tests
+//! begin      polling a future before it is spawned, to preserve order
+//! checksum   byte buffers with a cached CRC32C
 //! ```
 //!
-//! The order that always holds, on every node:
-//! `purged <= checkpoint <= applied <= committed <= appended`, and what is committed is durable on a
-//! majority.
+//! On every node, `purged <= checkpoint <= applied <= committed <= appended`, and every committed
+//! entry is durable on a majority of the voters.
+//!
+//! "Raft thesis" in this crate refers to Diego Ongaro, *Consensus: Bridging Theory and Practice*
+//! (Stanford University, 2014).
+
+#![warn(missing_docs, clippy::missing_errors_doc)]
 
 mod begin;
 mod checksum;
 pub mod env;
 pub mod group;
 pub mod log;
-pub mod peer;
+mod peer;
 pub mod sabotage;
 mod storage;
 pub mod types;

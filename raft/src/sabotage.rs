@@ -1,25 +1,27 @@
-//! Mistakes made on purpose, to prove that the tests notice them. Only a build with the feature `sabotage`
-//! contains them; no member of the workspace asks for it, and no other build reads the variable.
+//! Deliberate bugs for mutation tests, which prove that the test suites detect them.
 //!
-//! One registry for the whole program, so that there is one list of names: the broker's mistakes stand
-//! here too. Each is one condition at the place where the rule is kept; `chaos/mutation-tests.tsv` says what catches it.
-//! The rules of `commit-by-count` and `progress-unsorted` are kept by openraft, that of `write-without-lease` by it
-//! as well: `chaos/mutation-tests.patch` has those.
+//! Only a build with the `sabotage` feature contains the bugs or reads the environment variable
+//! that selects one. No member of the workspace enables the feature.
+//!
+//! This is the registry for the whole program, including the broker. Each bug is one condition at
+//! the place that enforces the rule it breaks. `chaos/mutation-tests.tsv` lists the test that
+//! detects each bug. openraft enforces the rules of `commit-by-count` and `progress-unsorted`, and
+//! part of `write-without-lease`; those bugs are in `chaos/mutation-tests.patch`.
 
-/// Names the mistake that a sabotage build makes: `QUORUMLOG_SABOTAGE=ack-before-sync`.
+/// Environment variable that selects the bug, for example `QUORUMLOG_SABOTAGE=ack-before-sync`.
 #[cfg(feature = "sabotage")]
 const VARIABLE: &str = "QUORUMLOG_SABOTAGE";
 
-/// Declares the mistakes: what is broken, and the name.
+/// Declares the bugs, each with a description and a name.
 macro_rules! registry {
     ($($(#[doc = $broken:literal])+ $mistake:ident = $name:literal;)+) => {
-        /// A mistake that a sabotage build can make.
+        /// A deliberate bug that a sabotage build can enable.
         #[derive(Clone, Copy, PartialEq, Eq)]
         pub enum Sabotage {
             $($(#[doc = $broken])+ $mistake,)+
         }
 
-        /// Every mistake: itself, its name, and what is broken.
+        /// Every bug with its name and description.
         #[cfg(feature = "sabotage")]
         const ALL: &[Entry] = &[
             $((Sabotage::$mistake, $name, concat!($($broken),+)),)+
@@ -28,111 +30,120 @@ macro_rules! registry {
 }
 
 registry! {
-    /// An append counts as durable once it is written, not when it is synced.
+    /// An append is reported durable after the write, before the fsync.
     AckBeforeSync = "ack-before-sync";
-    /// A follower answers an append before its sync.
+    /// A follower acknowledges an append before its fsync.
     FollowerUnsynced = "follower-unsynced";
-    /// The leader takes an append that it has sent for one that was answered.
+    /// The leader counts an append as acknowledged as soon as it is sent.
     AckOnSend = "ack-on-send";
-    /// A vote is written, but not synced.
+    /// A vote is written without fsync.
     VoteUnsynced = "vote-unsynced";
-    /// A new segment is synced, but not the directory that has its name.
+    /// The directory is not fsynced after a new segment is created.
     SegmentNameUnsynced = "segment-name-unsynced";
-    /// A failed sync is tried again, and what it should have saved is acknowledged.
+    /// A failed fsync is retried, and its data is acknowledged.
     SyncRetried = "sync-retried";
-    /// The durable mark says what is written, not what is synced.
+    /// The durable mark records the written position instead of the fsynced position.
     MarkAhead = "mark-ahead";
-    /// The log is cut at damage in its middle.
-    DamageCut = "damage-cut";
-    /// Truncation keeps the first entry that conflicts.
+    /// Recovery truncates the log at damage before the durable mark.
+    DamageTruncated = "damage-cut";
+    /// Truncation keeps the first conflicting entry.
     TruncateOneShort = "truncate-one-short";
-    /// A conflict is reported to the leader as a match.
+    /// A follower reports a conflict to the leader as a match.
     ConflictMatched = "conflict-matched";
-    /// An emptied node votes and follows before it has been filled.
-    EmptiedVotes = "emptied-votes";
-    /// A log whose newest segment is gone is taken for a shorter one.
-    NewestNotMissed = "newest-not-missed";
-    /// What a failed sync left in the page cache is trusted at the next start.
+    /// A wiped node votes and follows before it has resynced.
+    WipedNodeVotes = "emptied-votes";
+    /// Recovery does not detect that the newest segment is missing.
+    MissingSegmentIgnored = "newest-not-missed";
+    /// Recovery trusts data that a failed fsync left in the page cache.
     CacheTrusted = "cache-trusted";
-    /// A restarted leader goes on leading in its old term.
+    /// A restarted leader resumes leadership in its old term.
     LeaderRestored = "leader-restored";
-    /// A restarted node votes and campaigns at once, whatever it promised before.
+    /// A restarted node votes and campaigns without waiting for its earlier lease to expire.
     NoRestartLease = "no-restart-lease";
-    /// Entries of an earlier term are committed once a majority has them, without one of the leader's own term.
+    /// Entries from an earlier term are committed by counting replicas.
     CommitByCount = "commit-by-count";
-    /// The list of how far the nodes are is not kept in order, so that its first half passes for a majority.
+    /// The replicas' match indexes are not sorted before the majority's index is selected.
     ProgressUnsorted = "progress-unsorted";
-    /// A node asks for votes without asking first whether it could get them.
+    /// A node starts an election without a pre-vote.
     NoPreVote = "no-pre-vote";
-    /// The leader answers reads of the newest state without a lease.
+    /// The leader serves linearizable reads without a lease.
     ReadWithoutLease = "read-without-lease";
     /// The leader proposes without a lease.
     WriteWithoutLease = "write-without-lease";
-    /// A new leader answers before it has applied what was committed before it.
+    /// A new leader serves requests before it has applied the entries of earlier terms.
     NotReady = "not-ready";
-    /// An entry that lost its leader is reported as refused.
+    /// An entry discarded after a leader change is reported as refused.
     DiscardedRefused = "discarded-refused";
-    /// A write that is not confirmed in time is reported as refused.
+    /// A write that times out is reported as refused.
     LateRefused = "late-refused";
-    /// A write passed to a leader that does not answer is reported as refused.
+    /// A forwarded write that gets no response from the leader is reported as refused.
     UnansweredRefused = "unanswered-refused";
     /// The Raft core waits for the disk.
     DiskOnCore = "disk-on-core";
-    /// The lock of a data directory is each process's own.
+    /// Each process locks a different file in the data directory.
     LockNotTaken = "lock-not-taken";
-    /// A data directory of another node is taken.
+    /// A node accepts the data directory of another node.
     ForeignDirectory = "foreign-directory";
-    /// The checksum of a frame between nodes is not compared.
+    /// The checksum of a peer frame is not verified.
     FrameUnchecked = "frame-unchecked";
-    /// Any node of any group may connect.
+    /// The handshake accepts any node of any group.
     HelloUnchecked = "hello-unchecked";
-    /// A node that restarts from a checkpoint skips the entry after it.
+    /// A node that restarts from a checkpoint skips the next entry.
     EntrySkipped = "entry-skipped";
-    /// A checkpoint says that it holds one entry more than it does.
+    /// A checkpoint claims one more entry than it includes.
     CheckpointLate = "checkpoint-late";
-    /// The window of recent keys is not in the checkpoint.
+    /// Checkpoints omit the deduplication window.
     WindowNotKept = "window-not-kept";
-    /// Queues count on from zero after a restart from a checkpoint.
+    /// Queue offsets restart at zero after a restart from a checkpoint.
     EndsNotRestored = "ends-not-restored";
-    /// A consumer's progress is kept by the node that got it, not by the group.
+    /// A consumer offset is stored only on the node that received it.
     OffsetLocal = "offset-local";
-    /// The outcomes of numbered sends are forgotten: a copy is stored again.
+    /// The results of sequenced sends are not kept, so a retry is stored again.
     NumbersForgotten = "numbers-forgotten";
-    /// The state's clock follows each leader's wall clock.
+    /// The replicated clock follows each leader's wall clock.
     ClockFollows = "clock-follows";
-    /// A delayed message whose queue is gone when it is due is passed over.
+    /// A delayed message is dropped if its queue no longer exists when it is due.
     DueDropped = "due-dropped";
     /// A retried message is stored again.
     NoDeduplication = "no-deduplication";
-    /// The checksum of a record is not compared when it is read.
+    /// The checksum of a record is not verified when it is read.
     RecordUnchecked = "record-unchecked";
-    /// Every node answers reads of the newest state.
+    /// Every node serves reads that require the leader.
     FollowerReads = "follower-reads";
-    /// A frame gets a buffer of the length that it announces.
+    /// A frame's buffer is allocated at the length that the frame announces.
     AnnouncedLength = "announced-length";
 }
 
-/// Whether this mistake is made. Constant, so that no other build keeps a trace of it.
+/// Returns whether the given bug is enabled: always false in this build, so the compiler removes
+/// the faulty branch.
 #[cfg(not(feature = "sabotage"))]
 #[must_use]
 pub const fn on(_: Sabotage) -> bool {
     false
 }
 
-/// Whether this mistake is made.
+/// Returns whether the given bug is enabled.
 #[cfg(feature = "sabotage")]
 #[must_use]
 pub fn on(mistake: Sabotage) -> bool {
     matches!(chosen(), Ok(Some(chosen)) if chosen.0 == mistake)
 }
 
-/// Nothing to say: this build makes no mistake on purpose.
+/// Returns the warning to log at startup: always `None`, because this build has no deliberate bugs.
+///
+/// # Errors
+///
+/// Never fails in this build.
 #[cfg(not(feature = "sabotage"))]
 pub const fn warning() -> Result<Option<String>, String> {
     Ok(None)
 }
 
-/// What to warn of before anything is started. `Err`: the variable names no mistake, so nothing may start.
+/// Returns the warning to log at startup if a bug is enabled.
+///
+/// # Errors
+///
+/// Fails if the environment variable names an unknown bug. The program must not start then.
 #[cfg(feature = "sabotage")]
 pub fn warning() -> Result<Option<String>, String> {
     let (_, name, broken) = match chosen() {
@@ -141,14 +152,15 @@ pub fn warning() -> Result<Option<String>, String> {
         Err(unknown) => return Err(unknown),
     };
     Ok(Some(format!(
-        "SABOTAGED by {VARIABLE}={name}:{broken} This process breaks its promises on purpose"
+        "SABOTAGED by {VARIABLE}={name}:{broken} This process deliberately violates its \
+         guarantees"
     )))
 }
 
 #[cfg(feature = "sabotage")]
 type Entry = (Sabotage, &'static str, &'static str);
 
-/// The mistake that the variable names; read once.
+/// Returns the bug that the environment variable selects. The variable is read only once.
 #[cfg(feature = "sabotage")]
 fn chosen() -> Result<Option<Entry>, String> {
     static CHOSEN: std::sync::OnceLock<Result<Option<Entry>, String>> = std::sync::OnceLock::new();
@@ -166,7 +178,7 @@ fn find(name: &str) -> Result<Option<Entry>, String> {
     }
     let found = ALL.iter().find(|entry| entry.1 == name);
     found.copied().map(Some).ok_or_else(|| {
-        let mut text = format!("{VARIABLE}={name} names no sabotage. There are:");
+        let mut text = format!("{VARIABLE}={name} is not a known sabotage. Known names:");
         for (_, name, broken) in ALL {
             text.push_str(&format!("\n{name}\t{}", broken.trim()));
         }
@@ -179,13 +191,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_sabotage_is_found_by_its_own_name_and_no_other_name_is_taken() {
+    fn names_are_unique_and_unknown_names_are_rejected() {
         for (mistake, name, broken) in ALL {
-            let found = find(name).expect("a name of the list").expect("one");
-            assert!(found.0 == *mistake, "{name} is the name of two");
+            let found = find(name).expect("the name is registered").expect("one");
+            assert!(found.0 == *mistake, "{name} is registered twice");
             assert!(!broken.trim().is_empty(), "{name}");
         }
-        assert!(find("").expect("none is asked for").is_none());
+        assert!(find("").expect("an empty name is valid").is_none());
         let unknown = find("ack-before-synk")
             .err()
             .expect("there is no such name");

@@ -1,7 +1,7 @@
-//! The words of the log: ids, positions, entries, and the state machine a group drives.
+//! Types shared by the whole crate: ids, positions, entries, status and the state machine trait.
 //!
-//! Types only. What is written to disk or to a peer is encoded by `log::codec` and `peer::codec`; no
-//! openraft type appears in either.
+//! The `log` and `peer` modules encode these types. No openraft type appears on disk or on the
+//! wire.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,10 +11,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// A node's id within its group, from 1: the number in its name (`n0`, `n1`, ... in `dLegerPeers`) plus 1.
+/// A node's id within its group, starting at 1: the number in its name (`n0`, `n1`, ... in
+/// `dLegerPeers`) plus 1.
 pub type NodeId = u64;
 
-/// A node as its operator knows it: node 1 is `n0`. For log lines and errors.
+/// Displays a node id as operators write it, for log lines and errors: node 1 is `n0`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeName(pub NodeId);
 
@@ -24,16 +25,21 @@ impl fmt::Display for NodeName {
     }
 }
 
-/// Byte offset in the log: the sum of the framed lengths of all entries before it. A function of the log
-/// prefix, hence the same on every replica. RocketMQ calls it the physical offset.
+/// Byte offset in the log: the sum of the framed lengths of all earlier entries.
+///
+/// A position depends only on the log prefix, so it is the same on every replica. RocketMQ calls it
+/// the physical offset.
 pub type Position = u64;
 
-/// Raft's address of an entry. The term and the index together identify the whole prefix.
+/// Term and index of a log entry. By Raft's Log Matching property, they identify the entry and all
+/// entries before it.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct EntryId {
+    /// Term of the leader that created the entry.
     pub term: u64,
+    /// Index of the entry in the log, starting at 0.
     pub index: u64,
 }
 
@@ -43,7 +49,8 @@ impl fmt::Display for EntryId {
     }
 }
 
-/// The upper bits of a term, counted by operators who give the only vote to another node.
+/// Returns the epoch of a term: its upper bits. Each promotion of a slave to master starts a higher
+/// epoch.
 pub fn epoch_of(term: u64) -> u64 {
     term >> EPOCH_SHIFT
 }
@@ -52,22 +59,25 @@ pub(crate) fn first_term_of(epoch: u64) -> u64 {
     epoch << EPOCH_SHIFT
 }
 
-/// More elections than one node sees between two such steps. RocketMQ shows a term as a number of 32 bits.
+/// Number of term bits below the epoch. They allow more elections than a master holds between two
+/// promotions, and leave room for epochs in the 32 bits in which RocketMQ reports a term.
 const EPOCH_SHIFT: u32 = 18;
 
-/// What an entry carries, as far as a nearly full disk cares.
+/// Class of a write, which decides how much free disk space the write requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum WriteKind {
-    /// A change of the small state: taken until three quarters of the reserve are left.
+    /// A metadata change, such as a consumer offset or a lock. Accepted until free space falls
+    /// below three quarters of the disk reserve.
     State,
-    /// Messages: refused when less than the reserve is left.
+    /// Messages. Accepted until free space falls below the disk reserve.
     Messages,
 }
 
-/// One member of the group as written in membership entries.
+/// A group member as recorded in membership entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
-    /// `host:port` of the node's peer listener; empty: as each node's own configuration says.
+    /// `host:port` of the member's peer listener. If empty, each node uses the address from its own
+    /// configuration.
     pub address: String,
 }
 
@@ -77,162 +87,231 @@ impl fmt::Display for Peer {
     }
 }
 
-/// The members of a group, as stored in entries and checkpoints. More than one set of voters only while a
-/// change of membership is under way (Raft's joint consensus).
+/// The membership of a group, as stored in entries and checkpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
+    /// Sets of voters: one normally, two during a membership change (joint consensus, Raft thesis
+    /// section 4.3).
     pub voters: Vec<Vec<NodeId>>,
+    /// All members, voters and learners.
     pub nodes: BTreeMap<NodeId, Peer>,
 }
 
-/// How far a state machine has come: everything up to and including `id` is in it.
+/// Progress of a state machine: every entry up to and including `id` has been applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedMark {
+    /// The last applied entry.
     pub id: EntryId,
     /// Position of the first byte after the entry `id`.
     pub end: Position,
     /// The last membership entry at or before `id`, if there was one.
     pub members_id: Option<EntryId>,
+    /// The membership in effect at `id`.
     pub members: Members,
 }
 
-/// A committed entry, handed to the state machine exactly in log order.
+/// A committed entry. The state machine receives entries in log order.
 #[derive(Clone, Debug)]
 pub struct Committed {
+    /// Term and index of the entry.
     pub id: EntryId,
-    /// First position of the segment that holds the entry. Grows when a segment was sealed: everything
-    /// applied before belongs to sealed segments.
+    /// First position of the segment that holds the entry. When this value grows, all earlier
+    /// entries are in sealed segments.
     pub segment: Position,
     /// Position of the first byte of `payload` (not of the entry's header).
     pub payload_position: Position,
-    /// The opaque payload as proposed. Empty for entries that Raft made for itself.
+    /// The payload as it was proposed. Empty for blank and membership entries.
     pub payload: Bytes,
-    /// The mark to remember when this entry has been applied.
+    /// The state machine's progress once this entry is applied, for use in checkpoints.
     pub mark: AppliedMark,
 }
 
-/// A state machine's own image of everything up to a mark, opaque to this crate.
+/// A serialized image of a state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
+    /// The last entry that the image includes.
     pub mark: AppliedMark,
+    /// The image. Opaque to this crate.
     pub bytes: Bytes,
 }
 
-/// What committed entries mean. The raft crate calls it from one task, in log order, never twice for an
-/// index that [`StateMachine::restored`] covers.
+/// The application state that committed entries are applied to.
+///
+/// The methods are called from one task, in log order, and never for an entry that
+/// [`StateMachine::restored`] covers.
 pub trait StateMachine: Send + 'static {
-    /// What the machine restored from its own newest checkpoint, before the first `apply`. Replay starts
-    /// after it. `None` for an empty machine. It must reach the log's snapshot, if there is one.
+    /// Returns the progress that the state machine restored from its newest checkpoint, or `None`
+    /// if the state is empty.
+    ///
+    /// Called before the first `apply`. Replay starts after the returned mark, which must not be
+    /// older than the log's snapshot.
     fn restored(&self) -> Option<AppliedMark>;
 
-    /// Applies one proposed entry and returns its opaque result, which the proposer of this entry gets.
-    /// Must depend on nothing but the entries so far: every replica computes the same.
+    /// Applies a proposed entry and returns the result for its proposer.
+    ///
+    /// Must be deterministic: the new state and the result may depend only on the entries applied
+    /// so far.
     fn apply(&mut self, entry: &Committed) -> Bytes;
 
-    /// An entry that Raft made for itself (a blank entry of a new term, a membership) was committed. The
-    /// payload is empty; only `segment` and `mark` matter.
+    /// Advances past a blank or membership entry, which Raft created. The payload is empty; only
+    /// `segment` and `mark` are meaningful.
     fn advance(&mut self, entry: &Committed);
 }
 
-/// Requests from other nodes of the group that are not Raft's own: what a follower passes to the leader.
+/// Handler for application requests from other nodes of the group, such as client requests that a
+/// follower forwards to the leader.
 pub trait PeerService: Send + Sync + 'static {
-    /// Answers one call. `from` was checked by the handshake. Must answer within the caller's deadline,
-    /// which it does not know: bound the work. The calls of one node are first polled in the order in which they
-    /// came, on the task that reads them: what must keep that order does so before it first waits.
+    /// Handles one request from the node `from`, whose id the handshake has checked.
+    ///
+    /// The handler does not know the caller's deadline and must bound its own work. The returned
+    /// futures are first polled in arrival order for each peer, so work that must keep that order
+    /// has to happen before the first await point.
     fn call(&self, from: NodeId, request: Bytes)
     -> futures_util::future::BoxFuture<'static, Bytes>;
 }
 
-/// Why a write is refused before it is proposed: it is in no log and never will be.
+/// Reason for rejecting a write before it is proposed. A rejected write is in no log and never will
+/// be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
+    /// This node is not the leader.
     #[error("this node is not the leader")]
-    NotLeader { leader: Option<NodeId> },
-    #[error("the leader has had no answer from a majority for {since_ms} ms (lease {lease_ms} ms)")]
-    NoLease { since_ms: u64, lease_ms: u64 },
-    #[error("the new leader has not finished taking over")]
+    NotLeader {
+        /// The current leader, if this node knows it.
+        leader: Option<NodeId>,
+    },
+    /// The leader's lease has expired: a majority has not responded recently.
+    #[error(
+        "the leader has had no response from a majority for {since_ms} ms (lease {lease_ms} \
+         ms)"
+    )]
+    NoLease {
+        /// Milliseconds since the newest request that a majority answered was sent.
+        since_ms: u64,
+        /// The applicable lease duration in milliseconds.
+        lease_ms: u64,
+    },
+    /// The leader has not applied the entries of earlier terms yet, or is transferring leadership.
+    #[error("the new leader is not ready yet")]
     NotReady,
+    /// Free space on this node's disk is below the reserve.
     #[error("the disk has only {free} bytes left, {reserve} are kept in reserve")]
-    DiskFull { free: u64, reserve: u64 },
+    DiskFull {
+        /// Free bytes on the disk.
+        free: u64,
+        /// Free bytes that this kind of write requires.
+        reserve: u64,
+    },
+    /// Too many voters have full disks for a majority to store the entry.
     #[error("fewer than a majority of nodes have free disk space")]
     ReplicasFull,
+    /// This node is shutting down or must restart.
     #[error("this node is stopping")]
     Stopping,
-    /// Sending it again does not help.
-    #[error("an entry of {bytes} bytes, at most {limit} are possible")]
-    TooLarge { bytes: u64, limit: u64 },
+    /// The entry exceeds the size limit. A retry fails in the same way.
+    #[error("an entry of {bytes} bytes exceeds the limit of {limit} bytes")]
+    TooLarge {
+        /// Size of the payload in bytes.
+        bytes: u64,
+        /// Maximum size of a payload in bytes.
+        limit: u64,
+    },
 }
 
-/// Role of this node.
+/// Raft role of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
+    /// Accepts proposals and replicates them.
     Leader,
+    /// A voter that replicates the leader's log.
     Follower,
+    /// A voter that is requesting votes.
     Candidate,
+    /// A member that replicates the leader's log but does not vote.
     Learner,
+    /// The Raft core has shut down.
     Stopped,
 }
 
-/// What this node knows about its group now. Published on every change of role, term or leader.
+/// A node's current view of its group. A new view is published whenever a field changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
+    /// This node's id.
     pub node: NodeId,
+    /// This node's role.
     pub role: Role,
+    /// This node's current term.
     pub term: u64,
-    /// The leader this node follows (itself when it leads); `None` while there is none.
+    /// The current leader, which may be this node. `None` while no leader is known.
     pub leader: Option<NodeId>,
-    /// The last leader this node knew, kept while an election runs.
+    /// The most recent known leader. Unlike `leader`, it keeps its value during an election.
     pub last_leader: Option<NodeId>,
-    /// Since when that has been the leader.
+    /// Time at which `last_leader` last changed.
     pub led_since: Instant,
-    /// True once this process has seen one leader follow another.
+    /// True once `last_leader` has changed from one node to another in this process.
     pub leader_changed: bool,
-    /// True when this node's applied state is known to include everything that was acknowledged before it
-    /// started or took over. Only then may it answer reads (leader, or follower with follower reads).
+    /// True when this node's applied state includes every write that was acknowledged before this
+    /// process started or the current leader took over. A node may serve reads only then.
     pub ready: bool,
-    /// True once `ready` has been: this node's applied state includes everything that it showed before it started.
+    /// True once `ready` has been true in this process: the applied state includes everything that
+    /// this node served before its restart.
     pub replayed: bool,
+    /// The voters of the effective membership.
     pub voters: Vec<NodeId>,
-    /// The voters and the learners.
+    /// All members, voters and learners.
     pub members: Vec<NodeId>,
 }
 
-/// When a replica counts as in sync with the leader.
+/// Criteria that a replica must meet to count as in sync with the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InSync {
-    /// It lacks fewer bytes of the log than this,
+    /// The replica must lag behind the leader's log by fewer bytes than this.
     pub behind_max: u64,
-    /// and has answered within this time, at most 2.5 s.
+    /// The replica must have responded within this time. The effective value is at most 2.5 s and
+    /// at least three heartbeat intervals.
     pub unreachable_after: Duration,
 }
 
-/// One replica as the leader sees it.
+/// Replication status of one member, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaStatus {
+    /// The member's id.
     pub node: NodeId,
+    /// `host:port` of the member's peer listener.
     pub address: String,
-    /// Last index known to be durable there. `None` before the first answer.
+    /// Last index known to be durable on the member. `None` before its first response.
     pub matched: Option<u64>,
-    /// Time since its last answer. `None` before the first.
+    /// Time since the newest request that the member has answered was sent. `None` before its first
+    /// response.
     pub last_answer: Option<Duration>,
 }
 
-/// A snapshot of this node's inner figures, for `quorumlog status` and the drills.
+/// Point-in-time status of a node, for `quorumlog status` and the drills.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
+    /// This node's id.
     pub node: NodeId,
+    /// Name of the group (`dLegerGroup`).
     pub group: String,
+    /// This node's role.
     pub role: Role,
+    /// This node's current term.
     pub term: u64,
+    /// The candidate of this node's latest vote, if it has voted.
     pub voted_for: Option<NodeId>,
+    /// The current leader, if known.
     pub leader: Option<NodeId>,
+    /// See [`View::ready`].
     pub ready: bool,
-    /// Last index in the log, maybe not durable yet.
+    /// Index of the last entry in the log, which may not be durable yet.
     pub appended: Option<u64>,
-    /// Last index that is durable here.
+    /// Index of the last entry that is durable on this node.
     pub durable: Option<u64>,
+    /// Index of the last entry that this node knows to be committed.
     pub committed: Option<u64>,
+    /// Index of the last entry applied to the state machine.
     pub applied: Option<u64>,
+    /// Position of the oldest entry that is still in the log.
     pub first_position: Position,
     /// Position after the last appended entry.
     pub end_position: Position,
@@ -240,14 +319,16 @@ pub struct Status {
     pub applied_position: Position,
     /// Position after the last durable entry.
     pub durable_position: Position,
-    /// Bytes, as last looked at.
+    /// Free bytes on the data disk at the last check.
     pub disk_free: u64,
+    /// Used plus free bytes on the data disk at the last check.
     pub disk_bytes: u64,
-    /// The disk has no room for messages.
+    /// True if the data disk is too full to accept messages.
     pub disk_full: bool,
-    /// On a leader: time since a majority last answered.
+    /// On a leader, the time since the newest request that a majority has answered was sent.
     pub since_quorum: Option<Duration>,
+    /// Duration of the leader lease (`raftElectionTimeoutMax`).
     pub lease: Duration,
-    /// On a leader: the other members.
+    /// On a leader, the status of every other member. Empty on other nodes.
     pub replicas: Vec<ReplicaStatus>,
 }

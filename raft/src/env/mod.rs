@@ -1,7 +1,7 @@
-//! Everything outside the process that the log touches: files, peer connections, time.
+//! Traits for a node's environment: file system, peer network and clocks.
 //!
-//! Production uses [`real`]; tests and the simulation bring their own. Nothing else in this crate may call
-//! `std::fs`, open a socket or read a clock.
+//! Production uses [`real`]; tests and the simulation supply their own implementations. No other
+//! module of this crate may call `std::fs`, open a socket or read the system clock.
 
 #[cfg(any(test, feature = "testing"))]
 pub mod faulty;
@@ -18,36 +18,72 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A file opened for positioned reads and writes. Shared between the log writer and readers.
-#[allow(clippy::len_without_is_empty)] // Whether a file is empty is never the question here.
+// No caller needs to know whether a file is empty.
+#[allow(clippy::len_without_is_empty)]
 pub trait LogFile: Send + Sync {
-    /// Writes all the buffers, in order, starting at `offset`. Completes short writes and retries `EINTR`;
-    /// any other error leaves the written range undefined.
+    /// Writes all `buffers` in order, starting at `offset`. Completes short writes and retries on
+    /// `EINTR`.
+    ///
+    /// # Errors
+    ///
+    /// Returns any other I/O error. The contents of the written range are then undefined.
     fn write_all_at(&self, buffers: &[&[u8]], offset: u64) -> io::Result<()>;
-    /// Reads up to `len` bytes at `offset` onto the end of `into`; fewer only at the end of the file.
+    /// Appends up to `len` bytes from `offset` to `into` and returns their number, which is smaller
+    /// than `len` only at the end of the file.
+    ///
+    /// # Errors
+    ///
+    /// Returns the I/O error of the read.
     fn read_at(&self, into: &mut BytesMut, len: usize, offset: u64) -> io::Result<usize>;
-    /// As [`LogFile::read_at`], but only if it need not wait for the disk. `Ok(None)`: it would have to.
+    /// Like [`LogFile::read_at`], but reads only from the page cache and never blocks. Returns
+    /// `None`, or fewer bytes, if the data is not cached.
+    ///
+    /// # Errors
+    ///
+    /// Returns the I/O error of the read.
     fn read_at_cached(
         &self,
         into: &mut BytesMut,
         len: usize,
         offset: u64,
     ) -> io::Result<Option<usize>>;
-    /// Makes everything written so far durable (data and the metadata needed to read it back). An error is
-    /// final: the caller must not try again (the kernel may have dropped the dirty pages).
+    /// Makes all earlier writes durable (`fdatasync`).
+    ///
+    /// # Errors
+    ///
+    /// An error is final. The caller must not retry, because the kernel may have dropped the dirty
+    /// pages.
     fn sync_data(&self) -> io::Result<()>;
-    /// Lets the next reads see what is on the disk, and what is still to be written, instead of what a failed sync
-    /// has left in memory. Where that cannot be asked for, nothing happens.
+    /// Drops the file's clean pages from the page cache, so that reads return what is on disk
+    /// rather than data left by a failed fsync. Does nothing where this is not supported.
+    ///
+    /// # Errors
+    ///
+    /// Returns the I/O error of the request.
     fn forget_cached(&self) -> io::Result<()> {
         Ok(())
     }
-    /// Makes the file `len` bytes long, if it is shorter, and reserves the space, so that writes there need no new
-    /// allocation. Bytes read as zero.
+    /// Extends the file to at least `len` bytes and preallocates the space. New bytes read as zero.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the disk is full or on another I/O error.
     fn allocate(&self, len: u64) -> io::Result<()>;
+    /// Truncates or extends the file to `len` bytes.
+    ///
+    /// # Errors
+    ///
+    /// Returns the I/O error of the operation.
     fn set_len(&self, len: u64) -> io::Result<()>;
+    /// Returns the length of the file in bytes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file's metadata cannot be read.
     fn len(&self) -> io::Result<u64>;
 }
 
-/// Does an error say that there is no room, on the disk or in a quota?
+/// Returns whether `error` means that the disk is full or a quota is exceeded.
 pub fn is_full(error: &io::Error) -> bool {
     let kind = error.kind();
     matches!(
@@ -56,42 +92,90 @@ pub fn is_full(error: &io::Error) -> bool {
     )
 }
 
-/// A held lock of a data directory; released when dropped or when the process ends, however it ends.
+/// Exclusive lock on a data directory. It is released on drop, and when the process exits for any
+/// reason.
 pub trait DirLock: Send + Sync {}
 
-/// A file system.
+/// The file system operations that the log uses. All methods may block.
 pub trait Files: Send + Sync + 'static {
+    /// Creates a directory and its missing parents.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a directory cannot be created.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Opens for reading and writing; `create` makes the file when it is missing.
+    /// Opens a file for reading and writing. With `create`, a missing file is created.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be opened or created.
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn LogFile>>;
-    /// Names in a directory, sorted.
+    /// Returns the sorted names of the entries of a directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be read.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
+    /// Atomically renames a file, replacing `to`. Durable only after [`Files::sync_dir`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the I/O error of the rename.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Removes a file. Durable only after [`Files::sync_dir`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file does not exist or cannot be removed.
     fn remove(&self, path: &Path) -> io::Result<()>;
+    /// Returns whether `path` exists.
+    ///
+    /// # Errors
+    ///
+    /// Fails if that cannot be determined, for example without permission.
     fn exists(&self, path: &Path) -> io::Result<bool>;
-    /// Makes created, renamed and removed names in the directory durable.
+    /// Fsyncs a directory, which makes earlier creations, renames and removals in it durable.
+    ///
+    /// # Errors
+    ///
+    /// Returns the I/O error of the fsync.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// Takes the exclusive lock of a lock file. `WouldBlock` when another process holds it.
+    /// Takes an exclusive lock on the file at `path`, creating the file if necessary.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `WouldBlock` if another process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>>;
-    /// Free bytes of the file system that holds `path`.
+    /// Returns the available bytes on the file system that holds `path`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file system cannot be queried.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
-    /// Used bytes of that file system; 0 where nobody counts them.
+    /// Returns the used bytes on the file system that holds `path`, or 0 if the implementation does
+    /// not track them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file system cannot be queried.
     fn used_bytes(&self, _path: &Path) -> io::Result<u64> {
         Ok(0)
     }
-    /// How long the log writer waits before each group of writes. Only asked in [`WriterMode::Task`], where
-    /// nothing else would take time.
+    /// Returns the simulated disk latency that the log writer waits before each write batch. Used
+    /// only in [`WriterMode::Task`].
     fn write_time(&self) -> Duration {
         Duration::ZERO
     }
 }
 
-/// Monotonic and wall time. Safety rests on the monotonic clock only.
+/// Source of monotonic and wall-clock time. Safety depends only on the monotonic clock.
 pub trait Clock: Send + Sync + 'static {
-    /// Milliseconds since the Unix epoch; may jump.
+    /// Returns milliseconds since the Unix epoch. The value can jump in either direction.
     fn wall_ms(&self) -> i64;
-    /// Milliseconds since some moment before this process began. Goes on evenly, also while the machine sleeps.
+    /// Returns milliseconds since a fixed time before this process started. The value is monotonic
+    /// and also advances while the machine is suspended (`CLOCK_BOOTTIME`).
     fn boot_ms(&self) -> i64;
+    /// Returns the current monotonic time.
     fn now(&self) -> tokio::time::Instant;
 }
 
@@ -107,15 +191,17 @@ pub trait PeerListener: Send + Sync + 'static {
     ) -> futures_util::future::BoxFuture<'_, io::Result<(Box<dyn PeerStream>, IpAddr)>>;
 }
 
-/// A connection between nodes is dead when it shows no sign of life for this long.
-pub const DEAD_AFTER: Duration = Duration::from_millis(2500);
+/// Time without any sign of life after which a peer connection is considered dead.
+pub(crate) const DEAD_AFTER: Duration = Duration::from_millis(2500);
 
-/// The peer network.
+/// The network over which nodes connect to each other.
 pub trait Net: Send + Sync + 'static {
+    /// Starts listening on `address` (`host:port`).
     fn listen<'a>(
         &'a self,
         address: &'a str,
     ) -> futures_util::future::BoxFuture<'a, io::Result<Box<dyn PeerListener>>>;
+    /// Connects to `address` (`host:port`).
     fn connect<'a>(
         &'a self,
         address: &'a str,
@@ -136,17 +222,19 @@ pub trait Net: Send + Sync + 'static {
     }
 }
 
-/// Where the log writer runs, and everything else that waits for the disk.
+/// Execution mode of the log writer and of all other blocking disk I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriterMode {
-    /// A thread of its own (production).
+    /// Disk I/O runs on dedicated threads. Used in production.
     Thread,
-    /// A task on the runtime that syncs inline (simulation: no threads, one order of events).
+    /// Disk I/O runs inline in runtime tasks. Used by the simulation, which needs a deterministic
+    /// order of events.
     Task,
 }
 
 impl WriterMode {
-    /// Runs what may wait for the disk: on a thread that may block, or in simulation as a task.
+    /// Runs blocking `work` on tokio's blocking pool, or as an ordinary task in
+    /// [`WriterMode::Task`].
     pub fn spawn_blocking<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -158,18 +246,15 @@ impl WriterMode {
     }
 }
 
-/// The outside world of one node.
+/// The environment of one node.
 #[derive(Clone)]
 pub struct Env {
+    /// The file system that holds the data directory.
     pub files: Arc<dyn Files>,
+    /// The peer network.
     pub net: Arc<dyn Net>,
+    /// The node's clocks.
     pub clock: Arc<dyn Clock>,
+    /// Execution mode of blocking disk I/O.
     pub writer: WriterMode,
-}
-
-impl Env {
-    /// The real world.
-    pub fn real() -> Env {
-        real::env()
-    }
 }

@@ -1,11 +1,12 @@
-//! Random numbers: election timeouts and what tells one run of a node from the next. From the operating
-//! system, unless a simulation seeds its one thread.
+//! Random numbers for election timeouts and incarnation ids.
+//!
+//! The generator is seeded by the operating system, unless a simulation has seeded its thread.
 
 use std::convert::Infallible;
 
 use rand::{Rng, TryRng};
 
-/// A source of random numbers for the thread that made it.
+/// Random number generator of the thread that created it.
 #[derive(Debug)]
 pub(crate) struct NodeRng(Source);
 
@@ -16,7 +17,7 @@ enum Source {
     Seeded,
 }
 
-/// This thread's source.
+/// Returns the current thread's generator.
 pub(crate) fn thread_rng() -> NodeRng {
     #[cfg(any(test, feature = "testing"))]
     if seeded::is_on() {
@@ -60,8 +61,9 @@ mod seeded {
         static STATE: Cell<Option<u64>> = const { Cell::new(None) };
     }
 
-    /// Makes all random numbers that nodes on this thread take from here on a function of `seed`. For
-    /// simulations, which run everything on one thread; others are not affected.
+    /// Makes all later random numbers on the current thread a deterministic function of `seed`.
+    ///
+    /// For simulations, which run all nodes on one thread. Other threads are not affected.
     pub fn seed_this_thread(seed: u64) {
         STATE.set(Some(seed));
     }
@@ -94,12 +96,12 @@ mod tests {
     }
 
     #[test]
-    fn a_seeded_thread_repeats_itself_and_others_do_not() {
+    fn only_a_seeded_thread_repeats_its_sequence() {
         let system = some(4);
         assert_ne!(system, some(4));
         seed_this_thread(1_234_567);
         let seeded = some(4);
-        // The sequence published with the generator.
+        // The reference output of SplitMix64 for this seed.
         assert_eq!(seeded[0], 6_457_827_717_110_365_317);
         seed_this_thread(1_234_567);
         assert_eq!(seeded, some(4));

@@ -1,6 +1,4 @@
-//! The real files, network and clock: Linux system calls, TCP, and the operating system's time.
-//!
-//! Decides nothing about what is written where; that is `log`'s.
+//! The production environment: Linux file system calls, TCP and the system clocks.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, IoSliceMut};
@@ -21,33 +19,37 @@ use super::{
     Clock, DEAD_AFTER, DirLock, Env, Files, LogFile, Net, PeerListener, PeerStream, WriterMode,
 };
 
-/// Buffers of one `pwritev`; the kernel's own bound (`IOV_MAX`).
+/// Maximum number of buffers in one `pwritev` call (the kernel's `IOV_MAX`).
 const MAX_BUFFERS: usize = 1024;
 
 static SYNC_TIMES: OnceLock<Box<dyn Fn(Duration) + Send + Sync>> = OnceLock::new();
 
-/// From now on `tell` hears how long each sync of a file took, in this whole process. Only the first one counts.
-pub fn time_syncs(tell: impl Fn(Duration) + Send + Sync + 'static) {
-    SYNC_TIMES.get_or_init(|| Box::new(tell));
+/// Registers a process-wide callback that receives the duration of every successful file fsync.
+/// Only the first registration takes effect.
+pub fn time_syncs(observe: impl Fn(Duration) + Send + Sync + 'static) {
+    SYNC_TIMES.get_or_init(|| Box::new(observe));
 }
 
-pub(super) fn env() -> Env {
-    Env {
-        files: Arc::new(RealFiles),
-        net: Arc::new(TcpNet),
-        clock: Arc::new(SystemClock),
-        writer: WriterMode::Thread,
+impl Env {
+    /// Returns the production environment: the operating system's files, TCP and clocks.
+    pub fn real() -> Env {
+        Env {
+            files: Arc::new(RealFiles),
+            net: Arc::new(TcpNet),
+            clock: Arc::new(SystemClock),
+            writer: WriterMode::Thread,
+        }
     }
 }
 
-/// The operating system's files.
+/// The operating system's file system.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct RealFiles;
+struct RealFiles;
 
 struct RealFile(File);
 
 struct RealLock {
-    /// Closing it releases the lock.
+    /// Closing this file releases the lock.
     _file: File,
 }
 
@@ -120,7 +122,7 @@ impl LogFile for RealFile {
             match rustix::io::preadv2(&self.0, &mut slices, offset, ReadWriteFlags::NOWAIT) {
                 Ok(read) => break Ok(Some(read)),
                 Err(Errno::INTR) => {}
-                // The file system may not know the flag: then it would have to wait.
+                // A file system without `RWF_NOWAIT` support is treated as a cache miss.
                 Err(Errno::AGAIN | Errno::OPNOTSUPP) => break Ok(None),
                 Err(errno) => break Err(errno.into()),
             }
@@ -132,8 +134,8 @@ impl LogFile for RealFile {
     fn sync_data(&self) -> io::Result<()> {
         let begun = Instant::now();
         self.0.sync_data()?;
-        if let Some(tell) = SYNC_TIMES.get() {
-            tell(begun.elapsed());
+        if let Some(observe) = SYNC_TIMES.get() {
+            observe(begun.elapsed());
         }
         Ok(())
     }
@@ -143,7 +145,8 @@ impl LogFile for RealFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        // Only what is missing: XFS wants space for all that is asked for, allocated or not.
+        // Allocate only the missing range: XFS requires free space for the whole requested range,
+        // even for blocks that are already allocated.
         let from = self.len()?;
         if len <= from {
             return Ok(());
@@ -152,7 +155,8 @@ impl LogFile for RealFile {
             match rustix::fs::fallocate(&self.0, FallocateFlags::empty(), from, len - from) {
                 Ok(()) => return Ok(()),
                 Err(Errno::INTR) => {}
-                // No preallocation here: a sparse file reads as zero too, it only writes slower.
+                // Without `fallocate`, use a sparse file. It also reads as zeros, but is slower to
+                // write.
                 Err(Errno::OPNOTSUPP) => return self.set_len(len),
                 Err(errno) => return Err(errno.into()),
             }
@@ -186,7 +190,7 @@ impl Files for RealFiles {
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(path)? {
-            // A name that is not UTF-8 is none of ours.
+            // The log never creates a name that is not UTF-8.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }
@@ -260,12 +264,13 @@ impl Clock for SystemClock {
     }
 }
 
-/// TCP, without Nagle's delay. The kernel ends connections on which nothing is confirmed for [`DEAD_AFTER`].
+/// TCP with `TCP_NODELAY`. The kernel closes a connection whose data stays unacknowledged for
+/// [`DEAD_AFTER`].
 struct TcpNet;
 
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    // Until its buffer is full, a socket takes data for a node that cannot be reached as well.
+    // Without this timeout, writes to an unreachable peer succeed until the send buffer is full.
     rustix::net::sockopt::set_tcp_user_timeout(stream, DEAD_AFTER.as_millis() as u32)?;
     Ok(())
 }
@@ -282,7 +287,12 @@ impl PeerListener for Listener {
     }
 }
 
-/// A socket to listen on. An unspecified address means all addresses, of IPv6 too where the system has it.
+/// Returns a TCP socket bound to `address`, ready to listen. An unspecified address binds all
+/// interfaces, including IPv6 where available.
+///
+/// # Errors
+///
+/// Fails if the socket cannot be created or the address cannot be bound.
 pub fn bound_socket(mut address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = match TcpSocket::new_v6() {
         Ok(socket) if address.ip().is_unspecified() => {

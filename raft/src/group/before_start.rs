@@ -1,4 +1,7 @@
-//! A node whose Raft core does not run yet: it asks other nodes about their logs, and tells them of its own.
+//! Peer communication during startup, before the Raft core runs.
+//!
+//! The node polls its peers and fetches their entries. It serves its own status and entries, and
+//! rejects all Raft requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,11 +27,11 @@ use crate::storage::entry::{RaftVote, TypeConfig, raft_log_id};
 use crate::storage::log_entry;
 use crate::types::{NodeId, Position};
 
-pub(super) const ANSWER_BOUND: Duration = Duration::from_secs(1);
-/// Bytes of entries in one answer.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum bytes of entries in one response.
 const FETCHED_BYTES: u64 = 1 << 20;
 
-/// Its links to other nodes, and its listener.
+/// The temporary links and listener of a starting node.
 pub(super) struct StartupPeers {
     pub links: Links,
     serving: JoinSet<()>,
@@ -57,29 +60,29 @@ impl StartupPeers {
         Ok(StartupPeers { links, serving })
     }
 
-    /// What each says now.
+    /// Requests the current status of every peer.
     pub async fn ask(&self) -> Others {
         let links = self.links.all();
         let asked = links.iter().map(|(node, link)| async move {
-            // The first question finds no connection yet.
-            let _ = tokio::time::timeout(ANSWER_BOUND / 2, link.connected()).await;
-            (*node, link.peer_status(ANSWER_BOUND).await)
+            // On the first request the link may not be connected yet.
+            let _ = tokio::time::timeout(RESPONSE_TIMEOUT / 2, link.connected()).await;
+            (*node, link.peer_status(RESPONSE_TIMEOUT).await)
         });
         join_all(asked).await.into_iter().collect()
     }
 
-    /// The port is free when this returns.
+    /// Closes the links and the listener. The port is free when this returns.
     pub async fn close(mut self) {
         self.links.all().values().for_each(|link| link.stop());
         self.serving.shutdown().await;
     }
 }
 
-/// A node that has not started yet: it tells of its log, and nothing else.
+/// Handler for peer requests during startup. It serves only the status and the entries of the log.
 pub(super) struct BeforeStart {
     node: NodeId,
     incarnation: u64,
-    /// `None` while it is being repaired: the node only gives copies of entries.
+    /// `None` while the log is under repair. The node then serves only copies of entries.
     log: Option<Log>,
     directory: Directory,
     mode: WriterMode,
@@ -99,7 +102,8 @@ impl BeforeStart {
     }
 }
 
-const NOT_STARTED: &str = "this node repairs its log, or finds out whether it is still the master";
+const NOT_STARTED: &str =
+    "this node is starting: it is repairing its log or checking whether it is still the master";
 
 fn not_started<T: Send + 'static>() -> BoxFuture<'static, Result<T, String>> {
     Box::pin(async { Err(NOT_STARTED.to_string()) })
@@ -162,7 +166,7 @@ impl Inbound for BeforeStart {
         }
     }
 
-    /// Whoever asks has other ways to hear that nobody leads.
+    /// Never responds. The caller's deadline ends the call.
     fn call(&self, _: NodeId, _: Bytes) -> BoxFuture<'static, Bytes> {
         std::future::pending().boxed()
     }
@@ -170,7 +174,8 @@ impl Inbound for BeforeStart {
     fn lost(&self, _: NodeId) {}
 }
 
-/// What a node says of itself that leads nobody.
+/// Returns the part of a node's status that comes from its log, with no leadership or disk
+/// information.
 pub(super) fn status(log: &Log, incarnation: u64, config: ConfigChecksum) -> PeerStatus {
     PeerStatus {
         incarnation,
@@ -187,8 +192,8 @@ pub(super) fn status(log: &Log, incarnation: u64, config: ConfigChecksum) -> Pee
     }
 }
 
-/// The entry at an index, and if wanted those behind it, in the form in which a leader sends them. For one that is purged, the
-/// last purged one.
+/// Returns the id of the entry at index `after` as `prev_log_id` and, if `wanted`, a batch of the
+/// entries that follow it. If that entry was purged, returns the last purged id instead.
 pub(super) fn entries(
     log: Log,
     node: NodeId,

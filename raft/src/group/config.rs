@@ -1,4 +1,4 @@
-//! What a node is started with, and why it could not.
+//! Configuration of a node, and its startup errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -9,18 +9,24 @@ use ipnet::IpNet;
 use crate::log::FlushMode;
 use crate::types::NodeId;
 
-/// Raft's timers. A lease lasts `election_max`: for so long after an answer of a majority a leader proposes, and for
-/// so long after a message of its leader a follower refuses its vote to others. Reads of the newest state are answered
-/// for half of it; where it differs between two nodes, for half of the shorter. See [`Group::lease_read`].
+/// Raft timing parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timers {
+    /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
+    /// Minimum election timeout.
     pub election_min: Duration,
+    /// Maximum election timeout, which is also the lease duration.
+    ///
+    /// A leader proposes for this long after a majority has responded, and a follower refuses to
+    /// vote for this long after a message from its leader. Reads use half of it; see
+    /// [`Group::lease_read`](super::Group::lease_read).
     pub election_max: Duration,
 }
 
 impl Default for Timers {
-    /// 50/150/300 ms: kill to first write measured at 430-580 ms, stable under a saturated disk.
+    /// Returns 50, 150 and 300 ms. With these values, writes resume 430 to 580 ms after the leader
+    /// is killed, and a saturated disk causes no elections.
     fn default() -> Self {
         Timers {
             heartbeat: Duration::from_millis(50),
@@ -61,48 +67,57 @@ pub struct LearnerWait {
     pub lost: BTreeSet<NodeId>,
 }
 
-/// What one node needs to know to take part in its group.
+/// Configuration of one node of a Raft group.
 #[derive(Clone, Debug)]
 pub struct RaftConfig {
-    /// Name of the group (`dLegerGroup`); a data directory and a peer of another group are refused.
+    /// Name of the group (`dLegerGroup`). Data directories and peers of other groups are rejected.
     pub group: String,
+    /// This node's id.
     pub node: NodeId,
-    /// All voters, this node included: id to `host:port` of the peer listener. Of a learner: itself; its leader may be met later.
+    /// The peer address (`host:port`) of every voter, including this node. In master/slave mode it
+    /// lists only this node.
     pub peers: BTreeMap<NodeId, String>,
-    /// Role with which the node starts. Startup changes it to [`StartRole::Learner`] if another node
-    /// has been promoted in the meantime.
+    /// Role with which the node starts. Startup changes it to [`StartRole::Learner`] if another
+    /// node has been promoted in the meantime.
     pub role: StartRole,
-    /// Address to listen on for peers.
+    /// Address of the peer listener.
     pub listen: String,
     /// Networks that may connect to the peer port, in addition to this machine and the members.
     pub peer_whitelist: Vec<IpNet>,
-    /// The node's own directory. `log/`, `vote`, `node.id` and `LOCK` are made in it.
+    /// The node's data directory, which holds `log/`, `vote`, `node.id` and `LOCK`.
     pub dir: PathBuf,
-    /// Bytes of a segment's entries before a new one is begun. An entry never spans two segments.
+    /// Capacity of a segment in bytes. An entry never spans two segments.
     pub segment_bytes: u64,
+    /// Policy that decides when an append is acknowledged.
     pub flush: FlushMode,
+    /// Heartbeat, election and lease timing.
     pub timers: Timers,
-    /// Free bytes of the file system below which proposals are refused; below half of it, entries of the leader
-    /// too.
+    /// Free disk bytes below which messages are rejected. Below half of this value, entries from
+    /// the leader are rejected too.
     pub disk_reserve: u64,
-    /// Messages are also refused while more than this percentage of the disk is used.
+    /// Disk usage in percent above which messages are rejected.
     pub disk_percent_max: u8,
-    /// Bytes a second that a replica which is far behind may gain on its leader while writes go on.
+    /// Maximum rate, in bytes per second, at which a replica that is far behind reduces its lag
+    /// while writes are committing.
     pub catch_up_rate: u64,
     /// Bytes of recent entries kept in memory for replication.
     pub cache_bytes: usize,
-    /// An operator's word that an empty directory is missing nothing: neither this node nor any node that does
-    /// not answer has confirmed anything that is not on the others. Without it, a node whose directory was
-    /// made empty does nothing by itself until all others have answered.
+    /// Skips the resync of an empty data directory (`--accept-empty`).
+    ///
+    /// The operator asserts that the reachable nodes hold every acknowledged entry; if they do not,
+    /// entries are lost. Without this flag, an empty node neither votes nor follows until all other
+    /// voters have responded.
     pub accept_empty: bool,
-    /// Damaged files are looked for and repaired. Off only where damage would be a fault of this program: in the simulation.
+    /// Enables scrubbing and repair. The simulation disables them, because damage there would
+    /// indicate a bug.
     pub repairs: bool,
-    /// What else must be the same on all nodes: key and value. A difference between two nodes is only told.
+    /// Further configuration keys and values that must be equal on all nodes. A mismatch is only
+    /// logged.
     pub must_match: Vec<(&'static str, String)>,
 }
 
 impl RaftConfig {
-    /// A voter with the usual settings, which keeps no reserve of its disk.
+    /// Returns the default configuration of a voter, with no disk reserve.
     pub fn voter(
         group: &str,
         node: NodeId,
@@ -124,7 +139,7 @@ impl RaftConfig {
             disk_reserve: 0,
             disk_percent_max: 100,
             catch_up_rate: 32 << 20,
-            // What a follower that is a little behind reads again.
+            // Enough for a follower that lags slightly.
             cache_bytes: 8 << 20,
             accept_empty: false,
             repairs: true,
@@ -132,13 +147,14 @@ impl RaftConfig {
         }
     }
 
-    /// Other voters know of every vote of this node that counted.
-    pub(super) fn outlives_lost_vote(&self) -> bool {
+    /// Returns whether the node may start after losing its vote file, which requires enough other
+    /// voters for a resync.
+    pub(super) fn tolerates_lost_vote(&self) -> bool {
         self.repairs && self.peers.len() > 2 && !self.expands_to_voters() && !self.accept_empty
     }
 
-    /// Nobody else has a vote.
-    pub(super) fn is_alone(&self) -> bool {
+    /// Returns whether this node is the sole voter.
+    pub(super) fn is_sole_voter(&self) -> bool {
         self.peers.len() == 1 && !self.is_learner()
     }
 
@@ -163,22 +179,31 @@ impl RaftConfig {
     }
 }
 
-/// Why a node could not start. The text names the file or address, and what to do.
+/// Reason why a node cannot start. The message names the file or address and, where possible, the
+/// remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    /// The data directory cannot be opened.
     #[error("{0}")]
     Log(#[from] crate::log::OpenError),
+    /// The peer listener cannot bind its address.
     #[error(
         "cannot listen for peers on {address}: {source}. Is another process using the port (dLegerPeers)?"
     )]
     Listen {
+        /// The address that could not be bound.
         address: String,
+        /// The underlying error.
         source: std::io::Error,
     },
-    #[error("the configuration of the group is wrong: {0}")]
+    /// The configuration is invalid.
+    #[error("invalid group configuration: {0}")]
     Config(String),
+    /// The state machine cannot be restored, or the stored state does not allow the configured
+    /// role.
     #[error("{0}")]
     State(String),
+    /// The Raft core or one of the startup steps failed.
     #[error("raft core: {0}")]
     Core(String),
 }

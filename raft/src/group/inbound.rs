@@ -1,4 +1,8 @@
-//! Requests of other nodes, handed to this node's Raft core and service.
+//! Dispatch of peer requests to the Raft core and the `PeerService` of a running node.
+//!
+//! Votes and appends pass this node's own checks before openraft sees them: the lease after a
+//! restart, the resync rules, the promotion epoch, and disk space. This module also starts an early
+//! election when the connection from the leader closes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -31,11 +35,11 @@ use crate::storage::RaftNode;
 use crate::storage::entry::TypeConfig;
 use crate::types::{EntryId, NodeId, PeerService, Position, Role, View, epoch_of};
 
-/// Pause between the nodes that may campaign when their leader's connection broke, so that the first one has
-/// the votes (durably) before the next one asks.
+/// Delay between the campaigns of successive followers after the leader disconnects. It lets the
+/// first candidate collect durable votes before the next one starts.
 const CAMPAIGN_STEP: Duration = Duration::from_millis(60);
 
-/// This node as other nodes see it.
+/// Handler for the peer requests of a running node.
 pub(crate) struct RaftInbound {
     pub raft: RaftNode,
     pub service: Arc<dyn PeerService>,
@@ -45,53 +49,55 @@ pub(crate) struct RaftInbound {
     pub disk_space: Arc<DiskSpace>,
     pub log: Log,
     pub install: Arc<Install>,
-    /// `None` in a group of several voters.
+    /// `None` in a group with several voters.
     pub later_epoch: Option<LaterEpoch>,
-    /// Of a node with the only vote.
+    /// Set only on a sole voter (a master).
     pub handover: Option<Arc<Handover>>,
-    /// The epoch up to which this log is known to be the beginning of its leader's.
+    /// The highest epoch whose master's log was compared with this log at startup. This log is a
+    /// prefix of that master's log.
     pub compared: u64,
-    /// It may not lead, although its log may still end with a membership in which it had the vote.
+    /// True if this node must not campaign, even if the last membership in its log still lists it
+    /// as a voter.
     pub is_learner: bool,
-    /// Of this process.
+    /// Random id of this process.
     pub incarnation: u64,
-    /// As configured here.
+    /// Checksums of this node's configuration.
     pub config: ConfigChecksum,
-    /// How long a leader's silence is respected.
+    /// Time after a leader's last message during which this node does not campaign.
     pub lease: Duration,
 }
 
-/// What leaders say, as far as it is remembered.
+/// Record of the messages received from leaders.
 pub(crate) struct LeaderContact {
-    /// What each term's leader said first.
-    pub heard: watch::Sender<Option<LeaderCommitIndex>>,
+    /// The commit index in the first request from the newest leader.
+    pub leader_commit: watch::Sender<Option<LeaderCommitIndex>>,
     start: Instant,
-    /// Milliseconds after `start` at which a leader last said something.
+    /// Time of the last request from a leader, in milliseconds after `start`.
     last_ms: AtomicU64,
-    /// A campaign is waiting for its time.
+    /// True while an early campaign is scheduled.
     campaigning: AtomicBool,
 }
 
 impl LeaderContact {
-    pub(crate) fn new(heard: watch::Sender<Option<LeaderCommitIndex>>) -> LeaderContact {
+    pub(crate) fn new(leader_commit: watch::Sender<Option<LeaderCommitIndex>>) -> LeaderContact {
         LeaderContact {
-            heard,
+            leader_commit,
             start: Instant::now(),
             last_ms: AtomicU64::new(0),
             campaigning: AtomicBool::new(false),
         }
     }
 
-    fn hear(&self, request: &AppendEntriesRequest<TypeConfig>) {
+    fn record(&self, request: &AppendEntriesRequest<TypeConfig>) {
         let now_ms = self.start.elapsed().as_millis() as u64;
         self.last_ms.store(now_ms, Ordering::Relaxed);
-        hear(&self.heard, request);
+        record(&self.leader_commit, request);
     }
 
-    /// Whether this process is so young that the one before may have answered a leader within its lease. Such
-    /// an answer binds the node, restarted or not; openraft forgets it with the process.
+    /// Returns whether a lease that the previous process granted may still be valid. A grant binds
+    /// the node across a restart, but openraft does not persist it.
     fn previous_lease_may_hold(&self, lease: Duration) -> bool {
-        // I-8: that leader may still answer reads of the newest state.
+        // The leader that holds the grant may still be serving lease reads.
         !sabotage::on(Sabotage::NoRestartLease)
             && previous_lease_may_last(self.start.elapsed(), lease)
     }
@@ -102,17 +108,21 @@ impl LeaderContact {
     }
 }
 
-/// See [`LeaderContact::previous_lease_may_hold`]. As openraft counts a lease: its last moment still belongs to it.
+/// Returns whether a process of this `age` is within one lease of its start. The bound is
+/// inclusive, as in openraft.
 fn previous_lease_may_last(age: Duration, lease: Duration) -> bool {
     age <= lease
 }
 
-/// What a node that is bound by its former self tells whoever asks for its vote.
-const BOUND: &str =
-    "just started: a leader that the process before answered may still have its lease";
+/// Reason for rejecting a vote request within one lease of startup.
+const LEASE_MAY_HOLD: &str =
+    "this node has just started, and a lease that it granted before may still be valid";
 
-/// When to campaign after the connection of the leader `lost` ended: after the lease, which the others
-/// respect as well, and one after the other. openraft would wait 150 to 300 ms more. `None`: not this node.
+/// Returns the delay before this node campaigns after the leader `lost` disconnects, or `None` if
+/// it should not campaign.
+///
+/// Followers wait for the lease to expire and then campaign in order of id. openraft's own timer
+/// would take 150 to 300 ms longer.
 fn campaign_after(view: &View, lost: NodeId, lease: Duration) -> Option<Duration> {
     if view.role != Role::Follower || view.leader != Some(lost) {
         return None;
@@ -123,41 +133,47 @@ fn campaign_after(view: &View, lost: NodeId, lease: Duration) -> Option<Duration
     in_voters.then(|| lease + CAMPAIGN_STEP * (place as u32 + 1))
 }
 
-/// Whether the leader is still gone when that time has come.
+/// Returns whether the node still follows `lost` and has received nothing from it for a whole
+/// lease.
 fn still_gone(view: &View, lost: NodeId, silence: Duration, lease: Duration) -> bool {
     view.role == Role::Follower && view.leader == Some(lost) && silence >= lease
 }
 
-/// Remembers the first thing that the leader of a new term says. A term has one leader, and requests of
-/// older terms that are still under way do not count.
-fn hear(
-    heard: &watch::Sender<Option<LeaderCommitIndex>>,
+/// Records the commit index from the first request of each new term. Delayed requests from older
+/// terms are ignored.
+fn record(
+    leader_commit: &watch::Sender<Option<LeaderCommitIndex>>,
     request: &AppendEntriesRequest<TypeConfig>,
 ) {
     let term = request.vote.leader_id.term;
-    // A read lock for the common case.
-    if heard.borrow().is_some_and(|heard| heard.term >= term) {
+    // The common case needs only a read lock.
+    if leader_commit
+        .borrow()
+        .is_some_and(|leader_commit| leader_commit.term >= term)
+    {
         return;
     }
-    heard.send_if_modified(|heard| {
-        let new = heard.is_none_or(|heard| heard.term < term);
+    leader_commit.send_if_modified(|leader_commit| {
+        let new = leader_commit.is_none_or(|leader_commit| leader_commit.term < term);
         if new {
             let committed = request.leader_commit.as_ref().map(|id| id.index());
-            *heard = Some(LeaderCommitIndex { term, committed });
+            *leader_commit = Some(LeaderCommitIndex { term, committed });
         }
         new
     });
 }
 
-/// Whether a log that ends with `last` is known to be the beginning of that of the leader of `epoch`.
+/// Returns whether a log that ends with `last` has no entries from an earlier epoch that the master
+/// of `epoch` might lack.
 fn may_follow(epoch: u64, last: Option<EntryId>, vote: Option<Vote>, compared: u64) -> bool {
-    // Only a leader that was let in commits the vote: one that was merely granted says nothing about the log.
+    // The vote is committed only after this node has accepted that master's entries. A vote that
+    // was merely granted proves nothing about the log.
     let followed = vote.is_some_and(|vote| vote.committed && epoch_of(vote.term) == epoch);
     followed || last.is_none_or(|last| epoch <= compared.max(epoch_of(last.term)))
 }
 
-/// Turns away the leader of a later epoch than that of this log, which may have entries that the leader lacks: the node starts
-/// again, and compares the two.
+/// Rejects a master from a later epoch if this log may have entries that the master lacks, and
+/// signals a restart. The two logs are compared at startup.
 fn check_epoch(
     later_epoch: Option<&LaterEpoch>,
     compared: u64,
@@ -172,45 +188,45 @@ fn check_epoch(
         return Ok(());
     }
     later_epoch.send_replace(true);
-    Err("there is a new master, and this node starts again to follow it".to_string())
+    Err("a new master was promoted; this node is restarting to follow it".to_string())
 }
 
-/// The answer in the form that streams give it.
+/// Converts an AppendEntries response to the form used in streams.
 fn append_result(
     answer: AppendEntriesResponse<TypeConfig>,
     request: &Range,
 ) -> Result<StreamAppendResult<TypeConfig>, String> {
     match (&answer, request.previous) {
         (AppendEntriesResponse::Conflict, None) => {
-            Err("a request that follows nothing cannot conflict".into())
+            Err("a request without a previous log id cannot conflict".into())
         }
         _ => Ok(answer.into_stream_result(request.previous, request.last)),
     }
 }
 
-/// The requests before the first that `check` turns away, and the text for that one, which comes when all
-/// requests before it have been answered.
+/// Splits `requests` at the first request that `check` rejects. Returns the requests before it, and
+/// a stream with its error, to be chained after their responses.
 fn admit<R: Send + 'static, T: Send + 'static>(
     requests: BoxStream<'static, R>,
     check: impl Fn(&R) -> Result<(), String> + Send + 'static,
 ) -> (BoxStream<'static, R>, BoxStream<'static, Result<T, String>>) {
     let why = Arc::new(Mutex::new(None));
-    let said = why.clone();
+    let reported = why.clone();
     let admitted = requests.take_while(move |request| {
         let admitted = check(request);
-        let goes_on = admitted.is_ok();
-        *said.lock() = admitted.err();
-        std::future::ready(goes_on)
+        let continues = admitted.is_ok();
+        *reported.lock() = admitted.err();
+        std::future::ready(continues)
     });
-    let turned_away = stream::once(async move {
+    let rejection = stream::once(async move {
         let mut why = why.lock();
         why.take().map(Err)
     });
-    let turned_away = turned_away.filter_map(std::future::ready);
-    (admitted.boxed(), turned_away.boxed())
+    let rejection = rejection.filter_map(std::future::ready);
+    (admitted.boxed(), rejection.boxed())
 }
 
-/// What a request covers.
+/// The previous and the last log id of an append request.
 struct Range {
     previous: Option<crate::storage::entry::RaftLogId>,
     last: Option<crate::storage::entry::RaftLogId>,
@@ -228,9 +244,10 @@ impl Inbound for RaftInbound {
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>> {
-        // The leader itself asks for a transfer, and ends its lease with it.
+        // The lease does not apply to a transfer: the leader requested it and has given up its
+        // lease.
         if !request.leadership_transfer && self.leader_contact.previous_lease_may_hold(self.lease) {
-            return Box::pin(async { Err(BOUND.to_string()) });
+            return Box::pin(async { Err(LEASE_MAY_HOLD.to_string()) });
         }
         if let Err(why) = self.lost_data.check_vote(&request) {
             return Box::pin(async { Err(why) });
@@ -251,7 +268,7 @@ impl Inbound for RaftInbound {
         request: VoteRequest<TypeConfig>,
     ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>> {
         if self.leader_contact.previous_lease_may_hold(self.lease) {
-            return Box::pin(async { Err(BOUND.to_string()) });
+            return Box::pin(async { Err(LEASE_MAY_HOLD.to_string()) });
         }
         if let Err(why) = self.lost_data.check_vote(&request) {
             return Box::pin(async { Err(why) });
@@ -278,7 +295,7 @@ impl Inbound for RaftInbound {
         if let Err(why) = checked.and_then(|()| self.disk_space.check_append(&request)) {
             return Box::pin(async { Err(why) });
         }
-        self.leader_contact.hear(&request);
+        self.leader_contact.record(&request);
         let raft = self.raft.clone();
         let range = Range {
             previous: request.prev_log_id,
@@ -305,17 +322,17 @@ impl Inbound for RaftInbound {
         let disk_space = self.disk_space.clone();
         let (log, later_epoch) = (self.log.clone(), self.later_epoch.clone());
         let compared = self.compared;
-        let (admitted, turned_away) = admit(requests, move |request| {
+        let (admitted, rejection) = admit(requests, move |request| {
             check_epoch(later_epoch.as_ref(), compared, &log, request)?;
             lost_data.check_append(request)?;
             disk_space.check_append(request)?;
-            leader_contact.hear(request);
+            leader_contact.record(request);
             Ok(())
         });
         self.raft
             .stream_append(admitted)
             .map(|answer| match answer {
-                // I-17: what conflicts is not there.
+                // Fault injection: reports a conflict as a match.
                 Ok(Err(StreamAppendError::Conflict(at)))
                     if sabotage::on(Sabotage::ConflictMatched) =>
                 {
@@ -323,7 +340,7 @@ impl Inbound for RaftInbound {
                 }
                 answer => answer.map_err(|error| error.to_string()),
             })
-            .chain(turned_away)
+            .chain(rejection)
             .boxed()
     }
 
@@ -333,7 +350,7 @@ impl Inbound for RaftInbound {
     ) -> BoxFuture<'static, Result<TransferLeaderResponse<TypeConfig>, String>> {
         if !self.lost_data.may_vote() {
             return Box::pin(async {
-                Err("emptied and not filled since: cannot lead".to_string())
+                Err("this node needs a resync and cannot become leader".to_string())
             });
         }
         let raft = self.raft.clone();
@@ -403,7 +420,8 @@ impl Inbound for RaftInbound {
             leader_contact.campaigning.store(false, Ordering::Release);
             let gone = still_gone(&view.borrow(), from, leader_contact.silence(), lease);
             if gone {
-                // With a pre-vote: if the others still hear the leader, nothing happens.
+                // Use a pre-vote, which has no effect if the other nodes can still reach the
+                // leader.
                 let _ = raft.trigger().elect(true).await;
             }
         });
@@ -416,8 +434,9 @@ mod tests {
     use crate::types::first_term_of;
 
     #[test]
-    fn a_later_epoch_is_followed_only_with_a_log_that_was_empty_or_compared() {
-        // Epochs of the last entry, of the vote, and of the comparison; the leader's is 4.
+    fn a_later_epoch_is_followed_only_with_an_empty_or_compared_log() {
+        // Columns: epoch of the last entry, epoch of the vote and whether it is committed, compared
+        // epoch, expected result. The master's epoch is 4.
         for (last, (voted, committed), compared, expected) in [
             (None, (0, false), 0, true),
             (Some(4), (4, false), 0, true),
@@ -443,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_young_process_is_bound_by_what_the_one_before_may_have_answered() {
+    fn a_new_process_honours_earlier_grants_for_one_lease() {
         let lease = Duration::from_millis(300);
         for (age_ms, bound) in [(0, true), (299, true), (300, true), (301, false)] {
             let age = Duration::from_millis(age_ms);
@@ -452,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn followers_of_a_lost_leader_campaign_one_after_the_other_and_nobody_else_does() {
+    fn only_followers_of_the_lost_leader_campaign_and_they_take_turns() {
         let lease = Duration::from_millis(300);
         let view = |node, role, leader| View {
             node,

@@ -1,4 +1,4 @@
-//! A running node: its parts, what the gate looks at, and handing leadership over.
+//! The components of a running node, the inputs of its gate, and leadership transfer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,10 +27,10 @@ use crate::storage::entry::TypeConfig;
 use crate::storage::{AppliedAt, RaftNode};
 use crate::types::{NodeId, NodeName, PeerService, Refusal, Role, View, WriteKind};
 
-/// What all handles of a node share.
+/// State shared by all [`super::Group`] handles of a node.
 pub(super) struct Inner {
     pub config: RaftConfig,
-    /// Tells this run of the node from all others.
+    /// Random id of this process.
     pub incarnation: u64,
     pub env: Env,
     pub raft: RaftNode,
@@ -38,11 +38,11 @@ pub(super) struct Inner {
     pub install: Arc<Install>,
     pub links: Links,
     pub later_epoch: LaterEpoch,
-    /// Of a node with the only vote.
+    /// Set only on a sole voter (a master).
     pub handover: Option<Arc<Handover>>,
-    /// The last id that was given to a node that is to join.
+    /// The last node id allocated to a joining learner.
     pub last_id: AtomicU64,
-    /// Held during a step of a change of voters.
+    /// Serializes the steps of voter changes.
     pub changing_voters: tokio::sync::Mutex<()>,
     pub service: Arc<dyn PeerService>,
     pub metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
@@ -52,7 +52,8 @@ pub(super) struct Inner {
     pub last_open: LastOpen,
     pub budget: Budget,
     pub stopping: Arc<AtomicBool>,
-    /// Ended when the node stops, or when its last handle is dropped. They hold no handle.
+    /// Background tasks, aborted on shutdown or when the last handle is dropped. They must not hold
+    /// a handle.
     pub tasks: Mutex<JoinSet<()>>,
 }
 
@@ -70,7 +71,7 @@ impl Inner {
             quorum: Quorum::now(&self.config, &self.links, &metrics, &view.voters),
             lease: self.config.timers.election_max,
             alone: view.voters.len() == 1,
-            // One that was replaced must not acknowledge anything more.
+            // A master that has been replaced must not accept any more writes.
             stopping: self.stopping.load(Ordering::Acquire) || *self.later_epoch.borrow(),
         }
     }
@@ -79,7 +80,8 @@ impl Inner {
     pub fn gate(&self, write_kind: WriteKind) -> Result<(), Refusal> {
         let mut input = self.gate_input();
         if sabotage::on(Sabotage::WriteWithoutLease) {
-            input.alone = true; // I-11: without a majority a write is refused, at once.
+            // Fault injection: proposes without a lease instead of refusing immediately.
+            input.alone = true;
         }
         admission::lead(&input)?;
         if self.handover.as_deref().is_some_and(Handover::holds_writes) {
@@ -89,8 +91,8 @@ impl Inner {
             .check(&self.view.borrow().voters, write_kind)
     }
 
-    /// Makes a follower the leader, the one that is wanted or else the best, and waits for what is under way. Without a live
-    /// follower there is nobody to hand over to.
+    /// Transfers leadership to `wanted`, or to the most up-to-date voter, then waits for the
+    /// proposals in flight. No transfer starts unless the target has responded within the lease.
     pub async fn hand_over(&self, wanted: Option<NodeId>) {
         let metrics = self.metrics.borrow_watched().clone();
         let role_state = RoleState::of(&metrics);
@@ -101,7 +103,7 @@ impl Inner {
         replicas.retain(|replica| wanted.is_none_or(|wanted| replica.node == wanted));
         let lease = self.config.timers.election_max;
         if let Some(to) = status::successor(&replicas, &role_state.voters, lease) {
-            tracing::info!(node = %NodeName(self.config.node), to = %NodeName(to), "handing leadership over");
+            tracing::info!(node = %NodeName(self.config.node), to = %NodeName(to), "transferring leadership");
             self.disk_space.transfer(&self.raft, to).await;
             let mut view = self.view.clone();
             let other = |view: &View| view.leader.is_some_and(|leader| leader != view.node);

@@ -1,6 +1,8 @@
-//! One node of a group: starting it, the gate, proposals, status, and calls to other nodes.
+//! A running node of a Raft group: startup, the gate, proposals, status, and calls to peers.
 //!
-//! The only door of this crate for the broker. Leaves files to `log`, connections to `peer`.
+//! [`Group`] is the broker's interface to this crate. The submodules `gate`, `membership`,
+//! `promotion` and `maintenance` document the leader lease, lost-data recovery, promotion and
+//! repair.
 
 mod before_start;
 mod config;
@@ -45,27 +47,27 @@ use crate::storage::Reply;
 use crate::storage::entry::Payload;
 use crate::types::*;
 
-/// Bound of handing leadership over and finishing what is under way, when a node stops.
+/// Timeout for a leadership transfer, including the proposals in flight.
 const HANDOVER: Duration = Duration::from_millis(500);
-/// Bytes that a node may lack that is to lead: it gets them before it does.
+/// Maximum lag in bytes of a node that is to become leader or voter.
 const TRANSFER_LAG_MAX: u64 = 1 << 20;
-/// Terms of [`Group::terms`].
-const TERMS_TOLD: usize = 100;
-/// Bound of everything else that stopping waits for: a disk that hangs must not keep a process alive.
-const STOP_BOUND: Duration = Duration::from_secs(5);
+/// Maximum number of terms that [`Group::terms`] returns.
+const MAX_TERMS: usize = 100;
+/// Timeout for each later step of a shutdown, so that a hanging disk cannot keep the process alive.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a call to another node has no answer.
+/// Reason why a call to another node has no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The request did not leave this node: whatever it asked for was not done.
+    /// The request was definitely not executed.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// The request may have been carried out.
-    #[error("no answer: {0}")]
+    /// The request may have been executed.
+    #[error("no response: {0}")]
     NoAnswer(String),
 }
 
-/// One running node. Cheap to clone.
+/// Handle to a running node. Cheap to clone.
 #[derive(Clone)]
 pub struct Group {
     inner: Arc<Inner>,
@@ -75,9 +77,9 @@ impl Group {
     /// Locks the data directory, recovers the log, starts Raft and listens for peers. On the first
     /// start of a group, the configured peers become its voters.
     ///
-    /// `make_machine` restores the state machine from the recovered log. It runs before Raft starts,
-    /// on a thread that may block. `on_fatal` is called if the log or the Raft core fails later;
-    /// production code passes [`exit_process`].
+    /// `make_machine` restores the state machine from the recovered log. It runs before Raft
+    /// starts, on a thread that may block. `on_fatal` is called if the log or the Raft core fails
+    /// later; production code passes [`exit_process`].
     ///
     /// # Errors
     ///
@@ -96,77 +98,97 @@ impl Group {
         })
     }
 
+    /// Returns this node's id.
     pub fn node(&self) -> NodeId {
         self.inner.config.node
     }
 
-    /// Whether this node follows without a vote: as configured, or because another one got it meanwhile.
+    /// Returns whether this node runs as a learner: as configured, or because it found at startup
+    /// that another node was promoted.
     pub fn is_learner(&self) -> bool {
         self.inner.config.is_learner()
     }
 
-    /// Waits until this node cannot go on without being started again, and says why.
+    /// Waits until this node must be restarted, after a promotion or to install a snapshot, and
+    /// returns the reason.
     pub async fn must_restart(&self) -> &'static str {
         let mut replaced = self.inner.later_epoch.subscribe();
         let mut received = self.inner.install.saved.subscribe();
-        // The senders live as long as this node.
+        // Cannot fail: the senders live as long as this node.
         tokio::select! {
             biased;
-            _ = replaced.wait_for(|is| *is) => "another broker has become the master: this one starts again as its slave",
-            _ = received.wait_for(|is| *is) => "the leader has deleted what this node lacks: it starts again from the leader's snapshot",
+            _ = replaced.wait_for(|is| *is) => "another broker has become the master: restarting as its slave",
+            _ = received.wait_for(|is| *is) => "the leader has deleted entries that this node lacks: restarting to install the \
+                 leader's snapshot",
         }
     }
 
-    /// The percentage of their disks that a majority of the voters uses at least, as far as this leader knows.
+    /// Returns the highest disk usage, in percent, that a majority of the voters reaches.
+    /// Meaningful only on the leader.
     pub fn disk_percent(&self) -> u8 {
         self.inner
             .disk_space
             .percent_of_majority(&self.inner.view.borrow().voters)
     }
 
-    /// A random number that tells this run of the node from all others.
+    /// Returns a random id that identifies this run of the node.
     pub fn incarnation(&self) -> u64 {
         self.inner.incarnation
     }
 
-    /// The outside world that this node was started in.
+    /// Returns the environment that this node was started with.
     pub fn env(&self) -> &Env {
         &self.inner.env
     }
 
-    /// What this node knows about the group, now and on every change.
+    /// Subscribes to this node's view of the group.
     pub fn view(&self) -> watch::Receiver<View> {
         self.inner.view.clone()
     }
 
-    /// The gate: may such a write be proposed here now? A refusal is definite. Cheap enough to be asked for each write,
-    /// no waiting. That it is open may be a millisecond old: [`Group::propose`] looks again, once an entry.
+    /// Checks whether a write of this kind may be proposed on this node now.
+    ///
+    /// Cheap and non-blocking. A positive result may be up to 1 ms old, so [`Group::propose`]
+    /// checks again.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the write must be rejected.
     pub fn gate(&self, write_kind: WriteKind) -> Result<(), Refusal> {
         let inner = &self.inner;
         inner.last_open.check(write_kind, || inner.gate(write_kind))
     }
 
-    /// May this node, as leader, answer a read of the newest state now (a majority's leases not half over, and
-    /// everything acknowledged before it took over is applied)? Cheap, no waiting.
+    /// Checks whether this node may serve a linearizable read from its local state. Cheap and
+    /// non-blocking.
     ///
-    /// Right as long as no node's monotonic clock runs more than twice as fast as the leader's; only half of the
-    /// lease counts for that.
+    /// The result is correct as long as no node's monotonic clock runs more than twice as fast as
+    /// the leader's. The lease can expire between this call and the reply, for example if the
+    /// process is paused. A caller that must never return stale data has to check again just before
+    /// it replies.
     ///
-    /// The lease may end between this call and the reply (a paused process): whoever must never show an
-    /// older state than another node already has asks again just before the reply leaves.
+    /// # Errors
+    ///
+    /// Fails unless this node is a ready leader with a valid read lease and no leadership transfer
+    /// has started.
     pub fn lease_read(&self) -> Result<(), Refusal> {
         let mut input = self.inner.gate_input();
         if sabotage::on(Sabotage::ReadWithoutLease) {
-            input.alone = true; // I-8: another node may lead, and know more.
+            // Fault injection: serves reads although another leader may have newer writes.
+            input.alone = true;
         }
         admission::read(&input)
     }
 
-    /// Hands one entry to Raft. Passes the gate first. Returns as soon as Raft has queued it; proposals of
-    /// one caller are appended in the order of the calls.
+    /// Submits an entry to Raft, and returns as soon as it is queued.
     ///
-    /// Waits while 64 MiB of proposals are under way. Dropping the future before it returns means that
-    /// nothing was proposed. At most [`MAX_PAYLOAD_BYTES`].
+    /// The proposals of one caller are appended in call order. The call waits while 64 MiB of
+    /// proposals are in flight. If the future is dropped before it completes, nothing was proposed.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ProposeError::Refused`] if the gate is closed or the payload exceeds
+    /// [`MAX_PAYLOAD_BYTES`], and [`ProposeError::Unknown`] if the Raft core has stopped.
     pub async fn propose(
         &self,
         payload: Bytes,
@@ -175,7 +197,7 @@ impl Group {
         let inner = &self.inner;
         inner
             .gate(write_kind)
-            .inspect_err(|_| inner.last_open.forget())?;
+            .inspect_err(|_| inner.last_open.invalidate())?;
         if payload.len() > MAX_PAYLOAD_BYTES {
             return Err(ProposeError::Refused(Refusal::TooLarge {
                 bytes: payload.len() as u64,
@@ -198,7 +220,12 @@ impl Group {
         })
     }
 
-    /// Calls another node's [`PeerService`] and waits for its answer until `deadline` passes.
+    /// Calls the [`PeerService`] of the node `to`, which may be this node, and waits up to
+    /// `deadline` for the response.
+    ///
+    /// # Errors
+    ///
+    /// The [`CallError`] states whether the request may have been executed.
     pub async fn call(
         &self,
         to: NodeId,
@@ -210,7 +237,7 @@ impl Group {
             let answer = inner.service.call(to, request);
             return timeout(deadline, answer)
                 .await
-                .map_err(|_| CallError::NoAnswer(format!("no answer within {deadline:?}")));
+                .map_err(|_| CallError::NoAnswer(format!("no response within {deadline:?}")));
         }
         let link = inner.links.get(to).ok_or_else(|| {
             CallError::NotSent(format!("node {} is not in dLegerPeers", NodeName(to)))
@@ -219,25 +246,26 @@ impl Group {
             .await
             .map_err(|error| match error {
                 RequestError::NotSent(text) => CallError::NotSent(text),
-                // The other node has not looked at it.
+                // The peer rejected the request without executing it.
                 RequestError::Refused(text) => CallError::NotSent(text),
                 RequestError::NoAnswer(text) => CallError::NoAnswer(text),
             })
     }
 
-    /// The other nodes that this one knows.
+    /// Returns the ids of all peers that this node has a link to, connected or not.
     pub fn others(&self) -> Vec<NodeId> {
         self.inner.links.all().keys().copied().collect()
     }
 
-    /// The other nodes that this one has had no connection to for `at_least` that long. Cheap.
+    /// Returns the peers that have been disconnected for at least `at_least`. Cheap.
     pub fn unreachable_peers(&self, at_least: Duration) -> BTreeSet<NodeId> {
         let links = self.inner.links.all();
         let down = links.iter().filter(|(_, link)| link.down_for() >= at_least);
         down.map(|(node, _)| *node).collect()
     }
 
-    /// Those of the silent nodes whose machines say that no node runs there: they lead nobody. Cheap.
+    /// Returns the unreachable peers whose hosts refuse connections. These processes are not
+    /// running, so they cannot be leader. Cheap.
     pub fn stopped(&self, at_least: Duration) -> BTreeSet<NodeId> {
         let mut stopped = self.unreachable_peers(at_least);
         let links = self.inner.links.all();
@@ -245,20 +273,21 @@ impl Group {
         stopped
     }
 
-    /// Has this node lost or found another one, or got another leader, or started, within `span`? Cheap.
+    /// Returns whether this node started, the leader changed, or a peer connected or disconnected
+    /// within the last `span`. Cheap.
     pub fn changed_within(&self, span: Duration) -> bool {
         let links = self.inner.links.all();
         let led_for = self.inner.view.borrow().led_since.elapsed();
         led_for < span || links.values().any(|link| link.unchanged_for() < span)
     }
 
-    /// The members that keep up with this node, the leader, and itself; nobody where it does not lead. A node without a
-    /// connection, or an answer for a while, does not. Cheap enough to be asked every millisecond.
+    /// Returns the in-sync set: this leader, and the connected members that satisfy `rule`. Empty
+    /// if this node is not the leader. Cheap enough to call every millisecond.
     pub fn in_sync(&self, rule: &InSync) -> BTreeSet<NodeId> {
         let inner = &self.inner;
         let view = inner.view.borrow();
         let (role, term) = (view.role, view.term);
-        // An idle follower has nothing but heartbeats to answer.
+        // An idle follower responds only to heartbeats, so allow for three of them.
         let heartbeats = 3 * inner.config.timers.heartbeat;
         let unreachable_after = rule.unreachable_after.min(DEAD_AFTER).max(heartbeats);
         let links = inner.links.all();
@@ -278,7 +307,7 @@ impl Group {
         }
     }
 
-    /// Bytes of this leader's log that another node is not known to have.
+    /// Returns the bytes of this leader's log that `node` has not acknowledged.
     pub fn lag(&self, node: NodeId) -> u64 {
         let term = self.inner.view.borrow().term;
         let link = self.inner.links.get(node);
@@ -296,8 +325,11 @@ impl Group {
         }
     }
 
-    /// The nodes that have an entry of this one's, the leader of its term, each as soon as it is known: an entry may be
-    /// committed before the leader's own disk has it.
+    /// Yields the id of each node as soon as it has stored `entry`, which this node must have
+    /// created as leader.
+    ///
+    /// This node is yielded only after its own write, because an entry can commit before the
+    /// leader's disk has it.
     pub fn copies(&self, entry: EntryId) -> BoxStream<'static, NodeId> {
         let links = self.inner.links.all();
         let has = |link: Arc<Link>| async move {
@@ -322,24 +354,27 @@ impl Group {
         Box::pin(all.filter_map(std::future::ready))
     }
 
-    /// Index of the last entry that is applied here; 0 when there is none. Cheap.
+    /// Returns the index of the last applied entry, or 0 if there is none. Cheap.
     pub fn applied_index(&self) -> u64 {
         let applied = self.inner.applied.borrow().id;
         applied.map_or(0, |id| id.index)
     }
 
-    /// Waits until the entry at `index` is applied here; false when `limit` passes first, or the node stops.
+    /// Waits until the entry at `index` is applied on this node. Returns false after the timeout
+    /// `limit`, or if the node stops.
     pub async fn wait_applied(&self, index: u64, limit: Duration) -> bool {
         let mut applied = self.inner.applied.clone();
         let reached = applied.wait_for(|at| at.id.is_some_and(|id| id.index >= index));
         matches!(tokio::time::timeout(limit, reached).await, Ok(Ok(_)))
     }
 
-    /// Positioned reads of the log. Only positions at or below what was applied may be asked for.
+    /// Returns a handle for positioned reads. The caller must read only applied positions, because
+    /// later entries can be truncated.
     pub fn reader(&self) -> LogReader {
         self.inner.log.reader()
     }
 
+    /// Returns this node's current status.
     pub async fn status(&self) -> Status {
         let inner = &self.inner;
         let metrics = inner.metrics.borrow_watched().clone();
@@ -351,7 +386,7 @@ impl Group {
             group: inner.config.group.clone(),
             role: role_state.role,
             term: role_state.term,
-            // The vote of term 0 is no vote: the first membership is written under it.
+            // Term 0 has no real vote, only the one under which the first membership was written.
             voted_for: (metrics.vote.leader_id.term > 0)
                 .then_some(metrics.vote.leader_id.voted_for),
             leader: role_state.leader,
@@ -379,18 +414,25 @@ impl Group {
         }
     }
 
-    /// Hands leadership over if this node leads, and waits until another node does and what was under way is done. What is
-    /// proposed meanwhile finds no leader here, or the next one.
+    /// If this node is the leader, transfers leadership to the most up-to-date voter.
+    ///
+    /// Waits up to 500 ms for the new leader and for the proposals in flight. New proposals are
+    /// refused during the transfer.
     pub async fn transfer(&self) {
         let _ = timeout(HANDOVER, self.inner.hand_over(None)).await;
     }
 
-    /// Makes another voter the leader, if it is there and has nearly all of this leader's log. The error says why not.
+    /// Transfers leadership to the voter `node`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `node` is not a voter, is disconnected or lags by more than 1 MiB, or if it has not
+    /// become leader within 500 ms.
     pub async fn transfer_to(&self, node: NodeId) -> Result<(), String> {
         let name = NodeName(node);
         let inner = &self.inner;
         if !inner.view.borrow().voters.contains(&node) {
-            return Err(format!("{name} has no vote"));
+            return Err(format!("{name} is not a voter"));
         }
         if self
             .unreachable_peers(Duration::from_nanos(1))
@@ -400,17 +442,22 @@ impl Group {
         }
         let lag = self.lag(node);
         if lag > TRANSFER_LAG_MAX {
-            return Err(format!("{name} lacks {lag} bytes of the log"));
+            return Err(format!("{name} is {lag} bytes behind the leader"));
         }
         let _ = timeout(HANDOVER, inner.hand_over(Some(node))).await;
         match inner.view.borrow().leader {
             Some(leader) if leader == node => Ok(()),
-            Some(leader) => Err(format!("{} leads", NodeName(leader))),
-            None => Err("nobody leads yet: ask again".to_string()),
+            Some(leader) => Err(format!("{} is the leader", NodeName(leader))),
+            None => Err("there is no leader yet: try again".to_string()),
         }
     }
 
-    /// Where the entries of each term begin in the log, oldest first; of the newest terms only.
+    /// Returns the newest 100 terms in the log, oldest first, each with the position of its first
+    /// entry.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log cannot be read.
     pub async fn terms(&self) -> std::io::Result<Vec<(u64, Position)>> {
         let log = &self.inner.log;
         let Some(last) = log.appended() else {
@@ -423,7 +470,7 @@ impl Group {
             .await?;
         let mut terms = Vec::new();
         let mut from = log.reader().first_position();
-        for end in &ends[ends.len().saturating_sub(TERMS_TOLD)..] {
+        for end in &ends[ends.len().saturating_sub(MAX_TERMS)..] {
             terms.push((end.term, from));
             let entry = log.read_entries(end.index..end.index + 1, 0).await?;
             from = entry.first().map_or(from, |entry| entry.end());
@@ -431,27 +478,28 @@ impl Group {
         Ok(terms)
     }
 
-    /// Hands leadership over if this node leads, then stops: no reply leaves after it returns.
+    /// Transfers leadership if this node is the leader, then stops the node and closes its log. The
+    /// node sends no response after this returns.
     pub async fn shutdown(&self) {
         let inner = &self.inner;
         if inner.stopping.swap(true, Ordering::AcqRel) {
             return;
         }
         let _ = timeout(HANDOVER, inner.hand_over(None)).await;
-        let _ = timeout(STOP_BOUND, inner.raft.shutdown()).await;
+        let _ = timeout(STOP_TIMEOUT, inner.raft.shutdown()).await;
         let mut view = inner.view.clone();
         let stopped = view.wait_for(|view| view.role == Role::Stopped);
         let _ = timeout(HANDOVER, stopped).await.map(|view| view.is_ok());
         inner.tasks.lock().abort_all();
         inner.links.all().values().for_each(|link| link.stop());
-        match timeout(STOP_BOUND, inner.log.close()).await {
+        match timeout(STOP_TIMEOUT, inner.log.close()).await {
             Ok(Ok(())) => tracing::info!(node = %NodeName(inner.config.node), "stopped"),
             Ok(Err(error)) => {
-                tracing::warn!(node = %NodeName(inner.config.node), %error, "closing the log")
+                tracing::warn!(node = %NodeName(inner.config.node), %error, "cannot close the log")
             }
             Err(_) => tracing::warn!(
                 node = %NodeName(inner.config.node),
-                "the log is not closed: the disk is too slow"
+                "closing the log timed out: the disk is too slow"
             ),
         }
     }

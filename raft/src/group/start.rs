@@ -1,4 +1,5 @@
-//! Putting a node together.
+//! Startup of a node: opens and repairs the log, resolves the node's role, and starts the Raft core
+//! and the background tasks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -33,10 +34,10 @@ use crate::sabotage::{self, Sabotage};
 use crate::storage::{LogStore, Machine, RaftNode};
 use crate::types::{NodeName, PeerService, StateMachine};
 
-/// Makes the state machine from the recovered log.
+/// Builds the state machine from the recovered log.
 type MakeMachine = Box<dyn FnOnce(LogReader) -> Result<Box<dyn StateMachine>, String> + Send>;
 
-/// Everything [`super::Group::start`] does.
+/// Implements [`super::Group::start`].
 pub(super) async fn start(
     mut config: RaftConfig,
     env: Env,
@@ -73,7 +74,7 @@ pub(super) async fn start(
         sole_voter::expand_to_voters(&config, &log, &us, &env).await?;
     }
     let compared = sole_voter::resolve_role(&mut config, &log, &us, &env).await?;
-    // It may have come out as a learner.
+    // Build openraft's configuration only now, because the node may have become a learner.
     let raft_config = raft_config(&config)?;
     let machine = make_machine(make, log.reader(), &env).await?;
     let core = |error: &dyn std::fmt::Display| StartError::Core(error.to_string());
@@ -83,15 +84,15 @@ pub(super) async fn start(
     for (node, address) in &config.leaders() {
         links.set_peer_address(*node, address);
     }
-    let founds = (!config.is_learner()).then_some(tag);
-    let lost_data = LostDataGuard::new(config.node, log.clone(), links.clone(), founds);
+    let voter_config = (!config.is_learner()).then_some(tag);
+    let lost_data = LostDataGuard::new(config.node, log.clone(), links.clone(), voter_config);
     let lost_data = Arc::new(lost_data);
     let voted = log.clone();
     let later_epoch = LaterEpoch::default();
     let catch_up = Arc::new(CatchUp::new(log.clone(), config.catch_up_rate));
     let network = Network {
         catch_up: catch_up.clone(),
-        later_epoch: config.is_alone().then(|| later_epoch.clone()),
+        later_epoch: config.is_sole_voter().then(|| later_epoch.clone()),
         links: links.clone(),
         saved_term: Arc::new(move || voted.vote().map_or(0, |vote| vote.term)),
     };
@@ -100,7 +101,7 @@ pub(super) async fn start(
     let raft = RaftNode::new(config.node, raft_config, network, store, machine)
         .await
         .map_err(|error| core(&error))?;
-    // It may hold the port.
+    // Stop startup repair, which may hold the peer port.
     repairing.shutdown().await;
     let mut tasks = JoinSet::new();
     if config.repairs {
@@ -115,32 +116,32 @@ pub(super) async fn start(
     let listener = match listen_as_member(&raft, &config, &log, &env).await {
         Ok(listener) => listener,
         Err(error) => {
-            // What ended it is said by the error.
+            // Report the original error, not the result of the shutdown.
             let _ = raft.shutdown().await;
             return Err(error);
         }
     };
-    bootstrap::meet_members(&raft, &links).await;
+    bootstrap::connect_members(&raft, &links).await;
 
-    let (heard, heard_by) = watch::channel(None);
+    let (leader_commit, leader_commit_rx) = watch::channel(None);
     let (view, view_of) = watch::channel(view::unknown(config.node));
     let disk_space = Arc::new(DiskSpace::new(log.clone(), config.clone()));
-    disk_space.look(&env);
+    disk_space.update(&env);
     let stopping = Arc::new(AtomicBool::new(false));
     let handover = config
-        .is_alone()
+        .is_sole_voter()
         .then(|| Handover::new(raft.clone(), later_epoch.clone()));
     let install = Arc::new(Install::new(log.clone(), config.is_learner()));
     let inbound = Arc::new(RaftInbound {
         install: install.clone(),
         raft: raft.clone(),
         service: service.clone(),
-        leader_contact: Arc::new(LeaderContact::new(heard)),
+        leader_contact: Arc::new(LeaderContact::new(leader_commit)),
         view: view_of.clone(),
         lost_data: lost_data.clone(),
         disk_space: disk_space.clone(),
         log: log.clone(),
-        // One that waits for its group turns a later master away without starting again.
+        // A node that is expanding into a group rejects a later master, but does not restart.
         later_epoch: replaced.or_else(|| config.expands_to_voters().then(LaterEpoch::default)),
         handover: handover.clone(),
         compared,
@@ -154,7 +155,7 @@ pub(super) async fn start(
     tasks.spawn(view::follow(
         raft.clone(),
         applied.clone(),
-        heard_by.clone(),
+        leader_commit_rx.clone(),
         view,
     ));
     tasks.spawn(purge::run(raft.clone(), catch_up));
@@ -165,10 +166,10 @@ pub(super) async fn start(
             raft.clone(),
             config.clone(),
             lost_data.clone(),
-            heard_by,
+            leader_commit_rx,
         ));
     }
-    // A sole voter elects itself from its start, and its others are in no configuration.
+    // A sole voter elects itself immediately, and has no configured peers to compare with.
     if !config.is_learner() && config.peers.len() > 1 {
         tasks.spawn(bootstrap::compare_config(links.clone(), config.clone()));
         tasks.spawn(campaign(
@@ -176,7 +177,7 @@ pub(super) async fn start(
             lost_data,
             config.timers.election_max,
         ));
-        tasks.spawn(bootstrap::meet_learners(raft.clone(), links.clone()));
+        tasks.spawn(bootstrap::connect_learners(raft.clone(), links.clone()));
     }
     tasks.spawn(disk_space.clone().watch(env.clone()));
     tasks.spawn(
@@ -216,7 +217,7 @@ async fn listen_as_member(
     log: &Log,
     env: &Env,
 ) -> Result<Box<dyn PeerListener>, StartError> {
-    // A log that is being filled goes through old memberships.
+    // During a resync the log passes through old memberships, so skip the check.
     if !log.needs_resync() {
         bootstrap::check_members(raft, config).await?;
     }
@@ -230,7 +231,7 @@ async fn listen_as_member(
 fn check(config: &RaftConfig) -> Result<(), StartError> {
     let wrong = |text: String| Err(StartError::Config(text));
     if config.group.is_empty() || config.group.len() > 255 {
-        return wrong("dLegerGroup must have 1 to 255 bytes".into());
+        return wrong("dLegerGroup must be 1 to 255 bytes long".into());
     }
     if !config.peers.contains_key(&config.node) {
         return wrong(format!(
@@ -241,15 +242,15 @@ fn check(config: &RaftConfig) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Lets this node campaign once no leader can have a lease that rests on an answer of the process before, and
-/// nothing that it promised is missing.
+/// Enables elections once any lease granted by the previous process has expired and this node needs
+/// no resync.
 async fn campaign(raft: RaftNode, lost_data: Arc<LostDataGuard>, lease: Duration) {
     tokio::time::sleep(lease).await;
     lost_data.wait_until_may_vote().await;
     raft.runtime_config().elect(true);
 }
 
-/// openraft's settings. What is not the default, and why:
+/// Returns openraft's configuration. Each deviation from the defaults is explained below.
 fn raft_config(config: &RaftConfig) -> Result<Arc<Config>, StartError> {
     let ms = |duration: Duration| duration.as_millis() as u64;
     let timers = config.timers;
@@ -257,26 +258,29 @@ fn raft_config(config: &RaftConfig) -> Result<Arc<Config>, StartError> {
         cluster_name: config.group.clone(),
         heartbeat_interval: ms(timers.heartbeat),
         election_timeout_min: ms(timers.election_min),
-        // Also the leader's lease.
+        // This is also the lease duration.
         election_timeout_max: ms(timers.election_max),
-        // Otherwise a node that was cut off deposes a healthy leader when it comes back.
-        enable_pre_vote: Some(!sabotage::on(Sabotage::NoPreVote)), // I-22
-        // A restarted leader that has lost its tail would hand out the same log ids again: the logs diverge
-        // without any error.
-        enable_leader_restore: Some(sabotage::on(Sabotage::LeaderRestored)), // I-15
-        // A restarted node must not campaign within the lease of a leader it answered before; see `campaign`.
-        enable_elect: config.is_alone() || sabotage::on(Sabotage::NoRestartLease),
-        // A leader whose answers are lost stops its heartbeats for a while, so that the others can elect.
+        // Without pre-vote, a node that returns from a partition deposes a healthy leader (Raft
+        // thesis section 9.6).
+        enable_pre_vote: Some(!sabotage::on(Sabotage::NoPreVote)),
+        // A restarted leader that lost its log tail would reuse log ids, and the logs would diverge
+        // undetected.
+        enable_leader_restore: Some(sabotage::on(Sabotage::LeaderRestored)),
+        // A restarted node must not campaign while a lease that it granted may be valid; see
+        // `campaign`.
+        enable_elect: config.is_sole_voter() || sabotage::on(Sabotage::NoRestartLease),
+        // A leader that receives no responses pauses its heartbeats, so that the others can elect a
+        // new leader.
         quorum_loss_probe_interval: Some(2 * ms(timers.election_max)),
-        // A node that lost its log (an emptied data directory, or its tail with the power when flushing is
-        // asynchronous) is filled again. Otherwise its leader waits for it to have what it had, for ever.
+        // Replicate again to a node that lost entries, through a wiped directory or a power loss
+        // under `ASYNC_FLUSH`. Otherwise the leader would wait for it forever.
         allow_log_reversion: Some(true),
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        // Bytes are bounded by the log store, which reads about 1 MiB at a time.
+        // The log store also limits each request to about 1 MiB.
         max_payload_entries: 300,
         api_channel_size: Some(1024),
-        // Steps of 50 ms: a node that is back is filled soon.
+        // Short steps, so that replication resumes soon after a node returns.
         backoff: "50ms 100ms 150ms ...500ms".into(),
         install_snapshot_timeout: 10_000,
         ..Config::default()
@@ -287,7 +291,8 @@ fn raft_config(config: &RaftConfig) -> Result<Arc<Config>, StartError> {
     Ok(Arc::new(settings))
 }
 
-/// A node that has lost a vote goes on with the care of an emptied one, where others can stand in for it.
+/// Checks for a lost vote. If the group has enough other voters, the node starts under the resync
+/// restrictions. Otherwise startup fails.
 async fn check_vote(config: &RaftConfig, log: &Log) -> Result<(), StartError> {
     let voted = log.vote().map(|vote| vote.term);
     let logged = log.appended().map(|last| last.term);
@@ -295,37 +300,38 @@ async fn check_vote(config: &RaftConfig, log: &Log) -> Result<(), StartError> {
         return Ok(());
     };
     let path = config.dir.join("vote");
-    if !config.outlives_lost_vote() {
+    if !config.tolerates_lost_vote() {
         return Err(OpenError::Vote { path, what }.into());
     }
-    tracing::warn!(
-        "{what}: this node counts as an emptied one until every other node has answered"
-    );
-    // No entry may be newer than the vote; one for itself helps nobody.
+    tracing::warn!("{what}: this node's voting is restricted until every other node has responded");
+    // The saved vote must be at least as new as every entry. A vote for this node itself cannot
+    // help another candidate.
     let vote = Vote {
         term: logged.unwrap_or_default(),
         voted_for: config.node,
         committed: false,
     };
     let io = |source| OpenError::io(&path, source);
-    log.mark_lost().await.map_err(io)?;
+    log.mark_needs_resync().await.map_err(io)?;
     Ok(log.save_vote(vote).await.map_err(io)?)
 }
 
-/// A node that is alone has nobody to ask: an empty directory of its own is all there is.
+/// Removes the resync marker if `--accept-empty` is set, or if this is a new sole voter, which has
+/// no peers to consult.
 async fn accept_empty_directory(config: &RaftConfig, log: &Log) -> Result<(), StartError> {
     if !log.needs_resync() {
         if config.accept_empty {
             tracing::warn!(
                 node = %NodeName(config.node),
-                "--accept-empty: this node's directory is not empty. Take the option away: with it, the next start on an \
-                 emptied directory would lose messages"
+                "--accept-empty has no effect, because this node's data directory is not empty. \
+                 Remove the option: with it, a later start from a wiped directory would lose \
+                 messages"
             );
         }
         return Ok(());
     }
-    // What has entries was cut back, or is being filled.
-    let is_new = config.is_alone() && !config.requests_promotion() && log.appended().is_none();
+    // A log that has entries and the marker was truncated or is being resynced, so it is not new.
+    let is_new = config.is_sole_voter() && !config.requests_promotion() && log.appended().is_none();
     if !(config.accept_empty || is_new) {
         return Ok(());
     }
@@ -340,7 +346,7 @@ async fn accept_empty_directory(config: &RaftConfig, log: &Log) -> Result<(), St
     log.mark_resynced().await.map_err(io)
 }
 
-/// Opens the log, after the repair of what keeps it from being opened.
+/// Opens the log, first repairing any damage that prevents it from opening.
 async fn open_repaired(
     config: &RaftConfig,
     env: &Env,
@@ -360,8 +366,8 @@ async fn open_repaired(
                     return Err(error.into());
                 }
             }
-            OpenError::Vote { path, what } if config.outlives_lost_vote() => {
-                tracing::warn!("{}: {what}: making a new one", path.display());
+            OpenError::Vote { path, what } if config.tolerates_lost_vote() => {
+                tracing::warn!("{}: {what}: creating a new vote file", path.display());
                 starting.directory.replace_vote()?;
             }
             _ => return Err(error.into()),
@@ -404,10 +410,10 @@ fn identity(config: &RaftConfig) -> Identity {
     Identity {
         group: config.group.clone(),
         node: config.node,
-        // Any number that differs from the one of the run before.
+        // Only needs to differ from the previous run's value.
         incarnation: random::thread_rng().next_u64(),
         lease: config.timers.election_max,
-        takes_all: config.is_learner() || config.peers.len() == 1,
+        accepts_unknown_nodes: config.is_learner() || config.peers.len() == 1,
         whitelist: config.peer_whitelist.clone(),
     }
 }
@@ -418,7 +424,7 @@ async fn end_with(
     on_fatal: OnFatal,
 ) {
     let reason = dying.await;
-    // A node that is told to stop ends its core, too.
+    // During a shutdown the core is expected to stop.
     if !stopping.load(Ordering::Acquire) {
         on_fatal(reason);
     }

@@ -1,4 +1,4 @@
-//! A snapshot of this node's figures, and the choice of a successor from them.
+//! Replica status as seen by the leader, and the choice of a target for leadership transfer.
 
 use std::time::Duration;
 
@@ -9,12 +9,13 @@ use crate::peer::Links;
 use crate::storage::entry::TypeConfig;
 use crate::types::{NodeId, ReplicaStatus};
 
-/// Time since an instant of openraft's, which is of the monotonic clock that everything here goes by.
+/// Returns the time elapsed since an openraft instant, which uses the same monotonic clock as this
+/// crate.
 pub(crate) fn age(instant: InstantOf<TypeConfig>) -> Duration {
     openraft::Instant::elapsed(&instant)
 }
 
-/// The other members as a leader sees them; empty on others.
+/// Returns the status of the other members if this node is the leader, and an empty list otherwise.
 pub(crate) fn replicas(metrics: &RaftMetrics<TypeConfig>, links: &Links) -> Vec<ReplicaStatus> {
     if metrics.replication.is_none() {
         return Vec::new();
@@ -30,20 +31,21 @@ pub(crate) fn replicas(metrics: &RaftMetrics<TypeConfig>, links: &Links) -> Vec<
         .filter(|(node, _)| **node != metrics.id)
         .map(|(node, peer)| {
             let link = links.get(*node);
-            let promise = link
+            let grant = link
                 .as_ref()
                 .and_then(|link| link.lease_grant(metrics.current_term));
             ReplicaStatus {
                 node: *node,
                 address: link.map_or_else(|| peer.address.clone(), |link| link.address()),
                 matched: matched(*node),
-                last_answer: promise.map(|promise| promise.sent.elapsed()),
+                last_answer: grant.map(|grant| grant.sent.elapsed()),
             }
         })
         .collect()
 }
 
-/// Who should lead next: of the voters that answered within `lease`, the one with the most of the log.
+/// Chooses the target of a leadership transfer: the voter with the highest match index among those
+/// that responded within `lease`.
 pub(crate) fn successor(
     replicas: &[ReplicaStatus],
     voters: &[NodeId],
@@ -71,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn the_successor_is_alive_a_voter_and_has_the_most() {
+    fn the_successor_is_the_responsive_voter_with_the_longest_log() {
         let lease = Duration::from_millis(300);
         let table = [
             (vec![], None),

@@ -1,4 +1,4 @@
-//! What this node knows about its group, kept current from openraft's metrics.
+//! Derives the node's [`View`] from openraft's metrics and publishes every change.
 
 use openraft::ServerState;
 use openraft::metrics::RaftMetrics;
@@ -9,14 +9,14 @@ use crate::storage::entry::TypeConfig;
 use crate::storage::{AppliedAt, RaftNode};
 use crate::types::{EntryId, NodeId, NodeName, Role, View};
 
-/// The commit index that a term's leader told this process first.
+/// The commit index in the first request that this process received from the leader of `term`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaderCommitIndex {
     pub term: u64,
     pub committed: Option<u64>,
 }
 
-/// This node's part in the group, from one consistent reading of the metrics.
+/// This node's role and membership, from one consistent reading of openraft's metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RoleState {
     pub role: Role,
@@ -26,7 +26,7 @@ pub(crate) struct RoleState {
     pub members: Vec<NodeId>,
 }
 
-/// What this node is, and whom it follows.
+/// Returns this node's role and the current leader.
 pub(crate) fn role_and_leader(metrics: &RaftMetrics<TypeConfig>) -> (Role, Option<NodeId>) {
     let role = match metrics.state {
         ServerState::Leader => Role::Leader,
@@ -35,8 +35,8 @@ pub(crate) fn role_and_leader(metrics: &RaftMetrics<TypeConfig>) -> (Role, Optio
         ServerState::Learner => Role::Learner,
         ServerState::Shutdown => Role::Stopped,
     };
-    // A restarted leader still holds its own committed vote, but leads only after an election; in term 0
-    // there is no leader at all, only the vote that the first membership was written under.
+    // A restarted leader still has its own committed vote, but is leader only after a new election.
+    // Term 0 has no leader, only the vote under which the first membership was written.
     let leader = metrics
         .current_leader
         .filter(|leader| (*leader == metrics.id) == (role == Role::Leader))
@@ -58,17 +58,17 @@ impl RoleState {
     }
 }
 
-/// Does the applied state include everything acknowledged before this process started or its leader took
-/// over?
+/// Returns whether the applied state includes every write that was acknowledged before this process
+/// started or the current leader took over.
 ///
-/// The first entry of a term is proposed by its leader when it takes over, after everything committed
-/// before. Having applied an entry of the current term therefore covers the terms before. Within the term,
-/// a node that was restarted may have shown more than it has applied again; that was committed, so it is
-/// not above the commit index that the leader names afterwards.
+/// A leader's first entry follows everything committed in earlier terms, so applying any entry of
+/// the current term covers those (Raft thesis section 6.4). A restarted follower may also have
+/// served entries of the current term that it has not reapplied yet. Those were committed, so they
+/// are not above the first commit index that it receives from the leader.
 pub(crate) fn ready(
     role_state: &RoleState,
     applied: Option<EntryId>,
-    heard: Option<LeaderCommitIndex>,
+    leader_commit: Option<LeaderCommitIndex>,
 ) -> bool {
     let Some(applied) = applied.filter(|applied| applied.term == role_state.term) else {
         return false;
@@ -77,16 +77,18 @@ pub(crate) fn ready(
         Role::Leader => true,
         Role::Follower | Role::Learner => {
             role_state.leader.is_some()
-                && heard.is_some_and(|heard| {
-                    heard.term == role_state.term
-                        && heard.committed.is_none_or(|index| applied.index >= index)
+                && leader_commit.is_some_and(|leader_commit| {
+                    leader_commit.term == role_state.term
+                        && leader_commit
+                            .committed
+                            .is_none_or(|index| applied.index >= index)
                 })
         }
         Role::Candidate | Role::Stopped => false,
     }
 }
 
-/// The view to publish after `last`.
+/// Returns the view that follows `last`.
 fn next_view(node: NodeId, last: &View, role_state: &RoleState, ready: bool) -> View {
     let last_leader = role_state.leader.or(last.last_leader);
     View {
@@ -109,7 +111,7 @@ fn next_view(node: NodeId, last: &View, role_state: &RoleState, ready: bool) -> 
     }
 }
 
-/// The view before anything is known.
+/// Returns the initial view, before openraft has reported anything.
 pub(crate) fn unknown(node: NodeId) -> View {
     View {
         node,
@@ -126,11 +128,11 @@ pub(crate) fn unknown(node: NodeId) -> View {
     }
 }
 
-/// Keeps the view current until the Raft core is gone.
+/// Keeps `view` up to date until the Raft core stops.
 pub(crate) async fn follow(
     raft: RaftNode,
     mut applied: watch::Receiver<AppliedAt>,
-    mut heard: watch::Receiver<Option<LeaderCommitIndex>>,
+    mut leader_commit: watch::Receiver<Option<LeaderCommitIndex>>,
     view: watch::Sender<View>,
 ) {
     use openraft::async_runtime::watch::WatchReceiver;
@@ -147,16 +149,16 @@ pub(crate) async fn follow(
             (RoleState::of(&all), consistent)
         };
         let at = applied.borrow_and_update().id;
-        let told = *heard.borrow_and_update();
-        publish(&view, &role_state, ready(&role_state, at, told));
-        let done = ready(&role_state, at, told);
-        // `all` changes with every turn of the core, so it is only waited for while it lags behind `server`,
-        // which is sent just before it.
+        let first_commit = *leader_commit.borrow_and_update();
+        publish(&view, &role_state, ready(&role_state, at, first_commit));
+        let done = ready(&role_state, at, first_commit);
+        // `all` changes on every iteration of the core, so wait for it only while it lags behind
+        // `server`, which openraft publishes first.
         let ended = tokio::select! {
             changed = server.changed() => changed.is_err(),
             changed = all.changed(), if !consistent => changed.is_err(),
             changed = applied.changed(), if !done => changed.is_err(),
-            changed = heard.changed() => changed.is_err(),
+            changed = leader_commit.changed() => changed.is_err(),
         };
         if ended {
             let mut role_state = role_state;
@@ -178,17 +180,17 @@ fn publish(view: &watch::Sender<View>, role_state: &RoleState, ready: bool) {
     view.send_replace(next);
 }
 
-/// One line for an operator whenever this node's role or the leader changes.
+/// Logs a line whenever this node's role, the term or the leader changes.
 fn log_change(last: &View, next: &View) {
     if (last.role, last.term, last.leader) == (next.role, next.term, next.leader) {
         return;
     }
     let reason = match (next.role, next.leader) {
-        (Role::Leader, _) => "a majority voted for it",
-        (Role::Follower | Role::Learner, Some(_)) => "follows the leader",
-        (Role::Follower | Role::Learner, None) => "no leader known, a node asks for votes",
-        (Role::Candidate, _) => "the leader was silent for too long",
-        (Role::Stopped, _) => "the node stops",
+        (Role::Leader, _) => "elected by a majority",
+        (Role::Follower | Role::Learner, Some(_)) => "following the leader",
+        (Role::Follower | Role::Learner, None) => "no leader is known",
+        (Role::Candidate, _) => "the election timeout expired",
+        (Role::Stopped, _) => "the node is stopping",
     };
     tracing::info!(
         node = %NodeName(next.node),
@@ -216,36 +218,36 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_ready_when_it_has_applied_what_was_acknowledged_before() {
+    fn a_node_is_ready_once_it_has_applied_all_earlier_acknowledged_writes() {
         let id = |term, index| Some(EntryId { term, index });
-        let told = |term, committed| Some(LeaderCommitIndex { term, committed });
+        let first_commit = |term, committed| Some(LeaderCommitIndex { term, committed });
         let leader = part(Role::Leader, 5, Some(1));
         let follower = part(Role::Follower, 5, Some(2));
         let orphan = part(Role::Follower, 5, None);
         let candidate = part(Role::Candidate, 6, None);
         let table = [
-            // A leader: once the first entry of its own term is applied.
+            // A leader is ready once the first entry of its term is applied.
             (&leader, None, None, false),
             (&leader, id(4, 90), None, false),
             (&leader, id(5, 91), None, true),
-            // A follower: also what this leader named as committed first.
-            (&follower, None, told(5, Some(91)), false),
-            (&follower, id(4, 90), told(5, Some(90)), false),
+            // A follower must also reach the first commit index that this leader sent.
+            (&follower, None, first_commit(5, Some(91)), false),
+            (&follower, id(4, 90), first_commit(5, Some(90)), false),
             (&follower, id(5, 91), None, false),
-            (&follower, id(5, 91), told(4, Some(80)), false),
-            (&follower, id(5, 91), told(5, Some(91)), true),
-            (&follower, id(5, 91), told(5, Some(120)), false),
-            (&follower, id(5, 120), told(5, Some(120)), true),
-            (&follower, id(5, 91), told(5, None), true),
-            // Without a leader in the term: not at all.
-            (&orphan, id(5, 91), told(5, Some(91)), false),
-            (&candidate, id(6, 91), told(6, Some(91)), false),
+            (&follower, id(5, 91), first_commit(4, Some(80)), false),
+            (&follower, id(5, 91), first_commit(5, Some(91)), true),
+            (&follower, id(5, 91), first_commit(5, Some(120)), false),
+            (&follower, id(5, 120), first_commit(5, Some(120)), true),
+            (&follower, id(5, 91), first_commit(5, None), true),
+            // A node without a leader is never ready.
+            (&orphan, id(5, 91), first_commit(5, Some(91)), false),
+            (&candidate, id(6, 91), first_commit(6, Some(91)), false),
         ];
-        for (role_state, applied, heard, expected) in table {
+        for (role_state, applied, leader_commit, expected) in table {
             assert_eq!(
-                ready(role_state, applied, heard),
+                ready(role_state, applied, leader_commit),
                 expected,
-                "{role_state:?} {applied:?} {heard:?}"
+                "{role_state:?} {applied:?} {leader_commit:?}"
             );
         }
     }

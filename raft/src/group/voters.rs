@@ -1,8 +1,8 @@
-//! Adding a voter to a running group, and removing one. Each step follows from the membership as it is, so whoever leads goes on
-//! where another was interrupted.
+//! Adding and removing voters in a running group (Raft thesis chapter 4).
 //!
-//! One voter at a time: then a majority of all voters of a joint membership meets every majority of the old and of the new ones,
-//! which the lease rests on.
+//! Each step is derived from the current membership, so a new leader can continue an interrupted
+//! change. Only one voter changes at a time. A majority of all voters in the joint membership then
+//! intersects every majority of the old and of the new voters, which the leader lease relies on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,25 +15,27 @@ use crate::peer::ConfigChecksum;
 use crate::types::{NodeId, NodeName, Peer};
 
 const VOTERS_MIN: usize = 3;
-const ANSWER_BOUND: Duration = Duration::from_millis(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Why the voters are not as wanted.
+/// Reason why a voter change has not completed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VoterError {
-    /// Asking again goes on with it.
+    /// The change is in progress or is waiting for a node. Call again to continue it.
     #[error("{0}")]
     NotYet(String),
+    /// The change is not allowed, and a retry will not help.
     #[error("{0}")]
     Refused(String),
 }
 
-/// The group as its leader sees it.
+/// The leader's view of the membership, from which the next step is derived.
 struct Situation {
     leader: NodeId,
     voters: BTreeSet<NodeId>,
     members: BTreeSet<NodeId>,
     is_joint: bool,
-    /// Nodes that answer, name the leader's nodes in their configuration, and have nearly all of the log.
+    /// Nodes that respond, are configured with the same node ids as the leader, and have nearly
+    /// caught up.
     fit: BTreeSet<NodeId>,
 }
 
@@ -50,7 +52,8 @@ enum Step {
     TooFew,
 }
 
-/// What to do next, so that `node` votes, or is no member.
+/// Returns the next step towards making `node` a voter if `votes` is set, or removing it from the
+/// group otherwise.
 fn next_step(now: &Situation, node: NodeId, votes: bool) -> Step {
     let (is_member, is_voter) = (now.members.contains(&node), now.voters.contains(&node));
     let after = &now.voters ^ &BTreeSet::from([node]);
@@ -74,7 +77,15 @@ fn not_yet(why: impl ToString) -> VoterError {
 }
 
 impl Group {
-    /// Has this node, the leader, do the next step to make `node` a voter, or no member. The voters, once it is so and committed.
+    /// Performs the next step towards making `node` a voter if `votes` is set, or removing it from
+    /// the group otherwise. Must be called on the leader. Returns the voters once the change is
+    /// committed.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`VoterError::NotYet`] after each intermediate step, so the caller must repeat the
+    /// call. Returns [`VoterError::Refused`] if a new voter is not in `dLegerPeers`, or if the
+    /// group would have fewer than three voters.
     pub async fn set_voter(&self, node: NodeId, votes: bool) -> Result<Vec<NodeId>, VoterError> {
         let name = NodeName(node);
         if votes && !self.inner.config.peers.contains_key(&node) {
@@ -94,11 +105,12 @@ impl Group {
             Step::RemoveLearner => ChangeMembers::RemoveNodes(one),
             Step::HandOver => {
                 self.transfer().await;
-                return Err(not_yet(format!("{name} hands leadership over")));
+                return Err(not_yet(format!("{name} is transferring leadership")));
             }
             Step::WaitFor(other) => {
                 return Err(not_yet(format!(
-                    "waiting for {}: it must run, with the leader's dLegerPeers, and have the log",
+                    "waiting for {}: it must be running with the leader's dLegerPeers and have \
+                     caught up",
                     NodeName(other)
                 )));
             }
@@ -111,7 +123,7 @@ impl Group {
         tracing::info!(node = %name, votes, "changing the members");
         let changed = self.inner.raft.change_membership(change, false).await;
         changed.map_err(not_yet)?;
-        Err(not_yet("the members are being changed"))
+        Err(not_yet("a membership change is in progress"))
     }
 
     async fn situation(&self) -> Result<Situation, VoterError> {
@@ -119,9 +131,9 @@ impl Group {
         let ours = ConfigChecksum::of(&inner.config.peers, &inner.config.must_match);
         let links = inner.links.all();
         let fit = join_all(links.iter().map(|(node, link)| async move {
-            let said = link.peer_status(ANSWER_BOUND).await?;
-            let has_log = !said.needs_resync && self.lag(*node) <= TRANSFER_LAG_MAX;
-            (has_log && said.config.same_nodes(ours)).then_some(*node)
+            let status = link.peer_status(RESPONSE_TIMEOUT).await?;
+            let has_log = !status.needs_resync && self.lag(*node) <= TRANSFER_LAG_MAX;
+            (has_log && status.config.same_nodes(ours)).then_some(*node)
         }))
         .await;
         let settled = inner.raft.with_raft_state(|state| {
@@ -130,7 +142,8 @@ impl Group {
             is_committed.then(|| stored.effective().membership().clone())
         });
         let settled = settled.await.map_err(not_yet)?;
-        // The lease is reckoned by the view's voters: they must never be two changes behind.
+        // The lease is computed from the view's voters, so the view must never be two changes
+        // behind.
         let known = inner.view.borrow().voters.clone();
         let members = settled.filter(|members| members.voter_ids().eq(known));
         let members = members.ok_or_else(|| not_yet("the last change is not committed yet"))?;
@@ -149,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn voters_change_one_at_a_time_and_only_where_a_majority_of_the_new_ones_is_fit() {
+    fn voters_change_one_at_a_time_and_only_with_a_caught_up_new_majority() {
         let nodes = |digits: &str| {
             digits
                 .bytes()

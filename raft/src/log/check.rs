@@ -1,4 +1,8 @@
-//! Checks of the files of an open log. What memory still knows is written again here; entries come from other nodes.
+//! Integrity checks and in-place repair for an open log.
+//!
+//! Headers, durable marks, entry tables and the small metadata files are rewritten from memory or
+//! from their second copy. Damaged entries are replaced with copies that the caller fetched from
+//! other nodes.
 
 use std::io;
 use std::path::Path;
@@ -19,12 +23,12 @@ use super::repair::raw_directory::Directory;
 use super::shared::queue::{Job, Repair};
 use crate::types::Position;
 
-/// A segment of an open log, as it was at some moment.
+/// A segment of an open log, captured at one point in time for a check or a repair.
 #[derive(Clone)]
 pub(crate) struct Held {
     pub extent: Extent,
     segment: Arc<Segment>,
-    /// Header of the segment after it.
+    /// Header of the following segment, if there is one.
     next: Option<Header>,
     generation: u64,
 }
@@ -39,7 +43,7 @@ impl Log {
         Directory::new(self.shared.files.clone(), &options.dir, &options.group)
     }
 
-    /// As [`Log::blocking`]; where `read` meets damage, it is done again after the repair.
+    /// Like [`Log::blocking`], but if `read` finds damage, waits for the repair and retries.
     pub async fn read_repaired<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> io::Result<T> + Clone + Send + 'static,
@@ -58,7 +62,8 @@ impl Log {
         }
     }
 
-    /// The segment that begins at `first`. `None`: it has left the log, or nothing in it is durable.
+    /// Captures the segment that starts at `first`. Returns `None` if the segment is no longer in
+    /// the log or has no durable entry.
     pub async fn hold(&self, first: Position) -> io::Result<Option<Held>> {
         let (segment, next, durable, generation) = {
             let state = self.shared.state.lock();
@@ -98,13 +103,14 @@ impl Log {
         }))
     }
 
-    /// Whether the segment is still as it was held: neither purged, nor the log truncated.
+    /// Returns whether `held` is still valid: its segment was not purged, and the log was not
+    /// truncated.
     pub fn still_has(&self, held: &Held) -> bool {
         let state = self.shared.state.lock();
         state.generation == held.generation && state.holds(&held.segment)
     }
 
-    /// Writes entries over damaged ones; durable when this returns.
+    /// Durably overwrites damaged entries with proven copies. Fails if `held` is no longer valid.
     pub async fn patch(&self, held: &Held, entries: Proven) -> io::Result<()> {
         self.submit_repair(held, Repair::Entries(held.extent.clone(), entries))
             .await?;
@@ -116,10 +122,13 @@ impl Log {
 
     async fn submit_repair(&self, held: &Held, what: Repair) -> io::Result<()> {
         self.wait(|done| {
-            // Under the lock: a truncation is either seen here, or carried out after the job.
+            // Checked under the lock, so a truncation is either detected here or queued after this
+            // job.
             let state = self.shared.state.lock();
             if state.generation != held.generation || !state.holds(&held.segment) {
-                return Err(io::Error::other("the log has changed meanwhile"));
+                return Err(io::Error::other(
+                    "the segment was truncated or purged during the repair",
+                ));
             }
             self.push(Job::Repair {
                 what: what.into(),
@@ -130,17 +139,20 @@ impl Log {
     }
 
     fn note_repair(&self, path: &Path, what: &str) {
-        tracing::warn!("{}: {what} was damaged: repaired", path.display());
+        tracing::warn!(
+            "{}: {what} was damaged and has been repaired",
+            path.display()
+        );
         self.damaged_segments()
             .repairs
             .fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Checks both headers and both durable marks of a segment.
+    /// Checks both headers and both durable marks of a segment, and rewrites any that are damaged.
     pub async fn check_header(&self, held: &Held) -> io::Result<()> {
         let Extent { file, header, .. } = held.extent.clone();
-        let is_whole = move || Ok(header::repair_writes(&*file, &header, None)?.is_empty());
-        if self.fails_twice(is_whole).await? {
+        let is_intact = move || Ok(header::repair_writes(&*file, &header, None)?.is_empty());
+        if self.fails_twice(is_intact).await? {
             self.submit_repair(held, Repair::Header(held.extent.clone()))
                 .await?;
             self.note_repair(&held.extent.path, "a header or a durable mark");
@@ -148,7 +160,7 @@ impl Log {
         Ok(())
     }
 
-    /// A single look may see a slot that is half written.
+    /// Returns true if `check` fails twice in a row. A single read can see a half-written slot.
     async fn fails_twice(
         &self,
         check: impl Fn() -> io::Result<bool> + Send + 'static,
@@ -156,7 +168,8 @@ impl Log {
         self.blocking(move || Ok(!check()? && !check()?)).await
     }
 
-    /// Checks the entry table of a sealed segment, whose entries have just been read.
+    /// Checks the entry table file of a sealed segment and rebuilds it if necessary. Called after
+    /// the segment's entries have been scrubbed.
     pub async fn check_table(&self, held: &Held) -> io::Result<()> {
         let Some(next) = held.next.filter(|_| held.segment.pinned_table().is_none()) else {
             return Ok(());
@@ -172,7 +185,8 @@ impl Log {
                     log.note_repair(&path, "the entry table");
                 }
             }
-            // What no consumer reads leaves the page cache: the next check reads the disk.
+            // Evict the segment from the page cache unless a reader has it open, so that the next
+            // scrub reads the disk.
             let is_read = shared.state.lock().open_files.get(segment).is_some();
             if is_read {
                 Ok(())
@@ -183,13 +197,13 @@ impl Log {
         .await
     }
 
-    /// Checks `vote`, `purged` and `node.id`.
+    /// Checks the files `vote`, `purged` and `node.id`, and rewrites any damaged copy.
     pub async fn check_small_files(&self) -> io::Result<()> {
         let options = &self.shared.options;
         for name in [VOTE, PURGED] {
             let (files, path) = (self.shared.files.clone(), options.dir.join(name));
-            let is_whole = move || Ok(!files.exists(&path)? || slots::are_whole(&*files, &path)?);
-            if self.fails_twice(is_whole).await? {
+            let is_intact = move || Ok(!files.exists(&path)? || slots::are_intact(&*files, &path)?);
+            if self.fails_twice(is_intact).await? {
                 self.wait(|done| {
                     let state = self.shared.state.lock();
                     let what = Repair::Slots(state.purged);

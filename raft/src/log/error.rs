@@ -1,63 +1,105 @@
-//! Errors of opening and reading the log.
+//! Errors from opening and reading the log.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::types::Position;
 
-/// Why a data directory cannot be opened. Every text names the file and what to do about it.
+/// Reason why a data directory cannot be opened. Each message names the file and, where possible,
+/// the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
+    /// A file operation failed.
     #[error("{path}: {source}")]
-    Io { path: PathBuf, source: io::Error },
+    Io {
+        /// The affected file or directory.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// Another process holds the directory's lock.
     #[error(
         "{path} is in use by another process; two nodes must not share a data directory (storePathRootDir)"
     )]
-    Locked { path: PathBuf },
+    Locked {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// The directory belongs to another node or group.
     #[error(
         "{path} belongs to {found}, but this node is {expected}; check dLegerGroup, dLegerSelfId and storePathRootDir"
     )]
     Foreign {
+        /// The data directory.
         path: PathBuf,
+        /// The owner recorded in the directory.
         found: String,
+        /// This node's identity.
         expected: String,
     },
+    /// A file has an unsupported format version.
     #[error(
-        "{path}: format version {found} is not this program's ({known}); start the version that wrote it"
+        "{path}: unsupported format version {found} (this program supports {known}); run the \
+         version that wrote the file"
     )]
     Version {
+        /// The affected file.
         path: PathBuf,
+        /// The format version of the file.
         found: u32,
+        /// The format version that this program supports.
         known: u32,
     },
+    /// Data that was known to be durable is damaged or missing.
     #[error(
-        "{path}: entry {entry} at byte {offset} is damaged, before the position that was durable ({durable}); \
-         the log was not cut. The other nodes still hold the entry: restore this file from a copy, or empty \
-         the data directory while all other nodes are up, and let the node be filled again"
+        "{path}: entry {entry} at byte {offset} is damaged, before the durable position \
+         {durable}; the log was not truncated. Restore this file from a backup, or wipe the data \
+         directory while all other nodes are up, so that this node resyncs from them"
     )]
     Damaged {
+        /// The affected file.
         path: PathBuf,
+        /// Byte offset of the entry in the file.
         offset: u64,
+        /// Description of the entry, for the message.
         entry: String,
+        /// Position up to which the log was known to be durable.
         durable: Position,
     },
+    /// An entry has a valid checksum, but was written by a newer version or for another group.
     #[error(
-        "{path}: entry {entry} at byte {offset} is whole, but no entry of this program's for this group; the log was \
-         not cut. A newer version, or a node of another group, has written to this directory: start that one"
+        "{path}: entry {entry} at byte {offset} has a valid checksum, but was written by a \
+         newer version or by a node of another group; the log was not truncated. Start the \
+         version or the node that wrote this directory"
     )]
     Unknown {
+        /// The affected file.
         path: PathBuf,
+        /// Byte offset of the entry in the file.
         offset: u64,
+        /// Description of the entry, for the message.
         entry: String,
     },
+    /// The newest segment that the vote file records does not exist.
     #[error(
-        "{path}: the newest segment of the log, which begins at position {first}, is missing, and with it what \
-         this node confirmed. Put the file back, or empty the data directory while all other nodes are up, \
-         and let the node be filled again"
+        "{path}: the newest log segment (first position {first}) is missing, including entries \
+         that this node acknowledged. Restore the file, or wipe the data directory while all \
+         other nodes are up, so that this node resyncs from them"
     )]
-    Missing { path: PathBuf, first: Position },
-    #[error("{path}: {what}. A node that does not know how it voted must not vote")]
-    Vote { path: PathBuf, what: String },
+    Missing {
+        /// The missing file.
+        path: PathBuf,
+        /// First position of the missing segment.
+        first: Position,
+    },
+    /// The vote file is missing, damaged or older than the log.
+    #[error("{path}: {what}. This node cannot start, because it could vote twice in one term")]
+    Vote {
+        /// The vote file.
+        path: PathBuf,
+        /// Description of the problem.
+        what: String,
+    },
 }
 
 impl OpenError {
@@ -69,20 +111,32 @@ impl OpenError {
     }
 }
 
-/// Why bytes at a position could not be read.
+/// Reason why a positioned read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
+    /// The position was purged, or is beyond the end of the log.
     #[error("position {0} is not in this log")]
     OutOfRange(Position),
+    /// Reading the segment file failed.
     #[error("{path}: {source}")]
-    Io { path: PathBuf, source: io::Error },
-    /// The bytes on this disk are not what was written. Retrying helps once they are repaired.
+    Io {
+        /// The affected file.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// The bytes on disk differ from those that were written. A retry succeeds once the segment has
+    /// been repaired.
     #[error(
-        "{path}: entry {entry} at byte {offset} is damaged and not served; the other nodes hold it"
+        "{path}: entry {entry} at byte {offset} is damaged and is not served until it is \
+         repaired from another node"
     )]
     Damaged {
+        /// The affected file.
         path: PathBuf,
+        /// Byte offset of the entry in the file.
         offset: u64,
+        /// Description of the entry, for the message.
         entry: String,
     },
 }

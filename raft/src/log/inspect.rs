@@ -1,6 +1,7 @@
-//! Reading a data directory offline, changing nothing and taking no lock: every check, every finding named.
+//! Offline verification of a data directory, for `quorumlog log dump` and `quorumlog log verify`.
 //!
-//! For `quorumlog log dump|verify`. On a directory in use the last entries may look torn.
+//! Inspection changes nothing and takes no lock. If a running node uses the directory, the last
+//! entries may be reported as a torn tail.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -23,16 +24,19 @@ use super::recovery::tail::{Decision, Stop, beginning, decide};
 use crate::env::Files;
 use crate::types::{EntryId, Position};
 
-/// Something that is not as it should be.
+/// A problem found in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
+    /// The affected file.
     pub path: PathBuf,
-    /// Byte in the file.
+    /// Byte offset of the problem in the file.
     pub offset: u64,
-    /// Index of the entry that should be there.
+    /// Index of the entry that was expected at `offset`, if the problem concerns an entry.
     pub index: Option<u64>,
+    /// Description of the problem.
     pub what: String,
-    /// False for what a start repairs by itself: a torn tail, an entry table.
+    /// False if a node fixes the problem locally, as it does for a torn tail or a damaged entry
+    /// table.
     pub fatal: bool,
 }
 
@@ -46,56 +50,73 @@ impl fmt::Display for Finding {
     }
 }
 
-/// One segment file.
+/// Summary of one segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentReport {
+    /// Path of the segment file.
     pub path: PathBuf,
+    /// Position of the first entry.
     pub first: Position,
     /// Position after the last valid entry.
     pub end: Position,
+    /// Index of the first entry.
     pub first_index: u64,
+    /// The last valid entry, if there is one.
     pub last: Option<EntryId>,
+    /// Number of valid entries.
     pub entries: u64,
-    /// True for all but the last.
+    /// True for every segment except the last.
     pub sealed: bool,
     /// The newest durable mark in the header; `None` when both slots are damaged.
     pub mark: Option<Mark>,
 }
 
-/// What a data directory holds.
+/// Result of inspecting a data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
+    /// The owner of the directory, if `node.id` is readable.
     pub identity: Option<Identity>,
+    /// The node's latest vote, if there is a readable one.
     pub vote: Option<Vote>,
+    /// The purge watermark, if the log has been purged.
     pub purged: Option<Purged>,
-    /// Oldest first.
+    /// The readable segments, oldest first.
     pub segments: Vec<SegmentReport>,
+    /// All problems found.
     pub findings: Vec<Finding>,
 }
 
 impl Report {
-    /// Would a node start on this directory, and find every entry whole?
+    /// Returns true if no finding is fatal: a node would start from this directory and find every
+    /// entry intact.
     pub fn sound(&self) -> bool {
         self.findings.iter().all(|finding| !finding.fatal)
     }
 }
 
-/// One valid entry.
+/// A valid entry, as passed to the visitor of [`inspect`].
 #[derive(Clone, Debug)]
 pub struct Inspected<'a> {
+    /// Path of the segment file that holds the entry.
     pub path: &'a Path,
-    /// Byte of the entry in the file.
+    /// Byte offset of the entry in the file.
     pub offset: u64,
+    /// Position of the entry in the log.
     pub position: Position,
+    /// Term and index of the entry.
     pub id: EntryId,
-    /// `normal`, `blank` or `membership`.
+    /// Type of the entry: `normal`, `blank` or `membership`.
     pub kind: &'static str,
-    /// As on disk; for a membership, its encoding.
+    /// The payload as stored on disk.
     pub payload: Bytes,
 }
 
-/// Walks everything below `dir`, calls `visit` for each valid entry in log order, and reports the rest.
-/// Fails only where the directory itself cannot be read.
+/// Verifies the data directory `dir`, calls `visit` for each valid entry in log order, and reports
+/// all problems.
+///
+/// # Errors
+///
+/// Fails only if the log directory cannot be listed. Every other problem is a [`Finding`].
 pub fn inspect(
     dir: &Path,
     files: &dyn Files,
@@ -124,12 +145,12 @@ pub fn inspect(
             Err(finding) => report.findings.push(finding),
         }
     }
-    // One that is there and cannot be read was named above.
+    // A first segment that exists but is unreadable has been reported above.
     if let Some(found) = opened.first()
         && segments.first() == Some(&found.header.first)
         && !is_beginning(&found.header, report.purged)
     {
-        let what = "a segment before it is missing";
+        let what = "the preceding segment is missing";
         report.findings.push(fatal(&found.path, 0, None, what));
     }
     if let Some(newest) = newest
@@ -158,7 +179,8 @@ pub fn inspect(
     Ok(report)
 }
 
-/// Reads the files beside the log; returns where its newest segment begins, if that is known.
+/// Reads the metadata files into `report`. Returns the first position of the newest segment that
+/// the vote file records.
 fn small_files(dir: &Path, files: &dyn Files, report: &mut Report) -> Option<Position> {
     let mut newest = None;
     let path = dir.join(NODE_ID);
@@ -180,7 +202,7 @@ fn small_files(dir: &Path, files: &dyn Files, report: &mut Report) -> Option<Pos
         Ok((_, purged)) => report.purged = purged,
         Err(error) => report.findings.push(fatal(&path, 0, None, error)),
     }
-    // A copy of a cut tail has neither a lock nor a snapshot.
+    // The saved copy of a truncated tail has no lock file and needs no snapshot.
     let is_node = files
         .exists(&dir.join(super::format::names::LOCK))
         .unwrap_or(false);
@@ -206,8 +228,8 @@ fn fatal(path: &Path, offset: u64, index: Option<u64>, what: impl ToString) -> F
     }
 }
 
-/// A segment's header. Its file is opened again for its entries: a long log has more segments than a process may
-/// have files.
+/// The header of a segment. The file is reopened for the scan, because a long log can have more
+/// segments than the open-file limit allows.
 struct Opened {
     path: PathBuf,
     header: Header,
@@ -227,12 +249,13 @@ fn open(
     let block = header::read_block(file.as_ref()).map_err(|error| damaged(error.to_string()))?;
     let header = Header::decode(&block).map_err(|error| match error {
         HeaderError::Torn => damaged("the header is damaged".to_string()),
-        HeaderError::Version(version) => {
-            damaged(format!("format version {version} is not this program's"))
-        }
+        HeaderError::Version(version) => damaged(format!("unsupported format version {version}")),
     })?;
     if header.first != first {
-        return Err(damaged(format!("the header is that of {}", header.first)));
+        return Err(damaged(format!(
+            "the header belongs to the segment at position {}",
+            header.first
+        )));
     }
     if group.is_some_and(|group| group != header.group) {
         return Err(damaged("the segment belongs to another group".to_string()));
@@ -244,7 +267,7 @@ fn open(
     })
 }
 
-/// What follows a segment: where it begins, and its header, if that can be read.
+/// First position and, if readable, header of the following segment.
 struct Next {
     first: Option<Position>,
     header: Option<Header>,
@@ -293,7 +316,7 @@ fn walk(
     let end = table.end;
     let offset = HEADER_BYTES + (end - header.first);
     if let Some(error) = bad {
-        judge(found, next.first.is_some(), &table, &error, offset, report);
+        classify_end(found, next.first.is_some(), &table, &error, offset, report);
     }
     if let Some(next) = &next.header {
         check_table(files, found, &table, next, report);
@@ -310,8 +333,9 @@ fn walk(
     });
 }
 
-/// Is what ends a segment's entries damage, a torn tail, or simply the end?
-fn judge(
+/// Classifies the error that ended a segment scan as damage, a torn tail or the normal end, and
+/// records a finding for the first two.
+fn classify_end(
     found: &Opened,
     sealed: bool,
     table: &Table,
@@ -320,17 +344,20 @@ fn judge(
     report: &mut Report,
 ) {
     let stop = Stop::of(error);
-    // Without a mark nothing may be cut.
+    // Without a durable mark, no entry may be treated as a torn tail.
     let durable = found.mark.map_or(Position::MAX, |mark| mark.position);
     let (what, fatal) = match decide(table.end, &stop, durable) {
         _ if sealed => (format!("{error}, in a sealed segment"), true),
         Decision::Refuse if found.mark.is_none() => ("both durable marks are damaged".into(), true),
         Decision::Refuse if stop == Stop::Unknown => (error.to_string(), true),
         Decision::Refuse => (
-            format!("{error}, before the position that was durable ({durable})"),
+            format!("{error}, before the durable position {durable}"),
             true,
         ),
-        Decision::Truncate => (format!("torn tail, cut at the next start: {error}"), false),
+        Decision::Truncate => (
+            format!("torn tail, truncated at the next start: {error}"),
+            false,
+        ),
         Decision::Keep => return,
     };
     report.findings.push(Finding {
@@ -351,7 +378,7 @@ fn check_table(
 ) {
     if table.end == next.first && !table.fits(&found.header, next) {
         let what = format!(
-            "entries up to {:?}, but the next segment follows {:?}",
+            "the segment ends with entry {:?}, but the next segment expects {:?}",
             table.last(),
             next.prev
         );

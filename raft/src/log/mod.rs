@@ -1,7 +1,11 @@
-//! The log on this node's disk: segment files, the log writer, the vote file, recovery, positioned reads.
+//! The node's on-disk Raft log: segment files, log writer, vote file, snapshots and recovery.
 //!
-//! Owns every byte below the data directory's `log/`, `vote`, `node.id`, `unfilled` and `LOCK`. Knows nothing of peers
-//! or of openraft.
+//! This module owns the log's files in the data directory. It does not depend on peers or on
+//! openraft.
+//!
+//! A change takes effect in memory first, under one lock, and is visible to readers immediately. A
+//! single writer then applies the queued changes to disk in the same order. An entry is reported
+//! durable only after fsync, and a failed write or fsync stops the log permanently.
 
 mod check;
 mod error;
@@ -52,23 +56,24 @@ use self::shared::state::State;
 use crate::env::WriterMode;
 use crate::types::{EntryId, Members, Position};
 
-/// Bytes of entries that may wait for the log writer before callers have to.
+/// Bytes of queued entries at which [`Log::wait_for_capacity`] starts to apply backpressure.
 const MAX_WAITING: u64 = 64 << 20;
 
-/// The log of this node. Cheap to clone. Dropping the last one ends the log writer after what is queued.
+/// Handle to the node's log. Cheap to clone. When the last handle is dropped, the writer finishes
+/// the queued jobs and stops.
 #[derive(Clone)]
 pub(crate) struct Log {
     shared: Arc<Shared>,
     _owner: Arc<Owner>,
 }
 
-/// Ends the writer when nobody can queue anything any more.
+/// Guard that stops the writer when the last [`Log`] handle is dropped.
 struct Owner(Arc<Shared>);
 
 impl Drop for Owner {
     fn drop(&mut self) {
         let done: Done = Box::new(|_| {});
-        // Refused when the writer has ended already.
+        // The push fails only if the writer has already stopped.
         let _ = self.0.queue.push(Job::Close { done });
     }
 }
@@ -81,12 +86,13 @@ impl Log {
         }
     }
 
-    /// Positioned reads of this log.
+    /// Returns a handle for positioned reads.
     pub fn reader(&self) -> LogReader {
         LogReader::of(self.shared.clone())
     }
 
-    /// The last entry in the log, maybe not durable; what was purged when there is none.
+    /// Returns the last entry, which may not be durable yet. For an empty log, returns the last
+    /// purged entry.
     pub fn appended(&self) -> Option<EntryId> {
         self.shared.state.lock().last
     }
@@ -95,23 +101,23 @@ impl Log {
         self.shared.state.lock().durable_end
     }
 
-    /// The last entry that is durable here.
+    /// Returns the last entry that is durable on this node.
     pub fn durable(&self) -> Option<EntryId> {
         self.shared.state.lock().durable
     }
 
-    /// Up to where the log's beginning was given up.
+    /// Returns the last purged entry.
     pub fn purged(&self) -> Option<EntryId> {
         self.shared.state.lock().purged.map(|purged| purged.id)
     }
 
-    /// Whether the directory was made empty and has not been filled since: what the node promised from an
-    /// earlier one, votes and entries, may be missing.
+    /// Returns whether the resync marker exists: this node may have lost votes or entries that it
+    /// acknowledged earlier.
     pub fn needs_resync(&self) -> bool {
         self.shared.needs_resync.load(Ordering::Acquire)
     }
 
-    /// Records that nothing is missing any more. Durable when this returns.
+    /// Durably removes the resync marker.
     pub async fn mark_resynced(&self) -> io::Result<()> {
         if !self.needs_resync() {
             return Ok(());
@@ -126,8 +132,8 @@ impl Log {
         .await
     }
 
-    /// Bytes of entries that fit into the active segment, if there was no space to make the next one in advance.
-    /// `None`: it is there, or being made.
+    /// Returns the bytes left in the active segment if the disk was too full to preallocate the
+    /// next one. Returns `None` if the next segment exists or is being preallocated.
     pub fn bytes_before_roll(&self) -> Option<u64> {
         if !self.shared.next_segment_missing.load(Ordering::Acquire) {
             return None;
@@ -139,9 +145,9 @@ impl Log {
         Some(segment.header.capacity.saturating_sub(table.used()))
     }
 
-    /// Tries again to make the next segment in advance.
-    pub fn make_next(&self) {
-        // Refused when the log is closed, and then nothing is needed.
+    /// Asks the writer to retry the preallocation of the next segment.
+    pub fn retry_preallocation(&self) {
+        // The push fails only if the log is closed, which needs no next segment.
         let _ = self.push(Job::Prepare);
     }
 
@@ -150,25 +156,26 @@ impl Log {
         self.shared.state.lock().end
     }
 
-    /// First position of the segment that holds `position` (or will, when it is the end).
+    /// Returns the first position of the segment that holds `position`. The end of the log belongs
+    /// to the last segment.
     pub fn segment_of(&self, position: Position) -> Option<Position> {
         let state = self.shared.state.lock();
         let at = state.segment_of(position)?;
         state.segments.get(at).map(|segment| segment.header.first)
     }
 
-    /// The last saved vote; `None` when this node never voted.
+    /// Returns the last saved vote, or `None` if this node has never voted.
     pub fn vote(&self) -> Option<Vote> {
         self.shared.state.lock().vote
     }
 
-    /// The last entry known to be committed, as far as that was recorded.
+    /// Returns the last entry recorded as committed.
     pub fn committed(&self) -> Option<EntryId> {
         self.shared.state.lock().committed
     }
 
-    /// Records that what this node promised may be missing from now on. Durable when this returns.
-    pub async fn mark_lost(&self) -> io::Result<()> {
+    /// Durably creates the resync marker, because this node may lack data that it acknowledged.
+    pub async fn mark_needs_resync(&self) -> io::Result<()> {
         let shared = self.shared.clone();
         self.blocking(move || {
             let path = shared.options.dir.join(RESYNC_MARKER);
@@ -179,18 +186,20 @@ impl Log {
         .await
     }
 
-    /// Keeps a copy of all entries after `keep`; where it is. Nothing may be appended meanwhile.
+    /// Copies the entries after index `keep` to a separate directory and returns its path, or
+    /// `None` if there are no such entries. The caller must not append concurrently.
     pub async fn copy_tail(&self, keep: Option<u64>) -> io::Result<Option<PathBuf>> {
         self.barrier().await?;
         let shared = self.shared.clone();
         self.blocking(move || tail_copy::copy(&shared, keep)).await
     }
 
-    /// The newest membership in the log, or in its snapshot. Each begins a segment.
+    /// Returns the newest membership in the log or its snapshot. A membership entry always starts a
+    /// segment, so only first entries are read.
     pub async fn last_members(&self) -> io::Result<Option<Members>> {
         let (reader, mut segments) = (self.reader(), self.shared.state.lock().segments.clone());
         let possible = self.blocking(move || {
-            segments.retain(|segment| !reader.begins_plainly(segment.header.first));
+            segments.retain(|segment| !reader.starts_without_membership(segment.header.first));
             Ok(segments)
         });
         for segment in possible.await?.iter().rev() {
@@ -205,19 +214,19 @@ impl Log {
         Ok(self.snapshot_mark().map(|mark| mark.members))
     }
 
-    /// Remembers what is committed. Recorded along with later writes, without waiting.
+    /// Records the last committed entry. It is persisted with the next durable mark.
     pub fn set_committed(&self, committed: Option<EntryId>) {
         self.shared.state.lock().committed = committed;
     }
 
-    /// The last entry of each term among the entries `from..=to`, oldest first. Reads the tables of only
-    /// those segments in which the term changes.
+    /// Returns the last entry of each term within `from..=to`, oldest first. Reads the entry table
+    /// only of segments in which the term changes. May block.
     pub fn last_of_terms(&self, from: u64, to: u64) -> io::Result<Vec<EntryId>> {
         entries::last_of_terms(&self.shared, from, to)
     }
 
-    /// The entries `range` as far as the log holds them, oldest first; stops after `limit` bytes, but never
-    /// before the first entry. Does not block the runtime.
+    /// Reads the entries of `range` that the log holds, oldest first. Returns at most `limit`
+    /// bytes, but at least one entry. Does not block the runtime.
     pub async fn read_entries(&self, range: Range<u64>, limit: u64) -> io::Result<Vec<Record>> {
         if let Some(records) = entries::read_cached(&self.shared, &range, limit) {
             return Ok(records);
@@ -227,7 +236,7 @@ impl Log {
             .await
     }
 
-    /// Runs what waits for the disk away from the runtime's workers (in the simulation: here).
+    /// Runs blocking disk I/O on tokio's blocking pool, or inline in the simulation.
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -240,20 +249,22 @@ impl Log {
         }
     }
 
-    /// Becomes `Some(why)` when the log cannot be written any more. Nothing is durable after that; the
-    /// process must end.
+    /// Returns a channel that receives the reason if a write or fsync fails. The log then accepts
+    /// no more writes, and the process must exit.
     pub fn fatal(&self) -> watch::Receiver<Option<String>> {
         self.shared.fatal.subscribe()
     }
 
-    /// Waits until the log writer has caught up enough to take more.
-    pub async fn room(&self) {
-        self.shared.queue.room(MAX_WAITING).await;
+    /// Waits until the writer's queue is below its size limit.
+    pub async fn wait_for_capacity(&self) {
+        self.shared.queue.wait_for_capacity(MAX_WAITING).await;
     }
 
-    /// Adds entries; they can be read when this returns. `done` is called when they are durable (or, with
-    /// asynchronous flushing, written), or with the error that ended the log. Refuses, without calling
-    /// `done`, entries that do not follow the last one.
+    /// Appends entries, which are readable as soon as this returns.
+    ///
+    /// `done` is called once the entries are durable (with `ASYNC_FLUSH`, written), or with the
+    /// error that stopped the log. Entries that do not follow the last entry are rejected without
+    /// calling `done`.
     pub fn append(&self, entries: Vec<NewEntry>, done: Done) -> io::Result<()> {
         let mut state = self.shared.state.lock();
         self.check(&state)?;
@@ -266,17 +277,17 @@ impl Log {
         Ok(())
     }
 
-    /// Waits until everything queued before is durable.
+    /// Waits until all earlier appends are durable (with `ASYNC_FLUSH`, written).
     pub async fn barrier(&self) -> io::Result<()> {
         self.wait(|done| self.push(Job::Barrier { done })).await
     }
 
-    /// Saves a vote, after everything queued before; durable when this returns.
+    /// Durably saves a vote, ordered after all queued writes.
     pub async fn save_vote(&self, vote: Vote) -> io::Result<()> {
         self.wait(|done| self.push(Job::Vote { vote, done })).await
     }
 
-    /// Removes every entry after `keep` (`None`: all). Durable when this returns.
+    /// Durably removes every entry after index `keep`, or all entries if `keep` is `None`.
     pub async fn truncate_after(&self, keep: Option<u64>) -> io::Result<()> {
         self.wait(|done| {
             let table = entries::table_to_reopen(&self.shared, keep)?;
@@ -290,13 +301,15 @@ impl Log {
         .await
     }
 
-    /// Gives up every entry up to `upto`; whole segments are removed. `end`: where the log goes on when
-    /// it holds nothing after `upto`. Durable when this returns.
+    /// Durably purges all entries up to and including `upto`, and deletes the segments that hold no
+    /// later entry.
+    ///
+    /// If `upto` is beyond the last entry, the log continues at position `end`.
     pub async fn purge(&self, upto: EntryId, end: Option<Position>) -> io::Result<()> {
         self.wait(|done| self.begin_purge(upto, end, done)).await
     }
 
-    /// As [`Log::purge`], without waiting for the disk.
+    /// Like [`Log::purge`], but calls `done` on completion instead of waiting.
     pub fn begin_purge(&self, upto: EntryId, end: Option<Position>, done: Done) -> io::Result<()> {
         let mut state = self.shared.state.lock();
         self.check(&state)?;
@@ -304,8 +317,8 @@ impl Log {
         self.push(job)
     }
 
-    /// Writes and syncs what is queued, records it as durable, and stops the writer. The directory can be
-    /// opened again when this returns.
+    /// Writes and fsyncs all queued jobs, updates the durable mark and stops the writer. The
+    /// directory can be reopened as soon as this returns.
     pub async fn close(&self) -> io::Result<()> {
         self.wait(|done| self.push(Job::Close { done })).await
     }
@@ -313,7 +326,7 @@ impl Log {
     async fn wait(&self, queue: impl FnOnce(Done) -> io::Result<()>) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         queue(Box::new(move |result| {
-            // Nobody waits any more: then nobody needs to know.
+            // The caller may have stopped waiting.
             let _ = sender.send(result);
         }))?;
         receiver.await.unwrap_or_else(|_| Err(self.ended()))

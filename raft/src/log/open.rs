@@ -1,5 +1,6 @@
-//! Opening a data directory: lock, identity, vote, segments, recovery. Everything that can refuse, refuses
-//! here, before anything is changed.
+//! Opening a data directory: takes the lock, checks the identity, and runs log recovery.
+//!
+//! The checks that can reject a directory run before any live entry is modified.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -31,14 +32,14 @@ use crate::env::{DirLock, Env, Files};
 use crate::sabotage::{self, Sabotage};
 
 impl Log {
-    /// Opens the directory, or sets it up on the first start; recovers, then starts the log writer. Waits
-    /// for the disk. In [`WriterMode::Task`] it must be called within a runtime.
+    /// Opens or initializes the data directory, recovers the log and starts the writer.
+    ///
+    /// Blocks on disk I/O. In `WriterMode::Task` it must be called within a runtime.
     pub fn open(options: Options, env: &Env) -> Result<Log, OpenError> {
         open(options, env)
     }
 }
 
-/// Opens (or sets up) the directory and starts the log writer.
 fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
     options.segment_bytes = options.segment_bytes.clamp(1, MAX_SEGMENT);
     let files = env.files.as_ref();
@@ -49,7 +50,7 @@ fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
     let lock = take_lock(files, &options.dir)?;
     sync_names(files, &options.dir, &log_dir)?;
     let (mut vote_file, vote) = claim(files, &options)?;
-    let unfilled = resync_marker::exists(files, &options.dir.join(RESYNC_MARKER))?;
+    let needs_resync = resync_marker::exists(files, &options.dir.join(RESYNC_MARKER))?;
     let purged_path = options.dir.join(PURGED);
     let (mut purged_file, purged) = PurgedFile::open(files, &purged_path)?;
     let group = group_tag(&options.group);
@@ -61,7 +62,7 @@ fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
         .renew(purged)
         .map_err(|source| OpenError::io(&purged_path, source))?;
     let segments = drop_purged(files, &log_dir, found, purged, &mut vote_file)?;
-    // One that was made just before a crash counts from here on.
+    // Record a segment that was created just before a crash.
     if let Some(last) = segments.all.last() {
         vote_file
             .save_newest(Some(last.header.first))
@@ -89,7 +90,7 @@ fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
         state: Mutex::new(state),
         queue: Queue::default(),
         snapshots: Default::default(),
-        needs_resync: AtomicBool::new(unfilled),
+        needs_resync: AtomicBool::new(needs_resync),
         next_segment_missing: AtomicBool::new(false),
         damaged_segments: Default::default(),
         fatal,
@@ -100,8 +101,8 @@ fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
     Ok(Log::of(shared))
 }
 
-/// Makes the names durable that are found. A process before this one may have ended between renaming a file and
-/// syncing its directory: what is confirmed from here on must not rest on a name that a power cut takes.
+/// Fsyncs the directories. The previous process may have crashed between a rename and the directory
+/// fsync, and no acknowledgement may depend on a directory entry that a power loss can undo.
 fn sync_names(files: &dyn Files, dir: &Path, log_dir: &Path) -> Result<(), OpenError> {
     for dir in [Some(log_dir), Some(dir), dir.parent()]
         .into_iter()
@@ -117,7 +118,7 @@ fn sync_names(files: &dyn Files, dir: &Path, log_dir: &Path) -> Result<(), OpenE
 
 fn take_lock(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>, OpenError> {
     let path = if sabotage::on(Sabotage::LockNotTaken) {
-        // D16
+        // Fault injection: every process locks a different file.
         dir.join(format!("{LOCK}.{}", std::process::id()))
     } else {
         dir.join(LOCK)
@@ -133,7 +134,7 @@ fn take_lock(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>, OpenErro
     })
 }
 
-/// Checks that the directory is this node's, or makes it so when nothing was ever written to it.
+/// Checks that the directory belongs to this node, or initializes it if it has no log and no vote.
 fn claim(files: &dyn Files, options: &Options) -> Result<(VoteFile, Option<Vote>), OpenError> {
     let path = options.dir.join(NODE_ID);
     let vote_path = options.dir.join(VOTE);
@@ -147,14 +148,14 @@ fn claim(files: &dyn Files, options: &Options) -> Result<(VoteFile, Option<Vote>
         expected: own.to_string(),
     };
     match identity::read(files, &path)? {
-        // D16: a node must not go by the vote and the log of another.
+        // A node must never use the vote and the log of another node.
         Some(found) if found == own || sabotage::on(Sabotage::ForeignDirectory) => {
             return VoteFile::open(files, &vote_path);
         }
         Some(found) => return Err(foreign(found.to_string())),
         None => {}
     }
-    // No identity: either the first start (maybe cut short before), or somebody lost the file.
+    // No identity file: this is a first start, possibly interrupted earlier, or the file was lost.
     let log_dir = options.dir.join(LOG);
     let names = files
         .list(&log_dir)

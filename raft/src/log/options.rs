@@ -5,16 +5,20 @@ use std::time::Duration;
 
 use crate::types::NodeId;
 
-/// Most bytes of entries in a segment: offsets within one are 32 bits.
+/// Maximum capacity of a segment in bytes. Offsets within a segment are 32-bit.
 pub(super) const MAX_SEGMENT: u64 = 2 << 30;
 
-/// When an appended entry counts as durable.
+/// Policy that decides when an append is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlushMode {
-    /// After fdatasync (`flushDiskType=SYNC_FLUSH`, the default).
+    /// Acknowledge after `fdatasync` (`flushDiskType=SYNC_FLUSH`, the default).
     Sync,
-    /// After the write; a timer syncs (`ASYNC_FLUSH`). Can lose acknowledged entries when nodes lose power.
-    Async { interval: Duration },
+    /// Acknowledge after the write, and fsync on a timer (`ASYNC_FLUSH`). A power loss can lose
+    /// acknowledged entries.
+    Async {
+        /// Time between two fsyncs.
+        interval: Duration,
+    },
 }
 
 impl FlushMode {
@@ -23,18 +27,18 @@ impl FlushMode {
     }
 }
 
-/// What a log needs to know to be opened.
+/// Settings for opening a log.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
-    /// The node's own directory.
+    /// The node's data directory.
     pub dir: PathBuf,
     pub group: String,
     pub node: NodeId,
-    /// Bytes of a new segment's entries (at most 2 GiB).
+    /// Capacity of a new segment in bytes, at most 2 GiB.
     pub segment_bytes: u64,
     /// Bytes of recent entries kept in memory.
     pub cache_bytes: usize,
-    /// Free bytes of the disk that a segment made in advance must leave.
+    /// Bytes that must remain free on the disk after the next segment is preallocated.
     pub reserve: u64,
     pub flush: FlushMode,
 }

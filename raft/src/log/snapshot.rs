@@ -1,7 +1,9 @@
-//! The snapshot: the state machine's checkpoint at the log's beginning, which stands for all entries that were purged.
+//! Snapshot storage. The snapshot is the state machine checkpoint that replaces the purged entries
+//! (Raft thesis section 5.1).
 //!
-//! Nothing can make it again, so it is kept twice and each copy mends the other. One that a leader has sent lies beside them
-//! until the next start. When a snapshot is taken is `group::purge`'s to say.
+//! A snapshot cannot be rebuilt, so it is stored twice, and a damaged copy is restored from the
+//! other. A snapshot received from the leader is kept in a third file until the next start installs
+//! it. `group::maintenance::purge` decides when a snapshot is saved.
 
 use std::io;
 
@@ -13,7 +15,7 @@ use super::shared::Shared;
 use crate::types::{AppliedMark, Checkpoint, EntryId};
 
 impl Shared {
-    /// Each file is the old one or whole, and durable when this returns.
+    /// Atomically and durably writes `snapshot` to each of the named files.
     fn write_snapshot(&self, names: &[&str], snapshot: &Checkpoint) -> io::Result<()> {
         let (dir, bytes) = (&self.options.dir, encode(snapshot));
         for name in names {
@@ -27,7 +29,8 @@ impl Shared {
         self.files.sync_dir(dir)
     }
 
-    /// The newer of the whole copies; the other one is made like it. Waits for the disk.
+    /// Returns the newer intact snapshot copy, and rewrites the other copy if it differs. Blocks on
+    /// disk I/O.
     pub(super) fn snapshot(&self) -> io::Result<Option<Checkpoint>> {
         let _copies = self.snapshots.copies.lock();
         let found = COPIES.map(|name| read(self.files.as_ref(), &self.options.dir.join(name)));
@@ -43,8 +46,10 @@ impl Shared {
                 .is_none_or(|copy| copy.mark != newest.mark)
             {
                 match self.write_snapshot(&[name], &newest) {
-                    Ok(()) => tracing::warn!("{name} was made again from the other copy"),
-                    Err(error) => tracing::warn!(%error, "{name} cannot be made again"),
+                    Ok(()) => tracing::warn!("{name} was restored from the other snapshot copy"),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot restore {name} from the other snapshot copy")
+                    }
                 }
             }
         }
@@ -53,12 +58,12 @@ impl Shared {
 }
 
 impl Log {
-    /// Up to where the durable snapshot reaches.
+    /// Returns the applied mark of the durable snapshot.
     pub fn snapshot_mark(&self) -> Option<AppliedMark> {
         self.shared.snapshots.mark.lock().clone()
     }
 
-    /// The checkpoints that the state machine gives to [`super::LogReader::purge_before`].
+    /// Subscribes to the checkpoints passed to [`super::LogReader::purge_before`].
     pub fn wanted_snapshots(&self) -> watch::Receiver<Option<Checkpoint>> {
         self.shared.snapshots.wanted.subscribe()
     }
@@ -68,7 +73,7 @@ impl Log {
         self.blocking(move || shared.snapshot()).await
     }
 
-    /// The entries that it covers may be purged when this returns.
+    /// Durably saves a snapshot. The entries that it covers may be purged afterwards.
     pub async fn save_snapshot(&self, snapshot: Checkpoint) -> io::Result<()> {
         let shared = self.shared.clone();
         self.blocking(move || {
@@ -80,39 +85,43 @@ impl Log {
         .await
     }
 
-    /// Keeps a leader's snapshot for the next start.
+    /// Durably saves a snapshot from the leader, to be installed at the next start.
     pub async fn save_received(&self, snapshot: Checkpoint) -> io::Result<()> {
         let shared = self.shared.clone();
         self.blocking(move || shared.write_snapshot(&[RECEIVED], &snapshot))
             .await
     }
 
-    /// Makes the log begin behind its snapshot, or behind one that was received. For a start, before Raft runs; a crash at any
-    /// step leaves what the next start finishes.
+    /// Installs a received snapshot, if any, and purges the log up to the current snapshot.
+    ///
+    /// Must be called at startup, before Raft runs. If a crash interrupts it, the next call
+    /// completes the work.
     pub async fn begin_at_snapshot(&self) -> io::Result<()> {
         let (files, path) = (
             self.shared.files.clone(),
             self.shared.options.dir.join(RECEIVED),
         );
-        // Another leader may have sent the entries themselves meanwhile.
+        // Skip the snapshot if a leader has since replicated the entries that it covers.
         if let Some(received) = read(files.as_ref(), &path)?
             && !self.reaches(received.mark.id).await?
         {
             tracing::info!(
                 position = received.mark.end,
-                "the log begins anew, at the leader's snapshot"
+                "installing the leader's snapshot in place of the local log"
             );
             self.save_snapshot(received).await?;
         }
         let mark = self.snapshot().await?.map(|snapshot| snapshot.mark);
         if mark.as_ref().map(|mark| mark.id.index) < self.purged().map(|id| id.index) {
             return Err(io::Error::other(
-                "both snapshot.0 and snapshot.1 are damaged or missing, and the entries that they stand for are deleted: empty \
-                 the data directory while all other nodes are up, and let the node be filled again",
+                "both snapshot.0 and snapshot.1 are damaged or missing, and the entries that \
+                 they cover have been deleted. Wipe the data directory while all other nodes are \
+                 up, so that this node resyncs from them",
             ));
         }
         if let Some(mark) = &mark {
-            // The snapshot's entry is committed: another one at its index, and what follows that, never will be.
+            // The snapshot's last entry is committed. A different entry at that index, and
+            // everything after it, can never commit.
             if !self.reaches(mark.id).await? {
                 self.truncate_after(mark.id.index.checked_sub(1)).await?;
             }
@@ -126,7 +135,7 @@ impl Log {
         }
     }
 
-    /// Whether this log has a committed entry, or has purged it.
+    /// Returns whether this log contains the committed entry `id` or has purged it.
     async fn reaches(&self, id: EntryId) -> io::Result<bool> {
         if self.purged().is_some_and(|purged| purged.index >= id.index) {
             return Ok(true);

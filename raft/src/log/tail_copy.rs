@@ -1,4 +1,5 @@
-//! Copies of what is cut from a log although it was applied, so that people can read it.
+//! Backup of a log tail that is about to be truncated after a promotion, so that an operator can
+//! recover its messages.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,8 +16,11 @@ use crate::env::Files;
 const CUT: &str = "cut";
 const COPIED_BYTES: u64 = 1 << 20;
 
-/// Copies the segments that have entries after `keep` into a directory of their own, which `quorumlog log` reads. Its path;
-/// `None` where there are none. Nothing may be appended meanwhile.
+/// Copies the segments that hold entries after index `keep` to a directory under `cut/`, which
+/// `quorumlog log dump` can read.
+///
+/// Returns that directory, or `None` if there are no such entries. The caller must not append
+/// concurrently.
 pub(super) fn copy(shared: &Shared, keep: Option<u64>) -> io::Result<Option<PathBuf>> {
     let (last, end, segments) = {
         let state = shared.state.lock();

@@ -1,11 +1,12 @@
 //! Connections between the nodes of a group.
 //!
-//! One lasting TCP connection per direction: the node that asks dials, answers come back on the same
-//! connection. Frames are checked, requests are matched by id, and nothing waits without a bound.
+//! Each pair of nodes has one persistent TCP connection per direction: the requesting node dials,
+//! and responses return on the same connection. Frames are checksummed, responses are matched to
+//! requests by id, and every wait has a timeout.
 //!
-//! `frame` bytes, `codec` payloads, `handshake` who is there, `writer` lanes; `conn`, `link`, `links`, `append_stream`
-//! and `network` ask, `listener` and `session` answer through `inbound`;
-//! `peer_status` what a node says of itself, `lease_grant` and `matched` what its answers are worth to its leader.
+//! - `wire`: frames, payload encoding, the handshake, and the prioritized frame writer.
+//! - `client`: outgoing links, pipelined replication, and openraft's network traits.
+//! - `server`: the listener and the dispatch of incoming requests.
 
 mod client;
 mod server;

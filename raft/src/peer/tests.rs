@@ -1,4 +1,4 @@
-//! Links and sessions against each other, over pipes in memory and a made-up node.
+//! Tests of links against sessions, over in-memory pipes and with a fake node.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,7 +30,7 @@ use crate::env::{Net, PeerListener, PeerStream};
 use crate::storage::entry::{LogEntry, Payload, RaftVote, TypeConfig, raft_log_id};
 use crate::types::{EntryId, NodeId, Peer, WriteKind};
 
-/// One listening address, in memory.
+/// An in-memory network with one listening address.
 #[derive(Default)]
 struct MemoryNet {
     listening: Mutex<Option<mpsc::UnboundedSender<(DuplexStream, IpAddr)>>>,
@@ -74,8 +74,9 @@ impl Net for MemoryNet {
     }
 }
 
-/// A node that answers appends only while `open`, counts what it got, and grants votes by their kind.
-struct Made {
+/// A fake node. It acknowledges streamed appends only while `open` is true, grants votes, and
+/// denies pre-votes.
+struct FakeNode {
     open: watch::Receiver<bool>,
     streamed: AtomicUsize,
     lost: AtomicUsize,
@@ -88,7 +89,7 @@ fn matched(request: &AppendEntriesRequest<TypeConfig>) -> StreamAppendResult<Typ
 }
 
 /// The node behind the listener, shared with the test.
-struct Shared(Arc<Made>);
+struct Shared(Arc<FakeNode>);
 
 impl Inbound for Shared {
     fn vote(
@@ -116,14 +117,14 @@ impl Inbound for Shared {
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
     ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, String>> {
-        let made = self.0.clone();
-        let open = made.open.clone();
+        let fake = self.0.clone();
+        let open = fake.open.clone();
         requests
             .map(move |request| {
-                made.streamed.fetch_add(1, Ordering::SeqCst);
+                fake.streamed.fetch_add(1, Ordering::SeqCst);
                 request
             })
-            // As the core does: requests are taken in ahead of their answers.
+            // Like the Raft core, accept requests ahead of their responses.
             .map(move |request| {
                 let mut open = open.clone();
                 async move {
@@ -168,9 +169,9 @@ impl Inbound for Shared {
     }
 
     fn call(&self, _from: NodeId, request: Bytes) -> BoxFuture<'static, Bytes> {
-        let made = self.0.clone();
+        let fake = self.0.clone();
         Box::pin(async move {
-            made.called.lock().unwrap().push(request.clone());
+            fake.called.lock().unwrap().push(request.clone());
             request
         })
     }
@@ -181,23 +182,23 @@ impl Inbound for Shared {
     }
 }
 
-/// Of both nodes.
+/// Lease duration of both nodes.
 const LEASE: Duration = Duration::from_millis(300);
 
 struct Pair {
-    made: Arc<Made>,
+    fake: Arc<FakeNode>,
     gate: watch::Sender<bool>,
     network: Network,
-    /// Of node 1's last vote.
+    /// Term of node 1's last vote.
     saved_term: Arc<AtomicU64>,
     server: tokio::task::JoinHandle<()>,
 }
 
-/// Node 1's network, connected to a made-up node 2.
+/// Returns node 1's network, connected to a fake node 2.
 async fn pair() -> Pair {
     let net = Arc::new(MemoryNet::default());
     let (gate, open) = watch::channel(false);
-    let made = Arc::new(Made {
+    let fake = Arc::new(FakeNode {
         open,
         streamed: AtomicUsize::new(0),
         lost: AtomicUsize::new(0),
@@ -209,11 +210,11 @@ async fn pair() -> Pair {
         node,
         incarnation: node,
         lease: LEASE,
-        takes_all: false,
+        accepts_unknown_nodes: false,
         whitelist: Vec::new(),
     };
     let listener = net.listen("two").await.unwrap();
-    let inbound = Arc::new(Shared(made.clone()));
+    let inbound = Arc::new(Shared(fake.clone()));
     let links = |node| Links::start(&identity(node), &peers, net.clone());
     let server = tokio::spawn(serve(listener, identity(2), links(2), inbound));
     let links = links(1);
@@ -223,7 +224,7 @@ async fn pair() -> Pair {
     let saved_term = Arc::new(AtomicU64::new(1));
     let term = saved_term.clone();
     Pair {
-        made,
+        fake,
         gate,
         network: Network {
             catch_up: Arc::new(super::CatchUp::new(log, 1 << 20)),
@@ -259,11 +260,11 @@ fn option() -> RPCOption {
 }
 
 #[tokio::test]
-async fn a_node_says_how_it_stands() {
+async fn a_node_reports_its_status() {
     let pair = pair().await;
     let link = pair.network.links.get(2).unwrap();
     let asked = link.peer_status(Duration::from_secs(20));
-    assert_eq!(asked.await, Shared(pair.made.clone()).peer_status());
+    assert_eq!(asked.await, Shared(pair.fake.clone()).peer_status());
 }
 
 async fn until(condition: impl Fn() -> bool) {
@@ -290,10 +291,10 @@ async fn appends_are_pipelined_up_to_the_window_and_answered_in_order() {
         }
     };
     let opened = async {
-        until(|| pair.made.streamed.load(Ordering::SeqCst) == 64).await;
-        // Give a wider window the chance to show.
+        until(|| pair.fake.streamed.load(Ordering::SeqCst) == 64).await;
+        // Wait, so that a window larger than 64 would show.
         tokio::time::sleep(Duration::from_millis(50)).await;
-        assert_eq!(pair.made.streamed.load(Ordering::SeqCst), 64);
+        assert_eq!(pair.fake.streamed.load(Ordering::SeqCst), 64);
         pair.gate.send_replace(true);
     };
     tokio::join!(all, opened);
@@ -326,7 +327,7 @@ async fn heartbeats_and_votes_pass_while_appends_are_stuck() {
     let voted = bulk_client(&mut pair).await.pre_vote(asked, option).await;
     assert!(
         !voted.unwrap().vote_granted,
-        "pre-votes are really asked for"
+        "a pre-vote must be sent as a pre-vote"
     );
 }
 
@@ -346,7 +347,7 @@ async fn a_stream_without_progress_ends_with_an_error() {
     assert!(before.elapsed() < Duration::from_secs(4));
     assert!(answers.next().await.is_none());
     drop(answers);
-    // The next stream is not held up by the one given up.
+    // The abandoned stream must not block the next one.
     pair.gate.send_replace(true);
     let requests = stream::iter([request(0, 10)]);
     let mut answers = client.stream_append(requests, option()).await.unwrap();
@@ -354,7 +355,7 @@ async fn a_stream_without_progress_ends_with_an_error() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_without_entries_waits_briefly_for_others_and_then_goes_out() {
+async fn an_empty_request_is_delayed_briefly_and_then_sent() {
     let mut pair = pair().await;
     pair.gate.send_replace(true);
     let mut empty = request(1, 0);
@@ -363,44 +364,44 @@ async fn a_request_without_entries_waits_briefly_for_others_and_then_goes_out() 
     let pauses = stream::iter([empty.clone()])
         .chain(stream::pending())
         .boxed();
-    let goes_on = stream::iter([empty, request(1, 10)])
+    let continues = stream::iter([empty, request(1, 10)])
         .chain(stream::pending())
         .boxed();
-    for (requests, answered, waited_ms) in [(ends, 0, 0), (pauses, 0, 3), (goes_on, 1, 0)] {
-        let before = pair.made.streamed.load(Ordering::SeqCst);
+    for (requests, answered, waited_ms) in [(ends, 0, 0), (pauses, 0, 3), (continues, 1, 0)] {
+        let before = pair.fake.streamed.load(Ordering::SeqCst);
         let begun = tokio::time::Instant::now();
         let mut client = pair.network.new_client(2, &Peer::default()).await;
         let mut answers = client.stream_append(requests, option()).await.unwrap();
         let matched = answers.next().await.unwrap().unwrap().unwrap();
         assert_eq!(matched.map(|id| id.index()), Some(answered));
         assert_eq!(begun.elapsed(), Duration::from_millis(waited_ms));
-        assert_eq!(pair.made.streamed.load(Ordering::SeqCst) - before, 1);
+        assert_eq!(pair.fake.streamed.load(Ordering::SeqCst) - before, 1);
     }
 }
 
 #[tokio::test]
-async fn a_request_of_a_term_that_is_over_is_not_sent() {
+async fn a_request_from_a_past_term_is_not_sent() {
     let mut pair = pair().await;
     pair.gate.send_replace(true);
     let mut client = pair.network.new_client(2, &Peer::default()).await;
     let term = pair.saved_term.clone();
-    // A later term begins while openraft makes the second request.
+    // A later term starts while openraft builds the second request.
     let requests = stream::iter(0..3).map(move |index| {
         term.fetch_add(u64::from(index == 1), Ordering::SeqCst);
         request(index, 10)
     });
     let answers = client.stream_append(requests, option()).await.unwrap();
     assert_eq!(answers.count().await, 1);
-    assert_eq!(pair.made.streamed.load(Ordering::SeqCst), 1);
+    assert_eq!(pair.fake.streamed.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_is_a_promise_from_the_time_its_own_request_was_sent() {
+async fn a_lease_grant_starts_when_its_own_request_was_sent() {
     let mut pair = pair().await;
     let link = pair.network.links.get(2).unwrap();
     let mut client = pair.network.new_client(2, &Peer::default()).await;
     let pause = Duration::from_millis(100);
-    // The second asks for nothing that the first has not: what answers the one would answer the other.
+    // The second request adds no entries, so both responses look the same.
     let mut second = request(1, 0);
     second.entries.clear();
     let second = stream::once(Box::pin(async move {
@@ -416,10 +417,14 @@ async fn an_answer_is_a_promise_from_the_time_its_own_request_was_sent() {
     pair.gate.send_replace(true);
     for sent in [Duration::ZERO, pause] {
         assert!(answers.next().await.unwrap().is_ok());
-        let promise = link.lease_grant(1).unwrap();
-        assert_eq!((promise.sent - begun, promise.lease), (sent, LEASE));
+        let grant = link.lease_grant(1).unwrap();
+        assert_eq!((grant.sent - begun, grant.lease), (sent, LEASE));
     }
-    assert_eq!(link.lease_grant(2), None, "of another term");
+    assert_eq!(
+        link.lease_grant(2),
+        None,
+        "a grant is valid only in its own term"
+    );
     let mut heart = pair.network.new_heartbeat_client(2, &Peer::default()).await;
     let mut beat = request(1, 0);
     beat.entries.clear();
@@ -429,7 +434,7 @@ async fn an_answer_is_a_promise_from_the_time_its_own_request_was_sent() {
 }
 
 #[tokio::test]
-async fn a_connection_that_ends_fails_everything_that_waits_on_it_at_once() {
+async fn a_closed_connection_fails_pending_requests_immediately() {
     let mut pair = pair().await;
     let mut client = pair.network.new_client(2, &Peer::default()).await;
     let requests = stream::iter([request(0, 10)]).chain(stream::pending());
@@ -442,21 +447,21 @@ async fn a_connection_that_ends_fails_everything_that_waits_on_it_at_once() {
 }
 
 #[tokio::test]
-async fn the_listener_says_when_a_node_is_gone() {
+async fn the_listener_reports_a_disconnected_node() {
     let pair = pair().await;
-    assert_eq!(pair.made.lost.load(Ordering::SeqCst), 0);
+    assert_eq!(pair.fake.lost.load(Ordering::SeqCst), 0);
     let link = pair.network.links.get(2).unwrap();
     let answer = link
         .call(Bytes::from_static(b"echo"), Duration::from_secs(5))
         .await;
     assert_eq!(answer.unwrap(), "echo");
     link.stop();
-    until(|| pair.made.lost.load(Ordering::SeqCst) == 1).await;
+    until(|| pair.fake.lost.load(Ordering::SeqCst) == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_reach_the_other_node_in_the_order_in_which_they_began() {
-    /// More than a lane holds.
+async fn calls_arrive_in_the_order_in_which_they_started() {
+    /// More calls than fit in a lane.
     const CALLS: u32 = 1_000;
     let pair = pair().await;
     let mut calls = JoinSet::new();
@@ -469,7 +474,7 @@ async fn calls_reach_the_other_node_in_the_order_in_which_they_began() {
     while let Some(answer) = calls.join_next().await {
         answer.unwrap().unwrap();
     }
-    let called = pair.made.called.lock().unwrap();
+    let called = pair.fake.called.lock().unwrap();
     let late = called.windows(2).find(|pair| pair[0] > pair[1]);
     assert_eq!((called.len(), late), (CALLS as usize, None));
 }
@@ -482,10 +487,10 @@ async fn a_caller_with_an_unknown_address_receives_no_byte() {
         node: 2,
         incarnation: 2,
         lease: LEASE,
-        takes_all: true,
+        accepts_unknown_nodes: true,
         whitelist: vec!["10.1.0.0/16".parse().unwrap()],
     };
-    let made = Arc::new(Made {
+    let fake = Arc::new(FakeNode {
         open: watch::channel(false).1,
         streamed: AtomicUsize::new(0),
         lost: AtomicUsize::new(0),
@@ -494,7 +499,7 @@ async fn a_caller_with_an_unknown_address_receives_no_byte() {
     let peers = [(1, "10.0.0.1:1".to_string())].into();
     let links = Links::start(&us, &peers, Arc::new(MemoryNet::default()));
     let listener = net.listen("two").await.unwrap();
-    tokio::spawn(serve(listener, us, links, Arc::new(Shared(made))));
+    tokio::spawn(serve(listener, us, links, Arc::new(Shared(fake))));
     let sender = net.listening.lock().unwrap().clone().unwrap();
     let greet = async |from: [u8; 4], group: &str| {
         let (near, far) = tokio::io::duplex(64 << 10);

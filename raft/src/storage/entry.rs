@@ -1,4 +1,4 @@
-//! The types openraft is instantiated with.
+//! The type configuration for openraft, and conversions between openraft's types and this crate's.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -31,8 +31,10 @@ impl fmt::Display for Payload {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Applied(pub Bytes);
 
-/// The types of this crate's Raft. Terms have at most one leader (`leader_id_std`), so an entry's term and
-/// index identify its prefix. Written out, as openraft's macro knows no `Responder`.
+/// openraft's type configuration.
+///
+/// A term has at most one leader (`leader_id_std`), so term and index identify a log prefix. The
+/// trait is implemented by hand, because openraft's macro cannot set this `Responder`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TypeConfig;
 
@@ -47,7 +49,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Payload = EntryPayload<Payload, NodeId, Peer>;
     type Entry = LogEntry;
     type Responder<T>
-        = super::Reply<T>
+        = super::reply::Reply<T>
     where
         T: OptionalSend + 'static;
     type Batch<T>
@@ -65,17 +67,17 @@ pub(crate) type RaftVote =
     openraft::impls::Vote<openraft::impls::leader_id_std::LeaderId<u64, NodeId>>;
 pub(crate) type EntryContent = EntryPayload<Payload, NodeId, Peer>;
 
-/// An entry as openraft sees it, with the position that the log gave it.
+/// A log entry in openraft's form, with its position.
 #[derive(Clone, Debug)]
 pub(crate) struct LogEntry {
     pub id: RaftLogId,
     pub content: EntryContent,
-    /// Position of the entry's first byte; 0 until the log has appended it (or for an entry from a peer).
+    /// Position of the entry's first byte. It is 0 unless the entry was read from the local log.
     pub position: Position,
 }
 
 impl LogEntry {
-    /// Where its payload ends in the log.
+    /// Returns the entry's position plus its payload length: its end, not counting the frame.
     pub(crate) fn end(&self) -> Position {
         match &self.content {
             EntryPayload::Normal(payload) => self.position + payload.0.len() as u64,
@@ -115,7 +117,7 @@ impl RaftEntry for LogEntry {
     }
 }
 
-/// Our id of an openraft log id.
+/// Converts an openraft log id to an [`EntryId`].
 pub(crate) fn entry_id(id: &RaftLogId) -> EntryId {
     EntryId {
         term: id.committed_leader_id().term,
@@ -123,12 +125,12 @@ pub(crate) fn entry_id(id: &RaftLogId) -> EntryId {
     }
 }
 
-/// openraft's log id of ours.
+/// Converts an [`EntryId`] to an openraft log id.
 pub(crate) fn raft_log_id(id: EntryId) -> RaftLogId {
     RaftLogId::new(TermId::new(id.term), id.index)
 }
 
-/// Our form of a membership, for entries, checkpoints and status.
+/// Converts an openraft membership to [`Members`].
 pub(crate) fn members(membership: &Membership<NodeId, Peer>) -> Members {
     Members {
         voters: membership
@@ -143,7 +145,7 @@ pub(crate) fn members(membership: &Membership<NodeId, Peer>) -> Members {
     }
 }
 
-/// openraft's form of our members. Fails when a voter is not among the nodes.
+/// Converts [`Members`] to an openraft membership. Fails if a voter is not listed in `nodes`.
 pub(crate) fn membership(members: &Members) -> io::Result<Membership<NodeId, Peer>> {
     if members.voters.is_empty() && members.nodes.is_empty() {
         return Ok(Membership::default());

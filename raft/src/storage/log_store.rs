@@ -1,6 +1,4 @@
-//! The log as openraft sees it.
-//!
-//! Converts between openraft's entries and the log's records; everything else is the log's.
+//! Adapter that implements openraft's log storage traits on top of [`Log`].
 
 use std::fmt::Debug;
 use std::io;
@@ -23,7 +21,7 @@ use crate::log::format::codec::{Kind, Record, decode_members, encode_members};
 use crate::log::{Log, NewEntry, Vote};
 use crate::sabotage::{self, Sabotage};
 
-/// Bytes of entries in one answer to replication or apply.
+/// Maximum bytes of entries in one read for replication or apply.
 const READ_BYTES: u64 = 1 << 20;
 
 /// openraft's log storage. Cheap to clone.
@@ -31,8 +29,9 @@ const READ_BYTES: u64 = 1 << 20;
 pub(crate) struct LogStore {
     log: Log,
     applied: watch::Receiver<AppliedAt>,
-    /// Told when the leader's log lacks what is applied here, which can be with one voter only. The node then starts again and
-    /// keeps a copy of it.
+    /// Set to true if the leader's log lacks entries that this node has applied, which can happen
+    /// only after a promotion. The node then restarts and saves a copy of those entries. `None` in
+    /// a group with several voters.
     replaced: Option<Arc<watch::Sender<bool>>>,
 }
 
@@ -55,7 +54,7 @@ impl LogStore {
     }
 }
 
-/// The log's form of an entry.
+/// Converts an openraft entry to an entry for the log.
 pub(crate) fn new_entry(entry: LogEntry) -> NewEntry {
     let (kind, payload) = match entry.content {
         EntryPayload::Blank => (Kind::Blank, Checksummed::default()),
@@ -72,14 +71,14 @@ pub(crate) fn new_entry(entry: LogEntry) -> NewEntry {
     }
 }
 
-/// openraft's form of an entry of the log.
+/// Converts a log record to an openraft entry.
 pub(crate) fn log_entry(record: Record) -> io::Result<LogEntry> {
     let content: EntryContent = match record.kind {
         Kind::Blank => EntryPayload::Blank,
         Kind::Normal => EntryPayload::Normal(Payload(record.payload)),
         Kind::Membership => {
             let members = decode_members(&record.payload).ok_or_else(|| {
-                let text = format!("the members in entry {} cannot be read", record.id);
+                let text = format!("cannot decode the membership in entry {}", record.id);
                 io::Error::new(io::ErrorKind::InvalidData, text)
             })?;
             EntryPayload::Membership(membership(&members)?)
@@ -120,7 +119,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         end: u64,
     ) -> Result<Vec<LogEntry>, io::Error> {
         let mut entries = self.read(start..end, READ_BYTES).await?;
-        // The first ones were purged meanwhile: the others would be sent behind a wrong entry.
+        // The first entries were purged concurrently. The rest would be sent with a wrong previous
+        // log id.
         if entries
             .first()
             .is_some_and(|first| first.id.index() != start)
@@ -130,7 +130,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(entries)
     }
 
-    /// For apply: reads on as the stream is consumed, so that a long replay needs little memory.
+    /// Streams entries for apply. Batches are read on demand, so a long replay needs little memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -150,7 +150,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                         let batch: Vec<_> = entries.into_iter().map(Ok).collect();
                         Some((stream::iter(batch), (store, next..range.end)))
                     }
-                    // Once, and then no more.
+                    // Yield the error and end the stream.
                     Err(error) => Some((stream::iter(vec![Err(error)]), (store, 0..0))),
                 }
             },
@@ -210,7 +210,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// What was recorded, as far as the log reaches.
+    /// Returns the recorded commit index, limited to the last entry of the log.
     async fn read_committed(&mut self) -> Result<Option<RaftLogId>, io::Error> {
         let last = self.log.appended();
         let committed = self.log.committed();
@@ -232,13 +232,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().map(new_entry).collect();
-        self.log.room().await;
+        self.log.wait_for_capacity().await;
         self.log.append(
             entries,
             Box::new(move |result| callback.io_completed(result)),
         )?;
         if sabotage::on(Sabotage::DiskOnCore) {
-            self.log.barrier().await?; // I-21: a stalled disk would stall the node.
+            // Fault injection: the Raft core waits for the disk, so a disk stall stalls the node.
+            self.log.barrier().await?;
         }
         Ok(())
     }
@@ -248,14 +249,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let applied = self.applied.borrow().id.map(|id| id.index);
         if keep < applied && !sabotage::on(Sabotage::TruncateOneShort) {
             let Some(replaced) = &self.replaced else {
-                let text = format!("cannot cut after {keep:?}: applied up to {applied:?}");
+                let text = format!(
+                    "cannot truncate after index {keep:?}: entries up to {applied:?} are \
+                     applied"
+                );
                 return Err(io::Error::other(text));
             };
             replaced.send_replace(true);
             return std::future::pending().await;
         }
         let keep = if sabotage::on(Sabotage::TruncateOneShort) {
-            // I-20: the leader's entry does not fit.
+            // Fault injection: keeps the first conflicting entry.
             Some(keep.map_or(0, |keep| keep + 1))
         } else {
             keep
@@ -264,7 +268,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: RaftLogId) -> Result<(), io::Error> {
-        // The core does not wait for the disk: the snapshot is durable, and a start purges up to it.
+        // The Raft core need not wait for the disk: the snapshot is durable, and startup repeats
+        // the purge.
         self.log
             .begin_purge(entry_id(&log_id), None, Box::new(|_| {}))
     }

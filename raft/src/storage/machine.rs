@@ -1,7 +1,8 @@
-//! The state machine as openraft sees it: hands committed entries to the caller's machine, in order, and
-//! remembers how far it came.
+//! Adapter that implements openraft's state machine trait on top of the caller's [`StateMachine`],
+//! and publishes the apply progress.
 //!
-//! To openraft a snapshot is only its mark. Its bytes are the log's, and none is installed while a core runs.
+//! openraft sees only a snapshot's applied mark. The log stores the snapshot's bytes, and a
+//! snapshot is installed only at startup.
 
 use std::io;
 
@@ -24,38 +25,40 @@ use crate::log::format::codec::{FRAME_BYTES, encode_members, framed};
 use crate::sabotage::{self, Sabotage};
 use crate::types::{AppliedMark, Committed, EntryId, NodeId, Peer, Position, StateMachine};
 
-/// How far this node has applied.
+/// Apply progress of this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AppliedAt {
     /// The last applied entry; `None` when there is none.
     pub id: Option<EntryId>,
-    /// Position after it.
+    /// Position after the last applied entry.
     pub position: Position,
 }
 
-/// Where a snapshot ends; `None`: nothing was applied.
+/// The applied mark of a snapshot; `None` if nothing was applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotData(pub Option<AppliedMark>);
 
 type Meta = SnapshotMeta<TermId, NodeId, Peer>;
 type MachineSnapshot = Snapshot<TermId, NodeId, Peer, SnapshotData>;
 
-/// openraft's state machine over the caller's.
+/// Wraps the caller's state machine for openraft.
 pub(crate) struct Machine {
     log: Log,
-    /// Only for `Sync`: never locked, as openraft calls with an exclusive reference.
+    /// The mutex only makes the type `Sync`. It is never locked, because openraft calls through
+    /// `&mut self`.
     inner: Mutex<Box<dyn StateMachine>>,
-    /// `None` until something was applied.
+    /// Apply progress; `None` until an entry has been applied.
     pub(super) mark: Option<AppliedMark>,
-    /// openraft's form of the mark's members.
+    /// The membership of `mark`, in openraft's form.
     stored: StoredMembership<TermId, NodeId, Peer>,
-    /// First position of the segment that holds what was applied last.
+    /// First position of the segment that holds the last applied entry.
     segment: Position,
     applied: watch::Sender<AppliedAt>,
 }
 
 impl Machine {
-    /// Takes the machine over where its own checkpoint left it.
+    /// Wraps `machine`, resuming at its restored checkpoint. Fails if the log has been purged
+    /// beyond that checkpoint.
     pub fn new(log: Log, machine: Box<dyn StateMachine>) -> io::Result<Machine> {
         let mark = machine.restored();
         let (restored, purged) = (
@@ -64,7 +67,8 @@ impl Machine {
         );
         if restored < purged {
             let text = format!(
-                "the state reaches entry {restored:?}, and the log is purged up to {purged:?}"
+                "the restored state ends at entry {restored:?}, but the log is purged up to \
+                 {purged:?}"
             );
             return Err(io::Error::other(text));
         }
@@ -83,7 +87,7 @@ impl Machine {
         Ok(this)
     }
 
-    /// How far this node has applied, now and on every change.
+    /// Subscribes to the apply progress.
     pub fn applied(&self) -> watch::Receiver<AppliedAt> {
         self.applied.subscribe()
     }
@@ -122,7 +126,7 @@ impl Machine {
         self.inner.get_mut().as_mut()
     }
 
-    /// Applies one entry and returns the machine's result; empty for entries that Raft made for itself.
+    /// Applies one entry and returns its result, which is empty for blank and membership entries.
     fn apply_one(&mut self, entry: LogEntry) -> Applied {
         let id = entry_id(&entry.id);
         if let Some(mark) = &self.mark {
@@ -133,7 +137,7 @@ impl Machine {
             );
             assert!(
                 id.index > mark.id.index + 1 || entry.position == mark.end,
-                "entry {id} is at {}, the one before ends at {}",
+                "entry {id} is at position {}, but the previous entry ends at {}",
                 entry.position,
                 mark.end
             );
@@ -238,7 +242,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 Some(Ok((entry, responder))) => {
                     let applied = self.apply_one(entry);
                     if let Some(responder) = responder {
-                        // Whoever is told the result must find it applied.
+                        // Publish first, so that a proposer that receives the result sees the entry
+                        // as applied.
                         self.publish();
                         responder.send(applied);
                     }
@@ -254,7 +259,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn install_snapshot(&mut self, _: &Meta, _: SnapshotData) -> Result<(), io::Error> {
-        Err(io::Error::other("a snapshot is installed by a start only"))
+        Err(io::Error::other("snapshots are installed only at startup"))
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<MachineSnapshot>, io::Error> {

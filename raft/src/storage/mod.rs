@@ -1,6 +1,6 @@
-//! openraft's storage traits over the log and the state machine.
+//! Implementations of openraft's storage traits over the log and the state machine.
 //!
-//! The only place, with `peer` and `group`, where openraft types are named. Bytes on disk belong to `log`.
+//! openraft types appear only here and in the `peer` and `group` modules.
 
 pub(crate) mod entry;
 mod log_store;
@@ -12,7 +12,7 @@ pub(crate) use log_store::{LogStore, log_entry, new_entry};
 pub(crate) use machine::{AppliedAt, Machine, SnapshotData};
 pub(crate) use reply::Reply;
 
-/// This node's Raft.
+/// The openraft instance of a node.
 pub(crate) type RaftNode = openraft::Raft<entry::TypeConfig, Machine>;
 
 #[cfg(test)]

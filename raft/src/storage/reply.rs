@@ -1,13 +1,11 @@
-//! Where openraft puts the result of a proposal.
+//! The responder through which openraft delivers the result of a proposal.
 
-use openraft::OptionalSend;
 use openraft::raft::responder::Responder;
+use openraft::{OptionalSend, RaftTypeConfig};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::entry::TypeConfig;
-
-/// Hands a result to whoever waits for it, and gives back the proposal's share of the budget, when the
-/// entry is done with: not earlier, even if nobody waits any more.
+/// Delivers a proposal's result and holds its share of the proposal budget. The share is released
+/// only when openraft has finished with the entry, even if the caller stopped waiting earlier.
 pub(crate) struct Reply<T> {
     sender: oneshot::Sender<T>,
     _share: OwnedSemaphorePermit,
@@ -24,9 +22,9 @@ impl<T> Reply<T> {
     }
 }
 
-impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for Reply<T> {
+impl<C: RaftTypeConfig, T: OptionalSend + 'static> Responder<C, T> for Reply<T> {
     fn on_complete(self, result: T) {
-        // A caller that gave up left an outcome that it treats as unknown.
+        // The caller may have timed out, in which case it treats the outcome as unknown.
         let _ = self.sender.send(result);
     }
 }

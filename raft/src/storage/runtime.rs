@@ -1,4 +1,4 @@
-//! openraft's runtime: tokio, with the random numbers of `env`. Delegates everything else.
+//! openraft's async runtime: tokio, with a random number generator that the simulation can seed.
 
 use std::future::Future;
 use std::io;
@@ -9,7 +9,7 @@ use openraft::impls::TokioRuntime as Tokio;
 
 use crate::env::random::{self, NodeRng};
 
-/// See the module's text.
+/// Delegates everything to tokio except random numbers, which come from `env::random`.
 #[derive(Debug)]
 pub(crate) struct Runtime(Tokio);
 

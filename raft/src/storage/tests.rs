@@ -1,4 +1,4 @@
-//! openraft's own suite for log storage and state machines, against the log on real files.
+//! Runs openraft's storage conformance suite against the log on real files.
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -27,8 +27,11 @@ impl StateMachine for Stateless {
     fn advance(&mut self, _: &Committed) {}
 }
 
-/// The suite applies entries that were never in a log: each gets the position that it would have. It also takes and installs
-/// snapshots at any time, which no node does: that is done here, and the real way is tested by the scenarios of retention.
+/// Adapts [`Machine`] to the suite.
+///
+/// The suite applies entries that were never in a log, so this wrapper assigns their positions. The
+/// suite also builds and installs snapshots at run time, which a node never does, so the wrapper
+/// emulates that. The retention scenarios test real snapshot installation.
 struct Positioned(Machine, Option<SnapshotData>);
 
 impl RaftStateMachine<TypeConfig> for Positioned {
@@ -96,8 +99,8 @@ impl StoreBuilder<TypeConfig, LogStore, Positioned, tempfile::TempDir> for Fresh
             flush: FlushMode::Sync,
         };
         let log = Log::open(options, &Env::real()).expect("a fresh directory opens");
-        let machine =
-            Machine::new(log.clone(), Box::new(Stateless)).expect("an empty machine is taken over");
+        let machine = Machine::new(log.clone(), Box::new(Stateless))
+            .expect("an empty state machine is accepted");
         let store = LogStore::new(log, machine.applied(), None);
         Ok((dir, store, Positioned(machine, None)))
     }

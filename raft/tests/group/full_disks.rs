@@ -1,5 +1,6 @@
-//! Disks that fill up and are freed, without a restart: a full follower leaves the quorum and comes back, a full
-//! leader hands over, and when too many are full writes are refused for certain while reads go on.
+//! Tests of disks that fill up and are freed without a restart. A full follower stops replicating
+//! and catches up later, and a full leader transfers leadership. If too many disks are full, writes
+//! are refused and reads continue.
 
 use std::time::Duration;
 
@@ -8,10 +9,10 @@ use quorumlog_raft::{ProposeError, Refusal, Role, WriteKind};
 use tokio::time::{Instant, sleep};
 
 const RESERVE: u64 = 64 << 20;
-/// More than is ever needed.
+/// More free space than any test needs.
 const PLENTY: u64 = 1 << 40;
-/// Not even what is under way is taken.
-const CRAMPED: u64 = RESERVE / 2 - 1;
+/// Free space at which a node also rejects entries from the leader.
+const ALMOST_NO_SPACE: u64 = RESERVE / 2 - 1;
 
 async fn start() -> Cluster {
     let mut cluster = Cluster::calm(3);
@@ -22,20 +23,20 @@ async fn start() -> Cluster {
     cluster
 }
 
-fn nobody_died(cluster: &Cluster) {
+fn assert_no_fatal_error(cluster: &Cluster) {
     for (node, running) in &cluster.nodes {
         assert_eq!(*running.fatal.lock().unwrap(), None, "node {node}");
     }
 }
 
-/// The machine is busy, and a node looks at its disk only now and then.
-const LOOKED: Duration = Duration::from_secs(3);
+/// Time within which a node notices a change of free space, even on a busy machine.
+const DISK_CHECK_WAIT: Duration = Duration::from_secs(3);
 
 fn is_full(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::DiskFull { .. } | Refusal::ReplicasFull)
 }
 
-/// Some node refuses because of full disks: the one that leads.
+/// Waits until the leader refuses writes because of full disks.
 async fn full_refusal(cluster: &Cluster) {
     eventually("writes are refused", || {
         let mut nodes = cluster.nodes.values();
@@ -47,35 +48,35 @@ async fn full_refusal(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_follower_takes_nothing_and_catches_up_when_there_is_space() {
+async fn a_full_follower_rejects_entries_and_catches_up_when_space_is_freed() {
     let cluster = start().await;
     cluster.acknowledge(&[0]).await;
     cluster.all_have(1).await;
     let full = cluster.leader().await % 3 + 1;
-    cluster.set_free(full, CRAMPED);
-    sleep(LOOKED).await;
+    cluster.set_free(full, ALMOST_NO_SPACE);
+    sleep(DISK_CHECK_WAIT).await;
     let before = cluster.numbers(full);
     for number in 1..50u8 {
         cluster.acknowledge(&[number]).await;
     }
-    sleep(LOOKED).await;
+    sleep(DISK_CHECK_WAIT).await;
     assert_eq!(cluster.numbers(full), before);
     cluster.set_free(full, PLENTY);
     cluster.all_have(50).await;
     cluster.assert_all_the_same();
-    nobody_died(&cluster);
+    assert_no_fatal_error(&cluster);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_leader_hands_over_to_a_node_with_space() {
+async fn a_full_leader_transfers_leadership_to_a_node_with_space() {
     let cluster = start().await;
     cluster.acknowledge(&[0]).await;
     let full = cluster.leader().await;
     let before = Instant::now();
-    cluster.set_free(full, CRAMPED);
+    cluster.set_free(full, ALMOST_NO_SPACE);
     let others: Vec<u64> = (1..=3).filter(|node| *node != full).collect();
     let next = cluster.leader_among(&others).await;
-    // Clients knew another one, though no node was lost.
+    // The leader change is reported although no node disconnected.
     assert!(cluster.group(next).changed_within(before.elapsed()));
     for number in 1..20u8 {
         cluster.acknowledge(&[number]).await;
@@ -83,79 +84,79 @@ async fn a_full_leader_hands_over_to_a_node_with_space() {
     cluster.set_free(full, PLENTY);
     cluster.all_have(20).await;
     cluster.assert_all_the_same();
-    nobody_died(&cluster);
+    assert_no_fatal_error(&cluster);
 }
 
-/// The one asked to take over, and everybody else, hears nothing of it: the leader has given up its writes and nobody
-/// knows. When the network is back, writes go on.
+/// The isolated leader stops accepting writes, but no other node receives its transfer request.
+/// Writes must resume when the partition heals.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hand_over_that_nobody_heard_of_ends_in_another_election() {
+async fn a_lost_transfer_request_ends_in_a_normal_election() {
     let cluster = start().await;
     cluster.acknowledge(&[0]).await;
     cluster.all_have(1).await;
     let full = cluster.leader().await;
     cluster.cuts.isolate(full);
-    cluster.set_free(full, CRAMPED);
-    // It still has its lease, and what the others said of their disks.
+    cluster.set_free(full, ALMOST_NO_SPACE);
+    // The leader still has its lease and the disk status of its peers.
     let given_away =
         || matches!(cluster.group(full).lease_read(), Err(refusal) if !is_full(&refusal));
-    eventually("leadership is handed over", given_away).await;
+    eventually("the leadership transfer starts", given_away).await;
     cluster.cuts.heal();
     cluster.set_free(full, PLENTY);
     cluster.acknowledge(&[1]).await;
     cluster.all_have(2).await;
-    nobody_died(&cluster);
+    assert_no_fatal_error(&cluster);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn when_all_disks_are_full_writes_are_refused_reads_go_on_and_space_ends_it() {
+async fn full_disks_refuse_writes_and_serve_reads_until_space_is_freed() {
     let cluster = start().await;
     cluster.acknowledge(&[0]).await;
     cluster.all_have(1).await;
     for node in 1..=3 {
-        cluster.set_free(node, CRAMPED);
+        cluster.set_free(node, ALMOST_NO_SPACE);
     }
     full_refusal(&cluster).await;
-    sleep(LOOKED).await;
+    sleep(DISK_CHECK_WAIT).await;
     let mut reads = 0;
     let until = tokio::time::Instant::now() + Duration::from_secs(2);
     while tokio::time::Instant::now() < until || reads == 0 {
         for node in cluster.nodes.values() {
             assert!(
                 node.group.gate(WriteKind::Messages).is_err(),
-                "a write is let in"
+                "a write was admitted"
             );
             reads += usize::from(node.group.lease_read().is_ok());
         }
         sleep(Duration::from_millis(10)).await;
     }
-    // Space on a majority is enough, wherever it is.
+    // Free space on any majority is enough.
     cluster.set_free(1, PLENTY);
     cluster.set_free(2, PLENTY);
     cluster.acknowledge(&[1]).await;
     cluster.set_free(3, PLENTY);
     cluster.all_have(2).await;
-    nobody_died(&cluster);
+    assert_no_fatal_error(&cluster);
 }
 
-/// Consumers go on reading what is there, and must be able to say how far they are.
+/// Consumers keep reading from full disks and must be able to commit their offsets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn small_changes_are_taken_for_longer_than_messages() {
+async fn metadata_writes_are_accepted_for_longer_than_messages() {
     let cluster = start().await;
     cluster.acknowledge(&[0]).await;
     for node in 1..=3 {
         cluster.set_free(node, RESERVE / 10 * 9);
     }
     full_refusal(&cluster).await;
-    sleep(LOOKED).await;
+    sleep(DISK_CHECK_WAIT).await;
     for number in 1..10u8 {
         cluster.acknowledge_small(&[number]).await;
     }
     cluster.all_have(10).await;
     for node in 1..=3 {
-        cluster.set_free(node, CRAMPED);
+        cluster.set_free(node, ALMOST_NO_SPACE);
     }
-    sleep(LOOKED).await;
+    sleep(DISK_CHECK_WAIT).await;
     let gates = cluster
         .nodes
         .values()
@@ -165,22 +166,23 @@ async fn small_changes_are_taken_for_longer_than_messages() {
             .filter_map(Result::err)
             .any(|refusal| is_full(&refusal))
     );
-    nobody_died(&cluster);
+    assert_no_fatal_error(&cluster);
 }
 
-/// A new leader knows nothing of its followers' logs, and first asks with entries that they have.
+/// A new leader probes its followers with entries that they already have, which a full follower
+/// must accept.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reads_go_on_when_the_leader_changes_while_all_disks_are_full() {
+async fn reads_continue_after_a_leader_change_while_all_disks_are_full() {
     let mut cluster = start().await;
     for number in 0..20u8 {
         cluster.acknowledge(&[number]).await;
     }
     cluster.all_have(20).await;
     for node in 1..=3 {
-        cluster.set_free(node, CRAMPED);
+        cluster.set_free(node, ALMOST_NO_SPACE);
     }
     full_refusal(&cluster).await;
-    sleep(LOOKED).await;
+    sleep(DISK_CHECK_WAIT).await;
     let role = |node: u64| cluster.group(node).view().borrow().role;
     let leader = (1..=3).find(|node| role(*node) == Role::Leader);
     cluster.stop_node(leader.expect("a leader")).await;
@@ -189,17 +191,17 @@ async fn reads_go_on_when_the_leader_changes_while_all_disks_are_full() {
         nodes.any(|node| node.group.lease_read().is_ok())
     })
     .await;
-    nobody_died(&cluster);
+    assert_no_fatal_error(&cluster);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_only_follower_is_full_refuses_for_certain() {
+async fn a_leader_whose_only_follower_is_full_refuses_writes_definitely() {
     let mut cluster = start().await;
     cluster.acknowledge(&[0]).await;
     let leader = cluster.leader().await;
     let (full, down) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.stop_node(down).await;
-    cluster.set_free(full, CRAMPED);
+    cluster.set_free(full, ALMOST_NO_SPACE);
     full_refusal(&cluster).await;
     for node in [leader, full] {
         let refused = cluster.write(node, &[9]).await;
@@ -212,5 +214,5 @@ async fn a_leader_whose_only_follower_is_full_refuses_for_certain() {
     cluster.acknowledge(&[1]).await;
     cluster.set_free(full, PLENTY);
     cluster.all_have(2).await;
-    nobody_died(&cluster);
+    assert_no_fatal_error(&cluster);
 }

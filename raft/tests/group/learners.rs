@@ -1,4 +1,4 @@
-//! One node that votes, and others that follow it.
+//! Tests of master/slave mode: one voter with learners, and promotion.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const ALL: InSync = InSync {
     unreachable_after: Duration::from_secs(2),
 };
 
-/// Node 1, alone.
+/// Starts node 1 as the sole voter.
 async fn leader() -> Cluster {
     let mut cluster = Cluster::new(4);
     start_master(&mut cluster, 1).await;
@@ -29,7 +29,7 @@ async fn start_learner(cluster: &mut Cluster, node: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn learners_get_the_log_and_hold_up_no_write() {
+async fn learners_replicate_the_log_without_delaying_writes() {
     let mut cluster = leader().await;
     cluster.write(1, b"before").await.unwrap();
     assert_eq!(cluster.group(1).new_id(0), 2);
@@ -37,7 +37,7 @@ async fn learners_get_the_log_and_hold_up_no_write() {
         start_learner(&mut cluster, node).await;
         let address = cluster.peers[&node].clone();
         cluster.group(1).add_learner(node, &address).await.unwrap();
-        // To ask again does no harm.
+        // Adding a learner is idempotent.
         cluster.group(1).add_learner(node, &address).await.unwrap();
     }
     assert_eq!(cluster.group(1).new_id(0), 4);
@@ -52,12 +52,12 @@ async fn learners_get_the_log_and_hold_up_no_write() {
     cluster.stop_node(2).await;
     cluster.cuts.isolate(3);
     cluster.write(1, b"alone").await.unwrap();
-    eventually("nobody else is in sync", || {
+    eventually("only the leader is in sync", || {
         cluster.group(1).in_sync(&ALL).len() == 1
     })
     .await;
 
-    // The leader knows them after a restart, and they it.
+    // Replication resumes after the leader and a learner restart.
     cluster.stop_node(1).await;
     cluster.cuts.heal();
     start_learner(&mut cluster, 2).await;
@@ -67,7 +67,7 @@ async fn learners_get_the_log_and_hold_up_no_write() {
     cluster.all_applied(4).await;
 }
 
-/// Node 1 with learners that are filled.
+/// Starts node 1 as the sole voter, with learners that have resynced.
 async fn leader_with(learners: &[u64]) -> Cluster {
     with_learners(leader().await, learners).await
 }
@@ -78,12 +78,13 @@ async fn with_learners(mut cluster: Cluster, learners: &[u64]) -> Cluster {
         let address = cluster.peers[&node].clone();
         cluster.group(1).add_learner(node, &address).await.unwrap();
         let marker = cluster.config(node).dir.join("unfilled");
-        eventually("it is filled", || !marker.exists()).await;
+        eventually("the learner resyncs", || !marker.exists()).await;
     }
     cluster
 }
 
-/// Starts a stopped learner as the only voter. `lost`: a learner that is gone for good, by an operator's word.
+/// Promotes a stopped learner to sole voter. `lost` is a learner that the operator has declared
+/// permanently lost.
 async fn promote(cluster: &mut Cluster, node: u64, lost: Option<u64>) {
     let mut config = cluster.config(node);
     config.peers.retain(|peer, _| *peer == node);
@@ -98,10 +99,10 @@ async fn promote(cluster: &mut Cluster, node: u64, lost: Option<u64>) {
 async fn until_replaced(cluster: &Cluster, node: u64) {
     let replaced = cluster.group(node).must_restart();
     let replaced = tokio::time::timeout(crate::support::PATIENCE, replaced).await;
-    replaced.expect("it hears of the new leader");
+    replaced.expect("the node learns of the new leader");
 }
 
-/// Does what a program does whose learner hears of a new leader.
+/// Waits until a learner learns of a new leader, then restarts it as the broker would.
 async fn restart_replaced(cluster: &mut Cluster, node: u64) {
     until_replaced(cluster, node).await;
     cluster.stop_node(node).await;
@@ -116,13 +117,13 @@ async fn start_master(cluster: &mut Cluster, node: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_takes_the_vote_and_the_old_leader_comes_back_as_a_learner() {
+async fn a_promoted_learner_leads_and_the_old_leader_rejoins_as_a_learner() {
     let mut cluster = leader_with(&[2, 3]).await;
     for payload in ["a", "b", "c"] {
         cluster.write(1, payload.as_bytes()).await.unwrap();
     }
     cluster.all_applied(3).await;
-    // The learner that is to lead lacks what the other one has.
+    // The learner to be promoted lacks an entry that the other learner has.
     cluster.cuts.cut_off(1, 2);
     cluster.write(1, b"d").await.unwrap();
     eventually("node 3 has it", || {
@@ -141,7 +142,8 @@ async fn a_learner_takes_the_vote_and_the_old_leader_comes_back_as_a_learner() {
     .await;
     assert!(!cluster.group(2).is_learner());
 
-    // The old one took writes as long as it was alone, and is told when it is not.
+    // The isolated old leader kept accepting writes. It learns of its successor when the partition
+    // heals.
     cluster.cuts.heal();
     until_replaced(&cluster, 1).await;
     cluster.stop_node(1).await;
@@ -154,11 +156,11 @@ async fn a_learner_takes_the_vote_and_the_old_leader_comes_back_as_a_learner() {
     cluster.assert_all_the_same();
     let term = cluster.group(2).view().borrow().term;
     assert_eq!(quorumlog_raft::epoch_of(term), 2);
-    assert!(cut_payloads(&cluster, 1).contains(&"only here".into()));
+    assert!(truncated_payloads(&cluster, 1).contains(&"only here".into()));
 }
 
-/// What was cut from a node's log, from the copy that is kept of it.
-fn cut_payloads(cluster: &Cluster, node: u64) -> Vec<bytes::Bytes> {
+/// Returns the payloads in the saved copy of a node's truncated tail.
+fn truncated_payloads(cluster: &Cluster, node: u64) -> Vec<bytes::Bytes> {
     let cut = cluster.config(node).dir.join("cut");
     let copies: Vec<_> = std::fs::read_dir(cut).unwrap().flatten().collect();
     assert_eq!(copies.len(), 1);
@@ -168,7 +170,7 @@ fn cut_payloads(cluster: &Cluster, node: u64) -> Vec<bytes::Bytes> {
         payloads.push(entry.payload.clone());
     });
     assert!(report.unwrap().sound());
-    // Neither the sealed segments nor the last one take their whole capacity.
+    // The copied segments do not include the preallocated space.
     for segment in std::fs::read_dir(copies[0].path().join("log")).unwrap() {
         assert!(segment.unwrap().metadata().unwrap().len() < 1 << 20);
     }
@@ -176,7 +178,7 @@ fn cut_payloads(cluster: &Cluster, node: u64) -> Vec<bytes::Bytes> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_that_had_more_than_the_new_leader_starts_again_and_keeps_a_copy() {
+async fn a_learner_ahead_of_the_new_leader_restarts_and_saves_its_tail() {
     let mut cluster = leader_with(&[2, 3]).await;
     cluster.write(1, b"a").await.unwrap();
     cluster.all_applied(1).await;
@@ -195,12 +197,12 @@ async fn a_learner_that_had_more_than_the_new_leader_starts_again_and_keeps_a_co
     cluster.write(2, b"newer").await.unwrap();
     cluster.all_applied(3).await;
     cluster.assert_all_the_same();
-    assert!(cut_payloads(&cluster, 3).contains(&"b".into()));
+    assert!(truncated_payloads(&cluster, 3).contains(&"b".into()));
 }
 
-/// Its vote for the third leader says nothing about what it has of the first one.
+/// The learner's vote for the third leader proves nothing about its entries from the first leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unfilled_learner_that_missed_a_leader_compares_its_log_with_the_next_one() {
+async fn a_resyncing_learner_that_missed_a_leader_compares_its_log_with_the_next_one() {
     let mut cluster = leader_with(&[2, 3, 4]).await;
     cluster.write(1, b"a").await.unwrap();
     cluster.all_applied(1).await;
@@ -228,14 +230,14 @@ async fn an_unfilled_learner_that_missed_a_leader_compares_its_log_with_the_next
     restart_replaced(&mut cluster, 3).await;
     cluster.all_applied(3).await;
     cluster.assert_all_the_same();
-    assert!(cut_payloads(&cluster, 3).contains(&"old".into()));
+    assert!(truncated_payloads(&cluster, 3).contains(&"old".into()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_runs_hands_over_with_all_that_it_has_and_leads_no_more() {
+async fn a_running_leader_hands_over_its_whole_log_and_stops_leading() {
     let mut cluster = leader_with(&[2]).await;
     cluster.stop_node(2).await;
-    // More than is fetched at a time.
+    // Larger than one fetch batch.
     cluster.write(1, &vec![7; 2 << 20]).await.unwrap();
     cluster.write(1, b"behind it").await.unwrap();
     promote(&mut cluster, 2, None).await;
@@ -243,7 +245,7 @@ async fn a_leader_that_runs_hands_over_with_all_that_it_has_and_leads_no_more() 
     cluster.all_applied(2).await;
     cluster.stop_node(1).await;
     cluster.stop_node(2).await;
-    // Nobody is there to tell it.
+    // No other node is running, so only the stored vote shows that node 1 was replaced.
     let mut config = cluster.config(1);
     config.peers.retain(|peer, _| *peer == 1);
     config.role = StartRole::SoleVoter(LearnerWait {
@@ -254,7 +256,8 @@ async fn a_leader_that_runs_hands_over_with_all_that_it_has_and_leads_no_more() 
     assert!(cluster.group(1).is_learner());
 }
 
-/// Node 1 has stopped with an entry that only it has. Node 2 leads node 3 now, and one of them has purged all of that time.
+/// Returns a cluster in which node 1 has stopped with an entry that no other node has. Node 2 now
+/// leads node 3, and `node` has purged all entries from node 1's epoch.
 async fn replaced_and_purged_at(node: u64) -> Cluster {
     let mut cluster = Cluster::in_memory(3);
     start_master(&mut cluster, 1).await;
@@ -270,8 +273,8 @@ async fn replaced_and_purged_at(node: u64) -> Cluster {
     start_learner(&mut cluster, 3).await;
     cluster.seal_segment(2).await;
     cluster.all_applied(3).await;
-    cluster.give_up_sealed_segments(node);
-    eventually("it purges", || cluster.has_purged(node)).await;
+    cluster.purge_sealed_segments(node);
+    eventually("the node purges", || cluster.has_purged(node)).await;
     cluster
 }
 
@@ -282,22 +285,25 @@ async fn a_log_that_a_slave_cannot_compare_waits_for_the_master() {
     cuts.cut_off(1, 2);
     tokio::join!(start_master(&mut cluster, 1), async {
         tokio::time::sleep(Duration::from_secs(10)).await;
-        assert!(!marker.exists(), "the log is given up on a slave's word");
+        assert!(
+            !marker.exists(),
+            "the log was discarded without a comparison with the master"
+        );
         cuts.heal();
     });
     assert!(cluster.group(1).is_learner());
-    assert!(cut_payloads(&cluster, 1).contains(&"only here".into()));
+    assert!(truncated_payloads(&cluster, 1).contains(&"only here".into()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_log_that_the_master_cannot_compare_is_replaced_by_its_snapshot() {
     let mut cluster = replaced_and_purged_at(2).await;
     let started = tokio::time::timeout(crate::support::PATIENCE, start_master(&mut cluster, 1));
-    started.await.expect("it waits for nobody");
+    started.await.expect("startup does not wait");
     let (dir, address) = (cluster.config(1).dir, &cluster.peers[&1]);
     assert!(dir.join("unfilled").exists());
     cluster.group(2).add_learner(1, address).await.unwrap();
-    eventually("the snapshot comes", || {
+    eventually("the snapshot arrives", || {
         dir.join("snapshot.received").exists()
     })
     .await;

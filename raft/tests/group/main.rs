@@ -1,6 +1,6 @@
-//! Groups of nodes in one process. One binary, so that there is one link and no file waits for the slowest test of another.
+//! Integration tests of groups of nodes in one process. They form one binary, so that they link
+//! once and run in parallel.
 
-mod emptied;
 mod full_disks;
 mod learners;
 mod peers;
@@ -8,3 +8,4 @@ mod purge;
 mod replication;
 mod requests;
 mod support;
+mod wiped;

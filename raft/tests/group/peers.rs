@@ -1,4 +1,5 @@
-//! What the peer port does with strangers and noise, and what a call's errors mean.
+//! Tests of the peer port with foreign nodes and invalid data, and of the errors of calls between
+//! nodes.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ async fn closed_after(address: &str, bytes: &[u8]) -> Vec<u8> {
     answer
 }
 
-/// A stream of bytes that looks random and is always the same.
+/// Returns deterministic pseudo-random bytes.
 fn noise(bytes: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15u64;
     let mut next = || {
@@ -33,7 +34,7 @@ fn noise(bytes: usize) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn noise_on_the_peer_port_closes_the_connection_and_nothing_else() {
+async fn invalid_data_on_the_peer_port_only_closes_that_connection() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let term = cluster.group(leader).view().borrow().term;
@@ -44,7 +45,7 @@ async fn noise_on_the_peer_port_closes_the_connection_and_nothing_else() {
         &noise(1 << 20),
         &huge,
         &[0; 64],
-        // A frame that never ends: ended by the bound of the handshake.
+        // An incomplete frame, which the handshake timeout ends.
         &[100, 0, 0, 0, 1, 2, 3],
         b"",
     ];
@@ -52,7 +53,7 @@ async fn noise_on_the_peer_port_closes_the_connection_and_nothing_else() {
         assert_eq!(closed_after(address, bytes).await, b"");
         cluster.write(leader, b"still here").await.unwrap();
     }
-    // Many at a time, that say nothing.
+    // Many idle connections at the same time.
     let mut silent = Vec::new();
     for _ in 0..200 {
         silent.push(TcpStream::connect(address).await.unwrap());
@@ -66,13 +67,13 @@ async fn noise_on_the_peer_port_closes_the_connection_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_of_another_group_and_a_node_with_a_wrong_id_get_nothing() {
+async fn nodes_with_a_wrong_group_or_id_receive_no_data() {
     let mut cluster = Cluster::new(3);
     cluster.start_two_of_three().await;
     let leader = cluster.leader().await;
     let term = cluster.group(leader).view().borrow().term;
 
-    // At node 3's address, with node 3's id, but of another group.
+    // A node with node 3's address and id, but from another group.
     let mut stranger = cluster.config(3);
     stranger.group = "another".into();
     cluster.start_node_with(3, stranger).await;
@@ -88,7 +89,7 @@ async fn a_node_of_another_group_and_a_node_with_a_wrong_id_get_nothing() {
     assert_ne!(status.role, Role::Leader);
     cluster.stop_node(3).await;
 
-    // At node 3's address, but it believes to be node 4.
+    // A node at node 3's address that is configured as node 4.
     let mut peers = cluster.peers.clone();
     peers.insert(4, peers[&3].clone());
     let fourth = config(cluster.dir.path(), "g", 4, &peers);
@@ -114,7 +115,7 @@ async fn calls_reach_the_service_of_every_node() {
             .unwrap();
         assert_eq!(answer, format!("1>{to}:hello"));
     }
-    // Large ones, many at a time.
+    // Many large calls at the same time.
     let request = Bytes::from(vec![b'x'; 2 << 20]);
     let calls = (0..20).map(|_| cluster.group(1).call(2, request.clone(), PATIENCE));
     for answer in futures_util::future::join_all(calls).await {
@@ -128,7 +129,7 @@ async fn calls_reach_the_service_of_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_says_whether_it_may_have_been_carried_out() {
+async fn a_call_error_reports_whether_the_call_may_have_been_executed() {
     let mut cluster = Cluster::new(3);
     cluster.start_two_of_three().await;
     cluster.leader().await;
@@ -139,16 +140,16 @@ async fn a_call_says_whether_it_may_have_been_carried_out() {
             group.call(to, Bytes::from_static(text), bound).await
         }
     };
-    // Nobody listens there.
+    // Node 3 is not running.
     let never = call(3, b"?", 300).await;
     assert!(matches!(never, Err(CallError::NotSent(_))), "{never:?}");
-    // It is there, but slower than the caller's bound.
+    // Node 2 is running, but responds after the deadline.
     let late = call(2, b"sleep 2000", 200).await;
     assert!(matches!(late, Err(CallError::NoAnswer(_))), "{late:?}");
-    // So is a call to itself.
+    // The same applies to a call to the local node.
     let late = call(1, b"sleep 2000", 200).await;
     assert!(matches!(late, Err(CallError::NoAnswer(_))), "{late:?}");
-    // It goes away while it works on the call: no waiting for the bound.
+    // The peer stops during the call, which must fail before its deadline.
     let lost = tokio::spawn(call(2, b"sleep 60000", 60_000));
     sleep(Duration::from_millis(300)).await;
     cluster.stop_node(2).await;
@@ -157,12 +158,12 @@ async fn a_call_says_whether_it_may_have_been_carried_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_link_that_goes_silent_is_replaced() {
+async fn an_unresponsive_connection_is_replaced() {
     let cluster = Cluster::start(2).await;
     let leader = cluster.leader().await;
     let other = 3 - leader;
     cluster.write(leader, b"1").await.unwrap();
-    // The other node's packets get lost; nobody closes anything.
+    // The other node's packets are dropped, and neither side closes the connection.
     cluster.cuts.cut_one_way(other, leader);
     let silent = cluster
         .group(leader)
@@ -177,7 +178,7 @@ async fn a_link_that_goes_silent_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_cannot_start_says_why() {
+async fn a_failed_start_reports_its_cause() {
     let cluster = Cluster::start(1).await;
     let start = |config| {
         Group::start(
@@ -201,15 +202,15 @@ async fn a_node_that_cannot_start_says_why() {
 
     let said = text(start(cluster.config(1)).await);
     assert!(said.contains("in use by another process"), "{said}");
-    eventually("the first node goes on", || {
+    eventually("the first node still accepts writes", || {
         cluster.group(1).gate(WriteKind::Messages).is_ok()
     })
     .await;
 }
 
-/// It would elect itself whenever it is not led, and lead the others with a log of its own.
+/// Such a node would elect itself whenever it has no leader, and impose its own log on the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_founded_alone_joins_nobody() {
+async fn a_node_bootstrapped_alone_cannot_join_a_group() {
     let mut cluster = Cluster::calm(3);
     let mut alone = cluster.config(3);
     alone.peers.retain(|node, _| *node == 3);
@@ -224,5 +225,5 @@ async fn a_node_that_was_founded_alone_joins_nobody() {
         Box::new(|_| {}),
     );
     let error = joined.await.err().expect("refused").to_string();
-    assert!(error.contains("a group of its own"), "{error}");
+    assert!(error.contains("a single-node group"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! When the beginning of a log may go.
+//! Tests of the conditions for purging the log.
 
 use std::time::Duration;
 
@@ -16,13 +16,16 @@ async fn nothing_is_purged_before_the_entry_that_allows_it_is_durable() {
     cluster.leader().await;
     cluster.seal_segment(1).await;
     cluster.write(1, b"trim").await.unwrap();
-    cluster.give_up_sealed_segments(1);
+    cluster.purge_sealed_segments(1);
 
     sleep(interval / 2).await;
     let reader = cluster.group(1).reader();
     assert!(reader.unsynced_bytes() > 0);
     assert!(!cluster.has_purged(1), "purged before the sync");
-    // A start would purge up to a snapshot.
+    // No snapshot may exist yet, because a restart would purge up to it.
     assert_eq!(reader.snapshot().unwrap(), None);
-    eventually("it purges after the sync", || cluster.has_purged(1)).await;
+    eventually("the log is purged after the fsync", || {
+        cluster.has_purged(1)
+    })
+    .await;
 }

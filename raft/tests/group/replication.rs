@@ -1,4 +1,5 @@
-//! Three nodes over real sockets and files: electing, replicating, losing and regaining nodes.
+//! Tests of elections, replication, failover and leases, with three nodes on real sockets and
+//! files.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -62,13 +63,13 @@ async fn when_the_leader_stops_another_leads_and_has_everything_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_the_gate_closes_and_proposals_under_way_stay_unknown() {
+async fn without_a_majority_the_gate_closes_and_proposals_in_flight_are_unknown() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     cluster.write(leader, b"before").await.unwrap();
     cluster.cuts.isolate(leader);
     let cut = Instant::now();
-    // The lease still runs: the entry is appended, and its fate is open.
+    // The lease is still valid, so the entry is appended and its outcome is unknown.
     let proposed = cluster.propose(leader, b"open");
     let mut open = Box::pin(proposed.await.unwrap().result());
     let mut last_open = cut;
@@ -95,7 +96,7 @@ async fn without_a_majority_the_gate_closes_and_proposals_under_way_stay_unknown
     let caller_bound = timeout(Duration::from_millis(500), &mut open).await;
     assert!(caller_bound.is_err(), "{caller_bound:?}");
 
-    // The others go on without it.
+    // The other two nodes elect a new leader.
     let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
     let next = cluster.leader_among(&others).await;
     cluster.write(next, b"after").await.unwrap();
@@ -112,7 +113,7 @@ async fn without_a_majority_the_gate_closes_and_proposals_under_way_stay_unknown
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_was_cut_off_comes_back_without_a_new_term() {
+async fn a_partitioned_follower_rejoins_without_a_new_term() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     cluster.write(leader, b"1").await.unwrap();
@@ -136,7 +137,7 @@ async fn a_follower_that_was_cut_off_comes_back_without_a_new_term() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_all_nodes_stopped_everything_acknowledged_is_there() {
+async fn acknowledged_writes_survive_a_restart_of_all_nodes() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     for number in 0..50u8 {
@@ -157,7 +158,7 @@ async fn after_all_nodes_stopped_everything_acknowledged_is_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_told_to_stop_leaves_nothing_unknown() {
+async fn a_graceful_leader_shutdown_leaves_no_unknown_outcome() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let mut proposals = Vec::new();
@@ -197,7 +198,7 @@ async fn a_group_of_one_leads_itself_and_restarts_with_its_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_knows_how_far_the_others_are() {
+async fn the_leader_reports_the_progress_of_its_replicas() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     cluster.write(leader, b"x").await.unwrap();
@@ -237,14 +238,14 @@ async fn a_state_machine_that_dies_ends_the_node() {
         "{outcome:?}"
     );
     let fatal = cluster.nodes[&1].fatal.clone();
-    eventually("the node says its last words", || {
+    eventually("the fatal error is reported", || {
         fatal.lock().unwrap().is_some()
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_stopped_says_no_last_words() {
+async fn a_graceful_shutdown_reports_no_fatal_error() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let fatal = cluster.nodes[&leader].fatal.clone();
@@ -260,17 +261,17 @@ async fn a_node_that_is_stopped_says_no_last_words() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_and_an_oversized_entry_too() {
+async fn writes_are_refused_on_a_full_disk_and_above_the_size_limit() {
     let mut cluster = Cluster::new(1);
     let mut config = cluster.config(1);
     config.disk_reserve = u64::MAX;
     cluster.set_free(1, 1 << 40);
     cluster.start_node_with(1, config).await;
     let view = cluster.group(1).view();
-    eventually("it leads", || view.borrow().ready).await;
+    eventually("the node becomes leader", || view.borrow().ready).await;
     let gate = cluster.group(1).gate(WriteKind::Messages);
     assert!(matches!(gate, Err(Refusal::DiskFull { .. })), "{gate:?}");
-    assert!(cluster.group(1).lease_read().is_ok(), "reads go on");
+    assert!(cluster.group(1).lease_read().is_ok(), "reads must continue");
     cluster.stop_node(1).await;
 
     cluster.start_node(1).await;
@@ -305,7 +306,7 @@ async fn entries_of_megabytes_reach_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_starts_later_joins_without_disturbing() {
+async fn a_late_node_joins_without_an_election() {
     let mut cluster = Cluster::new(3);
     cluster.start_two_of_three().await;
     let leader = cluster.leader().await;
@@ -322,7 +323,7 @@ async fn a_node_that_starts_later_joins_without_disturbing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_directory_was_emptied_is_filled_again_by_the_same_leader() {
+async fn a_wiped_follower_resyncs_without_an_election() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     for number in 0..50u8 {
@@ -330,10 +331,10 @@ async fn a_node_whose_directory_was_emptied_is_filled_again_by_the_same_leader()
     }
     cluster.all_applied(50).await;
     let term = cluster.group(leader).view().borrow().term;
-    let emptied = leader % 3 + 1;
-    cluster.stop_node(emptied).await;
-    std::fs::remove_dir_all(cluster.config(emptied).dir).unwrap();
-    cluster.start_node(emptied).await;
+    let wiped = leader % 3 + 1;
+    cluster.stop_node(wiped).await;
+    std::fs::remove_dir_all(cluster.config(wiped).dir).unwrap();
+    cluster.start_node(wiped).await;
     cluster.all_applied(50).await;
     cluster.write(leader, b"after").await.unwrap();
     cluster.all_applied(51).await;
@@ -362,7 +363,7 @@ async fn a_follower_that_restarts_still_honours_the_lease_it_had_confirmed() {
     cluster.all_applied(1).await;
     let (restarted, rival) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.cuts.cut_off(leader, rival);
-    // The rival's own promise to the leader runs out; only the other follower's keeps the leader safe.
+    // The rival's grant expires, so the leader's lease depends on the other follower alone.
     sleep(2 * timers.election_max).await;
     assert!(cluster.group(leader).lease_read().is_ok());
     cluster.stop_node(restarted).await;
@@ -381,7 +382,7 @@ async fn a_follower_that_restarts_still_honours_the_lease_it_had_confirmed() {
     );
 }
 
-/// A leader, and the two others in the order of their numbers.
+/// Returns the ids of the two nodes other than `leader`, in ascending order.
 fn others(leader: u64) -> [u64; 2] {
     match leader {
         1 => [2, 3],
@@ -391,7 +392,7 @@ fn others(leader: u64) -> [u64; 2] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_answers_do_not_let_a_replaced_leader_read() {
+async fn delayed_responses_do_not_renew_the_lease_of_a_deposed_leader() {
     let mut cluster = Cluster::new(3);
     cluster.timers.election_max = Duration::from_millis(600);
     for node in 1..=3 {
@@ -402,7 +403,7 @@ async fn old_answers_do_not_let_a_replaced_leader_read() {
     cluster.all_applied(1).await;
     let [near, far] = others(old);
     cluster.cuts.cut_off(old, far);
-    // Two requests that one follower has and answers, each by itself. The answers are long under way.
+    // One follower stores two separate requests. Its responses are held back.
     cluster.cuts.hold_answers(old, near);
     let mut last = cluster.group(near).status().await.durable;
     for payload in ["first", "second"] {
@@ -418,10 +419,11 @@ async fn old_answers_do_not_let_a_replaced_leader_read() {
     let new = cluster.leader_among(&[near, far]).await;
     cluster.write(new, b"after").await.unwrap();
 
-    // The answers arrive one after the other. With the first the old leader commits, and says so to the follower.
+    // The responses arrive one at a time. The first makes the old leader commit and send a new
+    // request, which the second must not be credited to.
     let until = Instant::now() + PATIENCE;
     while cluster.group(old).status().await.committed < last {
-        assert!(Instant::now() < until, "the answers did not arrive");
+        assert!(Instant::now() < until, "the responses did not arrive");
         cluster.cuts.let_answers_pass(old, near, 4);
         sleep(Duration::from_millis(5)).await;
         assert!(cluster.group(old).lease_read().is_err());
@@ -441,16 +443,16 @@ async fn a_leader_relies_on_no_follower_for_longer_than_its_lease() {
     }
     let old = cluster.leader().await;
     cluster.write(old, b"before").await.unwrap();
-    // The followers come back with a tenth of the leader's lease.
+    // The followers restart with a tenth of the leader's lease duration.
     cluster.timers = Timers::default();
     for follower in others(old) {
         cluster.all_applied(1).await;
         cluster.stop_node(follower).await;
         cluster.start_node(follower).await;
         let view = cluster.group(follower).view();
-        eventually("it follows", || view.borrow().ready).await;
+        eventually("the follower is ready", || view.borrow().ready).await;
     }
-    // Both have answered since: what they promised before they were stopped counts no more.
+    // Wait until both have responded, so that their grants from before the restart are superseded.
     cluster.write(old, b"between").await.unwrap();
     let last = cluster.group(old).status().await.durable;
     let until = Instant::now() + PATIENCE;
@@ -477,7 +479,7 @@ async fn a_leader_relies_on_no_follower_for_longer_than_its_lease() {
     assert!(matches!(read, Err(Refusal::NoLease { .. })), "{read:?}");
 }
 
-/// One file names a host, the next its address.
+/// For example, one configuration lists a host name and another its IP address.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn positions_agree_though_the_nodes_spell_their_peers_differently() {
     let mut cluster = Cluster::new(3);

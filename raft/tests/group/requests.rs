@@ -1,4 +1,4 @@
-//! How many requests replication takes, counted in a group whose time stands still while it works.
+//! Tests of the number of replication requests, counted in simulated time.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ async fn a_write_costs_each_follower_one_request() {
         cluster.start_node(node).await;
     }
     let leader = cluster.leader().await;
-    // Elections and first commits are over.
+    // Let the election and the first commits finish.
     sleep(Duration::from_secs(1)).await;
 
     let before = cluster.requests();
@@ -23,7 +23,7 @@ async fn a_write_costs_each_follower_one_request() {
     }
     assert_eq!(cluster.requests() - before, 2 * WRITES);
 
-    // Only the last entry's commit index finds no other entry to travel with.
+    // Only the commit index of the last entry needs a request of its own.
     let written = Instant::now();
     cluster.all_applied(WRITES).await;
     assert_eq!(cluster.requests() - before, 2 * WRITES + 2);

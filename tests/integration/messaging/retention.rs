@@ -94,7 +94,7 @@ async fn a_master_that_was_away_for_longer_than_the_retention_follows_its_former
     displace(&master).await;
     displace(&master).await;
     pair.spawn(0);
-    pair.until_said(0, "the log begins anew").await;
+    pair.until_said(0, "installing the leader's snapshot").await;
     pair.until_filled(0).await;
     let message = Message::new("bulk", 0, "k", "on both");
     until("the slave confirms", async || {

@@ -175,5 +175,5 @@ async fn a_node_that_waits_for_the_others_says_what_can_be_typed_and_no_more_tha
     assert!(status.success());
     let lines = lines();
     assert!(!lines.contains("--accept-empty node="), "{lines}");
-    assert!(!lines.contains("filled by the leader"), "{lines}");
+    assert!(!lines.contains("resyncing from the leader"), "{lines}");
 }

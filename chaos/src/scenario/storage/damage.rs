@@ -140,7 +140,7 @@ pub async fn in_active(run: &mut Run, nodes: usize) -> Result {
         run.cluster.spawn(at)?;
     }
     for (at, (before, flipped)) in flips.iter().enumerate() {
-        flipped.wait_logged(run, at, "was not cut").await?;
+        flipped.wait_logged(run, at, "was not truncated").await?;
         sleep(secs(1)).await;
         let waits = run.cluster.view(at).await.is_none() && fs_err::read(&flipped.path)? == *before;
         run.require(waits, || format!("n{at} starts on damaged files"));

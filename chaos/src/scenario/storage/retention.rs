@@ -5,7 +5,7 @@ use super::{kill_one, small_segments, wait_segments, wipe};
 use crate::scenario::prelude::*;
 
 /// The text that a node logs when it installs a snapshot.
-const RECEIVED: &str = "starts again from the leader's snapshot";
+const RECEIVED: &str = "restarting to install the leader's snapshot";
 
 async fn start_with(run: &mut Run, setup: Setup) -> Result {
     run.options.retention = true;

@@ -1,4 +1,4 @@
-//! The file system as the log uses it: names, files and the lock of a directory.
+//! The [`Files`] and [`LogFile`] implementations of the fault-injecting file system.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -205,8 +205,8 @@ impl LogFile for FaultyFile {
         let off = disk.off;
         let inode = &mut disk.inodes[self.inode];
         if attempted.is_err() && !off {
-            // As Linux does it: the pages count as clean and can still be read, but what was in them is never
-            // written, also not by a later sync.
+            // As on Linux: after a failed fsync the pages are marked clean and stay readable, but
+            // no later fsync writes them to disk.
             inode
                 .pending
                 .retain(|change| matches!(change, Change::SetLen(_)));
@@ -224,7 +224,7 @@ impl LogFile for FaultyFile {
     fn forget_cached(&self) -> io::Result<()> {
         let mut disk = self.disk.disk();
         disk.alive(self.epoch)?;
-        if disk.stubborn {
+        if disk.keeps_cache {
             return Ok(());
         }
         let inode = &mut disk.inodes[self.inode];

@@ -1,8 +1,9 @@
-//! A file system in memory that fails on demand and loses what was not synced when the power is cut.
+//! In-memory file system with fault injection, for tests and the simulation.
 //!
-//! For tests and the simulation. Stricter than real ones: a new file's name is lost without a sync of its
-//! directory, and unsynced writes survive in any subset of their sectors. Here what it knows and how it is told to
-//! fail; `files` is what the log sees of it.
+//! Operations fail on demand, and a simulated power loss discards data that was not fsynced. The
+//! model is stricter than real file systems: a new file can vanish unless its directory is fsynced,
+//! and any subset of the sectors of an unsynced write can survive. This file holds the state and
+//! the fault controls; `files` implements the file system traits.
 
 mod files;
 use parking_lot::{Mutex, MutexGuard};
@@ -18,15 +19,18 @@ use std::time::Duration;
 
 const SECTOR: usize = 512;
 
-/// What can be made to fail, and is counted.
+/// A class of file system operations, for counting and for fault injection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Op {
+    /// A write to a file.
     Write,
+    /// An fsync of a file.
     Sync,
     /// `set_len` and `allocate`.
     Resize,
-    /// Names: create, rename, remove.
+    /// Creating, renaming or removing a file.
     Name,
+    /// An fsync of a directory.
     SyncDir,
 }
 
@@ -40,7 +44,7 @@ enum Change {
 struct Inode {
     now: Vec<u8>,
     durable: Vec<u8>,
-    /// Changes since the last sync, in order.
+    /// Changes since the last fsync, in order.
     pending: Vec<Change>,
 }
 
@@ -48,7 +52,7 @@ struct Inode {
 enum Rename {
     Put(PathBuf, usize),
     Gone(PathBuf),
-    /// From, to: one step, in one directory.
+    /// An atomic rename (from, to) within one directory.
     Moved(PathBuf, PathBuf),
 }
 
@@ -59,43 +63,43 @@ struct Disk {
     durable_names: BTreeMap<PathBuf, usize>,
     pending_names: Vec<Rename>,
     locked: BTreeSet<PathBuf>,
-    /// Grows with every power cut: handles of an earlier one are dead.
+    /// Incremented by every crash and power loss. Handles from an earlier epoch fail.
     epoch: u64,
     seed: u64,
     counts: BTreeMap<Op, u64>,
-    /// The one failure that was asked for: kind, how many to let pass.
+    /// The scheduled failure: its operation class, and how many such operations succeed first.
     failure: Option<(Op, u64)>,
-    /// Operations that failed since the last start, for want of space or because that was asked for.
+    /// Number of injected and disk-full failures since the last restart.
     failed: u64,
-    /// Changes left until the power goes.
+    /// Number of operations left before the scheduled power loss.
     power: Option<u64>,
     off: bool,
-    /// What a failed sync left in memory stays there.
-    stubborn: bool,
-    /// Every open file holds a clone.
+    /// If set, `forget_cached` has no effect, so data of a failed fsync stays readable.
+    keeps_cache: bool,
+    /// Every open file holds a clone, so the reference count gives the number of open files.
     open: Arc<()>,
-    /// Most files that were open at once.
+    /// Peak number of open files.
     most_open: usize,
-    /// Free bytes, if they are bounded. Only asked for and compared with, not counted down.
+    /// Reported free bytes, if limited. Writes do not reduce the value.
     free: Option<u64>,
-    /// No file can be made or become longer.
+    /// If set, creating or extending a file fails.
     full: bool,
-    /// What each group of writes takes: from, below.
+    /// Half-open range of the simulated latency of one write batch.
     pace: (Duration, Duration),
-    /// Syncs of files do not end.
+    /// If set, file fsyncs block.
     hanging: bool,
-    /// Reads in a hundred that would have to wait for the disk.
+    /// Percentage of reads that miss the page cache.
     cold_percent: u64,
     /// Bytes written to files.
     written: u64,
 }
 
-/// The file system. Clones share it.
+/// Handle to an in-memory file system with fault injection. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct FaultyFiles(Arc<Mutex<Disk>>);
 
 impl FaultyFiles {
-    /// `seed` decides what survives power cuts.
+    /// Creates an empty file system. `seed` determines which unsynced data survives a power loss.
     pub fn new(seed: u64) -> FaultyFiles {
         let files = FaultyFiles::default();
         files.disk().seed = seed;
@@ -106,32 +110,33 @@ impl FaultyFiles {
         self.0.lock()
     }
 
-    /// From now on so many bytes are free; `None`: more than anybody asks for.
+    /// Sets the number of free bytes that the file system reports. `None` means unlimited.
     pub fn set_free(&self, free: Option<u64>) {
         self.disk().free = free;
     }
 
-    /// Whether from now on no file can be made or become longer.
+    /// While `full` is set, creating or extending a file fails with `StorageFull`.
     pub fn set_full(&self, full: bool) {
         self.disk().full = full;
     }
 
-    /// Each group of writes takes a time from the first to below the second.
+    /// Sets the simulated latency of each write batch to a random value in `from..below`.
     pub fn set_pace(&self, from: Duration, below: Duration) {
         self.disk().pace = (from, below);
     }
 
-    /// Whether from now on a sync of a file waits until this is taken back. For writers with threads.
+    /// While `hanging` is set, file fsyncs block their thread. Use only with a threaded log writer.
     pub fn set_hanging(&self, hanging: bool) {
         self.disk().hanging = hanging;
     }
 
-    /// So many reads in a hundred would have to wait for the disk.
+    /// Sets the percentage of reads that miss the page cache.
     pub fn set_cold(&self, percent: u64) {
         self.disk().cold_percent = percent;
     }
 
-    /// A copy of everything as it reads now, all of it durable, with nothing locked or failing.
+    /// Returns an independent copy of the current contents, fully durable, with no locks or
+    /// scheduled faults.
     pub fn fork(&self) -> FaultyFiles {
         let mut disk = self.disk().clone();
         for inode in &mut disk.inodes {
@@ -150,42 +155,45 @@ impl FaultyFiles {
         FaultyFiles(Arc::new(Mutex::new(disk)))
     }
 
-    /// Changes what decides about the next power cuts.
+    /// Replaces the seed that determines which data survives later power losses.
     pub fn reseed(&self, seed: u64) {
         self.disk().seed = seed;
     }
 
-    /// Lets `skip` operations of this kind pass, then fails one of them.
+    /// Schedules one failure of an operation of class `op`, after `skip` such operations succeed.
     pub fn fail_after(&self, op: Op, skip: u64) {
         self.disk().failure = Some((op, skip));
     }
 
-    /// Takes back a failure that was asked for and has not come.
+    /// Cancels the failure scheduled by [`FaultyFiles::fail_after`], if it has not happened yet.
     pub fn forget_failure(&self) {
         self.disk().failure = None;
     }
 
-    /// Operations that failed since the last start, for want of space or because that was asked for.
+    /// Returns the number of injected and disk-full failures since the last restart.
     pub fn failed(&self) -> u64 {
         self.disk().failed
     }
 
-    /// Cuts the power after `changes` more operations of any kind.
+    /// Schedules a power loss after `changes` more modifying operations of any class.
     pub fn cut_after(&self, changes: u64) {
         self.disk().power = Some(changes);
     }
 
-    /// The power has gone.
+    /// Returns whether a scheduled power loss has happened. All operations then fail until a
+    /// restart.
     pub fn is_off(&self) -> bool {
         self.disk().off
     }
 
-    /// The process is gone: its handles and locks are dead, everything it wrote is there.
+    /// Simulates a process crash: open handles and locks become invalid, and all written data is
+    /// kept.
     pub fn crash(&self) {
         self.disk().restart();
     }
 
-    /// Loses what was not synced and lets new handles be opened. Old handles and locks are dead.
+    /// Simulates a power loss and reboot: a random part of the unsynced data is lost, and open
+    /// handles and locks become invalid.
     pub fn power_cycle(&self) {
         let mut disk = self.disk();
         let keep = disk.random() as usize % (disk.pending_names.len() + 1);
@@ -197,10 +205,10 @@ impl FaultyFiles {
         for at in 0..disk.inodes.len() {
             let pending = std::mem::take(&mut disk.inodes[at].pending);
             let mut image = std::mem::take(&mut disk.inodes[at].durable);
-            // All lost, all kept, or any mixture.
-            let mood = disk.random() % 3;
+            // The unsynced changes are all lost, all kept, or kept at random.
+            let survival = disk.random() % 3;
             for change in pending {
-                disk.survive(&mut image, change, mood);
+                disk.survive(&mut image, change, survival);
             }
             disk.inodes[at].now = image.clone();
             disk.inodes[at].durable = image;
@@ -208,46 +216,47 @@ impl FaultyFiles {
         disk.restart();
     }
 
-    /// From now on [`LogFile::forget_cached`] has no effect, as on some file systems.
+    /// Disables [`LogFile::forget_cached`], which has no effect on some real file systems either.
     pub fn keep_cached(&self) {
-        self.disk().stubborn = true;
+        self.disk().keeps_cache = true;
     }
 
-    /// How many operations of this kind were tried.
+    /// Returns the number of attempted operations of class `op`.
     pub fn count(&self, op: Op) -> u64 {
         self.disk().counts.get(&op).copied().unwrap_or(0)
     }
 
-    /// Most files that were open at once.
+    /// Returns the peak number of open files.
     pub fn most_open(&self) -> usize {
         self.disk().most_open
     }
 
-    /// Bytes written to files.
+    /// Returns the total number of bytes written to files.
     pub fn written(&self) -> u64 {
         self.disk().written
     }
 
-    /// Durable bytes of a file whose name is durable.
+    /// Returns a range of a file's durable contents, or `None` if the range or the file's directory
+    /// entry is not durable.
     pub fn durable(&self, path: &Path, offset: usize, len: usize) -> Option<Vec<u8>> {
         let disk = self.disk();
         let inode = &disk.inodes[*disk.durable_names.get(path)?];
         Some(inode.durable.get(offset..offset + len)?.to_vec())
     }
 
-    /// Durable names in a directory, sorted.
+    /// Returns the sorted names of the durable directory entries in `dir`.
     pub fn durable_names(&self, dir: &Path) -> Vec<String> {
         names_in(&self.disk().durable_names, dir)
     }
 
-    /// A file's bytes as they read now.
+    /// Returns a file's current contents, including unsynced writes.
     pub fn bytes(&self, path: &Path) -> Option<Vec<u8>> {
         let disk = self.disk();
         let inode = *disk.names.get(path)?;
         Some(disk.inodes[inode].now.clone())
     }
 
-    /// Replaces a file's bytes behind everybody's back; durable.
+    /// Creates or durably replaces a file, bypassing fault injection and the operation counters.
     pub fn put(&self, path: &Path, bytes: Vec<u8>) {
         let mut disk = self.disk();
         let inode = match disk.names.get(path) {
@@ -268,7 +277,7 @@ impl FaultyFiles {
     }
 }
 
-/// Names in a directory, sorted.
+/// Returns the sorted file names in `dir`.
 fn names_in(names: &BTreeMap<PathBuf, usize>, dir: &Path) -> Vec<String> {
     let inside = names.keys().filter(|name| name.parent() == Some(dir));
     inside
@@ -318,18 +327,18 @@ impl Disk {
         mixed ^ (mixed >> 31)
     }
 
-    fn survives(&mut self, mood: u64) -> bool {
-        match mood {
+    fn survives(&mut self, survival: u64) -> bool {
+        match survival {
             0 => false,
             1 => true,
             _ => self.random().is_multiple_of(2),
         }
     }
 
-    fn survive(&mut self, image: &mut Vec<u8>, change: Change, mood: u64) {
+    fn survive(&mut self, image: &mut Vec<u8>, change: Change, survival: u64) {
         match change {
             Change::SetLen(len) => {
-                if self.survives(mood) {
+                if self.survives(survival) {
                     image.resize(len, 0);
                 }
             }
@@ -338,7 +347,7 @@ impl Disk {
                 while at < bytes.len() {
                     let sector_end = (offset + at) / SECTOR * SECTOR + SECTOR - offset;
                     let end = sector_end.min(bytes.len());
-                    if self.survives(mood) {
+                    if self.survives(survival) {
                         write(image, offset + at, &bytes[at..end]);
                     }
                     at = end;
@@ -347,7 +356,7 @@ impl Disk {
         }
     }
 
-    /// Counts an operation and fails it when it is its turn.
+    /// Counts an operation, and fails it if a power loss or an injected failure is due.
     fn attempt(&mut self, op: Op, epoch: u64) -> io::Result<()> {
         *self.counts.entry(op).or_default() += 1;
         self.alive(epoch)?;
@@ -373,7 +382,7 @@ impl Disk {
         }
     }
 
-    /// Fails when something is to grow on a full disk.
+    /// Fails if the disk is full. Called before a file is created or extended.
     fn grow(&mut self) -> io::Result<()> {
         if self.full {
             self.failed += 1;

@@ -1,4 +1,4 @@
-//! What a crash, a power cut and a failed sync leave.
+//! Tests of the data that survives a crash, a power loss and a failed fsync.
 
 use super::super::{Files, LogFile};
 use super::*;
@@ -8,7 +8,7 @@ fn file(disk: &FaultyFiles, name: &str) -> Arc<dyn LogFile> {
 }
 
 #[test]
-fn a_crash_loses_nothing_and_a_power_cut_what_was_not_synced() {
+fn a_crash_keeps_unsynced_data_and_a_power_loss_may_not() {
     let path = Path::new("/d/f");
     let begins = |disk: &FaultyFiles, bytes: &[u8]| disk.bytes(path).unwrap().starts_with(bytes);
     for seed in 0..50 {
@@ -21,7 +21,10 @@ fn a_crash_loses_nothing_and_a_power_cut_what_was_not_synced() {
         assert_eq!(disk.durable(path, 0, 6).unwrap(), b"synced");
         assert_eq!(disk.durable(path, 0, 13), None);
         disk.crash();
-        assert!(written.sync_data().is_err(), "a handle of the dead process");
+        assert!(
+            written.sync_data().is_err(),
+            "handles of the crashed process must fail"
+        );
         assert!(begins(&disk, b"syncednot yet"));
         disk.power_cycle();
         assert!(begins(&disk, b"synced"));
@@ -29,7 +32,7 @@ fn a_crash_loses_nothing_and_a_power_cut_what_was_not_synced() {
 }
 
 #[test]
-fn a_name_is_lost_without_a_sync_of_its_directory() {
+fn a_new_file_can_be_lost_without_a_directory_fsync() {
     let lost = (0..50).any(|seed| {
         let disk = FaultyFiles::new(seed);
         file(&disk, "/d/f").sync_data().unwrap();
@@ -55,7 +58,7 @@ fn the_pages_of_a_failed_sync_are_never_written() {
 }
 
 #[test]
-fn the_power_goes_between_two_operations() {
+fn a_scheduled_power_loss_happens_between_two_operations() {
     let disk = FaultyFiles::new(1);
     let written = file(&disk, "/d/f");
     disk.cut_after(1);

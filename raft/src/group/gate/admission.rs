@@ -1,5 +1,5 @@
-//! The gate in front of every proposal and every read of the newest state: a pure decision. Also remembers for a
-//! moment that it was open for writes.
+//! The gate's decisions as pure functions, a short-lived cache of the last positive decision, and
+//! the disk space thresholds.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,32 +10,32 @@ use super::quorum::{Quorum, read_lease};
 use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, Refusal, Role, WriteKind};
 
-/// What the gate looks at.
+/// The node state on which the gate decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GateInput {
     pub role: Role,
     pub leader: Option<NodeId>,
-    /// See `View::ready`, for the term this node is in now.
+    /// `View::ready` for the current term.
     pub ready: bool,
-    /// Of this node's term.
+    /// State of the lease grants in the current term.
     pub quorum: Quorum,
     pub lease: Duration,
-    /// A group of one needs no answers.
+    /// True for a sole voter, which needs no lease.
     pub alone: bool,
-    /// See `DiskSpace::transfer_started`, for the term this node is in now.
+    /// True if a leadership transfer may have started in the current term.
     pub transfer_started: bool,
     pub stopping: bool,
 }
 
-/// May this node, as the leader, answer reads of the newest state now? Another one may lead, and have acknowledged
-/// more, once the votes of a majority are free.
+/// Decides whether this node may serve a linearizable read from local state. Requires a valid read
+/// lease, because another leader may have acknowledged newer writes once the lease has expired.
 pub(crate) fn read(input: &GateInput) -> Result<(), Refusal> {
     lead(input)?;
     if !input.alone && !input.quorum.has_majority_lease {
         let since = input.quorum.since.unwrap_or(input.lease);
         return Err(no_lease(since, read_lease(input.lease)));
     }
-    // Whom it asked to take over is elected without regard to any lease.
+    // The target of a leadership transfer is elected regardless of any lease.
     if input.transfer_started {
         Err(Refusal::NotReady)
     } else {
@@ -50,9 +50,11 @@ fn no_lease(since: Duration, lease: Duration) -> Refusal {
     }
 }
 
-/// May this node act as the leader now? The lease ends one `lease` after the sending of the newest message
-/// that a majority answered. Safety does not depend on this lease: no write is acknowledged before a majority has it
-/// in this leader's term. It only lets a leader without a majority refuse quickly.
+/// Decides whether this node may propose a write.
+///
+/// The write lease ends one `lease` after the newest request that a majority has answered was sent.
+/// Safety does not depend on it, because no write is acknowledged before it commits. It only lets a
+/// leader without a majority reject writes quickly.
 pub(crate) fn lead(input: &GateInput) -> Result<(), Refusal> {
     if input.stopping {
         return Err(Refusal::Stopping);
@@ -65,7 +67,7 @@ pub(crate) fn lead(input: &GateInput) -> Result<(), Refusal> {
     if !input.alone {
         let since = match input.quorum.since {
             Some(since) => since,
-            // Just elected: the answers to its first messages are under way.
+            // Just elected: the first responses are still in flight.
             None if !input.ready => return Err(Refusal::NotReady),
             None => input.lease,
         };
@@ -73,20 +75,22 @@ pub(crate) fn lead(input: &GateInput) -> Result<(), Refusal> {
             return Err(no_lease(since, input.lease));
         }
     }
-    // I-8: the state may lack what the leader before has acknowledged.
+    // Until the leader is ready, its state may lack writes that the previous leader acknowledged.
     if !input.ready && !sabotage::on(Sabotage::NotReady) {
         return Err(Refusal::NotReady);
     }
     Ok(())
 }
 
-/// For how long the gate counts as open after a look at it. Every entry is checked again when it is proposed.
+/// Time for which a positive gate decision is cached. Each entry is checked again when it is
+/// proposed.
 const OPEN_FOR: Duration = Duration::from_millis(1);
 
-/// When the gate was last found open for every kind of write. Under load it is asked thousands of times in between.
+/// Cache of the last decision that the gate is open for every kind of write. It avoids evaluating
+/// the gate for each message under load.
 pub(crate) struct LastOpen {
     start: Instant,
-    /// Microseconds after `start` until which it counts as open.
+    /// Expiry of the cached decision, in microseconds after `start`.
     until_us: AtomicU64,
 }
 
@@ -98,12 +102,12 @@ impl LastOpen {
         }
     }
 
-    /// The gate was found shut: the next look asks it again.
-    pub fn forget(&self) {
+    /// Invalidates the cached decision.
+    pub fn invalidate(&self) {
         self.until_us.store(0, Ordering::Relaxed);
     }
 
-    /// Asks `gate` unless it was open a moment ago.
+    /// Evaluates `gate`, unless a cached positive decision is still valid.
     pub fn check(
         &self,
         write_kind: WriteKind,
@@ -122,25 +126,26 @@ impl LastOpen {
     }
 }
 
-/// Free space as last looked at, with the memory that keeps a nearly full disk from flapping.
+/// Free disk space at the last check, and the restrictions that follow from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SpaceLevel {
     pub free: u64,
-    /// No new messages are proposed.
+    /// Below the reserve: message proposals are rejected.
     pub refuse_messages: bool,
-    /// Nothing else that is new either.
+    /// Below three quarters of the reserve: all proposals are rejected.
     pub refuse_proposals: bool,
-    /// Nothing that others propose is taken either: what was under way when it became full had half of the
-    /// reserve, the other half is for votes, checkpoints and indexes.
+    /// Below half of the reserve: entries from the leader are rejected too. The remaining half is
+    /// for votes, checkpoints and indexes.
     pub refuse_entries: bool,
 }
 
-/// More than the reserve that must be free before a disk that was full takes writes again: a sixteenth.
+/// A disk that was full accepts writes again only at the reserve plus this fraction of it, which
+/// prevents flapping.
 const HYSTERESIS_DIVISOR: u64 = 16;
 
 impl SpaceLevel {
-    /// What is known after another look.
-    pub(crate) fn look(self, free: u64, reserve: u64) -> SpaceLevel {
+    /// Returns the level for a new measurement of `free` bytes, with hysteresis.
+    pub(crate) fn update(self, free: u64, reserve: u64) -> SpaceLevel {
         let enough = if self.refuse_messages {
             reserve.saturating_add(reserve / HYSTERESIS_DIVISOR)
         } else {
@@ -154,7 +159,7 @@ impl SpaceLevel {
         }
     }
 
-    /// The heaviest entries that may be proposed.
+    /// Returns the most demanding kind of write that may be proposed, if any.
     pub(crate) fn accepts(self) -> Option<WriteKind> {
         match (self.refuse_messages, self.refuse_proposals) {
             (false, _) => Some(WriteKind::Messages),

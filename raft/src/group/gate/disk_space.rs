@@ -1,10 +1,9 @@
-//! Whether the disks have space: this node's, looked at now and then, and those of the others, asked for while
-//! this node leads.
+//! Disk space monitoring. Every node polls its own disk, and the leader also polls its peers.
 //!
-//! A node whose disk is nearly full proposes no messages, then nothing, and, when even what was under way is too much,
-//! takes no entries; it goes on voting and answering heartbeats, and learns what is committed. So no write meets a full
-//! disk, and the node goes on by itself once there is space. A leader that is full hands over to a node that is
-//! not.
+//! As free space falls, a node first stops proposing messages, then stops proposing anything, and
+//! finally rejects entries from the leader. It still votes, answers heartbeats and learns the
+//! commit index. Writes therefore stop before the disk is full, and resume automatically when space
+//! is freed. A leader with a full disk transfers leadership to a node that has space.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,51 +26,55 @@ use crate::storage::RaftNode;
 use crate::storage::entry::{LogEntry, TypeConfig};
 use crate::types::{EntryId, NodeId, NodeName, Refusal, Role, View, WriteKind};
 
-/// How often the free space of the disk is looked at, and the others are asked for theirs.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long an answer is waited for, and how old it may be.
-const ANSWER_BOUND: Duration = Duration::from_secs(1);
-/// Pause between two attempts to hand leadership over.
-const HAND_OVER_EVERY: Duration = Duration::from_secs(2);
-/// What a leader may have sent this node before it hears that there is no space, and more.
-const UNDER_WAY: u64 = 32 << 20;
+/// Interval between checks of the local disk, and between status requests to peers.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum age of a peer's status. Status requests time out after half of this.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Minimum interval between two attempts to transfer leadership.
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
+/// Upper bound on the bytes that a leader may have in flight before it learns that this node's disk
+/// is full.
+const MAX_IN_FLIGHT_BYTES: u64 = 32 << 20;
 
-/// What is known of the disks.
+/// Disk space of this node and, on a leader, of its peers.
 pub(crate) struct DiskSpace {
     log: Log,
     config: RaftConfig,
     disk: watch::Sender<SpaceLevel>,
-    /// What the others said last and when; only while leading.
+    /// The latest status of each peer and when it was received. Updated only on the leader.
     others: Mutex<BTreeMap<NodeId, (Instant, PeerStatus)>>,
-    /// Used and free bytes of this node's disk together.
+    /// Used plus free bytes on this node's disk.
     size: AtomicU64,
-    /// The newest term whose leadership this node may have given away.
+    /// The latest term in which this node may have started a leadership transfer.
     transfer_term: AtomicU64,
 }
 
-/// The disks of the voters, as far as they are known.
+/// Summary of the voters' disks for one kind of write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Disks {
     voters: usize,
     own_full: bool,
-    /// Other voters that said lately that they are full, and that they are not.
+    /// Number of other voters that recently reported a full disk. `free` counts those that reported
+    /// space.
     full: usize,
     free: usize,
 }
 
-/// Is there no majority that can take an entry, because of full disks? A node that says nothing takes nothing,
-/// but while no disk is full the lease tells whether there are enough.
+/// Returns whether full disks leave no majority that can store an entry. An unreachable voter
+/// counts as having no space. If no disk is full, the result is false and the lease decides.
 fn majority_is_full(disks: Disks) -> bool {
-    let with_room = disks.free + usize::from(!disks.own_full);
-    (disks.own_full || disks.full > 0) && with_room < disks.voters / 2 + 1
+    let with_space = disks.free + usize::from(!disks.own_full);
+    (disks.own_full || disks.full > 0) && with_space < disks.voters / 2 + 1
 }
 
-/// Should a leader whose disk is full make room for another? Not if no other could do better.
+/// Returns whether the leader's disk is full while a majority has space, so that a transfer would
+/// help.
 fn should_transfer(disks: Disks) -> bool {
     disks.own_full && !majority_is_full(disks)
 }
 
-/// Messages are deleted for this figure, which no minority must be able to raise.
+/// Returns the highest disk usage that a majority of `percents` reaches. Retention deletes messages
+/// based on this value, so a minority must not be able to raise it.
 fn reached_by_majority(mut percents: Vec<u8>) -> u8 {
     percents.sort_unstable_by(|a, b| b.cmp(a));
     percents.get(percents.len() / 2).copied().unwrap_or(0)
@@ -89,8 +92,10 @@ impl DiskSpace {
         }
     }
 
-    /// May such an entry be proposed here? Small changes go on longer than messages: consumers that read what is there on
-    /// full disks commit how far they are, and keep their locks.
+    /// Checks that the disks have space for a write of this kind.
+    ///
+    /// Metadata writes are accepted for longer than messages, so that consumers can still commit
+    /// offsets and renew locks while they drain a full disk.
     pub fn check(&self, voters: &[NodeId], write_kind: WriteKind) -> Result<(), Refusal> {
         if self.accepts() < Some(write_kind) {
             let reserve = self.config.disk_reserve;
@@ -98,7 +103,8 @@ impl DiskSpace {
                 free: self.disk.borrow().free,
                 reserve: match (write_kind, self.log.bytes_before_roll()) {
                     (WriteKind::Messages, None) => reserve.max(self.kept_free()),
-                    // A segment more than the reserve is needed.
+                    // The next segment could not be preallocated, which needs a segment plus half
+                    // of the reserve.
                     (WriteKind::Messages, Some(_)) => reserve / 2 + self.config.segment_bytes,
                     (WriteKind::State, _) => reserve / 4 * 3,
                 },
@@ -111,8 +117,8 @@ impl DiskSpace {
         }
     }
 
-    /// Whether this node may have asked another to take over from it in this term. That one may lead at any moment:
-    /// it is elected without regard to the lease.
+    /// Returns whether this node may have started a leadership transfer in `term`. The target can
+    /// then become leader at any moment, regardless of the lease.
     pub fn transfer_started(&self, term: u64) -> bool {
         term <= self.transfer_term.load(Ordering::Acquire)
     }
@@ -125,19 +131,23 @@ impl DiskSpace {
         self.disk.borrow().free
     }
 
-    /// The heaviest entries that this node has room for.
+    /// Returns the most demanding kind of write that this node has space for, if any.
     pub fn accepts(&self) -> Option<WriteKind> {
-        // Without a next segment: others may have more under way for this one.
+        // Without a next segment, the active one must keep space for entries that are in flight.
         let in_log = match self.log.bytes_before_roll() {
             None => Some(WriteKind::Messages),
-            Some(left) if left >= UNDER_WAY + UNDER_WAY / 2 => Some(WriteKind::State),
+            Some(left) if left >= MAX_IN_FLIGHT_BYTES + MAX_IN_FLIGHT_BYTES / 2 => {
+                Some(WriteKind::State)
+            }
             Some(_) => None,
         };
         self.disk.borrow().accepts().min(in_log)
     }
 
-    /// May openraft see this request to append? What a new leader writes for itself is taken, and so is what is there
-    /// already: a new leader asks with entries from the log's middle how much this node has.
+    /// Checks that the disk has space for an append request before openraft sees it.
+    ///
+    /// Blank and membership entries are always accepted. So are entries that the log already has,
+    /// which a new leader sends to probe the match index.
     pub fn check_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), String> {
         let last = self.log.appended();
         let adds = |entry: &LogEntry| {
@@ -145,7 +155,8 @@ impl DiskSpace {
                 term: entry.id.committed_leader_id().term,
                 index: entry.id.index(),
             };
-            // Of a later term: it replaces one, and may be longer.
+            // An entry from a later term replaces an existing one and may be longer, so it counts
+            // as new.
             let is_there = last.is_some_and(|last| id.index <= last.index && id.term <= last.term);
             matches!(entry.content, EntryPayload::Normal(_)) && !is_there
         };
@@ -155,10 +166,10 @@ impl DiskSpace {
         let no_segment = self
             .log
             .bytes_before_roll()
-            .is_some_and(|left| left < UNDER_WAY);
+            .is_some_and(|left| left < MAX_IN_FLIGHT_BYTES);
         if no_segment || self.disk.borrow().refuse_entries {
             Err(format!(
-                "the disk of node {} is full: it takes no entries until there is space",
+                "the disk of node {} is full: it rejects entries until space is freed",
                 NodeName(self.config.node)
             ))
         } else {
@@ -166,30 +177,30 @@ impl DiskSpace {
         }
     }
 
-    /// Who has room for such entries.
+    /// Counts the voters with and without space for this kind of write.
     fn disks(&self, voters: &[NodeId], write_kind: WriteKind) -> Disks {
         let others = self.others.lock();
-        let said = |full: bool| {
+        let reported = |full: bool| {
             let lately = others.iter().filter(|(node, (at, status))| {
-                let said = status.accepts < Some(write_kind);
-                voters.contains(node) && at.elapsed() <= ANSWER_BOUND && said == full
+                let reported = status.accepts < Some(write_kind);
+                voters.contains(node) && at.elapsed() <= RESPONSE_TIMEOUT && reported == full
             });
             lately.count()
         };
         Disks {
             voters: voters.len(),
             own_full: self.accepts() < Some(write_kind),
-            full: said(true),
-            free: said(false),
+            full: reported(true),
+            free: reported(false),
         }
     }
 
-    /// The bytes that are free when the largest allowed part of the disk is used.
+    /// Returns the free bytes at the maximum allowed disk usage.
     fn kept_free(&self) -> u64 {
         self.size.load(Ordering::Relaxed) / 100 * u64::from(100 - self.config.disk_percent_max)
     }
 
-    /// How much of this node's disk is used, as `df` says it.
+    /// Returns the usage of this node's disk in percent, as `df` computes it.
     pub fn percent(&self) -> u8 {
         let size = self.size.load(Ordering::Relaxed);
         let used = size.saturating_sub(self.disk.borrow().free);
@@ -201,24 +212,25 @@ impl DiskSpace {
         let others = self.others.lock();
         let percent = |voter: &NodeId| match others.get(voter) {
             _ if *voter == self.config.node => self.percent(),
-            Some((at, said)) if at.elapsed() <= ANSWER_BOUND => said.disk_percent,
+            Some((at, reported)) if at.elapsed() <= RESPONSE_TIMEOUT => reported.disk_percent,
             _ => 0,
         };
         reached_by_majority(voters.iter().map(percent).collect())
     }
 
-    /// Looks at the disk.
-    pub fn look(&self, env: &Env) {
-        // Unknown is not full: a write that fails ends the node anyway.
+    /// Measures the local disk and updates the restrictions. Blocks on the file system.
+    pub fn update(&self, env: &Env) {
+        // If free space is unknown, assume that there is enough. A failed write stops the node
+        // anyway.
         let free = env.files.free_bytes(&self.config.dir).unwrap_or(u64::MAX);
         let reserve = self.config.disk_reserve;
         let last = *self.disk.borrow();
         let used = env.files.used_bytes(&self.config.dir).unwrap_or(0);
         self.size
             .store(used.saturating_add(free), Ordering::Relaxed);
-        let mut now = last.look(free, reserve);
+        let mut now = last.update(free, reserve);
         let reserve = reserve.max(self.kept_free());
-        now.refuse_messages = last.look(free, reserve).refuse_messages;
+        now.refuse_messages = last.update(free, reserve).refuse_messages;
         if now.refuse_messages != last.refuse_messages {
             if now.refuse_messages {
                 tracing::warn!(free, reserve, "writes refused: the disk is nearly full")
@@ -228,27 +240,27 @@ impl DiskSpace {
         }
         self.disk.send_replace(now);
         if self.log.bytes_before_roll().is_some() {
-            self.log.make_next();
+            self.log.retry_preallocation();
         }
     }
 
-    /// Looks again and again.
+    /// Checks the local disk periodically. Never returns.
     pub async fn watch(self: Arc<DiskSpace>, env: Env) {
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             if env.writer == WriterMode::Task {
-                self.look(&env);
+                self.update(&env);
                 continue;
             }
             let (disk_space, env) = (self.clone(), env.clone());
-            // A file system that hangs must not hold up the runtime.
-            let look = tokio::task::spawn_blocking(move || disk_space.look(&env));
-            let _ = look.await;
+            // A hanging file system must not block the runtime.
+            let update = tokio::task::spawn_blocking(move || disk_space.update(&env));
+            let _ = update.await;
         }
     }
 
-    /// Asks the others while this node leads, and hands leadership over when its disk is full and others can
-    /// take the writes.
+    /// While this node is the leader, polls the peers' disk status, and transfers leadership if the
+    /// local disk is full and a majority has space. Never returns.
     pub async fn ask(
         self: Arc<DiskSpace>,
         raft: RaftNode,
@@ -257,24 +269,24 @@ impl DiskSpace {
     ) {
         let mut transfer_started = None::<Instant>;
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             let view = view.borrow().clone();
             if view.role != Role::Leader {
                 continue;
             }
             let links_now = links.all();
             let asked = links_now.iter().map(|(node, link)| async move {
-                Some((*node, link.peer_status(ANSWER_BOUND / 2).await?))
+                Some((*node, link.peer_status(RESPONSE_TIMEOUT / 2).await?))
             });
-            for (node, said) in futures_util::future::join_all(asked)
+            for (node, reported) in futures_util::future::join_all(asked)
                 .await
                 .into_iter()
                 .flatten()
             {
                 let mut others = self.others.lock();
-                others.insert(node, (Instant::now(), said));
+                others.insert(node, (Instant::now(), reported));
             }
-            let lately = transfer_started.is_some_and(|at| at.elapsed() < HAND_OVER_EVERY);
+            let lately = transfer_started.is_some_and(|at| at.elapsed() < TRANSFER_INTERVAL);
             let weights = [WriteKind::Messages, WriteKind::State];
             let better = weights
                 .into_iter()
@@ -286,7 +298,7 @@ impl DiskSpace {
         }
     }
 
-    /// To a node that has room for such entries.
+    /// Transfers leadership to a voter that has space for this kind of write, if there is one.
     async fn hand_over(&self, raft: &RaftNode, links: &Links, view: &View, write_kind: WriteKind) {
         use openraft::async_runtime::watch::WatchReceiver;
         let metrics = raft.metrics().borrow_watched().clone();
@@ -294,9 +306,9 @@ impl DiskSpace {
         {
             let others = self.others.lock();
             replicas.retain(|replica| {
-                let said = others.get(&replica.node);
-                said.is_some_and(|(at, status)| {
-                    status.accepts >= Some(write_kind) && at.elapsed() <= ANSWER_BOUND
+                let reported = others.get(&replica.node);
+                reported.is_some_and(|(at, status)| {
+                    status.accepts >= Some(write_kind) && at.elapsed() <= RESPONSE_TIMEOUT
                 })
             });
         }
@@ -305,19 +317,20 @@ impl DiskSpace {
             tracing::info!(
                 node = %NodeName(self.config.node),
                 to = %NodeName(to),
-                "handing leadership over: the disk is nearly full"
+                "transferring leadership: the disk is nearly full"
             );
             self.transfer(raft, to).await;
         }
     }
 
-    /// Asks another node to take over from this one.
+    /// Starts a leadership transfer to `to` (Raft thesis section 3.10), and disables lease reads
+    /// for the rest of the term.
     pub async fn transfer(&self, raft: &RaftNode, to: NodeId) {
-        // From here on openraft sends no heartbeats: if the other never hears of it, whoever has all entries
-        // is elected as if this node were gone.
-        // Whatever the term is when the core hears of it. It answers the question after it has.
+        // openraft stops sending heartbeats now. If the target never receives the request, the
+        // others hold a normal election. Block reads in all terms until the core has processed the
+        // request and reported the term in which it did.
         self.transfer_term.store(u64::MAX, Ordering::Release);
-        // The core is gone, which is noticed elsewhere.
+        // An error means that the core has stopped, which the watchdog handles.
         let _ = raft.trigger().transfer_leader(to).await;
         let term = raft.with_raft_state(|state| state.vote_ref().leader_id.term);
         if let Ok(term) = term.await {
@@ -331,7 +344,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_disks_of_a_minority_delete_nothing() {
+    fn full_disks_of_a_minority_do_not_raise_the_reported_usage() {
         let rows: [(&[u8], u8); 5] = [
             (&[90], 90),
             (&[99, 10], 10),
@@ -345,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_refuses_when_full_disks_leave_no_majority_and_hands_over_when_they_do() {
+    fn a_leader_rejects_writes_without_a_majority_with_space_and_otherwise_transfers() {
         let disks = |voters, own_full, full, free| Disks {
             voters,
             own_full,
@@ -356,7 +369,7 @@ mod tests {
             (disks(3, false, 0, 2), false, false),
             (disks(3, false, 1, 1), false, false),
             (disks(3, false, 2, 0), true, false),
-            // Nothing full: the lease tells.
+            // No disk is full, so the lease decides.
             (disks(3, false, 0, 0), false, false),
             (disks(3, false, 1, 0), true, false),
             (disks(3, true, 0, 2), false, true),

@@ -1,4 +1,8 @@
-//! Admission of proposals.
+//! The gate: admission control for proposals and lease reads.
+//!
+//! A write is proposed only if this node is a ready leader with a lease, and enough disks have
+//! space. A write that the gate rejects is in no log, so the client can be given a definite
+//! refusal.
 
 pub(crate) mod admission;
 pub(crate) mod disk_space;

@@ -1,4 +1,5 @@
-//! Proposals under way: their budget, and what openraft's answers mean.
+//! Proposals in flight: their byte budget, and the mapping of openraft's errors to "refused" or
+//! "unknown".
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,49 +14,57 @@ use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{TypeConfig, entry_id};
 use crate::types::{EntryId, Refusal};
 
-/// Payload bytes of proposals that are not done with. openraft bounds them in number only.
+/// Maximum payload bytes of proposals in flight. openraft limits only their number.
 const BUDGET_BYTES: u32 = 64 << 20;
-/// What an entry costs besides its payload.
+/// Bytes charged to the budget for each entry in addition to its payload.
 const ENTRY_BYTES: usize = 256;
-/// Largest payload of one entry: with the 1 MiB of entries that may precede it in a batch it still fits
-/// in a frame between nodes, which is at most 20 MiB.
+/// Maximum payload of one entry in bytes. Together with up to 1 MiB of other entries in a batch, it
+/// fits in a 20 MiB peer frame.
 pub const MAX_PAYLOAD_BYTES: usize = 18 << 20;
-/// How often a proposal that waits for the budget looks at the gate again.
+/// Interval at which a proposal that waits for budget rechecks the gate.
 const GATE_EVERY: Duration = Duration::from_millis(50);
 
-/// Why a proposed write has no result.
+/// Reason why a proposed write has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Not in any log, never will be: safe to send again.
+    /// The entry is in no log and never will be, so a retry is safe.
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
-    /// It may be committed, now or later: only a retry that is recognised as such is safe.
+    /// The entry may be committed, now or later. A retry is safe only if it is deduplicated.
     #[error("outcome unknown: {0}")]
     Unknown(String),
 }
 
-/// What became of an entry that is committed and applied.
+/// Result of a proposal that was committed and applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done {
+    /// Term and index of the entry.
     pub id: EntryId,
-    /// What the state machine made of it.
+    /// The value that the state machine returned for the entry.
     pub result: Bytes,
 }
 
-/// A write that was handed to Raft and waits for its result.
+/// Handle to a write that was submitted to Raft.
 pub struct Proposal {
     pub(crate) result: futures_util::future::BoxFuture<'static, Result<Done, ProposeError>>,
 }
 
 impl Proposal {
-    /// Waits until the entry is committed and applied here, or its fate is known to be unknown. May wait
-    /// for ever while the majority is gone: bound it, and treat the bound as `Unknown`.
+    /// Waits until the entry is committed and applied on this node.
+    ///
+    /// Can wait indefinitely while there is no majority. The caller must apply a timeout and treat
+    /// it as [`ProposeError::Unknown`].
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ProposeError::Refused`] if the entry was never appended, and
+    /// [`ProposeError::Unknown`] if leadership was lost or the node stopped after that.
     pub async fn result(self) -> Result<Done, ProposeError> {
         self.result.await
     }
 }
 
-/// Bounds the bytes of proposals under way.
+/// Semaphore that limits the bytes of proposals in flight.
 #[derive(Clone)]
 pub(crate) struct Budget(Arc<Semaphore>);
 
@@ -64,7 +73,7 @@ impl Budget {
         Budget(Arc::new(Semaphore::new(BUDGET_BYTES as usize)))
     }
 
-    /// Waits for a share for `payload` bytes, as long as the gate stays open.
+    /// Acquires budget for a payload of `payload` bytes. Fails if the gate closes during the wait.
     pub(crate) async fn share(
         &self,
         payload: usize,
@@ -76,20 +85,20 @@ impl Budget {
         loop {
             match timeout(GATE_EVERY, &mut share).await {
                 Ok(Ok(share)) => return Ok(share),
-                // Never closed; and if it were, nothing was proposed.
+                // The semaphore is never closed. If it were, nothing has been proposed yet.
                 Ok(Err(_)) => return Err(Refusal::Stopping),
                 Err(_) => gate()?,
             }
         }
     }
 
-    /// Waits until no proposal is under way.
+    /// Waits until no proposal is in flight.
     pub(crate) async fn all_done(&self) {
         let _ = self.0.acquire_many(BUDGET_BYTES).await;
     }
 }
 
-/// Waits for what becomes of a proposal.
+/// Waits for openraft's result of a proposal and converts it.
 pub(crate) async fn outcome(
     result: oneshot::Receiver<ClientWriteResult<TypeConfig>>,
     lease: Duration,
@@ -104,20 +113,19 @@ pub(crate) async fn outcome(
     }
 }
 
-/// What an error says about the entry.
+/// Classifies an openraft error as a definite refusal or an unknown outcome.
 ///
-/// `ForwardToLeader` is sent for proposals that were never appended, and for no others. In openraft
-/// 0.10.0-alpha.37 there are three places: `RaftCore::write_entries` sends it to all proposals of a batch
-/// before `leader_append_entries` assigns any log id (core/raft_core.rs:657-665), the check of an expected
-/// leader returns before `write_entries` (core/raft_core.rs:1763-1778; not used by us), and membership changes
-/// (core/raft_core.rs:482-485, 524-529; not used by us). Proposals that were appended and then lost their place
-/// get `LogEntryDiscarded` (core/raft_core.rs:2476, 2498), or nothing when the core stops.
+/// openraft returns `ForwardToLeader` only for proposals that it never appended. In 0.10.0-alpha.37
+/// it does so in three places of core/raft_core.rs: in `write_entries`, before any log id is
+/// assigned (lines 657-665); in the expected-leader check (1763-1778); and in membership changes
+/// (482-485, 524-529). Only the first applies to proposals. An entry that was appended and then
+/// overwritten gets `LogEntryDiscarded` (2476, 2498), or no result if the core stops.
 fn meaning(error: ClientWriteError<TypeConfig>, lease: Duration) -> ProposeError {
     match error {
         ClientWriteError::ForwardToLeader(forward) => {
             ProposeError::Refused(refusal(forward, lease))
         }
-        // I-3: the next leader may have it.
+        // The next leader may have a discarded entry, so its outcome is unknown.
         ClientWriteError::LogEntryDiscarded(_) if sabotage::on(Sabotage::DiscardedRefused) => {
             ProposeError::Refused(Refusal::NotLeader { leader: None })
         }
@@ -135,7 +143,7 @@ fn refusal(forward: ForwardToLeader<TypeConfig>, lease: Duration) -> Refusal {
         ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => Refusal::NotLeader {
             leader: forward.leader_id,
         },
-        // It expired after our own look at it, a moment ago.
+        // The lease expired after the gate checked it.
         ForwardReason::LeaseExpired => Refusal::NoLease {
             since_ms: lease_ms,
             lease_ms,
@@ -149,7 +157,7 @@ mod tests {
     use crate::types::Peer;
 
     #[test]
-    fn only_what_was_never_appended_is_refused() {
+    fn only_entries_that_were_never_appended_are_refused() {
         let lease = Duration::from_millis(300);
         let forward = ForwardToLeader::new(2, Peer::default());
         let elsewhere = Refusal::NotLeader { leader: Some(2) };
@@ -185,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_core_that_drops_a_proposal_leaves_it_unknown() {
+    async fn a_proposal_dropped_by_the_core_has_an_unknown_outcome() {
         let (sender, receiver) = oneshot::channel();
         drop(sender);
         let outcome = outcome(receiver, Duration::ZERO).await;
@@ -208,7 +216,7 @@ mod tests {
             budget.share(MAX_PAYLOAD_BYTES, open),
         )
         .await;
-        assert!(more.is_err(), "60 MiB are under way, 6 more were let in");
+        assert!(more.is_err(), "a proposal beyond the budget was admitted");
         let closed = budget
             .share(MAX_PAYLOAD_BYTES, || Err(Refusal::Stopping))
             .await;

@@ -1,7 +1,9 @@
-//! A replica that lacks entries which its leader has purged: it gathers the leader's snapshot, saves it, and starts again.
+//! Receipt of the leader's snapshot on a replica that lacks entries which the leader has purged.
 //!
-//! The start installs it (`log::snapshot`). So there is one way, with or without a crash, and none through a running core, which
-//! this version of openraft gets wrong (its issues 2116 and 2170).
+//! The replica collects the chunks, saves the snapshot and restarts. Startup then installs it
+//! (`log::snapshot`), so the same code runs with or without a crash. A running Raft core never
+//! installs a snapshot, because this version of openraft has bugs in that path (openraft issues
+//! 2116 and 2170).
 
 use bytes::Bytes;
 use tokio::sync::{Mutex, watch};
@@ -16,9 +18,9 @@ const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
 pub(crate) struct Install {
     log: Log,
     is_learner: bool,
-    /// Outlasts connections and leaders.
+    /// The chunks received so far. They are kept across reconnects and leader changes.
     partial: Mutex<Partial>,
-    /// True once a snapshot waits for the next start.
+    /// Becomes true when a complete snapshot is saved and the node must restart.
     pub saved: watch::Sender<bool>,
 }
 
@@ -29,7 +31,8 @@ struct Partial {
 }
 
 impl Partial {
-    /// Takes the part if it is the next one; the bytes that are here.
+    /// Appends the chunk if it is the next one, and returns the number of bytes received. A chunk
+    /// of another snapshot discards the earlier chunks.
     fn add(&mut self, part: &SnapshotPart, bytes: &[u8]) -> u64 {
         if self.of != (part.id, part.total) {
             *self = Partial {
@@ -55,9 +58,10 @@ impl Install {
     }
 
     async fn save(&self, snapshot: Checkpoint) -> std::io::Result<()> {
-        // It has no message until it has caught up: nobody may make it the master before. A voter would not be elected.
+        // A learner lacks messages until it has caught up, so the marker blocks its promotion. A
+        // voter needs no marker, because it could not win an election.
         if self.is_learner {
-            self.log.mark_lost().await?;
+            self.log.mark_needs_resync().await?;
         }
         self.log.save_received(snapshot).await
     }
@@ -90,7 +94,7 @@ impl Install {
             .filter(|whole| whole.mark.id == part.id)
             .ok_or("the snapshot is damaged")?;
         if let Err(error) = self.save(whole).await {
-            tracing::warn!(%error, "the leader's snapshot cannot be saved");
+            tracing::warn!(%error, "cannot save the leader's snapshot");
             return Err(error.to_string());
         }
         self.saved.send_replace(true);
@@ -103,9 +107,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transfer_goes_on_where_it_was_broken_off() {
+    fn an_interrupted_snapshot_transfer_resumes_at_its_offset() {
         let mut partial = Partial::default();
-        // Snapshot, offset of four bytes: what is there afterwards.
+        // Columns: snapshot index, offset of a four-byte chunk, expected bytes received.
         for (index, offset, received) in [
             (7, 0, 4),
             (7, 4, 8),

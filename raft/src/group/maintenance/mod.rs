@@ -1,4 +1,5 @@
-//! Background maintenance of a node.
+//! Background maintenance of a node: scrubbing, repair, purging, snapshot installation and the
+//! watchdog.
 
 pub(crate) mod install;
 pub(crate) mod purge;

@@ -1,5 +1,7 @@
-//! Purges the entries that the state machine needs no more: first the snapshot is saved, then openraft is told. Replicas that
-//! are catching up may hold that back, for a bounded time.
+//! Log compaction: purges the entries that the state machine no longer needs.
+//!
+//! The snapshot is saved first, and only then is openraft asked to purge. A replica that is
+//! catching up can delay a purge for a bounded time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +12,12 @@ use tokio::time::{sleep, timeout};
 use crate::peer::CatchUp;
 use crate::storage::RaftNode;
 
-/// How long a purge waits for a replica; meanwhile the disk fills.
+/// Maximum time that a purge waits for a replica. The disk keeps filling meanwhile.
 const HOLD_MAX: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
-/// Runs until the node stops.
+/// Saves and purges up to each checkpoint that the state machine requests, until the node stops.
 pub(crate) async fn run(raft: RaftNode, catch_up: Arc<CatchUp>) {
     let log = &catch_up.log;
     let mut wanted = log.wanted_snapshots();
@@ -26,14 +28,14 @@ pub(crate) async fn run(raft: RaftNode, catch_up: Arc<CatchUp>) {
         let Some(checkpoint) = checkpoint.filter(|new| Some(new.mark.id) > log.purged()) else {
             continue;
         };
-        // The entries that made the old ones needless must not be lost when those are.
+        // The entries that made the purged ones obsolete must be durable before the purge.
         let reason = log.committed().map(|id| id.index);
         until(|| log.durable().map(|id| id.index) >= reason).await;
         let index = checkpoint.mark.id.index;
         match log.save_snapshot(checkpoint).await {
             Ok(()) => purge(&raft, &catch_up, index).await,
             Err(error) => {
-                tracing::warn!(%error, "old segments stay: the snapshot cannot be saved");
+                tracing::warn!(%error, "cannot delete old segments: saving the snapshot failed");
                 sleep(RETRY_AFTER).await;
                 wanted.mark_changed();
             }
@@ -41,28 +43,32 @@ pub(crate) async fn run(raft: RaftNode, catch_up: Arc<CatchUp>) {
     }
 }
 
-/// A core that is gone is noticed by the watchdog.
+/// Makes openraft purge up to `index`. Errors mean that the core has stopped, which the watchdog
+/// handles.
 async fn purge(raft: &RaftNode, catch_up: &CatchUp, index: u64) {
     let metrics = raft.metrics();
-    // The core hears a moment after the state machine what is applied.
+    // The core learns the applied index shortly after the state machine.
     until(|| metrics.borrow_watched().last_applied.map(|id| id.index()) >= Some(index)).await;
     let _ = raft.trigger().snapshot().await;
     until(|| metrics.borrow_watched().snapshot.map(|id| id.index()) >= Some(index)).await;
     let _ = raft.trigger().purge_log(index).await;
     let is_purged = || catch_up.log.purged().map(|id| id.index) >= Some(index);
-    // openraft takes a purge that it has put off up again only as a leader; the next one covers it.
+    // openraft resumes a postponed purge only as leader. On other nodes the next purge covers it.
     let leads = || metrics.borrow_watched().state.is_leader();
     if timeout(HOLD_MAX, until(|| is_purged() || !leads()))
         .await
         .is_err()
     {
-        tracing::warn!("a replica is too slow for the retention: it will get a snapshot");
+        tracing::warn!(
+            "a replica is too far behind to delay retention any longer: it will be sent a \
+             snapshot"
+        );
         catch_up.serve_from(index);
     }
 }
 
 async fn until(holds: impl Fn() -> bool) {
     while !holds() {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,6 +1,32 @@
-//! Repair of damaged entries from other nodes: before the log opens, while the node starts, and while it runs.
+//! Repair of damaged log entries with copies from other nodes.
 //!
-//! It needs neither a leader nor a Raft core on either side. Which copies may be used is decided by `log::patch`.
+//! Raft assumes that a disk keeps what was written to it (Raft thesis section 3.8). Truncating the
+//! log at damage would discard acknowledged entries, so they are repaired in place instead. Repair
+//! runs before the log opens, during startup, and on a running node.
+//!
+//! # Steps
+//!
+//! 1. Recovery, a reader or the background scrub finds an invalid entry in the durable part of a
+//!    segment.
+//! 2. The node asks each peer for the encoded entries at that position. A peer serves them from its
+//!    files, so neither side needs a leader, a Raft core or even an open log.
+//! 3. `log::repair::patch` accepts copies only if they continue the last intact local entry in
+//!    position, index and term, and if local data confirms the last copy: either the next intact
+//!    entry follows it, or it has the term of the segment's last durable entry.
+//! 4. The copies are written over the damage and fsynced. In an open log the writer does this, and
+//!    only if the log was not truncated in the meantime.
+//!
+//! # Safety
+//!
+//! Two entries with the same index and term are identical, and so are all entries before them (Log
+//! Matching, section 3.5). A confirmed copy therefore equals the original, even if the peer is
+//! behind or has uncommitted entries. Repair never changes which entries the log holds.
+//!
+//! # Assumptions
+//!
+//! Checksums detect the damage, peers are not malicious, and some peer still has the entry.
+//! Otherwise a starting node waits without voting, and a running node whose Raft core needs the
+//! entry exits after [`PATIENCE`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,16 +38,17 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::env::{Env, WriterMode};
-use crate::group::before_start::{ANSWER_BOUND, BeforeStart};
+use crate::group::before_start::{BeforeStart, RESPONSE_TIMEOUT};
 use crate::group::config::RaftConfig;
 use crate::log::format::codec::Expected;
 use crate::log::{Checked, Directory, Extent, Held, Locked, Log, Patch, Proven};
 use crate::peer::{self, Identity, Link, Links};
 use crate::types::{NodeId, NodeName, Position};
 
-/// How long the Raft core of a running node waits for a repair. Then the node ends, so that another one leads.
+/// Maximum time that a read on a running node waits for a repair. If the Raft core made the read,
+/// the node then exits, so that another node can lead.
 const PATIENCE: Duration = Duration::from_secs(10);
-const COPIES_BOUND: Duration = Duration::from_secs(3);
+const COPIES_TIMEOUT: Duration = Duration::from_secs(3);
 const TRY_AGAIN: Duration = Duration::from_millis(200);
 
 /// A segment to repair.
@@ -31,27 +58,33 @@ enum Target<'a> {
 }
 
 impl Target<'_> {
-    /// It was truncated or purged meanwhile: what looks like damage may be none.
+    /// Returns whether the segment was truncated or purged concurrently, in which case apparent
+    /// damage may not be real.
     fn has_changed(&self) -> bool {
         matches!(self, Target::Open(log, held) if !log.still_has(held))
     }
 }
 
-/// Fetches copies, and says once why there are none.
+/// Fetches copies from peers and applies them.
 struct Fetcher {
     links: Links,
     mode: WriterMode,
-    /// By segment.
-    said: BTreeMap<Position, String>,
+    /// The last failure logged for each segment, to avoid repeating it.
+    logged: BTreeMap<Position, String>,
 }
 
 impl Fetcher {
     fn new(links: Links, mode: WriterMode) -> Fetcher {
-        let said = BTreeMap::new();
-        Fetcher { links, mode, said }
+        let logged = BTreeMap::new();
+        Fetcher {
+            links,
+            mode,
+            logged,
+        }
     }
 
-    /// Repairs a segment, place after place. False: to be tried again.
+    /// Repairs each damaged range of a segment. Returns false if no peer supplied a usable copy,
+    /// and the caller should retry.
     async fn repair(&mut self, target: &Target<'_>) -> io::Result<bool> {
         let extent = match target {
             Target::Open(_, held) => &held.extent,
@@ -63,12 +96,14 @@ impl Fetcher {
             next_damage(self.mode, extent, written.unwrap_or(first)).await?
         {
             if written.replace(damaged) == Some(damaged) {
-                return Err(io::Error::other(format!("{text}, also when written anew")));
+                return Err(io::Error::other(format!(
+                    "{text}, and is still damaged after being rewritten"
+                )));
             }
             let mut reasons = BTreeMap::new();
             let Some(entries) = self.fetch(extent, damaged, &mut reasons).await? else {
                 if !target.has_changed() {
-                    self.say_why(first.position, &text, &reasons);
+                    self.log_failure(first.position, &text, &reasons);
                 }
                 return Ok(false);
             };
@@ -85,7 +120,8 @@ impl Fetcher {
         Ok(true)
     }
 
-    /// Copies of the damaged entries at one place. Each node is the first choice once: the entries of one may lead nowhere.
+    /// Fetches proven copies for one damaged range, and records in `reasons` why peers could not
+    /// help. Each peer is tried first once, because one peer's entries may be from a diverged log.
     async fn fetch(
         &self,
         extent: &Extent,
@@ -98,7 +134,7 @@ impl Fetcher {
             let mut choices = links.iter();
             while let Some(link) = choices.next() {
                 let from = patch.next.position;
-                let copies = match link.copies(from, COPIES_BOUND).await {
+                let copies = match link.copies(from, COPIES_TIMEOUT).await {
                     Ok(copies) => copies,
                     Err(why) => {
                         reasons.insert(link.target, why);
@@ -111,7 +147,10 @@ impl Fetcher {
                 if let Some(entries) = patch.take_proven() {
                     return Ok(Some(entries));
                 }
-                reasons.insert(link.target, "it has other entries there".to_string());
+                reasons.insert(
+                    link.target,
+                    "it has different entries at that position".to_string(),
+                );
                 if patch.next.position > from {
                     choices = links.iter();
                 }
@@ -121,20 +160,22 @@ impl Fetcher {
         Ok(None)
     }
 
-    fn say_why(&mut self, segment: Position, damage: &str, reasons: &BTreeMap<NodeId, String>) {
+    fn log_failure(&mut self, segment: Position, damage: &str, reasons: &BTreeMap<NodeId, String>) {
         let reason = |(node, why): (&NodeId, _)| format!("; {}: {why}", NodeName(*node));
         let reasons: String = reasons.iter().map(reason).collect();
         let text = format!(
-            "{damage}, and no other node gives a copy of it{reasons}. It is not served and was not cut; this node keeps \
-             asking. Start the nodes that are down, or restore this file. If the others work without this node, you can \
-             also stop it and empty its data directory: it is filled again"
+            "{damage}, and no other node can supply a copy{reasons}. The entry is not served, \
+             and the log was not truncated; this node keeps retrying. Start the nodes that are \
+             down, or restore this file. If the group works without this node, you can also stop \
+             this node and wipe its data directory, so that it resyncs"
         );
-        if self.said.insert(segment, text.clone()).as_ref() != Some(&text) {
+        if self.logged.insert(segment, text.clone()).as_ref() != Some(&text) {
             tracing::error!("{text}");
         }
     }
 
-    /// Goes on until no segment of an open log is suspect. One that is purged meanwhile needs no repair.
+    /// Repairs the reported segments of an open log until none is left. Purged segments are
+    /// skipped.
     async fn repair_damaged_segments(&mut self, log: &Log) {
         let mut damaged_segments = log.damaged_segments().watch();
         while !damaged_segments.borrow().is_empty() {
@@ -151,9 +192,10 @@ impl Fetcher {
                         repaired => repaired,
                     }
                 };
-                // After an error, whoever meets the damage next reports it again.
+                // After an error, drop the report. The next reader that finds the damage reports it
+                // again.
                 let is_done = repaired.await.unwrap_or_else(|error| {
-                    tracing::warn!(segment = first, %error, "a segment was not repaired");
+                    tracing::warn!(segment = first, %error, "cannot repair a segment");
                     true
                 });
                 if is_done {
@@ -162,11 +204,12 @@ impl Fetcher {
             }
             let _ = timeout(pause_after(begun), damaged_segments.changed()).await;
         }
-        self.said.clear();
+        self.logged.clear();
     }
 }
 
-/// Each attempt reads the segment up to the damage.
+/// Returns the delay before the next attempt. It grows with the attempt's duration, because each
+/// attempt rereads the segment up to the damage.
 fn pause_after(begun: Instant) -> Duration {
     (4 * begun.elapsed()).clamp(TRY_AGAIN, PATIENCE / 2)
 }
@@ -180,11 +223,11 @@ async fn next_damage(
     let checked = mode.spawn_blocking(move || extent.check(from, u64::MAX));
     Ok(match checked.await?? {
         Checked::Damaged(at, text) => Some((at, text)),
-        Checked::Whole | Checked::UpTo(_) => None,
+        Checked::Intact | Checked::UpTo(_) => None,
     })
 }
 
-/// Repairs what readers and the background check of a running node report.
+/// Repairs the damage that readers and the scrub of a running node report.
 pub(crate) async fn while_running(log: Log, links: Links, mode: WriterMode) {
     let mut fetcher = Fetcher::new(links, mode);
     let mut damaged_segments = log.damaged_segments().watch();
@@ -197,7 +240,7 @@ pub(crate) async fn while_running(log: Log, links: Links, mode: WriterMode) {
     }
 }
 
-/// A node that has neither links nor a listener yet.
+/// Repair during startup, when the node has no links and no peer listener yet.
 pub(crate) struct Starting {
     config: RaftConfig,
     us: Identity,
@@ -205,12 +248,13 @@ pub(crate) struct Starting {
     pub directory: Directory,
 }
 
-/// While it lives, readers wait for a repair however long it takes; afterwards for [`PATIENCE`].
+/// Guard that restores the readers' wait limit to [`PATIENCE`] when startup ends. During startup,
+/// readers wait for a repair indefinitely.
 struct Waiting(Log);
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        self.0.damaged_segments().set_patience(PATIENCE);
+        self.0.damaged_segments().set_max_wait(PATIENCE);
     }
 }
 
@@ -224,8 +268,8 @@ impl Starting {
         }
     }
 
-    /// Repairs a segment that keeps the log from being opened, and waits for copies as long as it takes. False: the damage is
-    /// not in entries, or there is no other node.
+    /// Repairs a segment that prevents the log from opening, waiting indefinitely for copies.
+    /// Returns false if the damage is not in an entry, or if the node has no peers.
     pub async fn repair_unopened(&self, path: &Path) -> io::Result<bool> {
         let mode = self.env.writer;
         let (directory, path) = (self.directory.clone(), path.to_path_buf());
@@ -242,7 +286,7 @@ impl Starting {
         };
         let target = Target::Unopened(Arc::new(locked));
         let mut fetcher = Fetcher::new(links.clone(), mode);
-        self.giving_copies(&links, async {
+        self.serving_copies(&links, async {
             loop {
                 let begun = Instant::now();
                 if fetcher.repair(&target).await? {
@@ -254,9 +298,9 @@ impl Starting {
         .await
     }
 
-    /// Repairs what the start reads, until it is dropped.
+    /// Returns a future that repairs the damage found during startup, until it is dropped.
     pub fn repair_open(self, log: Log) -> impl Future<Output = ()> {
-        log.damaged_segments().set_patience(Duration::MAX);
+        log.damaged_segments().set_max_wait(Duration::MAX);
         let waiting = Waiting(log);
         async move {
             let Waiting(log) = &waiting;
@@ -267,20 +311,20 @@ impl Starting {
                 .is_ok()
             {
                 let Some(links) = self.links().await else {
-                    log.damaged_segments().set_patience(Duration::ZERO);
+                    log.damaged_segments().set_max_wait(Duration::ZERO);
                     return std::future::pending().await;
                 };
                 let mut fetcher = Fetcher::new(links.clone(), self.env.writer);
-                self.giving_copies(&links, fetcher.repair_damaged_segments(log))
+                self.serving_copies(&links, fetcher.repair_damaged_segments(log))
                     .await;
             }
         }
     }
 
-    /// `None` without another node.
+    /// Connects to all known peers. Returns `None` if there are none.
     async fn links(&self) -> Option<Links> {
         let links = Links::start(&self.us, &self.config.peers, self.env.net.clone());
-        // A master's slaves are in no configuration.
+        // A master's slaves are listed only in the stored membership, not in its configuration.
         if self.config.peers.len() == 1 {
             let directory = self.directory.clone();
             let members = self.env.writer.spawn_blocking(move || directory.members());
@@ -296,19 +340,20 @@ impl Starting {
         (!links.all().is_empty()).then_some(links)
     }
 
-    /// Gives copies to other nodes during `work`: they may be waiting, too. Not while one of them leads, which would take a
-    /// node that listens for one that serves clients.
-    async fn giving_copies<T>(&self, links: &Links, work: impl Future<Output = T>) -> T {
+    /// Runs `work` while serving copies to peers, which may be waiting for a repair too. The
+    /// listener is closed while a peer is leader, because a leader assumes that a connected node
+    /// serves clients.
+    async fn serving_copies<T>(&self, links: &Links, work: impl Future<Output = T>) -> T {
         let give = async {
             loop {
-                until_led(links, false).await;
-                // The port may be in use by another step of the start, which gives copies, too.
+                until_leader_presence(links, false).await;
+                // Another startup step may hold the port. That step also serves copies.
                 if let Ok(listener) = self.env.net.listen(&self.config.listen).await {
                     let inbound =
                         Arc::new(BeforeStart::without_log(&self.config, &self.us, &self.env));
                     tokio::select! {
                         () = peer::serve(listener, self.us.clone(), links.clone(), inbound) => {}
-                        () = until_led(links, true) => {}
+                        () = until_leader_presence(links, true) => {}
                     }
                 }
             }
@@ -320,13 +365,23 @@ impl Starting {
     }
 }
 
-/// Waits until another node leads, or until none does.
-async fn until_led(links: &Links, wanted: bool) {
+/// Waits until some peer is leader if `wanted` is true, or until no peer is leader if it is false.
+async fn until_leader_presence(links: &Links, wanted: bool) {
     loop {
         sleep(TRY_AGAIN).await;
         let links = links.all();
-        let said = join_all(links.values().map(|link| link.peer_status(ANSWER_BOUND))).await;
-        if said.iter().flatten().any(|said| said.leads.is_some()) == wanted {
+        let statuses = join_all(
+            links
+                .values()
+                .map(|link| link.peer_status(RESPONSE_TIMEOUT)),
+        )
+        .await;
+        if statuses
+            .iter()
+            .flatten()
+            .any(|status| status.leads.is_some())
+            == wanted
+        {
             return;
         }
     }

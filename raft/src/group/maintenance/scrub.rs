@@ -1,4 +1,4 @@
-//! The slow check of the log's files in the background: it finds damage where nobody reads.
+//! Background scrub of the log's files, which finds damage in data that is not being read.
 
 use std::io;
 use std::time::Duration;
@@ -8,14 +8,15 @@ use tokio::time::{Instant, sleep};
 use crate::log::{Checked, Log};
 use crate::types::Position;
 
-/// Bytes of entries that are checked in a second, and in one step.
+/// Scrub rate in bytes per second.
 const RATE: u64 = 8 << 20;
 const STEP_BYTES: u64 = 4 << 20;
-/// The pause after a round is so many times as long as the round.
+/// The pause after a scrub round lasts this many times as long as the round.
 const PAUSE_FACTOR: u32 = 9;
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 
-/// Checks what a start cannot do without: the small files, and the header of the newest segment.
+/// Periodically checks the data that startup requires: the metadata files and the header of the
+/// newest segment.
 pub(crate) async fn small_files(log: Log) {
     loop {
         let checked = async {
@@ -27,13 +28,13 @@ pub(crate) async fn small_files(log: Log) {
             }
         };
         if let Err(error) = checked.await {
-            tracing::warn!(%error, "the small files of the log cannot be checked");
+            tracing::warn!(%error, "cannot check the log's metadata files");
         }
         sleep(PAUSE_MIN).await;
     }
 }
 
-/// Checks all segments, round after round.
+/// Scrubs all segments in an endless loop.
 pub(crate) async fn segments(log: Log) {
     let mut took = Duration::ZERO;
     loop {
@@ -43,7 +44,7 @@ pub(crate) async fn segments(log: Log) {
             if let Err(error) = segment(&log, first).await
                 && log.segment_of(first) == Some(first)
             {
-                tracing::warn!(segment = first, %error, "a segment cannot be checked");
+                tracing::warn!(segment = first, %error, "cannot scrub a segment");
             }
         }
         took = begun.elapsed();
@@ -62,7 +63,7 @@ async fn segment(log: &Log, first: Position) -> io::Result<()> {
         sleep(Duration::from_micros(bytes * 1_000_000 / RATE)).await;
         match log.blocking(move || extent.check(from, STEP_BYTES)).await? {
             Checked::UpTo(next) => from = next,
-            Checked::Whole => return log.check_table(&held).await,
+            Checked::Intact => return log.check_table(&held).await,
             Checked::Damaged(..) => {
                 log.damaged_segments().add(first);
                 break;

@@ -1,7 +1,7 @@
-//! Notices when this node cannot go on: a failed log, a dead Raft core, a dead state machine.
+//! Watchdog that detects a failed log, a dead or hanging Raft core, and a dead state machine.
 //!
-//! A node that cannot write must not look alive, so the process ends. openraft leaves its metrics stale
-//! when its core panics; the core is therefore asked for a sign of life as well.
+//! A node that cannot write must not appear healthy, so the process exits. openraft leaves its
+//! metrics stale when its core panics, so the watchdog also probes the core.
 
 use std::io::Write;
 use std::time::Duration;
@@ -11,15 +11,16 @@ use tokio::time::{sleep, timeout};
 
 use crate::storage::RaftNode;
 
-/// What to do with the last words of a node. Production ends the process; tests look at the text.
+/// Callback that receives the reason for a node's fatal error. In production it exits the process;
+/// tests record the reason.
 pub type OnFatal = Box<dyn Fn(String) + Send + Sync>;
 
-/// Exit status of a process whose node died.
+/// Exit status of the process after a fatal error (`EX_SOFTWARE`).
 const EXIT_STATUS: i32 = 70;
-/// Pause between two signs of life.
+/// Interval between liveness probes.
 const PROBE_EVERY: Duration = Duration::from_millis(500);
-/// A core that has not answered for this long hangs. It waits for the disk in between (a saved vote), so
-/// this is longer than any stall from which a disk comes back.
+/// Time after which an unresponsive core is considered hung. The core waits for the disk when it
+/// saves a vote, so this exceeds any disk stall that is likely to end.
 const HANGS_AFTER: Duration = Duration::from_secs(60);
 
 /// Returns the handler that logs the reason of a fatal error and exits with status 70.
@@ -27,14 +28,15 @@ pub fn exit_process() -> OnFatal {
     Box::new(|reason| {
         let text = format!("quorumlog stops: {reason}");
         tracing::error!("{text}");
-        // Standard error may be a file on the full disk that ends this node: then the status says it alone.
-        let said = writeln!(std::io::stderr(), "{text}");
-        drop(said);
+        // Standard error may be a file on the full disk. Then only the exit status reports the
+        // failure.
+        let logged = writeln!(std::io::stderr(), "{text}");
+        drop(logged);
         std::process::exit(EXIT_STATUS);
     })
 }
 
-/// Waits until the node cannot go on, and says why.
+/// Waits for a fatal error and returns its description.
 pub(crate) async fn wait(raft: RaftNode, log: watch::Receiver<Option<String>>) -> String {
     tokio::select! {
         reason = log_failed(log) => reason,
@@ -48,12 +50,12 @@ async fn log_failed(mut log: watch::Receiver<Option<String>>) -> String {
     let failed = log.wait_for(Option::is_some).await;
     match failed.ok().and_then(|reason| reason.clone()) {
         Some(reason) => format!("the log failed: {reason}"),
-        // Closed in good order.
+        // The log was closed normally.
         None => std::future::pending().await,
     }
 }
 
-/// The core's channels close when its task ends, however it ends.
+/// Waits until the core's task has ended for any reason, which closes its channels.
 async fn core_ended(raft: &RaftNode) -> String {
     use openraft::async_runtime::watch::WatchReceiver;
     let mut server = raft.server_metrics();
@@ -70,12 +72,13 @@ async fn core_unresponsive(raft: &RaftNode) -> String {
         match timeout(HANGS_AFTER, raft.with_raft_state(|_| ())).await {
             Ok(Ok(())) => {}
             Ok(Err(fatal)) => return format!("the Raft core is dead: {fatal}"),
-            Err(_) => return format!("the Raft core has not answered for {HANGS_AFTER:?}"),
+            Err(_) => return format!("the Raft core has not responded for {HANGS_AFTER:?}"),
         }
     }
 }
 
-/// The state machine's worker can die while the core goes on. It may take long (a replay), but not die.
+/// Waits until the state machine's worker has died, which can happen while the core keeps running.
+/// There is no timeout, because a replay can take long.
 async fn machine_dead(raft: &RaftNode) -> String {
     loop {
         sleep(PROBE_EVERY).await;
@@ -99,7 +102,7 @@ mod tests {
     use crate::group::{Group, RaftConfig};
     use crate::types::{AppliedMark, Committed, NodeId, PeerService, StateMachine};
 
-    /// A machine that keeps nothing.
+    /// A state machine without state.
     struct Empty;
 
     impl StateMachine for Empty {
@@ -120,9 +123,9 @@ mod tests {
         }
     }
 
-    /// A group of one, and what it says at its end.
+    /// Starts a single-node group. Also returns the slot that receives its fatal error.
     async fn alone(dir: &std::path::Path) -> (Group, Arc<Mutex<Option<String>>>) {
-        // Closed again at once: the node binds it.
+        // Find a free port and release it for the node.
         let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr());
         let listen = free.unwrap().to_string();
         let config = RaftConfig {
@@ -130,10 +133,10 @@ mod tests {
             cache_bytes: 1 << 20,
             ..RaftConfig::voter("g", 1, &[(1, listen.clone())].into(), &listen, dir)
         };
-        let said = Arc::new(Mutex::new(None));
-        let last_words = said.clone();
+        let logged = Arc::new(Mutex::new(None));
+        let fatal_reason = logged.clone();
         let on_fatal: OnFatal = Box::new(move |reason| {
-            last_words.lock().unwrap().get_or_insert(reason);
+            fatal_reason.lock().unwrap().get_or_insert(reason);
         });
         let group = Group::start(
             config,
@@ -142,21 +145,21 @@ mod tests {
             Arc::new(Empty),
             on_fatal,
         );
-        (group.await.unwrap(), said)
+        (group.await.unwrap(), logged)
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_panic_inside_the_raft_core_ends_the_node() {
         let dir = tempfile::tempdir().unwrap();
-        let (group, said) = alone(dir.path()).await;
+        let (group, logged) = alone(dir.path()).await;
         let begun = Instant::now();
         let gone = group.inner.raft.with_raft_state(|_| panic!("on purpose"));
         assert!(gone.await.is_err(), "the core survived its panic");
-        while said.lock().unwrap().is_none() {
-            assert!(begun.elapsed() < HANGS_AFTER, "nobody noticed");
+        while logged.lock().unwrap().is_none() {
+            assert!(begun.elapsed() < HANGS_AFTER, "the panic was not detected");
             sleep(Duration::from_millis(5)).await;
         }
-        let said = said.lock().unwrap().clone().unwrap_or_default();
-        assert!(said.contains("the Raft core"), "{said}");
+        let logged = logged.lock().unwrap().clone().unwrap_or_default();
+        assert!(logged.contains("the Raft core"), "{logged}");
     }
 }

@@ -1,4 +1,4 @@
-//! The first start of a group, and the check that configuration and stored membership agree.
+//! Bootstrap of a new group, and checks that the configuration matches the stored membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,24 +17,23 @@ use crate::peer::{ConfigChecksum, Links};
 use crate::storage::RaftNode;
 use crate::types::{NodeId, NodeName, Peer};
 
-/// How long an empty node waits for a leader to speak before it takes part in founding the group. Longer
-/// than the longest pause between two attempts of a leader to reach it (500 ms) and a heartbeat.
+/// Time that a node started with `--accept-empty` waits for an existing leader before it
+/// bootstraps. It exceeds a leader's maximum reconnect delay (500 ms) plus a heartbeat.
 const EXISTING_LEADER_WAIT: Duration = Duration::from_millis(700);
 
-/// How long an answer to a question is waited for, and the pause before it is asked again.
-const ASK_BOUND: Duration = Duration::from_secs(1);
+/// Timeout of a status request, and the delay before it is retried.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Founds the group, unless this node has a log already or a leader is there. Every node may do this at the
-/// same time: all write the same first entry, and an election decides. A node that is filled by a leader
-/// must not: it takes the entry that the group was founded with.
+/// Bootstraps the group, unless this node already has a log or a leader contacts it first.
 ///
-/// By itself a node does so only when all nodes have found out that none of them has data. With an operator's
-/// word for it, it waits for a leader of old a while.
+/// All nodes may bootstrap concurrently: they write the same first entry and then hold an election.
+/// A node normally bootstraps only after every node has established that none has data. With
+/// `--accept-empty` it only waits briefly for an existing leader.
 pub(crate) async fn bootstrap_group(
     raft: RaftNode,
     config: RaftConfig,
     lost_data: Arc<LostDataGuard>,
-    heard: watch::Receiver<Option<LeaderCommitIndex>>,
+    leader_commit: watch::Receiver<Option<LeaderCommitIndex>>,
 ) {
     let (node, peers) = (config.node, &config.peers);
     let nodes: BTreeSet<NodeId> = peers.keys().copied().collect();
@@ -42,10 +41,10 @@ pub(crate) async fn bootstrap_group(
         Ok(true) if config.expands_to_voters() => return,
         Ok(true) => return compare(&raft, &nodes),
         Ok(false) => {}
-        // The core is gone, which is noticed elsewhere.
+        // The core has stopped, which the watchdog handles.
         Err(_) => return,
     }
-    let nobody_speaks = async {
+    let ready_to_bootstrap = async {
         match (config.accept_empty, nodes.len()) {
             (_, 1) => {}
             (true, _) => sleep(EXISTING_LEADER_WAIT).await,
@@ -57,34 +56,37 @@ pub(crate) async fn bootstrap_group(
     };
     tokio::select! {
         biased;
-        () = wait_for_leader(heard) => {
-            tracing::info!(node = %NodeName(node), "empty node, filled by the leader of its group");
+        () = wait_for_leader(leader_commit) => {
+            tracing::info!(node = %NodeName(node), "this node is empty and is resyncing from the leader");
             return;
         }
-        () = nobody_speaks => {}
+        () = ready_to_bootstrap => {}
     }
-    // Without their addresses: each node may know them by other names, and all must write the same bytes.
+    // Omit the addresses: nodes may spell them differently, and all must write the same bytes.
     let count = nodes.len();
     let members: BTreeMap<NodeId, Peer> = nodes
         .into_iter()
         .map(|node| (node, Peer::default()))
         .collect();
     match raft.initialize(members).await {
-        Ok(()) => tracing::info!(node = %NodeName(node), members = count, "founding the group"),
-        // A leader was faster.
+        Ok(()) => {
+            tracing::info!(node = %NodeName(node), members = count, "bootstrapping the group")
+        }
+        // A leader has replicated an entry first.
         Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
-        Err(error) => tracing::warn!(node = %NodeName(node), %error, "cannot found the group"),
+        Err(error) => tracing::warn!(node = %NodeName(node), %error, "cannot bootstrap the group"),
     }
 }
 
-/// Waits until a leader has sent this node something. Never resolves when the node stops before that.
-async fn wait_for_leader(mut heard: watch::Receiver<Option<LeaderCommitIndex>>) {
-    if heard.wait_for(Option::is_some).await.is_err() {
+/// Waits for the first request from a leader. Never resolves if the node stops first.
+async fn wait_for_leader(mut leader_commit: watch::Receiver<Option<LeaderCommitIndex>>) {
+    if leader_commit.wait_for(Option::is_some).await.is_err() {
         std::future::pending().await
     }
 }
 
-/// Asks each other node once how it is configured, as soon as it answers, and warns of what must not differ.
+/// Compares this node's configuration with that of each other voter once, when the voter first
+/// responds, and warns about mismatches.
 pub(crate) async fn compare_config(links: Links, config: RaftConfig) {
     let ours = ConfigChecksum::of(&config.peers, &config.must_match);
     let others: Vec<&str> = config.must_match.iter().map(|(key, _)| *key).collect();
@@ -95,15 +97,16 @@ pub(crate) async fn compare_config(links: Links, config: RaftConfig) {
         .filter(|(node, _)| config.peers.contains_key(node));
     let compared = voters.map(|(node, link)| async {
         let theirs = loop {
-            match link.peer_status(ASK_BOUND).await {
-                Some(said) => break said.config,
-                None => sleep(ASK_BOUND).await,
+            match link.peer_status(STATUS_TIMEOUT).await {
+                Some(reported) => break reported.config,
+                None => sleep(STATUS_TIMEOUT).await,
             }
         };
         if let Some(difference) = ours.difference(theirs) {
             tracing::warn!(
-                "dLegerPeers of node {} names {difference} than this node's: it must be the same on all \
-                 nodes, and no group is founded while it names other nodes",
+                "dLegerPeers of node {} lists {difference} than this node's: it must be the \
+                 same on all nodes, and the group cannot be bootstrapped while the node ids \
+                 differ",
                 NodeName(*node)
             );
         }
@@ -117,8 +120,8 @@ pub(crate) async fn compare_config(links: Links, config: RaftConfig) {
     join_all(compared).await;
 }
 
-/// Refuses a directory that holds a group of its own: a node that was founded alone, and is now configured as one of
-/// several, would elect itself for ever and take the others' writes with it.
+/// Rejects a data directory whose only voter is this node if the configuration lists several nodes.
+/// Such a node would keep electing itself and overwrite the logs of the others.
 pub(crate) async fn check_members(raft: &RaftNode, config: &RaftConfig) -> Result<(), StartError> {
     let members = raft.with_raft_state(|state| {
         let stored = state.membership_state.effective();
@@ -131,17 +134,19 @@ pub(crate) async fn check_members(raft: &RaftNode, config: &RaftConfig) -> Resul
         return Ok(());
     }
     Err(StartError::State(format!(
-        "{} holds a group of its own: it was founded while dLegerPeers named only {}, or without the dLeger keys, and \
-         cannot join other nodes. To join them, move that directory away and start while they are all up; its messages \
-         stay behind. To go on alone, name only this node in dLegerPeers. To take its messages into a group, see \
-         docs/modes.md, Growing",
+        "{} belongs to a single-node group and cannot join other nodes: it was bootstrapped \
+         while dLegerPeers listed only {}, or without the dLeger keys. To join the others \
+         without its messages, move the directory away and start while they are all up. To \
+         continue alone, list only this node in dLegerPeers. To take its messages into a group, \
+         see docs/runbooks.md#grow-a-pair-into-a-group",
         config.dir.display(),
         NodeName(config.node)
     )))
 }
 
-/// Learns where the nodes are that joined before this one stopped: they may ask for something before it leads.
-pub(crate) async fn meet_members(raft: &RaftNode, links: &Links) {
+/// Creates links to the members in the stored membership, which may contact this node before it
+/// becomes leader.
+pub(crate) async fn connect_members(raft: &RaftNode, links: &Links) {
     let members = raft.with_raft_state(|state| {
         let stored = state.membership_state.effective();
         let nodes = stored.nodes();
@@ -149,7 +154,7 @@ pub(crate) async fn meet_members(raft: &RaftNode, links: &Links) {
             .map(|(node, peer)| (*node, peer.address.clone()))
             .collect::<Vec<_>>()
     });
-    // An error means that the core is gone, which is noticed elsewhere.
+    // An error means that the core has stopped, which the watchdog handles.
     for (node, address) in members.await.unwrap_or_default() {
         if links.get(node).is_none() {
             links.set_peer_address(node, &address);
@@ -157,14 +162,15 @@ pub(crate) async fn meet_members(raft: &RaftNode, links: &Links) {
     }
 }
 
-/// Keeps a link to each learner of a group of several voters: only nodes that are known are let in.
-pub(crate) async fn meet_learners(raft: RaftNode, links: Links) {
+/// Maintains a link to each learner of a group with several voters, because the listener accepts
+/// only known nodes.
+pub(crate) async fn connect_learners(raft: RaftNode, links: Links) {
     let mut metrics = raft.server_metrics();
     loop {
         let stored = metrics.borrow_and_update().membership_config.clone();
         let voters: Vec<NodeId> = stored.membership().voter_ids().collect();
         for (node, peer) in stored.membership().nodes() {
-            // The slaves of the time before the group are elsewhere now.
+            // Skip memberships from the master/slave period, whose addresses are outdated.
             if voters.len() > 1 && !voters.contains(node) {
                 links.set_peer_address(*node, &peer.address);
             }
@@ -175,7 +181,7 @@ pub(crate) async fn meet_learners(raft: RaftNode, links: Links) {
     }
 }
 
-/// Warns when the configured peers are not the stored members.
+/// Warns if the configured peers differ from the stored voters.
 fn compare(raft: &RaftNode, configured: &BTreeSet<NodeId>) {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -186,22 +192,23 @@ fn compare(raft: &RaftNode, configured: &BTreeSet<NodeId>) {
     }
 }
 
-/// One sentence for each disagreement.
+/// Returns one warning for each node that is in only one of the two sets.
 fn differences(configured: &BTreeSet<NodeId>, stored: &BTreeSet<NodeId>) -> Vec<String> {
-    // The group has no members yet.
+    // The group has not been bootstrapped yet.
     if stored.is_empty() {
         return Vec::new();
     }
     let strangers = configured.difference(stored).map(|node| {
         format!(
-            "dLegerPeers names node {}, which is not a member of the group: it gets no data and has no vote (quorumlog voter add)",
+            "dLegerPeers names node {}, which is not a member of the group: it receives no data \
+             and cannot vote. Add it with `quorumlog voter add`",
             NodeName(*node)
         )
     });
     let missing = stored.difference(configured).map(|node| {
         format!(
-            "node {} is a member of the group but is missing in dLegerPeers: it cannot be reached, and still counts for \
-             the majority",
+            "node {} is a member of the group but is missing from dLegerPeers: it is \
+             unreachable, but still counts towards the majority",
             NodeName(*node)
         )
     });
@@ -215,20 +222,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_disagreement_with_the_stored_membership_is_named() {
+    fn each_mismatch_with_the_stored_membership_is_reported() {
         let stored = BTreeSet::from([1, 2, 3]);
         assert_eq!(differences(&stored, &stored), Vec::<String>::new());
         assert_eq!(differences(&stored, &BTreeSet::new()), Vec::<String>::new());
-        let said = differences(&BTreeSet::from([1, 2, 4]), &stored);
-        assert_eq!(said.len(), 2, "{said:?}");
-        assert!(said[0].contains("names node n3"), "{said:?}");
-        assert!(said[1].contains("node n2 is a member"), "{said:?}");
+        let reported = differences(&BTreeSet::from([1, 2, 4]), &stored);
+        assert_eq!(reported.len(), 2, "{reported:?}");
+        assert!(reported[0].contains("names node n3"), "{reported:?}");
+        assert!(reported[1].contains("node n2 is a member"), "{reported:?}");
     }
 
     #[tokio::test]
-    async fn a_node_that_stops_has_met_no_leader() {
-        let (leader, heard) = watch::channel(None);
+    async fn shutdown_is_not_mistaken_for_contact_from_a_leader() {
+        let (leader, leader_commit) = watch::channel(None);
         drop(leader);
-        assert_eq!(wait_for_leader(heard).now_or_never(), None);
+        assert_eq!(wait_for_leader(leader_commit).now_or_never(), None);
     }
 }

@@ -1,7 +1,36 @@
-//! Guards a node that lost its data: asks the others for their status, blocks votes and entries that they do not allow,
-//! and notices when the data has been copied back.
+//! Lost-data recovery: restricts a node that may have lost acknowledged entries or votes until it
+//! has resynced.
 //!
-//! What is allowed is decided by `lost_data_rules`.
+//! Raft assumes that a node never loses persistent state, and advises that a node which has lost it
+//! rejoin under a new id (Raft thesis section 3.8). Here a node keeps its id, so it must not let
+//! its empty state contradict its earlier promises. `lost_data_rules` has the rules as pure
+//! functions.
+//!
+//! # Steps
+//!
+//! 1. A new data directory, or one whose vote was lost, gets the durable resync marker. While the
+//!    marker exists, the node does not campaign and polls all other voters for their status.
+//! 2. The node grants a vote or accepts entries only after every other voter has responded, and
+//!    only if the intact voters intersect every majority.
+//! 3. It grants a vote only if no voter has a more recent log than the candidate, or a conflicting
+//!    vote. It accepts entries only if no voter has voted in a later term.
+//! 4. It removes the marker once it has durably stored the log that the leader had when polled, and
+//!    no voter has voted in a later term.
+//! 5. If instead two consecutive polls show that no voter has data or a vote, and no voter
+//!    restarted in between, the group is new. The node removes the marker and may bootstrap.
+//!
+//! # Safety
+//!
+//! Every committed entry is on a majority, so some intact voter has it. Requiring the candidate's
+//! log to be as recent as every voter's therefore preserves Leader Completeness (section 3.6.1).
+//! Every lost vote is known to the candidate that received it. Because all voters must respond, the
+//! node cannot vote twice in a term, or help a deposed leader commit.
+//!
+//! # Assumptions
+//!
+//! The loss is detectable: a directory restored from an old backup has no marker. `--accept-empty`
+//! removes the marker without these checks and can lose messages. A learner has no vote, so its
+//! marker only blocks its promotion until it has caught up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,21 +48,22 @@ use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{TypeConfig, entry_id};
 use crate::types::{EntryId, NodeId, NodeName};
 
-/// Pause between two rounds of questions.
-const ASK_EVERY: Duration = Duration::from_millis(100);
-/// How long one round waits for answers.
-const ANSWER_BOUND: Duration = Duration::from_millis(500);
-/// How long the others may be silent before an operator is told; nodes are not started all at once.
-const TELL_AFTER: Duration = Duration::from_secs(3);
+/// Interval between two rounds of status requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Timeout of one status request.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time after which unreachable peers are logged. The delay allows for nodes that start a little
+/// later.
+const WARN_AFTER: Duration = Duration::from_secs(3);
 
-/// Whether this node lost its data, and what that forbids.
+/// Tracks whether this node needs a resync, and enforces the restrictions while it does.
 pub(crate) struct LostDataGuard {
     node: NodeId,
     log: Log,
     links: Links,
-    /// `None`: this node is a learner.
+    /// This node's configuration checksums if it is a voter; `None` if it is a learner.
     peers: Option<ConfigChecksum>,
-    /// What the others said last to this process.
+    /// The latest status that this process has received from each peer.
     others: Mutex<Others>,
     needs_resync: watch::Sender<bool>,
 }
@@ -58,32 +88,37 @@ impl LostDataGuard {
         }
     }
 
-    /// May this node vote, follow and stand for election like any other?
+    /// Returns whether this node may vote, follow and campaign without restrictions.
     pub fn may_vote(&self) -> bool {
-        // It may have voted or acknowledged entries before its data was lost (fault D14 in chaos/README.md).
-        self.is_resynced() || sabotage::on(Sabotage::EmptiedVotes)
+        // Before its data was lost, the node may have voted or acknowledged entries.
+        self.is_resynced() || sabotage::on(Sabotage::WipedNodeVotes)
     }
 
     fn is_resynced(&self) -> bool {
         !*self.needs_resync.borrow()
     }
 
-    /// Waits until [`LostDataGuard::may_vote`].
+    /// Waits until [`LostDataGuard::may_vote`] is true.
     pub async fn wait_until_may_vote(&self) {
         if !self.may_vote() {
             self.wait_until_resynced().await;
         }
     }
 
-    /// Waits until the node is filled, or the group may be founded.
+    /// Waits until this node has resynced, or has established that the group is new.
     pub async fn wait_until_resynced(&self) {
-        let mut unfilled = self.needs_resync.subscribe();
-        if unfilled.wait_for(|unfilled| !unfilled).await.is_err() {
+        let mut needs_resync = self.needs_resync.subscribe();
+        if needs_resync
+            .wait_for(|needs_resync| !needs_resync)
+            .await
+            .is_err()
+        {
             std::future::pending().await
         }
     }
 
-    /// May openraft see this request for a vote? The text is for the candidate. Nobody needs that of a learner.
+    /// Checks a vote request before openraft sees it. The error is sent to the candidate. Learners
+    /// are not restricted, because their votes do not count.
     pub fn check_vote(&self, request: &VoteRequest<TypeConfig>) -> Result<(), String> {
         if self.may_vote() || self.peers.is_none() {
             return Ok(());
@@ -91,22 +126,23 @@ impl LostDataGuard {
         let vote = request.vote.leader_id;
         let last = request.last_log_id.as_ref().map(entry_id);
         let others = self.others();
-        rules::vote(&others, vote.voted_for, vote.term, last).map_err(|why| self.holds(&why))
+        rules::vote(&others, vote.voted_for, vote.term, last).map_err(|why| self.rejection(&why))
     }
 
-    /// May openraft see this request to append? What a learner has or had decides nothing.
+    /// Checks an append request before openraft sees it. Learners are not restricted, because they
+    /// do not count towards a commit.
     pub fn check_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), String> {
         if self.may_vote() || self.peers.is_none() {
             return Ok(());
         }
         let leader = request.vote.leader_id;
         let others = self.others();
-        rules::follow(&others, leader.voted_for, leader.term).map_err(|why| self.holds(&why))
+        rules::follow(&others, leader.voted_for, leader.term).map_err(|why| self.rejection(&why))
     }
 
-    fn holds(&self, why: &Blocked) -> String {
+    fn rejection(&self, why: &Blocked) -> String {
         format!(
-            "node {} was emptied and not filled since: {why}",
+            "node {} has lost its data and has not resynced yet: {why}",
             NodeName(self.node)
         )
     }
@@ -115,60 +151,62 @@ impl LostDataGuard {
         self.others.lock().clone()
     }
 
-    /// Asks until the node is filled. Ends early only when the disk fails: the node then stays as careful as it is.
+    /// Polls the peers until this node has resynced. If the marker cannot be removed, returns with
+    /// the restrictions still in force.
     pub async fn run(&self) {
         let mut target = None;
         let mut before: Option<Others> = None;
-        let mut said = String::new();
+        let mut last_warning = String::new();
         let begun = tokio::time::Instant::now();
         while !self.is_resynced() {
             let round = self.ask().await;
-            let may_found = rules::without_data(self.log.appended())
+            let may_bootstrap = rules::without_data(self.log.appended())
                 && before
                     .as_ref()
                     .zip(self.peers)
                     .is_some_and(|(before, peers)| rules::is_new_group(before, &round, peers));
-            if may_found || self.has_caught_up(&mut target) {
+            if may_bootstrap || self.has_caught_up(&mut target) {
                 match self.log.mark_resynced().await {
-                    Ok(()) => self.log_resynced(may_found),
+                    Ok(()) => self.log_resynced(may_bootstrap),
                     Err(error) => {
-                        tracing::error!(node = %NodeName(self.node), %error, "the mark of an emptied directory cannot be removed");
+                        tracing::error!(node = %NodeName(self.node), %error, "cannot remove the resync marker (the file `unfilled`)");
                         return;
                     }
                 }
                 return;
             }
-            if begun.elapsed() >= TELL_AFTER {
-                self.log_waiting(&round, &mut said);
+            if begun.elapsed() >= WARN_AFTER {
+                self.log_waiting(&round, &mut last_warning);
             }
             before = Some(round);
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Waits until every other node says that it has forgotten nothing. No node asks for votes before, so
-    /// that none has voted while another still finds out that nothing was promised.
+    /// Waits until no peer reports that it needs a resync. Bootstrap waits for this, so that no
+    /// node votes while another is still establishing that the group is new.
     pub async fn wait_all_resynced(&self) {
         loop {
             let round = self.ask().await;
-            let filled = |said: &Option<PeerStatus>| said.is_some_and(|said| !said.needs_resync);
-            if round.values().all(filled) {
+            let is_intact =
+                |status: &Option<PeerStatus>| status.is_some_and(|status| !status.needs_resync);
+            if round.values().all(is_intact) {
                 return;
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// One round: the answers of this round only. What they say is remembered as well.
+    /// Polls all peers once and stores their statuses. Returns only this round's responses.
     async fn ask(&self) -> Others {
         let links = self.links.all();
-        // A voter asks the voters that it started with: a learner has no say.
+        // A voter polls only the voters that it was started with, not learners that joined later.
         let known = self.others();
         let asked = links
             .iter()
             .filter(|(node, _)| self.peers.is_none() || known.contains_key(node));
         let asked = asked.map(|(node, link)| async move {
-            let status = link.peer_status(ANSWER_BOUND).await;
+            let status = link.peer_status(RESPONSE_TIMEOUT).await;
             (*node, status)
         });
         let round: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
@@ -192,7 +230,7 @@ impl LostDataGuard {
         }
         match self.peers {
             None => target.is_some() && self.log.durable() >= *target,
-            Some(_) => rules::filled(&others, *target, self.log.durable(), vote.term),
+            Some(_) => rules::is_resync_complete(&others, *target, self.log.durable(), vote.term),
         }
     }
 
@@ -205,44 +243,49 @@ impl LostDataGuard {
         } else {
             tracing::info!(
                 node = %NodeName(self.node),
-                "all data is here: this node counts as a replica now"
+                "resync complete: this node now counts as a full replica"
             )
         }
         self.needs_resync.send_replace(false);
     }
 
-    /// Says once for each set of nodes who keeps this one waiting, and what an operator can do.
-    fn log_waiting(&self, round: &Others, said: &mut String) {
-        let silent = round.iter().filter(|(_, status)| status.is_none());
-        let silent = self.places(silent.map(|(node, _)| *node));
-        let emptied = self.places(rules::also_without_data(round));
-        let text = match (silent.as_str(), emptied.as_str()) {
+    /// Logs which nodes block the resync and what an operator can do, whenever that message
+    /// changes.
+    fn log_waiting(&self, round: &Others, last_warning: &mut String) {
+        let unreachable = round.iter().filter(|(_, status)| status.is_none());
+        let unreachable = self.describe_nodes(unreachable.map(|(node, _)| *node));
+        let wiped = self.describe_nodes(rules::also_without_data(round));
+        let text = match (unreachable.as_str(), wiped.as_str()) {
             ("", "") => String::new(),
-            ("", emptied) => format!(
-                "the data directory is empty, and so is that of {emptied}: too few nodes are left that have every \
-                 acknowledged message, and none may vote. Restore a directory if you can. Only if they are lost for good, \
-                 start this node once with --accept-empty, while all others are up: the group continues with what they have"
+            ("", wiped) => format!(
+                "the data directory is empty, and so is that of {wiped}: too few intact nodes \
+                 are left to guarantee that every acknowledged message survives, so no leader \
+                 can be elected. Restore a data directory if you can. Only if the data is \
+                 permanently lost, start this node once with --accept-empty while all others are \
+                 up: the group then continues with the data that they have"
             ),
-            (silent, _) => format!(
-                "the data directory is empty and {silent} is unreachable. This node will not vote, bootstrap the group or \
-                 accept log entries until every other node has answered: one of them may hold the only copy of \
-                 acknowledged messages. Start that node. Only if its data is lost for good, or if no node of the group \
-                 ever had data, start this one once with --accept-empty: it then joins at once"
+            (unreachable, _) => format!(
+                "the data directory is empty and {unreachable} is unreachable. This node will not \
+                 vote, bootstrap the group or accept log entries until every other node has \
+                 responded: one of them may hold the only copy of acknowledged messages. Start \
+                 the unreachable node. Only if its data is permanently lost, or if no node of \
+                 the group ever had data, start this node once with --accept-empty: it then \
+                 joins immediately"
             ),
         };
-        if !text.is_empty() && text != *said {
+        if !text.is_empty() && text != *last_warning {
             tracing::warn!(node = %NodeName(self.node), "{text}");
         }
-        *said = text;
+        *last_warning = text;
     }
 
-    /// `node n1 at HOST:PORT, ...`
-    fn places(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
-        let place = |node| {
+    /// Formats nodes for a log line: `node n1 at HOST:PORT, ...`.
+    fn describe_nodes(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
+        let describe = |node| {
             let address = self.links.get(node)?.address();
             Some(format!("node {} at {address}", NodeName(node)))
         };
-        let places: Vec<String> = nodes.into_iter().filter_map(place).collect();
-        places.join(", ")
+        let describe_nodes: Vec<String> = nodes.into_iter().filter_map(describe).collect();
+        describe_nodes.join(", ")
     }
 }

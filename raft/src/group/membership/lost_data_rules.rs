@@ -1,107 +1,111 @@
-//! Rules for a node that lost its data: when it may vote and follow. Pure functions.
+//! Pure rules that decide when a node that needs a resync may vote, follow a leader or bootstrap.
 //!
-//! A node whose directory was made empty may have confirmed entries and given votes that it no longer knows
-//! of. Until it has been filled it counts for nothing by itself: it does what enough of the others, who have
-//! forgotten nothing, would allow without it. Every one of the others must have answered since this process
-//! started, because each may be the only one that still knows of a promise.
+//! The `lost_data` module describes the protocol and why it is safe. A node is *intact* if it does
+//! not need a resync.
 
 use std::collections::BTreeMap;
 
 use crate::peer::{ConfigChecksum, PeerStatus};
 use crate::types::{EntryId, NodeId, NodeName};
 
-/// The other nodes of the group, and what each said last to this process.
+/// The latest status of each peer; `None` if the peer has not responded.
 pub(crate) type Others = BTreeMap<NodeId, Option<PeerStatus>>;
 
-/// Why an unfilled node does not do it.
+/// Reason why a node that needs a resync rejects a vote request or an append request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Blocked {
-    #[error("node {name} has not answered", name = NodeName(*.0))]
+    #[error("node {name} has not responded", name = NodeName(*.0))]
     Unreachable(NodeId),
-    #[error("node {name} has entries up to {last}, the candidate has not", name = NodeName(*.node))]
+    #[error("node {name} has entries up to {last}, which the candidate lacks", name = NodeName(*.node))]
     Ahead { node: NodeId, last: EntryId },
     #[error("node {name} has voted in term {term}", name = NodeName(*.node))]
     Voted { node: NodeId, term: u64 },
-    #[error("{full} of the other nodes have not been emptied, {needed} are needed")]
-    TooManyNeedResync { full: usize, needed: usize },
+    #[error("only {intact} of the other nodes have intact data, {needed} are required")]
+    TooManyNeedResync { intact: usize, needed: usize },
 }
 
-/// How many nodes that have forgotten nothing meet one of each majority, though all others be emptied: what
-/// was committed is on a majority, so that many nodes hold all of it.
+/// Returns the minimum number of intact nodes that intersects every majority of `nodes`. Together,
+/// that many nodes hold every committed entry.
 fn needed(nodes: usize) -> usize {
     let majority = nodes / 2 + 1;
     nodes - majority + 1
 }
 
-/// The other nodes that were emptied, too, if with them nobody may vote any more: too few know everything. None while
-/// nobody has data, as before the group is founded.
+/// Returns the peers that also need a resync, if too few intact nodes are left for any election.
+/// Returns no peers while no node has data, as before bootstrap.
 pub(crate) fn also_without_data(others: &Others) -> Vec<NodeId> {
-    let unfilled = |said: &Option<PeerStatus>| said.is_none_or(|said| said.needs_resync);
-    let emptied: Vec<NodeId> = others
+    let needs_resync =
+        |status: &Option<PeerStatus>| status.is_none_or(|status| status.needs_resync);
+    let wiped: Vec<NodeId> = others
         .iter()
-        .filter_map(|(node, said)| unfilled(said).then_some(*node))
+        .filter_map(|(node, status)| needs_resync(status).then_some(*node))
         .collect();
-    let full = others.len() - emptied.len();
-    let has_data = |said: &PeerStatus| !without_data(said.last);
+    let intact = others.len() - wiped.len();
+    let has_data = |status: &PeerStatus| !without_data(status.last);
     let bootstrapped = others.values().flatten().any(has_data);
-    if bootstrapped && full < needed(others.len() + 1) {
-        emptied
+    if bootstrapped && intact < needed(others.len() + 1) {
+        wiped
     } else {
         Vec::new()
     }
 }
 
-/// Everyone but `speaker`, which speaks for itself, has answered, and enough of them are filled. A node that
-/// asks for votes or leads is filled.
-fn heard(others: &Others, speaker: NodeId) -> Result<Vec<(NodeId, PeerStatus)>, Blocked> {
+/// Returns the statuses of all peers except `speaker`, the candidate or leader. Fails unless all
+/// have responded and enough are intact. `speaker` is intact, or it would not campaign or lead.
+fn responses(others: &Others, sender: NodeId) -> Result<Vec<(NodeId, PeerStatus)>, Blocked> {
     let mut answers = Vec::new();
-    for (node, status) in others.iter().filter(|(node, _)| **node != speaker) {
+    for (node, status) in others.iter().filter(|(node, _)| **node != sender) {
         answers.push((*node, status.ok_or(Blocked::Unreachable(*node))?));
     }
-    let full = 1 + answers
+    let intact = 1 + answers
         .iter()
-        .filter(|(_, said)| !said.needs_resync)
+        .filter(|(_, status)| !status.needs_resync)
         .count();
     let needed = needed(others.len() + 1);
-    if full < needed {
-        return Err(Blocked::TooManyNeedResync { full, needed });
+    if intact < needed {
+        return Err(Blocked::TooManyNeedResync { intact, needed });
     }
     Ok(answers)
 }
 
-/// May an unfilled node vote for `candidate`, whose log ends with `last`, in `term`? What this node once
-/// confirmed another node has, too, and the candidate must have all of that; a vote that it once gave is known
-/// to the one who got it.
+/// Decides whether a node that needs a resync may vote in `term` for `candidate`, whose log ends
+/// with `last`. No peer may have a more recent log or a conflicting vote.
 pub(crate) fn vote(
     others: &Others,
     candidate: NodeId,
     term: u64,
     last: Option<EntryId>,
 ) -> Result<(), Blocked> {
-    for (node, said) in heard(others, candidate)? {
-        if let Some(theirs) = said.last
+    for (node, status) in responses(others, candidate)? {
+        if let Some(theirs) = status.last
             && Some(theirs) > last
         {
             return Err(Blocked::Ahead { node, last: theirs });
         }
-        not_voted(node, &said, term, candidate)?;
+        not_voted(node, &status, term, candidate)?;
     }
     Ok(())
 }
 
-/// May an unfilled node take entries from `leader`, which leads in `term`? Not if it may have voted for the
-/// leader of a later term.
+/// Decides whether a node that needs a resync may accept entries from `leader` in `term`. It may
+/// not if a peer has voted in a later term, because this node may have helped to elect that term's
+/// leader.
 pub(crate) fn follow(others: &Others, leader: NodeId, term: u64) -> Result<(), Blocked> {
-    for (node, said) in heard(others, leader)? {
-        if let Some((voted, _)) = said.voted.filter(|(voted, _)| *voted > term) {
+    for (node, status) in responses(others, leader)? {
+        if let Some((voted, _)) = status.voted.filter(|(voted, _)| *voted > term) {
             return Err(Blocked::Voted { node, term: voted });
         }
     }
     Ok(())
 }
 
-fn not_voted(node: NodeId, said: &PeerStatus, term: u64, candidate: NodeId) -> Result<(), Blocked> {
-    match said.voted {
+fn not_voted(
+    node: NodeId,
+    status: &PeerStatus,
+    term: u64,
+    candidate: NodeId,
+) -> Result<(), Blocked> {
+    match status.voted {
         Some((voted, of)) if voted > term || (voted == term && of != candidate) => {
             Err(Blocked::Voted { node, term: voted })
         }
@@ -109,11 +113,12 @@ fn not_voted(node: NodeId, said: &PeerStatus, term: u64, candidate: NodeId) -> R
     }
 }
 
-/// Was the whole group without data and votes at some moment between two rounds of answers? Then nobody has
-/// promised anything to anybody, and the group may be founded, if all mean the same nodes by it.
+/// Returns whether two consecutive rounds of statuses prove that, at one instant between them, no
+/// peer had data or a vote. All peers must also be configured with the same node ids. The group may
+/// then be bootstrapped.
 pub(crate) fn is_new_group(first: &Others, second: &Others, peers: ConfigChecksum) -> bool {
-    let blank = |said: &PeerStatus| {
-        said.voted.is_none() && without_data(said.last) && said.config.same_nodes(peers)
+    let blank = |status: &PeerStatus| {
+        status.voted.is_none() && without_data(status.last) && status.config.same_nodes(peers)
     };
     first.len() == second.len()
         && first.iter().all(|(node, before)| {
@@ -123,29 +128,30 @@ pub(crate) fn is_new_group(first: &Others, second: &Others, peers: ConfigChecksu
         })
 }
 
-/// The first membership is written in term 0; messages come in later terms.
+/// Returns whether a log that ends with `last` has no data. Only the bootstrap membership has term
+/// 0.
 pub(crate) fn without_data(last: Option<EntryId>) -> bool {
     last.is_none_or(|last| last.term == 0)
 }
 
-/// Up to where an unfilled node must have the log of the leader of `term`, the term of its own last vote, to
-/// be filled: whatever it confirmed to that leader before is in the leader's log already.
+/// Returns the entry that a node must store to complete its resync: the last entry of the leader of
+/// `term`. Everything that the node acknowledged earlier to that leader precedes it.
 pub(crate) fn target(others: &Others, term: u64) -> Option<EntryId> {
-    let mut said = others.values().flatten();
-    let leader = said.find(|said| said.leads == Some(term))?;
+    let mut status = others.values().flatten();
+    let leader = status.find(|status| status.leads == Some(term))?;
     leader.last.filter(|last| last.term == term)
 }
 
-/// Is a node filled that has everything up to `durable` and has last voted in `term`? Every vote that it may
-/// have forgotten is of that term or an earlier one.
-pub(crate) fn filled(
+/// Returns whether the resync is complete: `durable` has reached `target`, and no peer has voted
+/// after `term`, the term of this node's vote. Any lost vote is then from `term` or earlier.
+pub(crate) fn is_resync_complete(
     others: &Others,
     target: Option<EntryId>,
     durable: Option<EntryId>,
     term: u64,
 ) -> bool {
-    let known = |said: &Option<PeerStatus>| {
-        said.is_some_and(|said| said.voted.is_none_or(|(voted, _)| voted <= term))
+    let known = |status: &Option<PeerStatus>| {
+        status.is_some_and(|status| status.voted.is_none_or(|(voted, _)| voted <= term))
     };
     target.is_some() && durable >= target && others.values().all(known)
 }

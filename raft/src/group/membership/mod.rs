@@ -1,4 +1,4 @@
-//! Bootstrap and lost-data recovery.
+//! Bootstrap of a new group, and recovery of a node that has lost its data.
 
 pub(crate) mod bootstrap;
 pub(crate) mod lost_data;

@@ -1,7 +1,8 @@
-//! A node that has the only vote and runs gives it to a learner that is promoted.
+//! Handover from a running master to a slave that is being promoted.
 //!
-//! Raft's own rule makes that safe: a vote is granted only to who has the whole log, and nothing is appended after it. Writes are
-//! held back meanwhile, so that the learner can catch up.
+//! Raft's voting rule makes the handover lossless: the master grants its vote only to a candidate
+//! that has its whole log, and appends nothing afterwards. The master rejects writes during the
+//! handover, so that the slave can catch up.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,13 +16,14 @@ use crate::peer::LaterEpoch;
 use crate::storage::RaftNode;
 use crate::storage::entry::TypeConfig;
 
-/// How long writes are held back after a request: the learner may die before its next one.
+/// Time for which writes are rejected after each vote request. It is bounded, because the slave may
+/// fail before it completes the promotion.
 const HOLD_WRITES: Duration = Duration::from_secs(3);
 
 type Answer = Result<VoteResponse<TypeConfig>, String>;
 
 pub(crate) struct Handover {
-    /// One request at a time.
+    /// The lock serializes vote requests.
     raft: Mutex<RaftNode>,
     later_epoch: LaterEpoch,
     recent_requests: AtomicUsize,
@@ -40,7 +42,8 @@ impl Handover {
         self.recent_requests.load(Ordering::Relaxed) > 0
     }
 
-    /// Answers a learner's request, in a task that outlives its connection.
+    /// Handles the vote request of a promoted slave, in a task that completes even if the
+    /// connection closes.
     pub fn vote(self: Arc<Self>, request: VoteRequest<TypeConfig>) -> BoxFuture<'static, Answer> {
         let (answer, answered) = tokio::sync::oneshot::channel();
         tokio::spawn(async move {
@@ -54,14 +57,14 @@ impl Handover {
 
     async fn decide(&self, request: VoteRequest<TypeConfig>) -> Answer {
         let raft = self.raft.lock().await;
-        // With the only vote it would elect itself again at once.
+        // Disable elections, or this sole voter would immediately elect itself again.
         raft.runtime_config().elect(false);
         let answer = raft
             .vote(request)
             .await
             .map_err(|error| error.to_string())?;
         if answer.vote_granted {
-            tracing::info!("handing over to a slave that was promoted, and has every message");
+            tracing::info!("handing over to a promoted slave, which has all messages");
             self.later_epoch.send_replace(true);
         }
         raft.runtime_config().elect(!*self.later_epoch.borrow());

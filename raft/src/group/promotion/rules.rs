@@ -1,4 +1,5 @@
-//! Rules for a node that has the only vote, is to get it, or is to share it. Pure functions.
+//! Pure rules for the startup role check, for promotion, and for expanding a master and its slaves
+//! into a group of voters.
 
 use std::collections::BTreeSet;
 
@@ -10,59 +11,62 @@ use crate::types::{EntryId, Members, NodeId, NodeName, epoch_of};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Lead,
-    /// That node has entries that this one lacks.
+    /// This peer has entries that the local log lacks.
     Fetch(NodeId),
-    /// Another node got the vote in a later epoch, and this one has entries of it.
+    /// Another node was promoted in a later epoch, and this peer has entries from that epoch.
     Follow(NodeId),
-    /// Another node got the vote in a later epoch, and nobody who answers has entries of it.
+    /// The given node was promoted in a later epoch, but no responding peer has entries from that
+    /// epoch.
     Find(NodeId),
-    /// These have not answered.
+    /// These peers have not responded.
     Wait(Vec<NodeId>),
 }
 
-/// The next step of a node whose log ends with `last`.
+/// Returns the next startup step for the node `own`, whose log ends with `last`.
 pub(crate) fn next_step(own: NodeId, last: Option<EntryId>, others: &Others) -> Step {
-    let said = || {
+    let status = || {
         others
             .iter()
-            .filter_map(|(node, said)| Some((*node, (*said)?)))
+            .filter_map(|(node, status)| Some((*node, (*status)?)))
     };
     let epoch = epoch_at(last);
-    let newest = said().filter_map(|(_, said)| said.voted).max();
+    let newest = status().filter_map(|(_, status)| status.voted).max();
     if let Some((newest, of)) = newest.filter(|(newest, _)| epoch_of(*newest) > epoch) {
-        let has_entries = |said: &PeerStatus| epoch_at(said.last) == epoch_of(newest);
-        // The master itself if it answers: a slave may have purged more.
-        match said()
-            .filter(|(_, said)| has_entries(said))
+        let has_entries = |status: &PeerStatus| epoch_at(status.last) == epoch_of(newest);
+        // Prefer the master, because a slave may have purged more of its log.
+        match status()
+            .filter(|(_, status)| has_entries(status))
             .min_by_key(|(node, _)| *node != of)
         {
             Some((node, _)) => return Step::Follow(node),
             None if of != own => return Step::Find(of),
-            // A promotion of this node that was not finished.
+            // The vote is from an interrupted promotion of this node.
             None => {}
         }
     }
-    let furthest = said().max_by_key(|(_, said)| said.last);
-    if let Some((node, _)) = furthest.filter(|(_, said)| said.last > last) {
+    let furthest = status().max_by_key(|(_, status)| status.last);
+    if let Some((node, _)) = furthest.filter(|(_, status)| status.last > last) {
         return Step::Fetch(node);
     }
-    let silent = others.iter().filter(|(_, said)| said.is_none());
-    let silent: Vec<NodeId> = silent.map(|(node, _)| *node).collect();
-    if silent.is_empty() {
+    let unreachable = others.iter().filter(|(_, status)| status.is_none());
+    let unreachable: Vec<NodeId> = unreachable.map(|(node, _)| *node).collect();
+    if unreachable.is_empty() {
         Step::Lead
     } else {
-        Step::Wait(silent)
+        Step::Wait(unreachable)
     }
 }
 
-/// The next epoch that is this node's: no two nodes begin the same.
+/// Returns the first epoch after `epoch` that is congruent to `node` modulo 16. Nodes whose ids
+/// differ modulo 16 never start the same epoch.
 pub(crate) fn next_epoch(epoch: u64, node: NodeId) -> u64 {
     const NODES: u64 = 16;
     let next = epoch + 1;
     next + (node % NODES + NODES - next % NODES) % NODES
 }
 
-/// Whether the log names this node as the only voter, and it has given its vote to no successor since.
+/// Returns whether the membership lists `node` as the only voter, and the node has not since voted
+/// for a successor.
 pub(crate) fn is_sole_voter(
     node: NodeId,
     members: &Members,
@@ -77,25 +81,31 @@ fn epoch_at(last: Option<EntryId>) -> u64 {
     last.map_or(0, |last| epoch_of(last.term))
 }
 
-/// Why a master does not share its vote with the nodes of `dLegerPeers`.
+/// Reason why a master cannot turn the nodes of `dLegerPeers` into voters.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CannotExpand {
-    #[error("{} does not run with the same dLegerGroup and dLegerPeers", NodeName(*.0))]
+    #[error("{} is not running with the same dLegerGroup and dLegerPeers", NodeName(*.0))]
     Absent(NodeId),
-    #[error("its slave {} is not in dLegerPeers: name it there, or have the master forget it (mqadmin cleanBrokerMetadata)", NodeName(*.0))]
+    #[error("slave {} is not in dLegerPeers: add it there, or remove it from the master (mqadmin \
+         cleanBrokerMetadata)", NodeName(*.0))]
     LeftOut(NodeId),
-    #[error("{} has a log and is no slave of this master: empty its directory", NodeName(*.0))]
-    Stranger(NodeId),
-    #[error("the log of {} is not the beginning of this one: run master and slaves with their old files until all are in sync", NodeName(*.0))]
+    #[error("{} has a log but is not a slave of this master: wipe its data directory", NodeName(*.0))]
+    NotASlave(NodeId),
+    #[error("the log of {} is not a prefix of this master's log: run master and slaves with their \
+         previous configuration until all are in sync", NodeName(*.0))]
     Differs(NodeId),
     #[error(
-        "no majority of dLegerPeers has the messages: run this node as a master, and give it slaves first"
+        "the messages are not on a majority of dLegerPeers: run this node as a master and add \
+         slaves first"
     )]
     TooFewCopies,
 }
 
-/// May a master whose log ends with `last` make all `others` voters? Groups of several voters compare no logs across epochs, and an
-/// empty node follows only where enough others have everything.
+/// Decides whether a master whose log ends with `last` may make all `others` voters.
+///
+/// Every non-empty log must be a prefix of the master's from the same epoch, because a group of
+/// voters does not compare logs across epochs. A majority must be intact, or the empty nodes could
+/// not resync.
 pub(crate) fn may_expand(
     last: Option<EntryId>,
     slaves: &BTreeSet<NodeId>,
@@ -106,20 +116,20 @@ pub(crate) fn may_expand(
         return Err(CannotExpand::LeftOut(*slave));
     }
     let mut copies = 1;
-    for (node, said) in others {
-        let said = said.filter(|said| said.config.same_nodes(config));
-        let said = said.ok_or(CannotExpand::Absent(*node))?;
-        if said.last.is_none() {
+    for (node, status) in others {
+        let status = status.filter(|status| status.config.same_nodes(config));
+        let status = status.ok_or(CannotExpand::Absent(*node))?;
+        if status.last.is_none() {
             continue;
         }
         if !slaves.contains(node) {
-            return Err(CannotExpand::Stranger(*node));
+            return Err(CannotExpand::NotASlave(*node));
         }
-        let voted = said.voted.map_or(0, |(term, _)| epoch_of(term));
-        if said.last > last || epoch_at(said.last) != epoch_at(last) || voted > epoch_at(last) {
+        let voted = status.voted.map_or(0, |(term, _)| epoch_of(term));
+        if status.last > last || epoch_at(status.last) != epoch_at(last) || voted > epoch_at(last) {
             return Err(CannotExpand::Differs(*node));
         }
-        copies += usize::from(!said.needs_resync);
+        copies += usize::from(!status.needs_resync);
     }
     if 2 * copies > others.len() + 1 {
         Ok(())

@@ -1,8 +1,7 @@
-//! What a node with the only vote, or one that is to get it, does before it starts: it finds out whether another one was given
-//! the vote meanwhile, fetches what others have more, and shares the vote where its configuration names a group now.
+//! Startup role check in master/slave mode: detects or performs a promotion. Also expands a master
+//! and its slaves into a group of voters.
 //!
-//! An operator who gives the vote to a learner begins a new *epoch*: the upper bits of the term. Whoever meets a later one
-//! than its own cuts off what only it has, keeps a copy of that, and follows.
+//! Everything here runs before the Raft core starts. The parent module describes the protocol.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::rules::{CannotExpand, Step, is_sole_voter, may_expand, next_epoch, next_step};
 use crate::env::Env;
-use crate::group::before_start::{ANSWER_BOUND, StartupPeers};
+use crate::group::before_start::{RESPONSE_TIMEOUT, StartupPeers};
 use crate::group::config::{LearnerWait, RaftConfig, StartError, StartRole};
 use crate::group::membership::lost_data_rules::Others;
 use crate::log::format::codec::{Kind, encode_members};
@@ -23,16 +22,20 @@ use crate::storage::entry::{RaftVote, entry_id, raft_log_id};
 use crate::storage::new_entry;
 use crate::types::{EntryId, Members, NodeId, NodeName, Peer, epoch_of, first_term_of};
 
-const ASK_EVERY: Duration = Duration::from_millis(100);
-/// How long a learner looks for a later epoch before it starts: it is told of one afterwards, too.
-const LEARNER_LOOKS_FOR: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time that a starting slave spends looking for a later epoch. It can be short, because a running
+/// slave detects a later epoch too.
+const LEARNER_EPOCH_WAIT: Duration = Duration::from_secs(1);
 
 fn core(error: std::io::Error) -> StartError {
     StartError::Core(error.to_string())
 }
 
-/// Settles who has the vote before the node starts; it may come out as a learner. Groups of several voters elect. The epoch up to
-/// which this log is known to be the beginning of its leader's.
+/// Determines this node's role in master/slave mode, and performs a requested promotion. A node
+/// that is configured as master can turn out to be a learner.
+///
+/// Returns the epoch of the master whose log was compared with this one, or 0 if there was no
+/// comparison. Does nothing in a group with several voters.
 pub(crate) async fn resolve_role(
     config: &mut RaftConfig,
     log: &Log,
@@ -74,14 +77,14 @@ pub(crate) async fn resolve_role(
         return Ok(0);
     }
     let startup_peers = StartupPeers::open(config, log, us, env, &others).await?;
-    let settling = Settling {
+    let resolver = RoleResolver {
         config,
         log,
         startup_peers: &startup_peers,
         old_voters,
         wait,
     };
-    let outcome = settling.run().await;
+    let outcome = resolver.run().await;
     startup_peers.close().await;
     match outcome.map_err(core)? {
         Outcome::Follows { epoch } => {
@@ -100,19 +103,22 @@ pub(crate) async fn resolve_role(
 fn check_promotion(config: &RaftConfig, log: &Log, voters: &[NodeId]) -> Result<(), StartError> {
     let why = match (log.needs_resync(), voters.len()) {
         (true, _) => {
-            "has not got all messages of its master yet, and cannot take its place: start it as a slave again, or make \
-             another slave the master"
+            "has not received all messages from its master yet and cannot be promoted: start \
+             this node as a slave again, or promote another slave"
         }
         (false, 2..) => {
-            "belongs to a group that elects its leader: start it with the keys of that group"
+            "belongs to a group that elects its leader: start this node with that group's \
+             configuration"
         }
         (false, _) => return Ok(()),
     };
     Err(StartError::State(format!("{} {why}", config.dir.display())))
 }
 
-/// Makes all peers voters, if this node has the only vote. One entry is enough: nobody else could lead before it, and nobody
-/// campaigns without it.
+/// Makes all configured peers voters, if this node is the sole voter.
+///
+/// No joint consensus is needed: no other node can be leader under the old membership, and no node
+/// campaigns without the new one.
 pub(crate) async fn expand_to_voters(
     config: &RaftConfig,
     log: &Log,
@@ -132,9 +138,9 @@ pub(crate) async fn expand_to_voters(
         match may_expand(log.appended(), &slaves, &startup_peers.ask().await, tag) {
             Err(why @ CannotExpand::Absent(node)) => {
                 if named.replace(node) != Some(node) {
-                    tracing::warn!("this master waits to make a group: {why}");
+                    tracing::warn!("this master is waiting to form a group with its slaves: {why}");
                 }
-                sleep(ASK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
             allowed => break allowed,
         }
@@ -142,7 +148,8 @@ pub(crate) async fn expand_to_voters(
     startup_peers.close().await;
     allowed.map_err(|why| {
         StartError::State(format!(
-            "this master makes no group: {why} (docs/modes.md, Growing)"
+            "this master cannot form a group with its slaves: {why} \
+             (docs/runbooks.md#grow-a-pair-into-a-group)"
         ))
     })?;
     let term = log.vote().map_or(0, |vote| vote.term) + 1;
@@ -155,71 +162,75 @@ pub(crate) async fn expand_to_voters(
     append_members(log, &members).await.map_err(core)?;
     tracing::info!(
         voters = config.peers.len(),
-        "master and slaves are a group now that elects its leader"
+        "the master and its slaves now form a group that elects its leader"
     );
     Ok(())
 }
 
 enum Outcome {
     Leads,
-    /// Its log was compared with one that has entries of this epoch; 0: with none.
+    /// The node is a learner. Its log was compared with a log from `epoch`, which is 0 if there was
+    /// no comparison.
     Follows {
         epoch: u64,
     },
 }
 
-struct Settling<'a> {
+struct RoleResolver<'a> {
     config: &'a RaftConfig,
     log: &'a Log,
     startup_peers: &'a StartupPeers,
-    /// Those whose place this node takes: one that answers hands over, and none is waited for.
+    /// The voters that a promotion replaces; empty if this is not a promotion. They are asked to
+    /// hand over if they respond, but are not waited for.
     old_voters: Vec<NodeId>,
     wait: LearnerWait,
 }
 
-impl Settling<'_> {
+impl RoleResolver<'_> {
     async fn run(&self) -> std::io::Result<Outcome> {
         let mut begun = Instant::now();
-        let mut said = String::new();
+        let mut logged = String::new();
         let links = self.startup_peers.links.all();
         let mut others: Others = links.keys().map(|node| (*node, None)).collect();
         self.ask(&mut others).await;
         loop {
             let limit = self.wait.timeout;
-            let goes_alone = limit.is_some_and(|limit| begun.elapsed() >= limit);
+            let timed_out = limit.is_some_and(|limit| begun.elapsed() >= limit);
             let waits_for = match next_step(self.config.node, self.log.appended(), &others) {
                 Step::Follow(node) => match self.follow(node, &others).await? {
                     Some(outcome) => return Ok(outcome),
                     None => format!(
-                        "the master: {} has deleted what this log could be compared with",
-                        self.place(node)
+                        "the master, because {} has deleted the entries needed to compare the \
+                         logs",
+                        self.describe(node)
                     ),
                 },
                 Step::Find(_) | Step::Wait(_)
-                    if self.config.is_learner() && begun.elapsed() < LEARNER_LOOKS_FOR =>
+                    if self.config.is_learner() && begun.elapsed() < LEARNER_EPOCH_WAIT =>
                 {
                     String::new()
                 }
-                // A learner is sent what it lacks.
+                // A learner receives missing entries by normal replication.
                 _ if self.config.is_learner() => return Ok(Outcome::Follows { epoch: 0 }),
-                // Without asking again: a master that runs always has more.
+                // Do not poll again first: a running master would always be ahead again.
                 Step::Fetch(node) => {
                     let fetching = Instant::now();
-                    let voted = others[&node].and_then(|said| said.voted);
+                    let voted = others[&node].and_then(|status| status.voted);
                     self.fetch(node, voted).await?;
                     begun += fetching.elapsed();
                     continue;
                 }
                 Step::Find(master) => {
-                    format!("{}, which became the master meanwhile", self.place(master))
+                    format!("{}, which has become the master", self.describe(master))
                 }
-                Step::Wait(silent) if !goes_alone => self.why_it_waits(&silent),
+                Step::Wait(unreachable) if !timed_out => self.wait_reason(&unreachable),
                 step @ (Step::Lead | Step::Wait(_)) => {
                     if self.old_voters.is_empty() || self.request_promotion_votes(&others).await? {
-                        if let Step::Wait(silent) = step {
-                            let names = self.places(&silent);
+                        if let Step::Wait(unreachable) = step {
+                            let names = self.describe_all(&unreachable);
                             tracing::warn!(
-                                "leading without a word of {names}: what only they have is lost"
+                                "becoming master without a response from {names}: messages that \
+                                 only they have are lost"
                             );
                         }
                         return Ok(Outcome::Leads);
@@ -227,45 +238,54 @@ impl Settling<'_> {
                     "the last messages of the old master".to_string()
                 }
             };
-            if waits_for != said && begun.elapsed() >= ANSWER_BOUND {
+            if waits_for != logged && begun.elapsed() >= RESPONSE_TIMEOUT {
                 tracing::warn!("waiting for {waits_for}");
-                said = waits_for;
+                logged = waits_for;
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             self.ask(&mut others).await;
         }
     }
 
-    fn why_it_waits(&self, silent: &[NodeId]) -> String {
+    fn wait_reason(&self, unreachable: &[NodeId]) -> String {
         let until = match self.wait.timeout {
-            Some(limit) => format!("after {} s it leads without them", limit.as_secs()),
-            None => "if they are lost for good, start it with --alone".to_string(),
+            Some(limit) => format!(
+                "after {} s this node becomes master without them",
+                limit.as_secs()
+            ),
+            None => "if they are permanently lost, start this node with --alone".to_string(),
         };
-        let names = self.places(silent);
+        let names = self.describe_all(unreachable);
         format!(
-            "{names}: one of them may have become the master, or have messages that are not here; {until}"
+            "{names}: one of them may have become the master, or may have messages that this \
+             node lacks; {until}"
         )
     }
 
-    /// Makes this log the beginning of that of a node of a later epoch. `None`: not now.
+    /// Truncates this log to a prefix of the log of `node`, which is in a later epoch, and adopts
+    /// that node's vote. Returns `None` if the logs cannot be compared yet.
     async fn follow(&self, node: NodeId, others: &Others) -> std::io::Result<Option<Outcome>> {
-        let voted = others[&node].and_then(|said| said.voted);
+        let voted = others[&node].and_then(|status| status.voted);
         let (term, leader) = voted.unwrap_or_default();
         if !self.rejoin(node, node == leader).await? {
             return Ok(None);
         }
-        // An old master that still runs must add nothing to what was compared.
+        // Raise the vote, so that an old master that is still running cannot append to the compared
+        // log.
         raise_vote(self.log, term, leader).await?;
         Ok(Some(Outcome::Follows {
             epoch: epoch_of(term),
         }))
     }
 
-    /// Takes the vote, and has the others that answer confirm nothing to the old master from here on. False: one of them has more
-    /// of the log than this node, which is to be fetched first, or the old master has not handed over yet.
+    /// Requests votes for a new epoch from the peers that responded, which fences the old master,
+    /// then saves this node's own vote.
+    ///
+    /// Returns false if a peer denies its vote because it has a longer log, or if a running master
+    /// has not handed over yet.
     async fn request_promotion_votes(&self, others: &Others) -> std::io::Result<bool> {
         let own = self.log.vote().map_or(0, |vote| vote.term);
-        let known = others.values().flatten().filter_map(|said| said.voted);
+        let known = others.values().flatten().filter_map(|status| status.voted);
         let newest = known.map(|(term, _)| term).chain([own]).max();
         let epoch = next_epoch(epoch_of(newest.unwrap_or_default()), self.config.node);
         let request = VoteRequest {
@@ -274,21 +294,23 @@ impl Settling<'_> {
                 false,
             ),
             last_log_id: self.log.appended().map(raft_log_id),
-            // The old master's lease counts no more.
+            // Marked as a transfer, so that peers ignore the old master's lease.
             leadership_transfer: true,
         };
         let there = others
             .iter()
-            .filter_map(|(node, said)| Some((*node, (*said)?.leads.is_some())));
-        // The master first: one that hears of the new epoch from a slave stops with what only it has.
+            .filter_map(|(node, status)| Some((*node, (*status)?.leads.is_some())));
+        // Ask the master first. If it learned of the new epoch from a slave, it would stop before
+        // its last entries were fetched.
         let (masters, slaves): (Vec<_>, Vec<_>) = there.partition(|(_, leads)| *leads);
         for (node, leads) in masters.into_iter().chain(slaves) {
             let Some(link) = self.startup_peers.links.get(node) else {
                 continue;
             };
-            let agrees = match tokio::time::timeout(ANSWER_BOUND, link.vote(&request)).await {
+            let agrees = match tokio::time::timeout(RESPONSE_TIMEOUT, link.vote(&request)).await {
                 Ok(Ok(answer)) => answer.vote_granted,
-                // A slave that is gone again, or has not started either, confirms nothing.
+                // A slave that has stopped or is still starting acknowledges nothing, so it does
+                // not block the promotion.
                 _ => !leads,
             };
             if !agrees {
@@ -299,7 +321,7 @@ impl Settling<'_> {
         Ok(true)
     }
 
-    fn place(&self, node: NodeId) -> String {
+    fn describe(&self, node: NodeId) -> String {
         let address = self
             .startup_peers
             .links
@@ -308,54 +330,60 @@ impl Settling<'_> {
         format!("{} at {}", NodeName(node), address.unwrap_or_default())
     }
 
-    fn places(&self, nodes: &[NodeId]) -> String {
-        let places: Vec<_> = nodes.iter().map(|node| self.place(*node)).collect();
-        places.join(", ")
+    fn describe_all(&self, nodes: &[NodeId]) -> String {
+        let describe_all: Vec<_> = nodes.iter().map(|node| self.describe(*node)).collect();
+        describe_all.join(", ")
     }
 
-    /// Asks all once more. What somebody said before counts until it says something else.
+    /// Polls all peers and updates `others`. A peer that does not respond keeps its last status,
+    /// unless it is an old voter or declared lost, in which case it is removed.
     async fn ask(&self, others: &mut Others) {
-        for (node, said) in self.startup_peers.ask().await {
-            if said.is_some() {
-                others.insert(node, said);
+        for (node, status) in self.startup_peers.ask().await {
+            if status.is_some() {
+                others.insert(node, status);
             } else if self.old_voters.contains(&node) || self.wait.lost.contains(&node) {
                 others.remove(&node);
             }
         }
     }
 
-    /// Appends what the other node has more. Both logs are of one epoch: the shorter one is the beginning of the longer.
+    /// Fetches and appends one batch of the entries that `node` has beyond this log. Both logs are
+    /// from the same epoch, so this log is a prefix of the other.
     async fn fetch(&self, node: NodeId, voted: Option<(u64, NodeId)>) -> std::io::Result<()> {
         let last = self.log.appended();
         let (at, entries) = self
             .entries(node, last.map(|last| last.index), true)
             .await?;
         if at.map(|id| id.index) > last.map(|id| id.index) {
-            let other = self.place(node);
+            let other = self.describe(node);
             let text = format!(
-                "{other} has deleted messages that this node never got: make that one the master, and this one its slave"
+                "{other} has deleted messages that this node never received: promote that node \
+                 instead, and run this node as its slave"
             );
             return Err(std::io::Error::other(text));
         }
         if at != last || entries.is_empty() {
             let text = format!(
-                "the log of {} is another one: {at:?} at {last:?}",
-                self.place(node)
+                "the log of {} has diverged from this node's log: it has {at:?} where this node \
+                 has {last:?}",
+                self.describe(node)
             );
             return Err(std::io::Error::other(text));
         }
-        // No entry may be newer than the vote.
+        // The saved vote must be at least as new as every entry.
         let (term, voted_for) = voted.unwrap_or_default();
         raise_vote(self.log, term, voted_for).await?;
-        tracing::info!(from = %NodeName(node), entries = entries.len(), "messages fetched that were not here");
+        tracing::info!(from = %NodeName(node), entries = entries.len(), "fetched missing log entries");
         self.log.append(entries, Box::new(|_| {}))?;
         self.log.barrier().await
     }
 
-    /// Cuts the log back to what it has in common with that of a node of a later epoch. False: they cannot be compared now.
+    /// Truncates this log to the prefix that it shares with `leader`, which is in a later epoch,
+    /// and saves a copy of the truncated entries. Returns false if the logs cannot be compared yet.
     async fn rejoin(&self, leader: NodeId, is_master: bool) -> std::io::Result<bool> {
         let (mut same, mut other) = (None, self.log.appended().map_or(0, |last| last.index + 1));
-        // Two logs that have one entry in common are the same up to it.
+        // Binary search: by Log Matching, two logs that share an entry are identical up to that
+        // entry.
         let purged = self.log.purged();
         let their_first = self
             .entries(leader, Some(0), false)
@@ -378,21 +406,24 @@ impl Settling<'_> {
                 other = middle
             }
         }
-        // What the other node has purged cannot be compared. Only if the master has purged it will a snapshot replace it.
+        // Entries that the peer has purged cannot be compared. Discard the log only if the master
+        // has purged them, because its snapshot will then replace this log.
         if same.is_none() && other > 0 {
             if !is_master {
                 return Ok(false);
             }
             tracing::warn!(
-                "this log is older than what the new master keeps: it will be deleted, with what only this node had"
+                "this log ends before the oldest entry that the new master retains: it will be \
+                 deleted, including messages that only this node has"
             );
-            self.log.mark_lost().await?;
+            self.log.mark_needs_resync().await?;
         }
         let keep = other.checked_sub(1);
         if keep < purged.map(|purged| purged.index) {
             let text = format!(
-                "{} became the master before the oldest message here: move this directory away, and start with an empty one",
-                self.place(leader)
+                "this log diverged from that of {} before its oldest retained message: move \
+                 this data directory away, and start with an empty one",
+                self.describe(leader)
             );
             return Err(std::io::Error::other(text));
         }
@@ -400,19 +431,21 @@ impl Settling<'_> {
             return Ok(true);
         }
         let copy = self.log.copy_tail(keep).await?;
-        self.log.mark_lost().await?;
+        self.log.mark_needs_resync().await?;
         self.log.set_committed(same);
         self.log.truncate_after(keep).await?;
         let copy = copy.unwrap_or_default();
         tracing::warn!(
-            leader = %self.place(leader),
+            leader = %self.describe(leader),
             copy = %copy.display(),
-            "another node became the master: what only this one had is cut from its log, and kept in a copy (quorumlog log dump)"
+            "another node has become the master: entries that only this node had were truncated \
+             from its log and saved in a copy (read it with quorumlog log dump)"
         );
         Ok(true)
     }
 
-    /// The entry of another node at an index, and, if wanted, what follows it.
+    /// Fetches the id of the peer's entry at index `after` and, if `wanted`, a batch of the entries
+    /// that follow it.
     async fn entries(
         &self,
         node: NodeId,
@@ -423,9 +456,9 @@ impl Settling<'_> {
             .startup_peers
             .links
             .get(node)
-            .ok_or_else(|| std::io::Error::other("no link"))?;
-        let asked = tokio::time::timeout(10 * ANSWER_BOUND, link.entries(after, wanted)).await;
-        let answer = asked.map_err(|_| format!("{} is too slow", self.place(node)));
+            .ok_or_else(|| std::io::Error::other("no link to the peer"))?;
+        let asked = tokio::time::timeout(10 * RESPONSE_TIMEOUT, link.entries(after, wanted)).await;
+        let answer = asked.map_err(|_| format!("{} did not respond in time", self.describe(node)));
         let answer = answer
             .and_then(|answer| answer)
             .map_err(std::io::Error::other)?;
@@ -434,19 +467,20 @@ impl Settling<'_> {
     }
 }
 
-/// Makes this node the only voter, in the epoch of its vote. Its first entry as the leader commits all that it has.
+/// Appends a membership with this node as the sole voter. The node's first entry as leader then
+/// commits its whole log.
 async fn take_vote(node: NodeId, log: &Log) -> std::io::Result<()> {
     let members = Members {
         voters: vec![vec![node]],
-        // What was fetched may name more of them.
+        // Read the membership again, because the fetched entries may have added nodes.
         nodes: log.last_members().await?.unwrap_or_default().nodes,
     };
     append_members(log, &members).await?;
-    tracing::warn!(node = %NodeName(node), "this slave is the master now");
+    tracing::warn!(node = %NodeName(node), "this slave has been promoted to master");
     Ok(())
 }
 
-/// Appends a membership in the term of this node's vote; durable when this returns.
+/// Durably appends a membership entry in the term of this node's vote.
 async fn append_members(log: &Log, members: &Members) -> std::io::Result<()> {
     let entry = NewEntry {
         kind: Kind::Membership,
@@ -460,7 +494,7 @@ async fn append_members(log: &Log, members: &Members) -> std::io::Result<()> {
     log.barrier().await
 }
 
-/// Saves a vote, if it is of a later term than the last one.
+/// Saves a vote if its term is higher than that of the stored vote.
 async fn raise_vote(log: &Log, term: u64, voted_for: NodeId) -> std::io::Result<()> {
     if term <= log.vote().map_or(0, |vote| vote.term) {
         return Ok(());

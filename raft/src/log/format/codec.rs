@@ -1,7 +1,8 @@
-//! Bytes of an entry: the checked frame in front of each payload, and the content of membership entries.
+//! On-disk encoding of entries: the checksummed frame in front of each payload, and the payload of
+//! membership entries.
 //!
-//! One encoding for leader and followers, so that a log prefix is the same bytes on every replica. What
-//! surrounds entries (segment headers, slots) belongs to `segment` and `slots`.
+//! Leader and followers use the same encoding, so a log prefix is byte-identical on every replica.
+//! `docs/format.md` specifies the layout.
 
 use std::collections::BTreeMap;
 
@@ -12,24 +13,25 @@ use serde::{Deserialize, Serialize};
 use crate::checksum::Checksummed;
 use crate::types::{EntryId, Members, NodeId, Peer, Position};
 
-/// Bytes in front of every payload.
+/// Length in bytes of the frame that precedes every payload.
 pub(crate) const FRAME_BYTES: usize = 56;
-/// Largest payload of one entry, in bytes. A bound for recovery, far above what a broker proposes.
+/// Maximum payload length in bytes. It bounds allocations during recovery and is far above the size
+/// of any proposal.
 pub(crate) const MAX_PAYLOAD: u32 = 256 << 20;
-/// Version of the frame.
+/// Format version of the frame.
 const VERSION: u8 = 1;
 const MAGIC: u32 = 0x514c_4531;
 /// Largest encoded membership, in bytes.
 const MAX_MEMBERS: u64 = 1 << 20;
 
-/// What an entry is.
+/// Type of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// A proposed payload.
     Normal,
-    /// An empty entry with which a leader begins its term.
+    /// The empty entry that a leader appends at the start of its term.
     Blank,
-    /// The members of the group; the payload is [`encode_members`].
+    /// A group membership, encoded by [`encode_members`].
     Membership,
 }
 
@@ -52,12 +54,12 @@ impl Kind {
     }
 }
 
-/// One entry as the log knows it.
+/// A log entry with its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub kind: Kind,
     pub id: EntryId,
-    /// Term of the entry before; 0 for the first entry of all.
+    /// Term of the preceding entry; 0 for the first entry of the log.
     pub prev_term: u64,
     /// Position of the first byte of the frame.
     pub position: Position,
@@ -76,7 +78,7 @@ impl Record {
     }
 }
 
-/// Framed length of a payload of `len` bytes.
+/// Returns the on-disk length of an entry with a payload of `len` bytes.
 pub(crate) fn framed(len: usize) -> u64 {
     (FRAME_BYTES + len) as u64
 }
@@ -85,7 +87,7 @@ pub(crate) fn unchecked_kind(frame: &[u8]) -> Option<Kind> {
     Kind::of(frame[12])
 }
 
-/// The frame that goes in front of `record`'s payload. `group` is [`group_tag`].
+/// Encodes the frame that precedes `record`'s payload. `group` is the [`group_tag`].
 pub(crate) fn encode_frame(record: &Record, group: u32) -> [u8; FRAME_BYTES] {
     let mut frame = [0; FRAME_BYTES];
     let len = u32::try_from(record.payload.len()).expect("append bounds the payload");
@@ -93,46 +95,46 @@ pub(crate) fn encode_frame(record: &Record, group: u32) -> [u8; FRAME_BYTES] {
     frame[8..12].copy_from_slice(&len.to_le_bytes());
     frame[12] = record.kind.code();
     frame[13] = VERSION;
-    // 14..16 and 20..24 are zero, for later versions.
+    // Bytes 14..16 and 20..24 are reserved and zero.
     frame[16..20].copy_from_slice(&group.to_le_bytes());
     frame[24..32].copy_from_slice(&record.id.term.to_le_bytes());
     frame[32..40].copy_from_slice(&record.id.index.to_le_bytes());
     frame[40..48].copy_from_slice(&record.position.to_le_bytes());
     frame[48..56].copy_from_slice(&record.prev_term.to_le_bytes());
-    let crc = record.payload.crc_behind(crc32c::crc32c(&frame[8..]));
+    let crc = record.payload.crc_after(crc32c::crc32c(&frame[8..]));
     frame[4..8].copy_from_slice(&crc.to_le_bytes());
     frame
 }
 
-/// Why bytes are not an entry.
+/// Reason why bytes on disk are not the expected entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
-    /// Nothing was ever written here.
-    #[error("nothing but zeros")]
+    /// The frame is all zeros, as in preallocated space that was never written.
+    #[error("only zeros")]
     Zero,
-    #[error("no entry begins here")]
+    #[error("invalid magic number")]
     Magic,
-    #[error("cut short: {have} of {need} bytes")]
+    #[error("incomplete entry: {have} of {need} bytes")]
     Short { have: u64, need: u64 },
-    #[error("length {0} is impossible")]
+    #[error("invalid payload length {0}")]
     Length(u32),
     #[error("the checksum does not match")]
     Checksum,
-    #[error("entry format version {0} is newer than this program knows")]
+    #[error("unsupported entry format version {0}")]
     Version(u8),
-    #[error("unknown kind {0}")]
+    #[error("unknown entry kind {0}")]
     Kind(u8),
     #[error("the entry belongs to another group")]
     Group,
-    #[error("the entry says it is at position {0}")]
+    #[error("the entry was written for position {0}")]
     Position(Position),
     #[error("the entry is {found}, expected index {index}")]
     Index { found: EntryId, index: u64 },
-    #[error("the entry follows term {found}, but the one before has term {expected}")]
+    #[error("the entry expects previous term {found}, but the previous entry has term {expected}")]
     Chain { found: u64, expected: u64 },
 }
 
-/// A frame whose magic and length make sense; nothing else is checked yet.
+/// A frame with a valid magic number and a plausible length. Its checksum is not verified yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Head {
     pub payload_len: u32,
@@ -145,7 +147,7 @@ impl Head {
     }
 }
 
-/// Reads how long the entry at the start of `bytes` says it is. `room` bounds the whole entry.
+/// Decodes the length of the entry at the start of `bytes`. The entry must fit in `room` bytes.
 pub(crate) fn decode_head(bytes: &[u8], room: u64) -> Result<Head, FrameError> {
     let Some(frame) = bytes.get(..FRAME_BYTES) else {
         return if bytes.iter().all(|byte| *byte == 0) {
@@ -177,14 +179,14 @@ pub(crate) fn decode_head(bytes: &[u8], room: u64) -> Result<Head, FrameError> {
     Ok(head)
 }
 
-/// Decodes and checks one whole entry: `bytes` is exactly its frame and payload, as [`decode_head`] says.
+/// Decodes and verifies one entry. `bytes` must be exactly its frame and payload.
 pub(crate) fn decode(bytes: &Bytes, group: u32) -> Result<Record, FrameError> {
     let head = decode_head(bytes, bytes.len() as u64)?;
     if head.framed() != bytes.len() as u64 {
         return Err(FrameError::Length(head.payload_len));
     }
     let payload = Checksummed::from(bytes.slice(FRAME_BYTES..));
-    if payload.crc_behind(crc32c::crc32c(&bytes[8..FRAME_BYTES])) != u32_at(bytes, 4) {
+    if payload.crc_after(crc32c::crc32c(&bytes[8..FRAME_BYTES])) != u32_at(bytes, 4) {
         return Err(FrameError::Checksum);
     }
     if bytes[13] != VERSION {
@@ -206,18 +208,18 @@ pub(crate) fn decode(bytes: &Bytes, group: u32) -> Result<Record, FrameError> {
     })
 }
 
-/// What the next entry of a log must be.
+/// Position, index and previous term that the next entry of a log must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Expected {
     pub position: Position,
-    /// `None`: any index may begin this log.
+    /// `None` accepts any index.
     pub index: Option<u64>,
-    /// Term of the entry before; `None` where it is not known.
+    /// Term of the preceding entry; `None` if it is unknown.
     pub prev_term: Option<u64>,
 }
 
 impl Expected {
-    /// What follows `record`.
+    /// Returns the expectation for the entry that follows `record`.
     pub fn after(record: &Record) -> Expected {
         Expected {
             position: record.end(),
@@ -226,7 +228,7 @@ impl Expected {
         }
     }
 
-    /// Checks that `record` is the entry that belongs here.
+    /// Checks that `record` has the expected position, index and previous term.
     pub fn check(&self, record: &Record) -> Result<(), FrameError> {
         if record.position != self.position {
             return Err(FrameError::Position(record.position));
@@ -251,12 +253,12 @@ impl Expected {
     }
 }
 
-/// The group's tag in every frame and header: a checksum of its name.
+/// Returns the tag that identifies a group in every frame and header: the CRC32C of its name.
 pub(crate) fn group_tag(group: &str) -> u32 {
     crc32c::crc32c(group.as_bytes())
 }
 
-/// Content of a membership entry on disk and between peers.
+/// Serialized form of a membership entry's payload.
 #[derive(Serialize, Deserialize)]
 struct MembersRecord {
     version: u8,
@@ -268,7 +270,7 @@ fn bincode_options() -> impl Options {
     bincode::DefaultOptions::new().with_limit(MAX_MEMBERS)
 }
 
-/// Encodes the members of a group. Bounded by 1 MiB.
+/// Encodes a membership as an entry payload of at most 1 MiB.
 pub(crate) fn encode_members(members: &Members) -> Bytes {
     let record = MembersRecord {
         version: 1,
@@ -285,7 +287,7 @@ pub(crate) fn encode_members(members: &Members) -> Bytes {
         .into()
 }
 
-/// Decodes [`encode_members`]; `None` when the bytes are not that.
+/// Decodes the output of [`encode_members`]. Returns `None` if the bytes are invalid.
 pub(crate) fn decode_members(bytes: &[u8]) -> Option<Members> {
     let record: MembersRecord = bincode_options().deserialize(bytes).ok()?;
     if record.version != 1 {
@@ -302,12 +304,12 @@ pub(crate) fn decode_members(bytes: &[u8]) -> Option<Members> {
     })
 }
 
-/// Little-endian number at `at`; the caller has checked the length.
+/// Reads a little-endian `u32` at offset `at`. Panics if `bytes` is too short.
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
-/// Little-endian number at `at`; the caller has checked the length.
+/// Reads a little-endian `u64` at offset `at`. Panics if `bytes` is too short.
 pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }

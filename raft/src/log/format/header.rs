@@ -1,4 +1,5 @@
-//! The four blocks in front of a segment's entries: the header, two durable marks, the header again.
+//! The four 4 KiB blocks at the start of a segment file: the header, two durable marks, and a copy
+//! of the header.
 
 use std::io;
 
@@ -9,41 +10,41 @@ use super::slots::{BLOCK, SLOT_BYTES, decode_slot, encode_slot, newest};
 use crate::env::LogFile;
 use crate::types::{EntryId, Position};
 
-/// Bytes in front of the first entry.
+/// File offset of the first entry.
 pub(crate) const HEADER_BYTES: u64 = 4 * BLOCK;
 const MAGIC: &[u8; 8] = b"QLSEGMNT";
 pub(crate) const VERSION: u32 = 2;
 const FIXED: usize = 72;
 const MARK_MAGIC: u32 = 0x514c_4d31;
-/// Each has a block of its own: a bad block harms one of them, and writing a mark touches no other.
+/// Each header and mark has its own block, so a bad block or a torn write damages only one.
 const HEADER_OFFSETS: [u64; 2] = [0, 3 * BLOCK];
 const MARK_OFFSETS: [u64; 2] = [BLOCK, 2 * BLOCK];
 
-/// What a segment's header says about it.
+/// The immutable header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub group: u32,
     /// Position of the first entry.
     pub first: Position,
     pub first_index: u64,
-    /// The entry before the first; `None` at the very beginning of a log.
+    /// The entry that precedes this segment; `None` at the start of the log.
     pub prev: Option<EntryId>,
-    /// Bytes of entries the segment may hold.
+    /// Maximum total length of the segment's entries, in bytes.
     pub capacity: u64,
 }
 
-/// A lower bound of what was durable, as recorded in a segment's header.
+/// The *durable mark* in a segment header: a lower bound on how much of the log has been fsynced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
-    /// Everything before this position was durable.
+    /// All bytes before this position were durable when the mark was written.
     pub position: Position,
-    /// The entry that ends there.
+    /// The entry that ends at `position`.
     pub last: Option<EntryId>,
-    /// Last entry known to be committed then; maybe beyond what was durable here.
+    /// The last entry known to be committed when the mark was written. It can be beyond `last`.
     pub committed: Option<EntryId>,
 }
 
-/// Why a header cannot be used.
+/// Reason why a segment header cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HeaderError {
     Torn,
@@ -51,7 +52,7 @@ pub(crate) enum HeaderError {
 }
 
 impl Header {
-    /// All four blocks, both marks saying that everything before this segment is durable.
+    /// Encodes all four blocks. Both durable marks point to the start of this segment.
     pub fn encode(&self, committed: Option<EntryId>) -> Vec<u8> {
         let mut block = vec![0; HEADER_BYTES as usize];
         block[0..8].copy_from_slice(MAGIC);
@@ -79,7 +80,7 @@ impl Header {
         block
     }
 
-    /// The first of the two copies that is whole.
+    /// Decodes the first intact copy of the header.
     pub fn decode(blocks: &[u8]) -> Result<Header, HeaderError> {
         match Header::decode_copy(blocks) {
             Err(HeaderError::Torn) => Header::decode_copy(from(blocks, HEADER_OFFSETS[1])),
@@ -133,13 +134,13 @@ fn encode_mark(sequence: u64, mark: &Mark) -> [u8; SLOT_BYTES] {
     encode_slot(MARK_MAGIC, sequence, &content)
 }
 
-/// Writes a mark into one of the two slots, by its sequence; not synced.
+/// Writes a durable mark to the slot that `sequence` selects. Does not fsync.
 pub(crate) fn write_mark(file: &dyn LogFile, sequence: u64, mark: &Mark) -> io::Result<()> {
     let slot = encode_mark(sequence, mark);
     file.write_all_at(&[&slot], MARK_OFFSETS[(sequence % 2) as usize])
 }
 
-/// The newest mark of a header block, with its sequence. `None`: both slots are damaged.
+/// Returns the newest durable mark and its sequence number, or `None` if both slots are damaged.
 pub(crate) fn read_mark(block: &[u8]) -> Option<(u64, Mark)> {
     let [first, second] = MARK_OFFSETS.map(|offset| from(block, offset));
     let (sequence, content) = newest(MARK_MAGIC, first, second)?;
@@ -157,14 +158,15 @@ pub(crate) fn read_mark(block: &[u8]) -> Option<(u64, Mark)> {
     Some((sequence, mark))
 }
 
-/// Reads the four blocks of a segment file.
+/// Reads the four header blocks of a segment file.
 pub(crate) fn read_block(file: &dyn LogFile) -> io::Result<BytesMut> {
     let mut block = BytesMut::with_capacity(HEADER_BYTES as usize);
     file.read_at(&mut block, HEADER_BYTES as usize, 0)?;
     Ok(block)
 }
 
-/// What to write at which offset, so that both headers and both marks are whole. `mark`: the newest, where memory has it.
+/// Returns the writes (file offset, bytes) that restore every damaged header copy and durable mark.
+/// `mark` is the newest mark, if the caller has it in memory.
 pub(crate) fn repair_writes(
     file: &dyn LogFile,
     header: &Header,

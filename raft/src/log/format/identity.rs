@@ -1,4 +1,6 @@
-//! `node.id`: which node of which group a data directory belongs to. Two copies, each in a block of its own.
+//! The `node.id` file, which records the group and node that own a data directory.
+//!
+//! The file holds two copies of the record, each in its own block.
 
 use std::path::Path;
 
@@ -10,16 +12,18 @@ use crate::env::{Env, Files};
 use crate::log::error::OpenError;
 use crate::types::{NodeId, NodeName};
 
-/// The format of the data directory.
+/// Format version of the data directory.
 pub const FORMAT: u32 = 2;
 const MAGIC: &[u8; 8] = b"QLNODEID";
 const FIXED: usize = 28;
 const MAX_NAME: usize = 255;
 
-/// Who a data directory belongs to.
+/// The owner of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
+    /// Name of the group (`dLegerGroup`).
     pub group: String,
+    /// Id of the node within the group.
     pub node: NodeId,
 }
 
@@ -29,7 +33,7 @@ impl std::fmt::Display for Identity {
     }
 }
 
-/// The node whose data lies in a directory, if it has been used.
+/// Returns the owner of the data directory `dir`, or `None` if `node.id` is missing or unreadable.
 pub fn identity_of(dir: &Path) -> Option<Identity> {
     identity_in(&*Env::real().files, dir)
 }
@@ -39,7 +43,7 @@ pub fn identity_in(files: &dyn Files, dir: &Path) -> Option<Identity> {
     read(files, &dir.join(super::names::NODE_ID)).ok()?
 }
 
-/// Reads the file. `Ok(None)`: there is none.
+/// Reads the identity file. Returns `Ok(None)` if the file does not exist.
 pub(crate) fn read(files: &dyn Files, path: &Path) -> Result<Option<Identity>, OpenError> {
     let io = |source| OpenError::io(path, source);
     if !files.exists(path).map_err(io)? {
@@ -68,19 +72,20 @@ fn read_bytes(files: &dyn Files, path: &Path) -> std::io::Result<BytesMut> {
     Ok(bytes)
 }
 
-/// Format and identity of the first copy that is whole.
+/// Returns the format version and identity from the first intact copy.
 fn decode(bytes: &[u8]) -> Option<(u32, Identity)> {
     bytes.chunks(BLOCK as usize).find_map(|block| {
         let len = u32_at(block.get(..FIXED)?, 24) as usize;
         let copy = block.get(..FIXED + len)?;
-        let is_whole = &copy[..8] == MAGIC && crc32c::crc32c(&copy[12..]) == u32_at(copy, 8);
+        let is_intact = &copy[..8] == MAGIC && crc32c::crc32c(&copy[12..]) == u32_at(copy, 8);
         let group = String::from_utf8(copy[FIXED..].to_vec()).ok()?;
         let node = u64_at(copy, 16);
-        is_whole.then_some((u32_at(copy, 12), Identity { group, node }))
+        is_intact.then_some((u32_at(copy, 12), Identity { group, node }))
     })
 }
 
-/// Writes the file again if it is damaged, and says whether it was. That of another node is left as it is.
+/// Rewrites the identity file if it is damaged, and returns whether it did. A file that names
+/// another node is left unchanged.
 pub(crate) fn repair(files: &dyn Files, path: &Path, own: &Identity) -> std::io::Result<bool> {
     let found = read_bytes(files, path)?;
     if found == encode(own) || decode(&found).is_some_and(|(_, found)| found != *own) {
@@ -90,7 +95,7 @@ pub(crate) fn repair(files: &dyn Files, path: &Path, own: &Identity) -> std::io:
     Ok(true)
 }
 
-/// Writes the file; it is there as a whole and durable when this returns.
+/// Writes the identity file atomically and durably.
 pub(crate) fn write(files: &dyn Files, path: &Path, identity: &Identity) -> Result<(), OpenError> {
     let io = |source| OpenError::io(path, source);
     let bytes = encode(identity);

@@ -1,4 +1,7 @@
-//! On-disk formats of the data directory.
+//! On-disk formats of the files in the data directory, as specified in `docs/format.md`.
+//!
+//! Every record is checksummed. Records that cannot be rebuilt or fetched from a peer are stored
+//! twice.
 
 pub(crate) mod codec;
 pub(crate) mod header;

@@ -1,4 +1,5 @@
-//! The purge watermark: up to where the log's beginning was given up.
+//! The `purged` file, which stores the purge watermark: the last entry deleted from the start of
+//! the log.
 
 use std::path::Path;
 
@@ -10,19 +11,20 @@ use crate::types::{EntryId, Position};
 
 const MAGIC: u32 = 0x514c_5031;
 
-/// The last purged entry, and where a log begins that holds nothing else.
+/// The purge watermark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Purged {
+    /// The last purged entry.
     pub id: EntryId,
-    /// Position at which the first segment that is kept begins, or will.
+    /// Position at which the oldest retained segment starts, or will start if no segment is left.
     pub end: Position,
 }
 
-/// The watermark's file, made at the first purge.
+/// Handle to the `purged` file, which is created by the first purge.
 pub(crate) struct PurgedFile(Option<SlotFile>);
 
 impl PurgedFile {
-    /// Opens the file when there is one.
+    /// Opens the file if it exists, and returns the stored watermark.
     pub fn open(files: &dyn Files, path: &Path) -> Result<(PurgedFile, Option<Purged>), OpenError> {
         let io = |source| OpenError::io(path, source);
         if !files.exists(path).map_err(io)? {
@@ -39,7 +41,8 @@ impl PurgedFile {
         }
     }
 
-    /// Saves again what was read, as the vote file does.
+    /// Durably rewrites the watermark that was read at startup, which a failed fsync may have left
+    /// only in the page cache.
     pub fn renew(&mut self, purged: Option<Purged>) -> std::io::Result<()> {
         match (&mut self.0, purged) {
             (Some(slots), Some(purged)) => slots.save(&encode(purged)),
@@ -47,12 +50,12 @@ impl PurgedFile {
         }
     }
 
-    /// Records the watermark; durable when this returns.
+    /// Durably saves the watermark.
     pub fn save(&mut self, files: &dyn Files, path: &Path, purged: Purged) -> std::io::Result<()> {
         if let Some(slots) = &mut self.0 {
             return slots.save(&encode(purged));
         }
-        // A half-made file must never be found under the name.
+        // Write a temporary file first, so that a crash cannot leave a partial `purged` file.
         let temporary = path.with_extension("tmp");
         SlotFile::create(files, &temporary, MAGIC, &encode(purged))?;
         files.rename(&temporary, path)?;

@@ -1,17 +1,16 @@
-//! `unfilled`: stands in a directory that was made empty, until the node has again what it may have promised
-//! from an earlier one.
+//! The resync marker: the file `unfilled`, which exists while a node may lack entries or votes that
+//! it acknowledged earlier.
 //!
-//! Only whether the file is there counts. It is the first file that counts in a directory and is made before
-//! `node.id`, so no crash leaves a directory of this node's that looks filled and is not.
+//! Only the file's existence matters. In a new data directory the marker is created before
+//! `node.id`, so no crash can leave an empty directory that has an identity but no marker.
 
 use std::path::Path;
 
 use crate::env::Files;
 use crate::log::error::OpenError;
 
-/// For whoever looks into the directory.
-const TEXT: &[u8] =
-    b"This node's directory was made empty. It votes with care until it has been filled.\n";
+/// Explanation for an operator who finds the file.
+const TEXT: &[u8] = b"This node needs a resync. Its voting is restricted until it has caught up.\n";
 
 pub(crate) fn exists(files: &dyn Files, path: &Path) -> Result<bool, OpenError> {
     files
@@ -19,7 +18,7 @@ pub(crate) fn exists(files: &dyn Files, path: &Path) -> Result<bool, OpenError> 
         .map_err(|source| OpenError::io(path, source))
 }
 
-/// Makes the file; it is durable when this returns.
+/// Durably creates the marker.
 pub(crate) fn create(files: &dyn Files, path: &Path) -> Result<(), OpenError> {
     let io = |source| OpenError::io(path, source);
     let file = files.open(path, true).map_err(io)?;
@@ -29,7 +28,7 @@ pub(crate) fn create(files: &dyn Files, path: &Path) -> Result<(), OpenError> {
     sync_parent(files, path).map_err(io)
 }
 
-/// Removes the file; durable when this returns.
+/// Durably removes the marker.
 pub(crate) fn remove(files: &dyn Files, path: &Path) -> std::io::Result<()> {
     files.remove(path)?;
     sync_parent(files, path)

@@ -1,4 +1,5 @@
-//! Walking the entries of one segment file in order, with every check.
+//! Sequential scan of a segment file that verifies the checksum, position, index and term of every
+//! entry.
 
 use std::io;
 use std::sync::Arc;
@@ -10,34 +11,34 @@ use super::header::HEADER_BYTES;
 use crate::env::LogFile;
 use crate::types::Position;
 
-/// Bytes read at once; an entry that is longer is read as a whole.
+/// Size of one read in bytes. A longer entry is read in one piece.
 const CHUNK: usize = 1 << 20;
 
-/// What a scan met.
+/// Result of one scan step.
 pub(crate) enum Step {
     Entry(Record),
-    /// The limit, exactly at the end of an entry.
+    /// The scan reached its limit exactly at the end of an entry.
     End,
     /// No valid entry begins at the scan's position.
     Bad(FrameError),
 }
 
-/// A walk from one entry to the next.
+/// Cursor over the entries of one segment file.
 pub(crate) struct Scanner {
     file: Arc<dyn LogFile>,
     group: u32,
     /// First position of the segment.
     first: Position,
-    /// Where entries must end; the file holds nothing that counts after it.
+    /// Position at which the scan ends. Later bytes in the file are ignored.
     limit: Position,
     expected: Expected,
     buffer: BytesMut,
-    /// Position of the byte after the buffer's last.
+    /// Position after the last byte in `buffer`.
     buffered: Position,
 }
 
 impl Scanner {
-    /// Begins at `expected.position`. `limit` is a position at or before the end of the file.
+    /// Creates a scanner that starts at `expected.position` and ends at position `limit`.
     pub fn new(
         file: Arc<dyn LogFile>,
         group: u32,
@@ -65,7 +66,7 @@ impl Scanner {
         &self.expected
     }
 
-    /// The next entry, or why there is none. After anything but an entry the scan stays where it is.
+    /// Reads the next entry. The scanner advances only if the result is [`Step::Entry`].
     pub fn step(&mut self) -> io::Result<Step> {
         let room = self.limit - self.position();
         if room == 0 {
@@ -93,14 +94,14 @@ impl Scanner {
                 Ok(Step::Entry(record))
             }
             Err(error) => {
-                self.forget_read();
+                self.discard_buffer();
                 Ok(Step::Bad(error))
             }
         }
     }
 
-    /// The next step reads the file again.
-    pub fn forget_read(&mut self) {
+    /// Discards buffered bytes, so that the next step reads the file again.
+    pub fn discard_buffer(&mut self) {
         self.buffer.clear();
         self.buffered = self.position();
     }

@@ -1,7 +1,7 @@
-//! A segment file, and how a new one is made.
+//! Segment files: naming, preallocation, installation and truncation.
 //!
-//! Entries follow the header's blocks. A position's file offset is
-//! `HEADER_BYTES + (position - first position)`.
+//! Entries follow the header blocks. The file offset of a position is `HEADER_BYTES + (position -
+//! first position)`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,19 +15,20 @@ use crate::env::{Files, LogFile, is_full};
 use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Position};
 
-/// The name under which the next segment is prepared.
+/// File name of the preallocated next segment.
 pub(crate) const PREPARED: &str = "next.tmp";
 
-/// One segment, shared by the writer and all readers.
+/// One segment of the log, shared by the writer and all readers.
 pub(crate) struct Segment {
     pub header: Header,
     pub path: PathBuf,
-    /// The entry table, pinned from the moment the segment is full until the table's file is written.
+    /// The entry table, kept in memory from the time the segment is sealed until the table file has
+    /// been written.
     pub pinned: Mutex<Option<Arc<Table>>>,
 }
 
 impl Segment {
-    /// A segment of the log in `dir`. Its file may be yet to be made.
+    /// Describes a segment in `dir`. Its file need not exist yet.
     pub fn new(dir: &Path, header: Header) -> Segment {
         Segment {
             path: dir.join(file_name(header.first)),
@@ -36,17 +37,18 @@ impl Segment {
         }
     }
 
-    /// File offset of a position at or after the first.
+    /// Returns the file offset of `position`, which must not be before the segment's first
+    /// position.
     pub fn offset(&self, position: Position) -> u64 {
         HEADER_BYTES + (position - self.header.first)
     }
 
-    /// Path of the entry table beside the segment.
+    /// Returns the path of the segment's entry table file.
     pub fn table_path(&self) -> PathBuf {
         self.path.with_extension("entries")
     }
 
-    /// Bytes the file is preallocated to.
+    /// Returns the preallocated length of the file in bytes.
     pub fn allocated(&self) -> u64 {
         HEADER_BYTES + self.header.capacity
     }
@@ -56,20 +58,22 @@ impl Segment {
     }
 }
 
-/// `<first position, 20 digits>.seg`
+/// Returns the file name of the segment that starts at `first`: 20 digits and `.seg`.
 pub(crate) fn file_name(first: Position) -> String {
     format!("{first:020}.seg")
 }
 
-/// The first position in a segment file's name.
+/// Parses the first position from a segment file name.
 pub(crate) fn parse_name(name: &str) -> Option<Position> {
     let digits = name.strip_suffix(".seg")?;
     (digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit()))
         .then(|| digits.parse().ok())?
 }
 
-/// Prepares an empty, preallocated file that is not a segment yet; durable when this returns. `StorageFull`
-/// when fewer than `reserve` bytes would be left free; the disk is then as it was before.
+/// Creates, preallocates and fsyncs the file for the next segment.
+///
+/// Fails with `StorageFull`, without keeping any space, if fewer than `reserve` bytes would remain
+/// free.
 pub(crate) fn prepare(
     files: &dyn Files,
     dir: &Path,
@@ -79,13 +83,13 @@ pub(crate) fn prepare(
     let file = files.open(&dir.join(PREPARED), true)?;
     file.set_len(0)?;
     let bytes = HEADER_BYTES + capacity;
-    // Unknown is not full: the allocation says.
+    // If free space is unknown, try the allocation anyway.
     let free = files.free_bytes(dir).unwrap_or(u64::MAX);
     if reserve > 0 && free < bytes.saturating_add(reserve) {
         return Err(io::ErrorKind::StorageFull.into());
     }
     if let Err(error) = file.allocate(bytes) {
-        // A part may have been allocated.
+        // Release any partial allocation.
         file.set_len(0)?;
         return Err(error);
     }
@@ -93,7 +97,7 @@ pub(crate) fn prepare(
     Ok(file)
 }
 
-/// Writes a new segment's header into the prepared file; durable when this returns.
+/// Writes a new segment's header to the preallocated file and fsyncs it.
 pub(crate) fn write_header(
     file: &dyn LogFile,
     header: &Header,
@@ -103,18 +107,18 @@ pub(crate) fn write_header(
     file.sync_data()
 }
 
-/// Turns the prepared file, whose header is durable, into the segment. Nothing in the segment may count as durable
-/// before this returns.
+/// Durably renames the preallocated file, whose header must be durable, to the segment's name. No
+/// entry in the segment may be reported durable before this returns.
 pub(crate) fn install(files: &dyn Files, dir: &Path, segment: &Segment) -> io::Result<()> {
     files.rename(&dir.join(PREPARED), &segment.path)?;
-    // I-19: a file without its name is lost with all that is synced in it.
+    // Without a directory fsync, a power loss can lose the file and all entries in it.
     if !sabotage::on(Sabotage::SegmentNameUnsynced) {
         files.sync_dir(dir)?;
     }
     Ok(())
 }
 
-/// Removes a segment's file and its entry table, as far as they are there. Not synced.
+/// Removes a segment file and its entry table, if they exist. Does not fsync the directory.
 pub(crate) fn remove(files: &dyn Files, path: &Path) -> io::Result<()> {
     for path in [&path.with_extension("entries"), path] {
         if files.exists(path)? {
@@ -124,13 +128,14 @@ pub(crate) fn remove(files: &dyn Files, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives back the space behind `end` of a segment that was sealed early. Not synced: the file is right with either length.
+/// Frees the preallocated space after `end` in a segment that was sealed before it was full. No
+/// fsync is needed, because the file is valid with either length.
 pub(crate) fn release_unused(
     files: &dyn Files,
     segment: &Segment,
     end: Position,
 ) -> io::Result<()> {
-    /// Less is not worth that writes wait for it.
+    /// Smaller savings do not justify delaying writes.
     const RELEASED_MIN: u64 = 512 << 10;
     let len = segment.offset(end);
     if len + RELEASED_MIN > segment.allocated() {
@@ -142,9 +147,12 @@ pub(crate) fn release_unused(
     }
 }
 
-/// Cuts a segment's file to `end` and allocates it again, so that old bytes can never be read as entries. On a full
-/// disk it gets the largest part that is to be had: what nobody can refuse, a new leader's first entry, needs room.
-pub(crate) fn cut(file: &dyn LogFile, segment: &Segment, end: Position) -> io::Result<()> {
+/// Truncates a segment file at `end` and preallocates it again, so that stale bytes can never be
+/// read as entries.
+///
+/// On a full disk, as much as possible is preallocated: a new leader's first entry cannot be
+/// rejected and needs space.
+pub(crate) fn truncate(file: &dyn LogFile, segment: &Segment, end: Position) -> io::Result<()> {
     let end = segment.offset(end);
     file.set_len(end)?;
     let mut len = segment.allocated();
@@ -152,7 +160,7 @@ pub(crate) fn cut(file: &dyn LogFile, segment: &Segment, end: Position) -> io::R
         if !is_full(&error) {
             return Err(error);
         }
-        // A part may have been allocated.
+        // Release any partial allocation.
         file.set_len(end)?;
         len = end + len.saturating_sub(end) / 2;
     }

@@ -1,7 +1,8 @@
-//! Small records that are overwritten in place and never lost: two checked slots, the newer valid one counts.
+//! Crash-safe storage for a small record that is overwritten in place.
 //!
-//! Used for the vote and the purge watermark, each in a file of its own. The durable marks in segment
-//! headers use the same slots but are written without waiting.
+//! The record has two checksummed slots with sequence numbers, and the newer intact slot is
+//! current. The vote and the purge watermark each use a [`SlotFile`]. The durable marks in segment
+//! headers use the same slot encoding, without an fsync of their own.
 
 use std::io;
 use std::path::Path;
@@ -12,10 +13,10 @@ use bytes::BytesMut;
 use super::codec::{u32_at, u64_at};
 use crate::env::{Files, LogFile};
 
-/// Bytes of a slot's content; the rest of its block is unused.
+/// Encoded length of a slot in bytes. The rest of its block is unused.
 pub(crate) const SLOT_BYTES: usize = 64;
 const CONTENT: usize = 40;
-/// Each slot of a file has a block of its own, so that one torn or bad block harms one slot.
+/// Block size. Each slot has its own block, so a torn write or a bad block damages only one slot.
 pub(crate) const BLOCK: u64 = 4096;
 
 /// Encodes a slot: magic, sequence, up to 40 bytes of content, checksum.
@@ -29,7 +30,7 @@ pub(crate) fn encode_slot(magic: u32, sequence: u64, content: &[u8; CONTENT]) ->
     slot
 }
 
-/// The sequence and content of a slot, when it is whole.
+/// Returns the sequence number and content of a slot, or `None` if the slot is damaged.
 pub(crate) fn decode_slot(magic: u32, bytes: &[u8]) -> Option<(u64, [u8; CONTENT])> {
     let slot = bytes.get(..SLOT_BYTES)?;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&slot[0..4]), &slot[8..]);
@@ -40,7 +41,7 @@ pub(crate) fn decode_slot(magic: u32, bytes: &[u8]) -> Option<(u64, [u8; CONTENT
     Some((u64_at(slot, 8), content))
 }
 
-/// The newer of two slots that are whole.
+/// Returns the intact slot with the higher sequence number.
 pub(crate) fn newest(magic: u32, first: &[u8], second: &[u8]) -> Option<(u64, [u8; CONTENT])> {
     match (decode_slot(magic, first), decode_slot(magic, second)) {
         (Some(first), Some(second)) if second.0 > first.0 => Some(second),
@@ -57,8 +58,7 @@ pub(crate) struct SlotFile {
 }
 
 impl SlotFile {
-    /// Makes the file with an initial record in both slots. The name is durable only after the caller has
-    /// synced the directory.
+    /// Creates the file with `content` in both slots. The caller must fsync the directory.
     pub fn create(
         files: &dyn Files,
         path: &Path,
@@ -77,14 +77,14 @@ impl SlotFile {
         Ok(slots)
     }
 
-    /// Opens the file and reads the record that counts. `Ok(None)`: neither slot is whole.
+    /// Opens the file and reads the current record. Returns `Ok(None)` if both slots are damaged.
     pub fn open(
         files: &dyn Files,
         path: &Path,
         magic: u32,
     ) -> io::Result<Option<(SlotFile, [u8; CONTENT])>> {
         let file = files.open(path, false)?;
-        // What counts is what the disk has, not what a failed sync left in memory.
+        // Read from the disk, not from pages that a failed fsync left in the cache.
         file.forget_cached()?;
         let Some((sequence, content)) = read(file.as_ref(), magic)? else {
             return Ok(None);
@@ -97,20 +97,20 @@ impl SlotFile {
         Ok(Some((slots, content)))
     }
 
-    /// Writes the record into one slot, waits for the disk, then into the other: at every moment one slot
-    /// is whole, and afterwards either one alone is enough. Two waits, because votes are rare.
+    /// Writes and fsyncs the record in one slot, then in the other. One slot is intact at all
+    /// times, and afterwards either slot alone holds the record.
     pub fn save(&mut self, content: &[u8; CONTENT]) -> io::Result<()> {
         self.save_once(content)?;
         self.save_once(content)
     }
 
-    /// Writes the record into the older slot and waits for the disk. The other one keeps the record before.
+    /// Writes and fsyncs the record in the older slot. The other slot keeps the previous record.
     pub fn save_once(&mut self, content: &[u8; CONTENT]) -> io::Result<()> {
         self.put(content)?;
         self.file.sync_data()
     }
 
-    /// Writes the record into the older slot; not durable yet.
+    /// Writes the record to the older slot, without fsync.
     pub fn put(&mut self, content: &[u8; CONTENT]) -> io::Result<()> {
         self.sequence += 1;
         let slot = encode_slot(self.magic, self.sequence, content);
@@ -127,11 +127,11 @@ fn read(file: &dyn LogFile, magic: u32) -> io::Result<Option<(u64, [u8; CONTENT]
     Ok(newest(magic, &first, &second))
 }
 
-/// Whether both slots of a file are whole. Their checksums cover the magic, whichever it is.
-pub(crate) fn are_whole(files: &dyn Files, path: &Path) -> io::Result<bool> {
+/// Returns whether both slots of a file have valid checksums, for any magic number.
+pub(crate) fn are_intact(files: &dyn Files, path: &Path) -> io::Result<bool> {
     let len = BLOCK as usize + SLOT_BYTES;
     let mut bytes = BytesMut::new();
     let read = files.open(path, false)?.read_at(&mut bytes, len, 0)?;
-    let is_whole = |slot: &[u8]| decode_slot(u32_at(slot, 0), slot).is_some();
-    Ok(read == len && bytes.chunks(BLOCK as usize).all(is_whole))
+    let is_intact = |slot: &[u8]| decode_slot(u32_at(slot, 0), slot).is_some();
+    Ok(read == len && bytes.chunks(BLOCK as usize).all(is_intact))
 }

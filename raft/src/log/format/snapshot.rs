@@ -1,4 +1,4 @@
-//! Format of the snapshot files.
+//! Encoding of snapshots, which is the same in files and on the wire.
 
 use std::io;
 use std::path::Path;
@@ -13,10 +13,10 @@ const MAGIC: &[u8; 8] = b"QLSNAP1\n";
 pub(crate) const COPIES: [&str; 2] = ["snapshot.0", "snapshot.1"];
 pub(crate) const RECEIVED: &str = "snapshot.received";
 
-/// A snapshot as it is in a file and on the wire: magic, mark, the machine's bytes, CRC32C of all that.
+/// Encodes a snapshot: magic number, applied mark, state machine image, and a CRC32C of all three.
 pub(crate) fn encode(snapshot: &Checkpoint) -> Bytes {
     let mark = bincode::DefaultOptions::new().serialize(&snapshot.mark);
-    let mark = mark.expect("plain data always encodes into memory");
+    let mark = mark.expect("serializing to memory cannot fail");
     let mut bytes = [&MAGIC[..], &mark, &snapshot.bytes].concat();
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
     bytes.into()
@@ -34,7 +34,7 @@ pub(crate) fn decode(bytes: &Bytes) -> Option<Checkpoint> {
     Some(Checkpoint { mark, bytes })
 }
 
-/// `None`: missing or damaged.
+/// Reads a snapshot file. Returns `Ok(None)` if the file is missing or damaged.
 pub(crate) fn read(files: &dyn Files, path: &Path) -> io::Result<Option<Checkpoint>> {
     if !files.exists(path)? {
         return Ok(None);
@@ -44,7 +44,7 @@ pub(crate) fn read(files: &dyn Files, path: &Path) -> io::Result<Option<Checkpoi
     Ok(decode(&bytes.freeze()))
 }
 
-/// The members by the snapshot of a log that need not be open.
+/// Returns the membership in the snapshot of the data directory `dir`. The log need not be open.
 pub(crate) fn members(files: &dyn Files, dir: &Path) -> Option<Members> {
     let whole = COPIES
         .iter()

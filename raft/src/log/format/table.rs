@@ -1,7 +1,7 @@
-//! The entry table of a segment: where each entry begins, and where terms begin.
+//! The entry table of a segment: the offset of each entry and the first index of each term.
 //!
-//! Kept in memory for the active segment, in a checked file beside each sealed one. Derived: it is rebuilt
-//! by a scan when it is missing, damaged or stale.
+//! The active segment's table is in memory. Each sealed segment has a checksummed table file, which
+//! is rebuilt by scanning the segment if it is missing, damaged or stale.
 
 use std::io;
 use std::path::Path;
@@ -17,7 +17,7 @@ const MAGIC: &[u8; 8] = b"QLENTRIS";
 const FIXED: usize = 72;
 const VERSION: u32 = 1;
 
-/// Offsets of a segment's entries.
+/// Index from entry indexes to positions within one segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Table {
     /// First position of the segment.
@@ -42,7 +42,7 @@ impl Table {
         }
     }
 
-    /// Adds the next entry.
+    /// Appends the next entry. Panics if `record` does not directly follow the last entry.
     pub fn push(&mut self, record: &Record) {
         assert!(
             record.position == self.end && record.id.index == self.next_index(),
@@ -65,17 +65,17 @@ impl Table {
         self.offsets.is_empty()
     }
 
-    /// Index that the next entry gets.
+    /// Returns the index of the next entry to be appended.
     pub fn next_index(&self) -> u64 {
         self.first_index + self.offsets.len() as u64
     }
 
-    /// Bytes of entries.
+    /// Returns the total length of the entries in bytes.
     pub fn used(&self) -> u64 {
         self.end - self.first
     }
 
-    /// The last entry.
+    /// Returns the id of the last entry.
     pub fn last(&self) -> Option<EntryId> {
         self.terms.last().map(|(term, _)| EntryId {
             term: *term,
@@ -83,7 +83,7 @@ impl Table {
         })
     }
 
-    /// Where the entry begins; for the next index, the end.
+    /// Returns the position of the entry at `index`, or the end position for the next index.
     pub fn position(&self, index: u64) -> Option<Position> {
         let at = usize::try_from(index.checked_sub(self.first_index)?).ok()?;
         if at == self.offsets.len() {
@@ -111,7 +111,7 @@ impl Table {
         found
     }
 
-    /// Forgets every entry after `last`, which must be in the table.
+    /// Removes every entry after index `last`, which must be in the table.
     pub fn truncate_after(&mut self, last: u64) {
         let keep = usize::try_from(last + 1 - self.first_index).expect("index is in the table");
         self.end = self.position(last + 1).expect("index is in the table");
@@ -169,7 +169,7 @@ impl Table {
         })
     }
 
-    /// Writes the table's file. Not synced: a torn one is noticed and rebuilt.
+    /// Writes the table file without fsync. A torn file is detected and rebuilt later.
     pub fn write(&self, files: &dyn Files, path: &Path) -> io::Result<()> {
         let temporary = path.with_extension("entries.tmp");
         let file = files.open(&temporary, true)?;
@@ -178,8 +178,8 @@ impl Table {
         files.rename(&temporary, path)
     }
 
-    /// Reads the table's file. `Ok(None)`: missing, damaged, or not the table of the segment that begins
-    /// as `header` says and is followed by `next`.
+    /// Reads the table file of the segment with `header`, which is followed by `next`. Returns
+    /// `Ok(None)` if the file is missing, damaged or stale.
     pub fn read(
         files: &dyn Files,
         path: &Path,
@@ -191,7 +191,7 @@ impl Table {
         }
         let file = files.open(path, false)?;
         let len = usize::try_from(file.len()?).unwrap_or(usize::MAX);
-        // Four bytes an entry of at least a frame, and at most one term an entry: more cannot be right.
+        // A valid table is smaller than its segment: it needs at most 20 bytes per entry.
         if len as u64 > FIXED as u64 + header.capacity {
             return Ok(None);
         }
@@ -200,7 +200,7 @@ impl Table {
         Ok(Table::decode(&bytes).filter(|table| table.fits(header, next)))
     }
 
-    /// Is this the table of the sealed segment between the two headers?
+    /// Returns whether this table describes the sealed segment between `header` and `next`.
     pub fn fits(&self, header: &Header, next: &Header) -> bool {
         self.first == header.first
             && self.first_index == header.first_index

@@ -1,8 +1,8 @@
-//! The vote file: what this node voted, so that it never votes twice in a term, and which segment was the
-//! newest, so that one that is missing is missed.
+//! The `vote` file, which stores this node's latest vote and the position of its newest segment.
 //!
-//! Ordering with the log's own writes is the log writer's; telling a lost vote from a first start is
-//! `open`'s.
+//! The vote prevents the node from voting twice in one term (Raft thesis section 3.8). The position
+//! lets recovery detect a missing last segment. The log writer orders writes to this file with
+//! appends.
 
 use std::path::Path;
 
@@ -15,16 +15,19 @@ use crate::types::{NodeId, Position};
 
 const MAGIC: u32 = 0x514c_5631;
 
-/// A vote as it is saved.
+/// A node's persisted Raft vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Vote {
+    /// The term in which the vote was cast.
     pub term: u64,
+    /// The candidate that received the vote.
     pub voted_for: NodeId,
-    /// True when the node voted for is known to have been elected.
+    /// True if the candidate is known to have won the election.
     pub committed: bool,
 }
 
-/// The last vote of the node whose data lies in a directory.
+/// Returns the latest vote in the data directory `dir`, or `None` if there is none or the vote file
+/// is unreadable.
 pub fn vote_of(dir: &Path) -> Option<Vote> {
     VoteFile::open(&*Env::real().files, &dir.join(super::names::VOTE))
         .ok()?
@@ -39,7 +42,7 @@ pub(crate) struct VoteFile {
 }
 
 impl VoteFile {
-    /// Makes the file; it says that no vote was given.
+    /// Creates a vote file that records no vote.
     pub fn create(files: &dyn Files, path: &Path) -> Result<VoteFile, OpenError> {
         let slots = SlotFile::create(files, path, MAGIC, &encode(None, None))
             .map_err(|source| OpenError::io(path, source))?;
@@ -50,7 +53,8 @@ impl VoteFile {
         })
     }
 
-    /// Opens the file. The vote is `None` when none was ever saved.
+    /// Opens the vote file and returns the stored vote, which is `None` if the node has never
+    /// voted.
     pub fn open(files: &dyn Files, path: &Path) -> Result<(VoteFile, Option<Vote>), OpenError> {
         let lost = |what: &str| OpenError::Vote {
             path: path.to_path_buf(),
@@ -74,11 +78,11 @@ impl VoteFile {
         Ok((file, vote))
     }
 
-    /// Saves a vote; durable when this returns.
+    /// Durably saves a vote.
     pub fn save(&mut self, vote: &Vote) -> std::io::Result<()> {
         let content = encode(Some(vote), self.newest);
         if sabotage::on(Sabotage::VoteUnsynced) {
-            // I-13: the node may vote again.
+            // Fault injection: skips the fsync, so the node can vote twice in a term.
             self.slots.put(&content)?
         } else {
             self.slots.save(&content)?
@@ -87,26 +91,29 @@ impl VoteFile {
         Ok(())
     }
 
-    /// Saves again what was read; durable when this returns. A process before this one may have ended because a
-    /// sync failed: then what was read is perhaps in the page cache alone.
+    /// Durably rewrites the record that was read at startup. If the previous process exited after a
+    /// failed fsync, the record may exist only in the page cache.
     pub fn renew(&mut self) -> std::io::Result<()> {
         self.slots.save(&encode(self.vote.as_ref(), self.newest))
     }
 
-    /// First position of a segment that was there: it, or a newer one, must be found at a start. `None`: the
-    /// log was empty, or the file is of a version that did not record it.
+    /// Returns the first position of the newest recorded segment, or `None` if the log was empty.
+    /// Recovery must find that segment or a newer one.
     pub fn newest(&self) -> Option<Position> {
         self.newest
     }
 
-    /// Records the newest segment; durable when this returns. To be raised after a segment was made and before
-    /// anything in it counts, lowered before one is removed.
+    /// Durably records the newest segment.
+    ///
+    /// Raise the value after creating a segment and before writing entries to it. Lower the value
+    /// before removing the segment.
     pub fn save_newest(&mut self, newest: Option<Position>) -> std::io::Result<()> {
         if newest == self.newest {
             return Ok(());
         }
         let content = encode(self.vote.as_ref(), newest);
-        // The log waits for a new segment. One slot is enough: the other has the same vote, and names the segment before.
+        // Appends wait for a segment roll, so raising the value writes only one slot. The other
+        // slot holds the same vote and the previous segment.
         if newest > self.newest {
             self.slots.save_once(&content)?
         } else {

@@ -1,4 +1,5 @@
-//! Reading entries by index: from memory, else from the files, checked.
+//! Reads of entries by index, from the cache or from segment files. Entries read from files are
+//! verified.
 
 use std::io;
 use std::ops::Range;
@@ -15,34 +16,34 @@ use crate::log::shared::Shared;
 use crate::log::shared::state::State;
 use crate::types::{EntryId, Position};
 
-/// Part of a segment to read from its file.
+/// A range of entries to read from one segment file.
 struct Part {
     segment: Arc<Segment>,
-    /// Header of the segment after it; `None` for the active one.
+    /// Header of the following segment; `None` for the active segment.
     next: Option<Header>,
     indexes: Range<u64>,
-    /// Where the first entry begins and where the last ends; `None` until the table is read.
+    /// Positions of the entries; `None` if the entry table has to be loaded first.
     positions: Option<Range<Position>>,
 }
 
-/// What a read has to do, decided under the lock.
+/// The steps of one read. The plan is made under the state lock and executed without it.
 struct Plan {
     generation: u64,
-    /// First index that could be read.
+    /// First readable index when the plan was made.
     first_index: u64,
     parts: Vec<Part>,
-    /// Entries after the parts, from memory.
+    /// Cached entries that follow `parts`.
     cached: Vec<Record>,
 }
 
-/// The entries `range` as far as the log holds them, oldest first; stops after `limit` bytes, but never
-/// before the first. Waits for the disk when they are not in memory.
+/// Reads the entries of `range` that the log holds, oldest first. Returns at most `limit` bytes,
+/// but at least one entry. Blocks if the entries are not cached.
 pub(crate) fn read(shared: &Shared, range: Range<u64>, limit: u64) -> io::Result<Vec<Record>> {
     loop {
         let plan = plan(&mut shared.state.lock(), &range, limit);
         let (generation, first_index) = (plan.generation, plan.first_index);
-        let result = carry_out(shared, plan, limit);
-        // A truncation or a purge meanwhile may have pulled the entries from under the read: then it did not happen.
+        let result = execute(shared, plan, limit);
+        // Retry if a concurrent truncation or purge may have removed the entries being read.
         let state = shared.state.lock();
         let purged = state.first_index() != first_index;
         if state.generation == generation && (result.is_ok() || !purged) {
@@ -51,7 +52,7 @@ pub(crate) fn read(shared: &Shared, range: Range<u64>, limit: u64) -> io::Result
     }
 }
 
-/// As [`read`], but `None` when it would need the disk.
+/// Like [`read`], but returns `None` if any entry is not cached.
 pub(crate) fn read_cached(shared: &Shared, range: &Range<u64>, limit: u64) -> Option<Vec<Record>> {
     let plan = plan(&mut shared.state.lock(), range, limit);
     plan.parts.is_empty().then_some(plan.cached)
@@ -93,7 +94,7 @@ fn plan(state: &mut State, range: &Range<u64>, limit: u64) -> Plan {
         });
         index = until;
         if limit < u64::MAX {
-            // One part is enough to go on with.
+            // A read with a byte limit covers only one segment.
             return plan;
         }
     }
@@ -118,7 +119,7 @@ fn positions(table: &Table, indexes: &Range<u64>) -> Range<Position> {
     at(indexes.start)..at(indexes.end)
 }
 
-fn carry_out(shared: &Shared, plan: Plan, limit: u64) -> io::Result<Vec<Record>> {
+fn execute(shared: &Shared, plan: Plan, limit: u64) -> io::Result<Vec<Record>> {
     let mut records = Vec::new();
     for part in plan.parts {
         let positions = match (part.positions.clone(), part.next) {
@@ -181,7 +182,7 @@ fn read_part(
     Ok(())
 }
 
-/// The segment's file. An error ends up where nobody knows which file was meant: it says so.
+/// Opens the segment's file and adds its path to any error.
 fn file(shared: &Shared, segment: &Arc<Segment>) -> io::Result<Arc<dyn LogFile>> {
     shared.file(segment).map_err(|source| {
         let text = format!("{}: {source}", segment.path.display());
@@ -195,7 +196,7 @@ fn damaged(
     position: Position,
     error: Option<FrameError>,
 ) -> io::Error {
-    let why = error.map_or("the segment ends before it".to_string(), |error| {
+    let why = error.map_or("the segment ends before the entry".to_string(), |error| {
         error.to_string()
     });
     let text = format!(
@@ -206,7 +207,7 @@ fn damaged(
     io::Error::new(io::ErrorKind::InvalidData, Damage { position, text })
 }
 
-/// The table of a sealed segment: from memory, its file, or a scan of the segment.
+/// Returns the entry table of a sealed segment from memory or its file, or rebuilds it.
 fn load_table(shared: &Shared, segment: &Arc<Segment>, next: &Header) -> io::Result<Arc<Table>> {
     if let Some(table) = segment.pinned_table() {
         return Ok(table);
@@ -220,10 +221,10 @@ fn load_table(shared: &Shared, segment: &Arc<Segment>, next: &Header) -> io::Res
     let table = match Table::read(files, &path, &segment.header, next)? {
         Some(table) => table,
         None => {
-            tracing::info!(path = %path.display(), "rebuilding the entry table by a scan");
+            tracing::info!(path = %path.display(), "rebuilding the entry table from its segment");
             let table = scan_table(shared, segment, next)?;
             if let Err(error) = table.write(files, &path) {
-                tracing::warn!(path = %path.display(), %error, "cannot keep the entry table");
+                tracing::warn!(path = %path.display(), %error, "cannot save the entry table");
             }
             table
         }
@@ -233,7 +234,7 @@ fn load_table(shared: &Shared, segment: &Arc<Segment>, next: &Header) -> io::Res
     Ok(table)
 }
 
-/// Builds the table of a sealed segment, which must be whole.
+/// Builds the entry table of a sealed segment by scanning it. Fails if the segment is damaged.
 pub(crate) fn scan_table(
     shared: &Shared,
     segment: &Arc<Segment>,
@@ -262,7 +263,8 @@ pub(crate) fn scan_table(
     }
 }
 
-/// The table of the segment that holds `keep`, when that is a sealed one: it becomes the active one.
+/// Returns the entry table of the segment that holds index `keep`, if that segment is sealed. A
+/// truncation makes that segment active again.
 pub(crate) fn table_to_reopen(shared: &Shared, keep: Option<u64>) -> io::Result<Option<Table>> {
     let Some(keep) = keep else {
         return Ok(None);
@@ -300,7 +302,8 @@ pub(crate) fn last_of_terms(shared: &Shared, from: u64, to: u64) -> io::Result<V
         if header.first_index > to || next.first_index <= from {
             continue;
         }
-        // Terms never fall: the same term before the segment and at its end means one term throughout.
+        // Terms never decrease. If the term before the segment equals the term at its end, all its
+        // entries have that term.
         match (header.prev, next.prev) {
             (Some(before), Some(last)) if before.term == last.term => {
                 let index = last.index.min(to);

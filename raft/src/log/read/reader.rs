@@ -1,4 +1,4 @@
-//! Positioned reads of the log's bytes, and scans for what is derived from them.
+//! [`LogReader`]: reads of log bytes by position, and segment scans for rebuilding indexes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,27 +16,32 @@ use crate::log::recovery::tail::beginning;
 use crate::log::shared::Shared;
 use crate::types::{Checkpoint, EntryId, Members, Position};
 
-/// Positioned reads, shared and cheap to clone. Reads never block the log writer.
+/// Handle for reading the log by position. Cheap to clone. Disk reads do not block the log writer.
 #[derive(Clone)]
 pub struct LogReader {
     shared: Arc<Shared>,
 }
 
-/// An entry met by [`LogReader::scan`]. `payload` is empty for entries that Raft made for itself.
+/// An entry passed to the visitor of [`LogReader::scan`].
 #[derive(Clone, Debug)]
 pub struct ScannedEntry {
+    /// Term and index of the entry.
     pub id: EntryId,
+    /// Position of the first byte of the entry's frame.
     pub position: Position,
+    /// Position of the first byte of the payload.
     pub payload_position: Position,
+    /// The proposed payload. Empty for blank and membership entries.
     pub payload: Bytes,
-    /// Of a membership entry.
+    /// The membership, if this is a membership entry.
     pub members: Option<Members>,
 }
 
-/// Where bytes are.
-enum Place {
+/// Location of a requested byte range.
+enum Location {
     Memory(Bytes),
-    /// `len` bytes are in the file; what follows them may not be written yet and comes from memory.
+    /// The first `len` bytes are in the file. `rest` follows them and comes from the cache, because
+    /// it may not be written yet.
     File {
         segment: Arc<Segment>,
         len: usize,
@@ -49,12 +54,18 @@ impl LogReader {
         LogReader { shared }
     }
 
-    /// Reads `len` bytes at `position` if they can be had without waiting for the disk. `Ok(None)`: use
-    /// [`LogReader::read`] on a thread that may wait. A range never spans two segments.
+    /// Reads `len` bytes at `position` without blocking.
+    ///
+    /// Returns `Ok(None)` if the bytes are not in memory; call [`LogReader::read`] on a blocking
+    /// thread then. No checksum is verified.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the range is not within one segment of the log, or on an I/O error.
     pub fn read_cached(&self, position: Position, len: usize) -> Result<Option<Bytes>, ReadError> {
-        let (segment, in_file, rest) = match self.place(position, len)? {
-            Place::Memory(bytes) => return Ok(Some(bytes)),
-            Place::File { segment, len, rest } => (segment, len, rest),
+        let (segment, in_file, rest) = match self.locate(position, len)? {
+            Location::Memory(bytes) => return Ok(Some(bytes)),
+            Location::File { segment, len, rest } => (segment, len, rest),
         };
         let Some(file) = self.shared.state.lock().open_files.get(&segment) else {
             return Ok(None);
@@ -63,7 +74,7 @@ impl LogReader {
         let read = file
             .read_at_cached(&mut bytes, in_file, segment.offset(position))
             .map_err(|source| io_error(&segment, source))?;
-        // Fewer bytes than asked for: the others are not in memory.
+        // A short read means that the remaining bytes are not in the page cache.
         if read != Some(in_file) {
             return Ok(None);
         }
@@ -71,11 +82,16 @@ impl LogReader {
         Ok(Some(bytes.freeze()))
     }
 
-    /// Reads `len` bytes at `position`, waiting for the disk if need be.
+    /// Reads `len` bytes at `position`, blocking on disk I/O if necessary. No checksum is verified.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the range is not within one segment of the log, if the segment file is too short,
+    /// or on an I/O error.
     pub fn read(&self, position: Position, len: usize) -> Result<Bytes, ReadError> {
-        let (segment, in_file, rest) = match self.place(position, len)? {
-            Place::Memory(bytes) => return Ok(bytes),
-            Place::File { segment, len, rest } => (segment, len, rest),
+        let (segment, in_file, rest) = match self.locate(position, len)? {
+            Location::Memory(bytes) => return Ok(bytes),
+            Location::File { segment, len, rest } => (segment, len, rest),
         };
         let file = self.file(&segment, position)?;
         let mut bytes = BytesMut::with_capacity(len);
@@ -87,14 +103,15 @@ impl LogReader {
             return Err(ReadError::Damaged {
                 path: segment.path.clone(),
                 offset: segment.offset(position) + read as u64,
-                entry: format!("with position {position} (the file ends)"),
+                entry: format!("at position {position} (unexpected end of file)"),
             });
         }
         bytes.extend_from_slice(&rest);
         Ok(bytes.freeze())
     }
 
-    /// The file to read `position` from. When the segment was purged meanwhile, the position is simply not in the log.
+    /// Opens the segment's file. If the segment was removed concurrently, `position` is reported as
+    /// out of range.
     fn file(
         &self,
         segment: &Arc<Segment>,
@@ -109,9 +126,11 @@ impl LogReader {
         })
     }
 
-    /// A committed entry may not be written here yet: the majority may be others. So what lies beyond the
-    /// written end comes from memory, which holds all of that and, after a restart, nothing before it.
-    fn place(&self, position: Position, len: usize) -> Result<Place, ReadError> {
+    /// Locates a byte range.
+    ///
+    /// An entry can be committed by other nodes before this node has written it. Bytes beyond the
+    /// written position therefore come from the cache, which holds all unwritten entries.
+    fn locate(&self, position: Position, len: usize) -> Result<Location, ReadError> {
         let out_of_range = ReadError::OutOfRange(position);
         let state = self.shared.state.lock();
         let Some(end) = position.checked_add(len as u64) else {
@@ -124,12 +143,12 @@ impl LogReader {
             return Err(out_of_range);
         }
         if let Some(bytes) = state.cache.slice(position, len, self.shared.group) {
-            return Ok(Place::Memory(bytes));
+            return Ok(Location::Memory(bytes));
         }
         let segment = state.segments[at].clone();
         if end <= state.written {
             let rest = Bytes::new();
-            return Ok(Place::File { segment, len, rest });
+            return Ok(Location::File { segment, len, rest });
         }
         let from = state.cache.first_position().unwrap_or(end);
         assert!(
@@ -140,20 +159,20 @@ impl LogReader {
         let rest = state
             .cache
             .slice(from, (end - from) as usize, self.shared.group);
-        Ok(Place::File {
+        Ok(Location::File {
             segment,
             len: (from - position) as usize,
-            rest: rest.expect("memory holds everything from its first entry to the end"),
+            rest: rest.expect("the cache is contiguous up to the end of the log"),
         })
     }
 
-    /// Bytes that are appended and not yet durable.
+    /// Returns the number of bytes that are appended but not yet durable.
     pub fn unsynced_bytes(&self) -> u64 {
         let state = self.shared.state.lock();
         state.end.saturating_sub(state.durable_end)
     }
 
-    /// First position still in the log.
+    /// Returns the first position that is still in the log.
     pub fn first_position(&self) -> Position {
         let state = self.shared.state.lock();
         state
@@ -162,7 +181,8 @@ impl LogReader {
             .map_or(state.end, |first| first.header.first)
     }
 
-    /// First and end positions of every sealed segment, oldest first, and of the active one, last.
+    /// Returns the first and end position of every segment, oldest first. The last one is the
+    /// active segment.
     pub fn segments(&self) -> Vec<(Position, Position)> {
         let state = self.shared.state.lock();
         state
@@ -173,7 +193,8 @@ impl LogReader {
             .collect()
     }
 
-    /// First and end position of the segment that holds `position`. Costs the same in a log of any length.
+    /// Returns the first and end position of the segment that holds `position`, in logarithmic
+    /// time.
     pub fn segment_at(&self, position: Position) -> Option<(Position, Position)> {
         let state = self.shared.state.lock();
         let at = state.segment_of(position)?;
@@ -181,9 +202,15 @@ impl LogReader {
         (position < end).then(|| (state.segments[at].header.first, end))
     }
 
-    /// Calls `visit(entry)` for each entry of the segment that begins at `segment`, in order, up to the
-    /// entry whose end is `until`. For rebuilding what is derived from the log. Checks every CRC, and waits
-    /// for the repair of what is damaged.
+    /// Calls `visit` for each entry of the segment that starts at `segment`, in order, up to
+    /// position `until`.
+    ///
+    /// Verifies every checksum. Blocks on disk I/O, and while damage is being repaired.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the range is not in the log, if an entry is still damaged after the wait for its
+    /// repair, or on an I/O error.
     pub fn scan(
         &self,
         segment: Position,
@@ -203,7 +230,7 @@ impl LogReader {
         }
         let mut next = beginning(&segment.header);
         while next.position < until {
-            // What the log writer has not written yet is in memory; what is not in memory is written.
+            // Every entry is in the cache or in the file: unwritten entries are never evicted.
             let record = self.shared.state.lock().cache.at_position(next.position);
             match record {
                 Some(record) => {
@@ -216,7 +243,8 @@ impl LogReader {
         Ok(())
     }
 
-    /// Visits entries in the file; returns where it stopped: at `until`, or at what is not written yet.
+    /// Visits entries in the file up to `until` or the written position, and returns where the scan
+    /// stopped.
     fn scan_file(
         &self,
         segment: &Arc<Segment>,
@@ -237,11 +265,11 @@ impl LogReader {
                 Step::Bad(_) if waited_at != Some(scanner.position()) => {
                     waited_at = Some(scanner.position());
                     let pauses = self.pauses_for_repair(scanner.position());
-                    // Without threads nobody could repair meanwhile.
+                    // In the single-threaded simulation, sleeping would also block the repair.
                     if self.shared.writer == WriterMode::Thread {
                         pauses.for_each(std::thread::sleep);
                     }
-                    scanner.forget_read();
+                    scanner.discard_buffer();
                 }
                 Step::Bad(error) => {
                     let index = scanner.expected().index.unwrap_or(header.first_index);
@@ -255,14 +283,15 @@ impl LogReader {
         }
     }
 
-    /// Reports that bytes at a position failed a check: their segment is checked, and repaired from other nodes. Cheap.
+    /// Reports that the bytes at `position` failed a checksum. Their segment is then checked and
+    /// repaired from other nodes in the background. Does not block.
     pub fn report_damage(&self, position: Position) {
         if let Some((segment, _)) = self.segment_at(position) {
             self.shared.damaged_segments.add(segment);
         }
     }
 
-    /// As [`LogReader::report_damage`]; the pauses to make before reading there again.
+    /// Like [`LogReader::report_damage`], and returns the delays to sleep before retrying the read.
     pub(crate) fn pauses_for_repair(&self, position: Position) -> impl Iterator<Item = Duration> {
         self.report_damage(position);
         let segment = self
@@ -271,23 +300,25 @@ impl LogReader {
         self.shared.damaged_segments.pauses(segment)
     }
 
-    /// Segments that wait for their repair.
+    /// Returns the number of segments that are waiting for repair.
     pub fn damaged_segments(&self) -> usize {
         self.shared.damaged_segments.watch().borrow().len()
     }
 
-    /// Places in the log's files that were repaired since it was opened.
+    /// Returns the number of repairs made since the log was opened.
     pub fn repairs(&self) -> u64 {
         self.shared.damaged_segments.repairs.load(Ordering::Relaxed)
     }
 
-    /// Whether a segment certainly begins with no membership. Reads a few KiB.
-    pub(crate) fn begins_plainly(&self, segment: Position) -> bool {
+    /// Returns true if the segment's first entry is definitely not a membership. Reads at most 16
+    /// KiB.
+    pub(crate) fn starts_without_membership(&self, segment: Position) -> bool {
         const MEMBERSHIP_BYTES_MAX: u64 = 16 << 10;
         let plain = || {
             let frame = self.read(segment, FRAME_BYTES).ok()?;
             let len = codec::decode_head(&frame, u64::MAX).ok()?.framed();
-            // Unchecked, but length and kind would both have to be wrong.
+            // The frame is not verified here, but its length and kind would both have to be
+            // corrupt.
             if len > MEMBERSHIP_BYTES_MAX {
                 return Some(codec::unchecked_kind(&frame)? == Kind::Normal);
             }
@@ -297,17 +328,25 @@ impl LogReader {
         plain().unwrap_or(false)
     }
 
-    /// The checkpoint that stands for the entries that were purged; `None` while none were. Waits for the disk.
+    /// Returns the checkpoint that replaces the purged entries, or `None` if there is none. Blocks
+    /// on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no snapshot copy is intact and reading one of them fails.
     pub fn snapshot(&self) -> std::io::Result<Option<Checkpoint>> {
         self.shared.snapshot()
     }
 
-    /// The state machine needs no entry up to this checkpoint any more, which is at the end of a segment. They go soon.
+    /// Requests a purge of all entries that `checkpoint` covers. The checkpoint must end at a
+    /// segment boundary. It is saved as the snapshot, and the segments are deleted in the
+    /// background.
     pub fn purge_before(&self, checkpoint: Checkpoint) {
         self.shared.snapshots.wanted.send_replace(Some(checkpoint));
     }
 
-    /// The directory that holds the segment files, for files that live beside them.
+    /// Returns the directory of the segment files, where the state machine may keep its index
+    /// files.
     pub fn dir(&self) -> PathBuf {
         self.shared.log_dir.clone()
     }

@@ -1,15 +1,17 @@
-//! Whether a node has forgotten a vote that it gave. Decision only.
+//! Detection of a vote file that is older than the log.
 
-/// What was lost, if the vote is older than the log. Entries of a term become durable after the vote of that
-/// term, so a vote of an earlier term, or none, is one that was lost after it had been given: the node might
-/// give it a second time. `voted`, `logged`: the terms of the vote and of the last entry.
+/// Returns a description of the problem if a vote was lost.
+///
+/// `voted` is the term of the stored vote and `logged` the term of the last entry. A node saves its
+/// vote for a term before any entry of that term. An older or missing vote therefore means that a
+/// vote was lost, and the node could vote twice in one term.
 pub(crate) fn lost_vote(voted: Option<u64>, logged: Option<u64>) -> Option<String> {
     // The first membership is written in term 0, before any vote.
     let logged = logged.filter(|term| *term > 0)?;
     let voted = match voted {
         Some(term) if term >= logged => return None,
-        Some(term) => format!("the vote is of term {term}"),
-        None => "there is no vote".to_string(),
+        Some(term) => format!("the stored vote is from term {term}"),
+        None => "no vote is stored".to_string(),
     };
     Some(format!(
         "a vote was lost: {voted}, but the log has entries of term {logged}"
@@ -21,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_vote_older_than_the_log_was_lost() {
+    fn a_vote_older_than_the_log_is_reported_as_lost() {
         let table = [
             (None, None, false),
             (Some(3), None, false),

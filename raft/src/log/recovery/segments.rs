@@ -1,4 +1,5 @@
-//! The segments as a start finds them: how they hang together, and what becomes of the last one.
+//! Discovery of the segment files at startup: checks that they form a contiguous log, and recovers
+//! the last segment.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,23 +15,23 @@ use crate::log::format::vote::VoteFile;
 use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Position};
 
-/// The segments of a log as they were found, after recovery.
+/// The segments of a log after recovery.
 pub(crate) struct Segments {
     pub all: Vec<Arc<Segment>>,
     pub active: Option<Table>,
-    /// Sequence and content of the active segment's newest mark.
+    /// Sequence number and content of the active segment's newest durable mark.
     pub mark: (u64, Mark),
 }
 
-/// Refuses when the segment that is known to have been the newest is gone, and no newer one is there.
+/// Fails if the newest segment that the vote file records is missing and no newer segment exists.
 fn check_newest_exists(
     dir: &Path,
     last: Option<Position>,
     newest: Option<Position>,
 ) -> Result<(), OpenError> {
     match newest {
-        // D25: a log without its end would pass for a shorter one.
-        Some(first) if last < newest && !sabotage::on(Sabotage::NewestNotMissed) => {
+        // Without this check, a log that lost its last segment would look like a valid shorter log.
+        Some(first) if last < newest && !sabotage::on(Sabotage::MissingSegmentIgnored) => {
             let path = dir.join(segment::file_name(first));
             Err(OpenError::Missing { path, first })
         }
@@ -38,7 +39,8 @@ fn check_newest_exists(
     }
 }
 
-/// How many of these segments are left over from a purge: they are removed in no durable order, so there may be gaps.
+/// Returns how many leading segments are left over from a purge. Their removal is not ordered
+/// durably, so they may have gaps.
 pub(crate) fn count_purged(
     firsts: &[Position],
     purged: Option<Purged>,
@@ -46,13 +48,13 @@ pub(crate) fn count_purged(
 ) -> usize {
     match purged.map(|purged| firsts.binary_search(&purged.end)) {
         Some(Ok(count)) => count,
-        // Nothing was kept. Until the newest one is forgotten, none is removed.
+        // The whole log was purged. The writer clears `newest` before it removes any segment.
         Some(Err(count)) if newest.is_none() => count,
         _ => 0,
     }
 }
 
-/// Finds the segments, checks how they hang together, and recovers the last one.
+/// Lists the segments, checks that they are contiguous, and recovers the last one.
 pub(crate) fn find(
     files: &dyn Files,
     dir: &Path,
@@ -70,7 +72,8 @@ pub(crate) fn find(
         let path = dir.join(segment::file_name(first));
         segment::remove(files, &path).map_err(|source| OpenError::io(&path, source))?;
     }
-    // First of all: the one before it is then the last, and looked at as such.
+    // Set aside an unused last file first, so that its predecessor is recovered as the last
+    // segment.
     let unused = match firsts.last() {
         Some(last) if Some(*last) > newest && is_unused(files, dir, *last)? => firsts.pop(),
         _ => None,
@@ -81,7 +84,7 @@ pub(crate) fn find(
         active: None,
         mark: (0, Mark::default()),
     };
-    // Length of the file before.
+    // File length of the previous segment.
     let mut len = 0;
     for first in &firsts {
         let path = dir.join(segment::file_name(*first));
@@ -95,7 +98,8 @@ pub(crate) fn find(
             None => check_beginning(&path, &header, purged)?,
         }
         if is_last {
-            // Both marks unreadable: nothing says what was durable, so nothing may be cut.
+            // If both marks are damaged, the durable position is unknown and nothing may be
+            // truncated.
             found.mark = header::read_mark(&block)
                 .ok_or_else(|| damaged(&path, "durable marks", header.first))?;
         }
@@ -109,7 +113,7 @@ pub(crate) fn find(
     Ok(found)
 }
 
-/// Opens a segment's file. What is read of the last one is what the disk has.
+/// Opens a segment file. For the last segment, also drops its cached pages.
 fn open_segment(
     files: &dyn Files,
     path: &Path,
@@ -117,9 +121,9 @@ fn open_segment(
 ) -> Result<Arc<dyn LogFile>, OpenError> {
     let io = |source| OpenError::io(path, source);
     let file = files.open(path, false).map_err(io)?;
-    // I-19: what is read is perhaps on no disk.
     if is_last && !sabotage::on(Sabotage::CacheTrusted) {
-        // A process before this one may have ended because a sync failed: then memory shows what no disk has.
+        // If the previous process exited after a failed fsync, the cache holds data that is not on
+        // disk.
         file.forget_cached().map_err(io)?;
     }
     Ok(file)
@@ -142,7 +146,8 @@ fn read_header(
     }
 }
 
-/// No header, and zeros where the first entry would be: the file was renamed into place, but never written to.
+/// Returns whether a segment file was renamed into place but never written: it has no valid header,
+/// and zeros where the first entry would be.
 fn is_unused(files: &dyn Files, dir: &Path, first: Position) -> Result<bool, OpenError> {
     let path = dir.join(segment::file_name(first));
     let io = |source| OpenError::io(&path, source);
@@ -157,7 +162,7 @@ fn is_unused(files: &dyn Files, dir: &Path, first: Position) -> Result<bool, Ope
 
 fn drop_unused(files: &dyn Files, dir: &Path, first: Position) -> std::io::Result<()> {
     let path = dir.join(segment::file_name(first));
-    tracing::warn!(path = %path.display(), "dropping a segment that was never begun");
+    tracing::warn!(path = %path.display(), "removing a segment file that was never written");
     files.remove(&path)?;
     files.sync_dir(dir)
 }
@@ -175,15 +180,16 @@ fn recover_last(files: &dyn Files, found: &mut Segments) -> Result<(), OpenError
             path = %last.path.display(),
             end = table.end,
             reason = recovered.reason.map(|reason| reason.to_string()),
-            "cutting a torn tail: what follows the last whole entry is invalid, and lies beyond the durable mark"
+            "truncating a torn tail: the data after the last valid entry is invalid and beyond \
+             the durable mark"
         );
     }
-    forget_lost(found, file.as_ref(), table.last().or(last.header.prev)).map_err(io)?;
-    write_again(file.as_ref(), &last, found.mark.1.position, table.end).map_err(io)?;
-    // Also when nothing was seen after the end: bytes further on must never be read as entries.
-    segment::cut(file.as_ref(), &last, table.end).map_err(io)?;
+    clamp_commit_index(found, file.as_ref(), table.last().or(last.header.prev)).map_err(io)?;
+    rewrite_tail(file.as_ref(), &last, found.mark.1.position, table.end).map_err(io)?;
+    // Truncate even if the scan ended at zeros: bytes further on must never be read as entries.
+    segment::truncate(file.as_ref(), &last, table.end).map_err(io)?;
     if table.is_empty() && last.header.prev.is_none() {
-        // Any index may begin an empty log: let the first entry begin the segment.
+        // An empty log may start at any index, so the first append creates its own segment.
         found.all.pop();
         return Ok(());
     }
@@ -191,9 +197,11 @@ fn recover_last(files: &dyn Files, found: &mut Segments) -> Result<(), OpenError
     Ok(())
 }
 
-/// Writes the header and what is beyond the mark once more; the caller syncs. A process before this one may have
-/// ended because a sync failed: the kernel counts such pages as clean, they can be read, and no sync writes them.
-fn write_again(
+/// Rewrites the header blocks and the entries beyond the durable mark. The caller must fsync.
+///
+/// After a failed fsync in the previous process, the kernel treats those pages as clean: they are
+/// readable, but no fsync writes them.
+fn rewrite_tail(
     file: &dyn LogFile,
     segment: &Segment,
     mark: Position,
@@ -201,7 +209,8 @@ fn write_again(
 ) -> std::io::Result<()> {
     const PIECE: u64 = 1 << 20;
     if sabotage::on(Sabotage::CacheTrusted) {
-        return Ok(()); // I-19
+        // Fault injection: trusts the page cache.
+        return Ok(());
     }
     let mut ranges = vec![(0, HEADER_BYTES)];
     let mut at = segment.offset(mark);
@@ -218,8 +227,9 @@ fn write_again(
     Ok(())
 }
 
-/// A mark must not call committed what this log has lost: other entries may get those indexes.
-fn forget_lost(
+/// Lowers the commit index in the durable mark to the last entry. Different entries may later get
+/// the indexes that this log has lost.
+fn clamp_commit_index(
     found: &mut Segments,
     file: &dyn LogFile,
     last: Option<EntryId>,
@@ -241,16 +251,20 @@ fn check_beginning(path: &Path, header: &Header, purged: Option<Purged>) -> Resu
     if is_beginning(header, purged) {
         Ok(())
     } else {
-        Err(damaged(path, "segment before it (missing)", header.first))
+        Err(damaged(
+            path,
+            "in the preceding segment (file missing)",
+            header.first,
+        ))
     }
 }
 
-/// May a log begin with this segment, of which everything up to `purged` was given up?
+/// Returns whether a log purged up to `purged` can start with the segment that has this header.
 pub(crate) fn is_beginning(header: &Header, purged: Option<Purged>) -> bool {
     header.prev.map(|prev| prev.index) <= purged.map(|purged| purged.id.index)
 }
 
-/// `len`: of the file of the segment before.
+/// Checks that the segment with `header` directly follows `before`, whose file has `len` bytes.
 fn check_neighbours(before: &Segment, len: u64, header: &Header) -> Result<(), OpenError> {
     let used = header.first - before.header.first;
     let missing = used > before.header.capacity
@@ -262,7 +276,7 @@ fn check_neighbours(before: &Segment, len: u64, header: &Header) -> Result<(), O
         return Err(OpenError::Damaged {
             path: before.path.clone(),
             offset: len.min(HEADER_BYTES + before.header.capacity),
-            entry: "after its last (a part of the log is missing)".to_string(),
+            entry: "after the last one (part of the log is missing)".to_string(),
             durable: header.first,
         });
     }
@@ -278,7 +292,7 @@ fn damaged(path: &Path, entry: &str, durable: u64) -> OpenError {
     }
 }
 
-/// Finishes a purge that a crash cut short.
+/// Completes a purge that a crash interrupted.
 pub(crate) fn drop_purged(
     files: &dyn Files,
     dir: &Path,

@@ -1,7 +1,7 @@
-//! What to do with the end of a log after a crash: keep, cut, or refuse.
+//! Classification of the end of the log after a crash: keep it, truncate it, or refuse to open.
 //!
-//! The decision is one pure function. `recover` gathers what it needs from the active segment and does
-//! nothing to the file.
+//! [`decide`] is a pure function. [`recover`] scans the active segment for its inputs and does not
+//! modify the file.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,14 +15,15 @@ use crate::log::format::table::Table;
 use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Position};
 
-/// Why a scan of the active segment ended.
+/// Reason why the scan of the active segment stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// The file's end, or zeros where the next entry would begin.
+    /// The file ends, or has zeros where the next entry would start.
     Empty,
-    /// Bytes that are no valid next entry.
+    /// The next bytes are not a valid entry.
     Bad,
-    /// An entry that is whole, but of a newer version or of another group.
+    /// The next entry has a valid checksum, but was written by a newer version or for another
+    /// group.
     Unknown,
 }
 
@@ -36,33 +37,35 @@ impl Stop {
     }
 }
 
-/// What to do with the log's end.
+/// Action to take on the end of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// Nothing that matters follows the last entry.
+    /// No data follows the last valid entry.
     Keep,
-    /// What follows the last entry was never known to be durable: cut it off.
+    /// The invalid data after the last valid entry is beyond the durable mark: a torn tail.
     Truncate,
-    /// Something that was durable is missing or damaged, or somebody else may count on what is there: touch nothing.
+    /// Durable data is missing or damaged, or was written by another version or group. The file
+    /// must not be changed.
     Refuse,
 }
 
-/// `end` is the position after the last valid entry, `mark` what was known to be durable.
+/// Decides what to do with the tail. `end` is the position after the last valid entry, and `mark`
+/// is the position in the durable mark.
 pub(crate) fn decide(end: Position, stop: &Stop, mark: Position) -> Decision {
     match stop {
-        // I-19: what was durable is never cut.
-        _ if end < mark && !sabotage::on(Sabotage::DamageCut) => Decision::Refuse,
+        // Data that was durable is never truncated.
+        _ if end < mark && !sabotage::on(Sabotage::DamageTruncated) => Decision::Refuse,
         Stop::Empty => Decision::Keep,
         Stop::Bad => Decision::Truncate,
         Stop::Unknown => Decision::Refuse,
     }
 }
 
-/// The active segment as found.
+/// Result of scanning the active segment.
 pub(crate) struct Found {
     pub table: Table,
     pub decision: Decision,
-    /// Why the scan stopped.
+    /// The error that stopped the scan, if any.
     pub reason: Option<FrameError>,
 }
 
@@ -117,7 +120,7 @@ pub(crate) fn recover(
     })
 }
 
-/// What the first entry of a segment must be.
+/// Returns the expectation for the first entry of a segment.
 pub(crate) fn beginning(header: &Header) -> Expected {
     Expected {
         position: header.first,
@@ -126,12 +129,12 @@ pub(crate) fn beginning(header: &Header) -> Expected {
     }
 }
 
-/// Names the entry that should follow `last`.
+/// Describes, for an error message, the entry that should follow `last`.
 pub(crate) fn describe(last: Option<EntryId>, reason: Option<&FrameError>) -> String {
     let index = last.map_or(0, |last| last.index + 1);
     match reason {
         Some(reason) => format!("{index} ({reason})"),
-        None => format!("{index} (the file ends before it)"),
+        None => format!("{index} (unexpected end of file)"),
     }
 }
 

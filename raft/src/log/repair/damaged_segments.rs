@@ -1,4 +1,4 @@
-//! Segments in which a reader met damage, and how long readers wait for their repair.
+//! The set of segments in which damage was reported, and the time that readers wait for a repair.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,9 +9,9 @@ use tokio::sync::watch;
 
 use crate::types::Position;
 
-const LOOK_EVERY_MS: u64 = 10;
+const POLL_INTERVAL_MS: u64 = 10;
 
-/// The cause of an `io::Error` that says: no valid entry begins at this position.
+/// Payload of an `io::Error` which reports that no valid entry starts at `position`.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 pub(crate) struct Damage {
@@ -27,11 +27,11 @@ impl Damage {
 
 #[derive(Default)]
 pub(crate) struct DamagedSegments {
-    /// By first position.
+    /// First positions of the segments that are waiting for repair.
     segments: watch::Sender<BTreeSet<Position>>,
-    /// 0 while nobody repairs.
-    patience_ms: AtomicU64,
-    /// Pieces that were repaired since the log was opened.
+    /// Maximum time that a reader waits for a repair. 0 if no repair task is running.
+    max_wait_ms: AtomicU64,
+    /// Number of repairs since the log was opened.
     pub repairs: AtomicU64,
 }
 
@@ -48,20 +48,21 @@ impl DamagedSegments {
         self.segments.subscribe()
     }
 
-    /// Counts for those who wait already, too.
-    pub fn set_patience(&self, patience: Duration) {
+    /// Sets the maximum time that readers wait for a repair, including readers that already wait.
+    pub fn set_max_wait(&self, patience: Duration) {
         let ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
-        self.patience_ms.store(ms, Ordering::Relaxed);
+        self.max_wait_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// Pauses for a reader, with a thread or without, until the segment is repaired or patience is at its end.
+    /// Returns the delays that a reader should sleep. The iterator ends when the segment is
+    /// repaired or the maximum wait is reached.
     pub(crate) fn pauses(&self, segment: Position) -> impl Iterator<Item = Duration> {
-        let goes_on = move |count: &u64| {
-            count * LOOK_EVERY_MS < self.patience_ms.load(Ordering::Relaxed)
+        let continues = move |count: &u64| {
+            count * POLL_INTERVAL_MS < self.max_wait_ms.load(Ordering::Relaxed)
                 && self.segments.borrow().contains(&segment)
         };
         (0..)
-            .take_while(goes_on)
-            .map(|_| Duration::from_millis(LOOK_EVERY_MS))
+            .take_while(continues)
+            .map(|_| Duration::from_millis(POLL_INTERVAL_MS))
     }
 }

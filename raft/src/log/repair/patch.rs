@@ -1,6 +1,8 @@
-//! Finding damaged entries in a segment, and proving that another node's entries are those that stood there.
+//! Finds damaged entries in a segment, and proves that copies from another node are identical to
+//! the originals.
 //!
-//! The proof is Raft's log matching. It rests on what this node's own files say, not on what the other node is or claims.
+//! The proof uses Raft's Log Matching property (Raft thesis section 3.5). It relies only on this
+//! node's intact data, not on the role or the claims of the other node.
 
 use std::io;
 use std::path::PathBuf;
@@ -15,8 +17,8 @@ use crate::log::format::scan::{Scanner, Step};
 use crate::log::recovery::tail::beginning;
 use crate::types::{EntryId, Position};
 
-/// Must a log that has `known` have `copy`? The leader of a term only appends, and a log with one of its entries has all
-/// that it had before that one.
+/// Returns whether every log that contains `known` also contains `copy`. That holds for an earlier
+/// entry of the same term, because a term has one leader and a leader only appends.
 fn is_proven(copy: EntryId, known: EntryId) -> bool {
     copy.term == known.term && copy.index <= known.index
 }
@@ -32,24 +34,25 @@ pub(crate) struct Extent {
     pub(crate) last: EntryId,
 }
 
-/// How a check of some entries ended.
+/// Result of checking a range of entries.
 pub(crate) enum Checked {
-    Whole,
-    /// They are valid, and more follow.
+    Intact,
+    /// The checked entries are valid, and more entries follow.
     UpTo(Expected),
-    /// What should stand there, and a text that names file, byte and entry.
+    /// The entry expected at the damaged position, and a message that names file, offset and index.
     Damaged(Expected, String),
 }
 
-/// Copies of the entries from a damaged one on, each following the one before.
+/// Contiguous copies of entries, starting at a damaged entry.
 pub(crate) struct Patch {
     records: Vec<Record>,
     pub next: Expected,
-    /// The last one is proven, and so are all: each names the term of the one before.
+    /// True if the last copy is proven. That proves the earlier copies too, because each entry
+    /// records its predecessor's term.
     is_proven: bool,
 }
 
-/// Entries that are known to be this log's.
+/// Copies that are proven to equal this log's original entries.
 pub(crate) struct Proven(Vec<Record>);
 
 impl Patch {
@@ -76,14 +79,14 @@ impl Extent {
         HEADER_BYTES + (position - self.header.first)
     }
 
-    /// Checks about `bytes` of entries.
+    /// Verifies about `bytes` bytes of entries, starting at `from`.
     pub fn check(&self, from: Expected, bytes: u64) -> io::Result<Checked> {
         let Header { group, first, .. } = self.header;
         let mut scanner = Scanner::new(self.file.clone(), group, first, self.end, from);
         while scanner.position() - from.position < bytes {
             match scanner.step()? {
                 Step::Entry(_) => {}
-                Step::End => return Ok(Checked::Whole),
+                Step::End => return Ok(Checked::Intact),
                 Step::Bad(error) => {
                     let text = format!(
                         "{}: entry {} at byte {} is damaged ({error})",
@@ -98,7 +101,7 @@ impl Extent {
         Ok(Checked::UpTo(*scanner.expected()))
     }
 
-    /// Adds another node's entries to a patch as far as they fit, and are damaged here.
+    /// Appends another node's entries to `patch`, until one does not fit or the local damage ends.
     pub fn extend(&self, patch: &mut Patch, mut copies: Bytes) -> io::Result<()> {
         while let Ok(head) = codec::decode_head(&copies, copies.len() as u64)
             && let bytes = copies.split_to(head.framed() as usize)
@@ -107,7 +110,7 @@ impl Extent {
             && self.has_place_for(&copy)
         {
             patch.next = Expected::after(&copy);
-            // A valid entry of our own behind it names its index and term.
+            // An intact local entry that follows the copy confirms the copy's index and term.
             let is_followed = self.has(patch.next)?;
             patch.is_proven = is_followed || is_proven(copy.id, self.last);
             patch.records.push(copy);
@@ -119,7 +122,8 @@ impl Extent {
     }
 
     fn has_place_for(&self, copy: &Record) -> bool {
-        // A membership begins a segment: where one stands further on, that segment is missing.
+        // A membership entry always starts a segment. One at a later position means that a segment
+        // file is missing.
         let is_misplaced = copy.kind == Kind::Membership && copy.position != self.header.first;
         let is_before_last =
             copy.end() < self.end && copy.id.index < self.last.index && copy.id < self.last;
@@ -133,7 +137,7 @@ impl Extent {
         Ok(own.is_some_and(|own| expected.check(&own).is_ok()))
     }
 
-    /// Writes entries over the damaged ones; durable when this returns.
+    /// Overwrites the damaged entries with the proven copies and fsyncs the file.
     pub(crate) fn write(&self, Proven(records): &Proven) -> io::Result<()> {
         for record in records {
             let frame = codec::encode_frame(record, self.header.group);
@@ -144,7 +148,7 @@ impl Extent {
     }
 }
 
-/// The entry at a file offset, if a whole one of at most `room` bytes stands there.
+/// Reads the entry at file offset `offset`, if an intact entry of at most `room` bytes is there.
 pub(crate) fn entry_at(
     file: &dyn LogFile,
     group: u32,

@@ -1,4 +1,5 @@
-//! A data directory by its files alone: what repair needs of a log that is too damaged to be opened.
+//! Direct access to the files of a data directory, for repairing a log that is too damaged to open
+//! and for serving copies to other nodes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,10 +15,10 @@ use crate::log::format::vote::VoteFile;
 use crate::log::format::{resync_marker, segment};
 use crate::types::{Members, Position};
 
-/// Bytes of entries in one answer, about: heartbeats wait behind it.
+/// Approximate size limit in bytes of one response with copies. Heartbeats queue behind it.
 const COPIED_BYTES: usize = 256 << 10;
 
-/// The files of a log, open or not. Everything here waits for the disk.
+/// The files of a log, which need not be open. All methods block on disk I/O.
 #[derive(Clone)]
 pub(crate) struct Directory {
     files: Arc<dyn Files>,
@@ -25,7 +26,7 @@ pub(crate) struct Directory {
     group: u32,
 }
 
-/// A segment of a log that nobody can open meanwhile.
+/// A segment under repair, with the directory lock that keeps the log from being opened.
 pub(crate) struct Locked {
     pub extent: Extent,
     _lock: Box<dyn DirLock>,
@@ -67,10 +68,11 @@ impl Directory {
         }
     }
 
-    /// Whole entries from a position on, as they stand in the file, for another node. Whether they are its own is for it to prove.
+    /// Returns intact encoded entries starting at position `from`, for another node's repair. That
+    /// node must prove that they match its own log.
     pub fn copies(&self, from: Position) -> io::Result<Vec<u8>> {
         let Some(first) = self.segments()?.into_iter().rfind(|first| *first <= from) else {
-            return Err(io::Error::other("its log begins later"));
+            return Err(io::Error::other("its log starts after that position"));
         };
         let file = self.files.open(&self.path(first), false)?;
         let mut copies = Vec::new();
@@ -81,13 +83,13 @@ impl Directory {
             copies.extend_from_slice(&record.payload);
         }
         if copies.is_empty() {
-            Err(io::Error::other("it has no whole entry there"))
+            Err(io::Error::other("it has no intact entry at that position"))
         } else {
             Ok(copies)
         }
     }
 
-    /// The newest membership that can be read. Each begins a segment.
+    /// Returns the newest readable membership. A membership entry always starts a segment.
     pub fn members(&self) -> io::Result<Option<Members>> {
         for first in self.segments()?.into_iter().rev() {
             let entry = self.entry(&*self.files.open(&self.path(first), false)?, 0)?;
@@ -101,7 +103,8 @@ impl Directory {
         ))
     }
 
-    /// Takes the directory's lock to repair a segment. `None`: the file is none, or nothing says what was durable in it.
+    /// Locks the directory to repair the segment at `path`. Returns `None` if the path is not a
+    /// segment, or if the segment's durable range is unknown.
     pub fn lock_segment(&self, path: &Path) -> io::Result<Option<Locked>> {
         let _lock = self.files.lock(&self.dir.join(LOCK))?;
         let firsts = self.segments()?;
@@ -131,12 +134,13 @@ impl Directory {
             end,
             last,
         };
-        // Beyond its capacity another segment is missing.
+        // An end beyond the segment's capacity means that the following segment is missing.
         let fits = (header.first..=header.first + header.capacity).contains(&end);
         Ok(fits.then_some(Locked { extent, _lock }))
     }
 
-    /// Makes a new vote file in place of a lost one. From before that on, the node votes with the care of an emptied one.
+    /// Replaces a lost vote file with an empty one. The resync marker is created first, so the
+    /// node's voting is restricted until it has resynced.
     pub fn replace_vote(&self) -> Result<(), OpenError> {
         let locked = self.files.lock(&self.dir.join(LOCK));
         let _lock = locked.map_err(|source| OpenError::io(&self.dir, source))?;

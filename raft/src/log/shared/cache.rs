@@ -1,4 +1,5 @@
-//! The most recent entries, in memory: what replication and apply read, and what is not written yet.
+//! Cache of the most recent entries. It serves replication and apply, and holds every entry that is
+//! not written yet.
 
 use std::collections::VecDeque;
 
@@ -7,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use crate::log::format::codec::{FRAME_BYTES, Record, encode_frame};
 use crate::types::Position;
 
-/// A run of entries without a gap, ending with the last of the log.
+/// A contiguous run of entries that ends with the last entry of the log.
 #[derive(Default)]
 pub(crate) struct Cache {
     records: VecDeque<Record>,
@@ -23,7 +24,8 @@ impl Cache {
         self.records.push_back(record);
     }
 
-    /// Drops the oldest entries above `limit` bytes, but none that ends after `written`.
+    /// Evicts the oldest entries until at most `limit` bytes remain. Entries that end after
+    /// position `written` are never evicted.
     pub fn evict(&mut self, limit: u64, written: Position) {
         while self.bytes > limit
             && let Some(front) = self.records.front()
@@ -48,17 +50,17 @@ impl Cache {
         self.bytes = 0;
     }
 
-    /// First index held; `None` when empty.
+    /// Returns the first cached index, or `None` if the cache is empty.
     pub fn first_index(&self) -> Option<u64> {
         self.records.front().map(|record| record.id.index)
     }
 
-    /// Position of the first entry held; `None` when empty.
+    /// Returns the position of the first cached entry, or `None` if the cache is empty.
     pub fn first_position(&self) -> Option<Position> {
         self.records.front().map(|record| record.position)
     }
 
-    /// Entries from `from` on; the caller has checked that `from` is not before the first.
+    /// Returns the entries from index `from` on. `from` must not be before the first cached index.
     pub fn from(&self, from: u64) -> impl Iterator<Item = &Record> {
         let skip = from.saturating_sub(self.first_index().unwrap_or(from));
         self.records.range(
@@ -68,7 +70,7 @@ impl Cache {
         )
     }
 
-    /// The entry that begins at `position`.
+    /// Returns the cached entry that starts at `position`.
     pub fn at_position(&self, position: Position) -> Option<Record> {
         let at = self
             .records
@@ -79,8 +81,8 @@ impl Cache {
             .cloned()
     }
 
-    /// The bytes `position..position + len` of the log, when all of them are held. Not copied when they
-    /// lie within one payload.
+    /// Returns the log bytes `position..position + len` if all are cached. A range within one
+    /// payload is returned without copying.
     pub fn slice(&self, position: Position, len: usize, group: u32) -> Option<Bytes> {
         let end = position.checked_add(len as u64)?;
         let first = self.records.front()?.position;
@@ -113,7 +115,7 @@ impl Cache {
     }
 }
 
-/// Appends the part of `bytes`, which begin at `at`, that lies in `from..to`.
+/// Appends to `into` the part of `bytes` that lies in `from..to`. `bytes` starts at position `at`.
 fn copy_overlap(into: &mut BytesMut, bytes: &[u8], at: Position, from: Position, to: Position) {
     let end = at + bytes.len() as u64;
     let (start, stop) = (at.max(from), end.min(to));

@@ -1,4 +1,4 @@
-//! State that the log handle, the readers and the writer share.
+//! In-memory state that the log handle, the readers and the writer share.
 
 pub(crate) mod cache;
 pub(crate) mod open_files;
@@ -21,7 +21,7 @@ use super::repair::damaged_segments::DamagedSegments;
 use crate::env::{Files, LogFile, WriterMode};
 use crate::types::{AppliedMark, Checkpoint};
 
-/// What the log's callers, readers and writer share.
+/// Shared state of one open log.
 pub(crate) struct Shared {
     pub options: Options,
     pub log_dir: PathBuf,
@@ -31,9 +31,10 @@ pub(crate) struct Shared {
     pub state: Mutex<State>,
     pub queue: Queue,
     pub snapshots: Snapshots,
-    /// The directory was made empty, and what the node promised from an earlier one may be missing.
+    /// Whether the resync marker exists: the node may have lost votes or entries that it
+    /// acknowledged.
     pub needs_resync: AtomicBool,
-    /// There was no space to make the next segment in advance.
+    /// True if the disk was too full to preallocate the next segment.
     pub next_segment_missing: AtomicBool,
     pub damaged_segments: DamagedSegments,
     pub fatal: watch::Sender<Option<String>>,
@@ -41,16 +42,16 @@ pub(crate) struct Shared {
 
 #[derive(Default)]
 pub(crate) struct Snapshots {
-    /// Held while the copies are read or written.
+    /// Held while the snapshot files are read or written.
     pub copies: Mutex<()>,
-    /// Of the one that is durable.
+    /// Applied mark of the durable snapshot.
     pub mark: Mutex<Option<AppliedMark>>,
-    /// What the state machine wants to be the next one.
+    /// The checkpoint that the state machine has requested as the next snapshot.
     pub wanted: watch::Sender<Option<Checkpoint>>,
 }
 
 impl Shared {
-    /// The segment's file, for reading. Waits for the disk when it is not open. The error names the file.
+    /// Returns the segment's file for reading. Blocks if the file has to be opened.
     pub fn file(&self, segment: &Arc<Segment>) -> io::Result<Arc<dyn LogFile>> {
         if let Some(file) = self.state.lock().open_files.get(segment) {
             return Ok(file);
@@ -58,7 +59,7 @@ impl Shared {
         let file = self.files.open(&segment.path, false)?;
         let mut state = self.state.lock();
         if !state.holds(segment) {
-            // What was opened may be the file of the segment that took its place.
+            // The opened file may belong to a newer segment with the same name.
             return Err(io::ErrorKind::NotFound.into());
         }
         state.open_files.keep(segment, file.clone());

@@ -1,7 +1,6 @@
-//! Segment files that are open for reading: those that were read last. The others are opened when they are read, so
-//! that a log of any length gets along with a few descriptors.
+//! LRU cache of open segment files, so that a log of any length needs only a few descriptors.
 //!
-//! The log writer has a descriptor of its own for the segment that it writes to.
+//! The log writer has its own descriptor for the active segment.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,13 +8,14 @@ use std::sync::Arc;
 use crate::env::LogFile;
 use crate::log::format::segment::Segment;
 
-/// Segment files kept open for reading.
+/// Maximum number of segment files kept open for reading.
 const OPEN: usize = 16;
 
-/// Files by segment, not by name: a truncated segment and the one that takes its place have the same name.
+/// Open files, keyed by segment identity rather than by name: a truncated segment and its
+/// replacement have the same name.
 #[derive(Default)]
 pub(crate) struct OpenFiles {
-    /// The one used last at the end.
+    /// The most recently used file is last.
     files: VecDeque<(Arc<Segment>, Arc<dyn LogFile>)>,
 }
 
@@ -37,7 +37,7 @@ impl OpenFiles {
         self.files.push_back((segment.clone(), file));
     }
 
-    /// For segments that are about to be removed: an open file would keep its space.
+    /// Closes the files of segments that are about to be deleted, so that their space is freed.
     pub fn close(&mut self, dropped: &[Arc<Segment>]) {
         let goes = |kept: &Arc<Segment>| dropped.iter().any(|segment| Arc::ptr_eq(kept, segment));
         self.files.retain(|(kept, _)| !goes(kept));

@@ -1,4 +1,5 @@
-//! The one queue of everything that is to be written: appends, votes, truncations and purges, in order.
+//! The log writer's job queue. One queue orders all appends, votes, truncations, purges and
+//! repairs.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,31 +17,33 @@ use crate::log::format::vote::Vote;
 use crate::log::repair::patch::{Extent, Proven};
 use crate::types::{EntryId, Position};
 
-/// Called once with the outcome, from the log writer: must be quick.
+/// Completion callback of a job. The log writer calls it once, so it must not block.
 pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// A full segment, and the table of its entries.
+/// A sealed segment and its entry table.
 pub(crate) type Sealed = (Arc<Segment>, Arc<Table>);
 
-/// What is damaged, and to be written again.
+/// Damaged data that the writer must rewrite.
 pub(crate) enum Repair {
     Entries(Extent, Proven),
-    /// Headers and durable marks.
+    /// The header copies and durable marks of a segment.
     Header(Extent),
-    /// Those of the vote, and of this purge watermark.
+    /// The slots of the vote file and, with this watermark, of the `purged` file.
     Slots(Option<Purged>),
 }
 
-/// What the log writer does. `generation` counts truncations: a write planned before one says nothing
-/// about entries appended after it.
+/// A unit of work for the log writer.
+///
+/// `generation` counts truncations. Completing a write from an earlier generation must not mark
+/// later entries as durable.
 pub(crate) enum Job {
-    /// Entries of one segment.
+    /// Writes entries that all belong to one segment.
     Append {
         records: Vec<Record>,
         generation: u64,
         done: Option<Done>,
     },
-    /// The next entries go into a new segment.
+    /// Seals the active segment and starts a new one.
     Roll {
         segment: Arc<Segment>,
         sealed: Option<Sealed>,
@@ -49,7 +52,8 @@ pub(crate) enum Job {
         vote: Vote,
         done: Done,
     },
-    /// `keep` becomes the active segment and ends at `end`; `dropped` go, oldest first.
+    /// Makes `keep` the active segment, truncates it at `end`, and deletes `dropped`, which is
+    /// sorted oldest first.
     Truncate {
         keep: Option<Arc<Segment>>,
         dropped: Vec<Arc<Segment>>,
@@ -58,7 +62,7 @@ pub(crate) enum Job {
         generation: u64,
         done: Done,
     },
-    /// `dropped` go, oldest first. With `all`, no segment is left.
+    /// Saves the watermark and deletes `dropped`. If `all` is set, no segment remains.
     Purge {
         purged: Purged,
         dropped: Vec<Arc<Segment>>,
@@ -70,13 +74,13 @@ pub(crate) enum Job {
         what: Box<Repair>,
         done: Done,
     },
-    /// Tries again to make the next segment's file, if there was no space for it.
+    /// Retries the preallocation of the next segment after the disk was full.
     Prepare,
-    /// Answers when everything before it is done.
+    /// Completes when all earlier jobs have completed.
     Barrier {
         done: Done,
     },
-    /// Ends the writer after everything before it.
+    /// Stops the writer after all earlier jobs.
     Close {
         done: Done,
     },
@@ -90,7 +94,7 @@ impl Job {
         }
     }
 
-    /// Answers without doing anything.
+    /// Completes the job with `error` without executing it. A `Close` job succeeds.
     pub fn fail(self, error: impl Fn() -> io::Error) {
         match self {
             Job::Append { done, .. } => {
@@ -126,7 +130,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Queues a job; hands it back when the writer has ended.
+    /// Queues a job, or returns it if the queue is closed.
     pub fn push(&self, job: Job) -> Result<(), Job> {
         let mut waiting = self.waiting.lock();
         if waiting.closed {
@@ -141,7 +145,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Takes jobs of up to about `limit` bytes, at least one when there is any.
+    /// Dequeues jobs of up to `limit` bytes in total, but at least one job if the queue is not
+    /// empty.
     pub fn take(&self, limit: u64) -> Vec<Job> {
         let mut waiting = self.waiting.lock();
         let jobs = drain(&mut waiting, limit);
@@ -150,7 +155,7 @@ impl Queue {
         jobs
     }
 
-    /// As [`Queue::take`], but waits for the first job, at most `timeout`.
+    /// Like [`Queue::take`], but blocks for up to `timeout` while the queue is empty.
     pub fn take_blocking(&self, limit: u64, timeout: Option<Duration>) -> Vec<Job> {
         let mut waiting = self.waiting.lock();
         while waiting.jobs.is_empty() {
@@ -168,13 +173,13 @@ impl Queue {
         jobs
     }
 
-    /// Resolves when a job may have come since the last take.
+    /// Resolves when a job may have been queued since the last take.
     pub async fn filled(&self) {
         self.filled_task.notified().await;
     }
 
-    /// Waits until fewer than `limit` bytes of entries wait.
-    pub async fn room(&self, limit: u64) {
+    /// Waits until fewer than `limit` bytes of entries are queued, or the queue is closed.
+    pub async fn wait_for_capacity(&self, limit: u64) {
         loop {
             let drained = self.drained.notified();
             tokio::pin!(drained);
@@ -189,7 +194,7 @@ impl Queue {
         }
     }
 
-    /// Refuses everything from now on and returns what is left.
+    /// Closes the queue and returns the remaining jobs.
     pub fn close(&self) -> Vec<Job> {
         let mut waiting = self.waiting.lock();
         waiting.closed = true;

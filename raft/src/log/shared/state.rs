@@ -1,7 +1,7 @@
-//! What the log knows in memory, and the plans that change it: append, truncate, purge.
+//! In-memory state of the log, and the append, truncate and purge operations on it.
 //!
-//! Pure bookkeeping under one lock. A plan is visible to readers at once; the jobs it returns make it so on
-//! disk, in the order of the plans.
+//! These operations do no I/O and run under one lock. Each is visible to readers immediately, and
+//! returns jobs that the writer applies to disk in the same order.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,10 +20,10 @@ use crate::log::format::table::Table;
 use crate::log::format::vote::Vote;
 use crate::types::{EntryId, Position};
 
-/// Tables of sealed segments kept in memory.
+/// Maximum number of cached entry tables of sealed segments.
 const TABLES: usize = 16;
 
-/// An entry on its way into the log.
+/// An entry to append, which has no position yet.
 #[derive(Clone, Debug)]
 pub(crate) struct NewEntry {
     pub kind: Kind,
@@ -36,28 +36,28 @@ pub(crate) struct State {
     pub group: u32,
     pub segment_bytes: u64,
     pub cache_bytes: u64,
-    /// Oldest first; the last one is active.
+    /// All segments, oldest first. The last one is the active segment.
     pub segments: Vec<Arc<Segment>>,
-    /// Entries of the last segment.
+    /// Entry table of the active segment.
     pub active: Option<Table>,
     pub cache: Cache,
     /// Position after the last entry.
     pub end: Position,
-    /// The last entry, or what was purged when there is none.
+    /// The last entry, or the last purged entry if the log is empty.
     pub last: Option<EntryId>,
     pub purged: Option<Purged>,
-    /// Everything before is in the files (maybe not durable).
+    /// All bytes before this position are written to the files, but not necessarily fsynced.
     pub written: Position,
-    /// The last durable entry and its end.
+    /// The last durable entry, which ends at `durable_end`.
     pub durable: Option<EntryId>,
     pub durable_end: Position,
     pub vote: Option<Vote>,
     pub committed: Option<EntryId>,
-    /// Counts truncations and purges of everything.
+    /// Incremented by every truncation, and by a purge of the whole log.
     pub generation: u64,
-    /// Why nothing can be written any more.
+    /// The error that stopped the writer, if any.
     pub failed: Option<String>,
-    /// Recently used tables of sealed segments, by first position; the newest last.
+    /// LRU cache of the entry tables of sealed segments. The most recently used table is last.
     pub tables: VecDeque<Arc<Table>>,
     pub open_files: OpenFiles,
 }
@@ -67,7 +67,7 @@ fn invalid(text: String) -> io::Error {
 }
 
 impl State {
-    /// First index that may be read.
+    /// Returns the first readable index.
     pub fn first_index(&self) -> u64 {
         let after_purged = self.purged.map_or(0, |purged| purged.id.index + 1);
         self.segments.first().map_or(after_purged, |first| {
@@ -75,12 +75,12 @@ impl State {
         })
     }
 
-    /// Index that the next entry gets; any will do in an empty log that was never purged.
+    /// Returns the index of the next entry, or `None` if the log is new and may start at any index.
     pub fn next_index(&self) -> Option<u64> {
         self.last.map(|last| last.index + 1)
     }
 
-    /// Place in `segments` of the one that holds `index`.
+    /// Returns the offset in `segments` of the segment that holds `index`.
     pub fn segment_of_index(&self, index: u64) -> Option<usize> {
         let after = self
             .segments
@@ -88,7 +88,7 @@ impl State {
         after.checked_sub(1)
     }
 
-    /// Place in `segments` of the one that holds `position`.
+    /// Returns the offset in `segments` of the segment that holds `position`.
     pub fn segment_of(&self, position: Position) -> Option<usize> {
         let after = self
             .segments
@@ -109,7 +109,7 @@ impl State {
             .map_or(self.end, |next| next.header.first)
     }
 
-    /// A recently used table.
+    /// Returns the cached entry table of the segment that starts at `first`.
     pub fn cached_table(&mut self, first: Position) -> Option<Arc<Table>> {
         let at = self.tables.iter().position(|table| table.first == first)?;
         let table = self.tables.remove(at)?;
@@ -125,7 +125,7 @@ impl State {
         self.tables.push_back(table);
     }
 
-    /// Takes entries in; returns the jobs that write them. All or nothing.
+    /// Appends all entries in memory, or none on error, and returns the jobs that write them.
     pub fn append(&mut self, entries: Vec<NewEntry>, done: Done) -> Result<Vec<Job>, io::Error> {
         if let Err(error) = self.check_append(&entries) {
             // The caller returns the error; the callback would report it twice.
@@ -139,7 +139,8 @@ impl State {
             let full = match (&self.active, self.segments.last()) {
                 (Some(table), Some(segment)) => {
                     let grown = table.used() + framed > segment.header.capacity;
-                    // So that the newest is found without reading the log, and what it changes begins with a segment.
+                    // A membership entry starts a segment, so that the newest membership can be
+                    // found without scanning the log.
                     let begins = entry.kind == Kind::Membership && !table.is_empty();
                     grown || begins || (table.is_empty() && table.next_index() != entry.id.index)
                 }
@@ -215,7 +216,7 @@ impl State {
         if let (Some(table), Some(full)) = (self.active.take(), self.segments.last()) {
             let full = full.clone();
             if table.is_empty() {
-                // Only possible where a log begins: nothing to keep.
+                // An empty segment exists only at the start of a log, and is replaced.
                 self.segments.pop();
             } else {
                 let table = Arc::new(table);
@@ -228,8 +229,9 @@ impl State {
         Job::Roll { segment, sealed }
     }
 
-    /// Forgets every entry after `keep`; `None` forgets all. `table` is that of the segment that holds
-    /// `keep`, when it is not the active one.
+    /// Removes every entry after index `keep`, or all entries if `keep` is `None`.
+    ///
+    /// If `keep` is in a sealed segment, `table` must be that segment's entry table.
     pub fn truncate_after(
         &mut self,
         keep: Option<u64>,
@@ -282,8 +284,8 @@ impl State {
         })
     }
 
-    /// Gives up every entry up to `upto`. When that is more than the log holds, the log goes on after it,
-    /// at position `end` (or where it is now).
+    /// Purges all entries up to and including `upto`. If `upto` is beyond the last entry, the log
+    /// continues after `upto` at position `end`, which defaults to the current end.
     pub fn purge(&mut self, upto: EntryId, end: Option<Position>, done: Done) -> Job {
         if self
             .purged
@@ -329,7 +331,7 @@ impl State {
         }
     }
 
-    /// The writer has written up to `end` and, if `durable`, synced it.
+    /// Records that the writer has written up to `end` and, if `durable` is set, fsynced it.
     pub fn progress(
         &mut self,
         generation: u64,

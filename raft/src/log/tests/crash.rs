@@ -1,5 +1,6 @@
-//! Random appends, truncations, votes and purges, with the power cut at a random moment: what was reported
-//! durable is there, and nothing contradicts what was asked for.
+//! Property test: random appends, truncations, votes and purges, with a power loss at a random
+//! point. Everything reported durable must survive, and the log must match a state that was
+//! requested.
 
 use std::future::Future;
 use std::io;
@@ -14,20 +15,20 @@ use crate::env::faulty::FaultyFiles;
 use crate::log::{Log, Vote};
 use crate::types::EntryId;
 
-/// Room for a handful of entries.
+/// Segment capacity that holds a few entries.
 const SEGMENT: u64 = 400;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// This many entries, of this many bytes each.
+    /// Append this many entries of this many bytes each.
     Append(u8, u16),
-    /// Forget this many entries, but none known to be durable for good.
+    /// Truncate this many entries, but no purged ones.
     Truncate(u8),
-    /// Vote in a new term, then append in it.
+    /// Vote in a new term, which later appends use.
     NewTerm,
-    /// Let the writer work.
+    /// Yield to the writer task.
     Wait,
-    /// Give up this many of the oldest entries.
+    /// Purge this many of the oldest entries.
     Purge(u8),
     Idle,
 }
@@ -46,17 +47,17 @@ fn step() -> impl Strategy<Value = Step> {
 type Entries = Vec<(u64, u64, String)>;
 type Answer = Pin<Box<dyn Future<Output = io::Result<()>>>>;
 
-/// What was asked of the log, and what it answered.
+/// Model of the operations requested from the log, and of those it has completed.
 #[derive(Default)]
 struct Model {
     term: u64,
-    /// Entries by index, from 0; purged ones too.
+    /// All entries by index, including purged entries.
     now: Entries,
     /// The whole log before each truncation.
     before: Vec<Entries>,
-    /// Truncations not answered yet: place in `before`.
+    /// Pending truncations, each with its offset in `before`.
     truncations: Vec<(usize, Answer)>,
-    /// How many of `before` are ruled out by answered truncations.
+    /// Number of states in `before` that completed truncations have ruled out.
     settled: usize,
     appends: Vec<(usize, oneshot::Receiver<io::Result<()>>)>,
     /// Entries of `now` that were reported durable.
@@ -64,7 +65,7 @@ struct Model {
     votes: Vec<(u64, Option<Answer>)>,
     voted: u64,
     purges: Vec<(u64, Option<Answer>)>,
-    /// First index that no answered or pending purge asked to give up.
+    /// First index that no completed or pending purge covers.
     purge_asked: u64,
     purge_done: u64,
     serial: u64,
@@ -94,12 +95,12 @@ impl Model {
         self.before.push(self.now.clone());
         self.now.truncate(keep);
         self.durable = self.durable.min(keep);
-        // Answers to appends of what is cut say nothing about what comes in its place.
+        // A completed append of truncated entries implies nothing about their replacements.
         self.appends.retain(|(end, _)| *end <= keep);
         let (log, last) = (log.clone(), keep.checked_sub(1).map(|last| last as u64));
         let answer: Answer = Box::pin(async move { log.truncate_after(last).await });
         self.truncations.push((self.before.len(), started(answer)));
-        // What follows a truncation is of a new term.
+        // Entries appended after a truncation belong to a new term.
         self.new_term_of(None);
     }
 
@@ -124,7 +125,7 @@ impl Model {
     fn purge(&mut self, log: &Log, count: u8) {
         self.collect();
         let upto = self.purge_asked + u64::from(count);
-        // Only what is durable is ever applied, and only what is applied is purged.
+        // A real node purges only applied entries, and these are durable.
         if upto > self.durable as u64 || upto == 0 {
             return;
         }
@@ -136,7 +137,7 @@ impl Model {
         self.purges.push((upto, Some(started(answer))));
     }
 
-    /// Takes in what was answered.
+    /// Records the operations that have completed.
     fn collect(&mut self) {
         let mut durable = self.durable;
         self.appends.retain_mut(|(end, answer)| {
@@ -179,22 +180,19 @@ impl Model {
         }
     }
 
-    /// Compares with the log after a crash, and goes on from what it holds.
+    /// Checks the recovered log against the model, then resets the model to that log.
     fn check(&mut self, found: &Entries, purged: Option<EntryId>, vote: Option<Vote>) {
         let first = purged.map_or(0, |purged| purged.index + 1);
         assert!(
             self.purge_done <= first && first <= self.purge_asked,
-            "purged before {first}, answered {}, asked {}",
+            "purged before {first}, completed {}, requested {}",
             self.purge_done,
             self.purge_asked
         );
         let end = first as usize + found.len();
         let versions = || self.before[self.settled..].iter().chain([&self.now]);
         let fits = |version: &Entries| version.get(first as usize..end) == Some(&found[..]);
-        assert!(
-            versions().any(fits),
-            "{found:?} is no part of what was asked for"
-        );
+        assert!(versions().any(fits), "{found:?} matches no requested state");
         let kept = self.now[..self.durable].iter().skip(first as usize);
         assert!(
             kept.clone().count() <= found.len()
@@ -204,7 +202,7 @@ impl Model {
         );
         let voted = vote.map_or(0, |vote| vote.term);
         let asked = self.votes.iter().map(|(term, _)| *term);
-        assert!(voted >= self.voted, "forgot the vote of {}", self.voted);
+        assert!(voted >= self.voted, "lost the vote of term {}", self.voted);
         assert!(voted == 0 || asked.clone().any(|term| term == voted) || voted == self.voted);
         for term in asked.filter(|term| *term > voted) {
             assert!(
@@ -229,7 +227,7 @@ impl Model {
     }
 }
 
-/// Polls once, so that the call is queued in its turn.
+/// Polls the future once, so that its job is queued in order.
 fn started(mut answer: Answer) -> Answer {
     match answer.as_mut().now_or_never() {
         None => answer,
@@ -239,7 +237,7 @@ fn started(mut answer: Answer) -> Answer {
 
 async fn round(files: &FaultyFiles, model: &mut Model, steps: &[Step]) {
     let Ok(log) = open(files, SEGMENT) else {
-        // Only the power cut may keep it from opening; `check` opens without one.
+        // Only the scheduled power loss can make this fail. The caller reopens the log without one.
         return;
     };
     model.new_term(&log);
@@ -269,7 +267,7 @@ async fn survives(seed: u64, rounds: Vec<(Vec<Step>, u64)>) {
         files.power_cycle();
         let log = match open(&files, SEGMENT) {
             Ok(log) => log,
-            Err(error) => panic!("does not open after a power cut: {error}"),
+            Err(error) => panic!("the log does not open after a power loss: {error}"),
         };
         let found = contents(&log).await;
         model.check(&found, log.purged(), log.vote());
@@ -279,24 +277,30 @@ async fn survives(seed: u64, rounds: Vec<(Vec<Step>, u64)>) {
 }
 
 #[tokio::test]
-async fn a_new_directory_counts_as_unfilled_wherever_its_first_start_is_cut_off() {
+async fn a_new_directory_needs_resync_wherever_its_first_start_is_interrupted() {
     for power in 0..60 {
         let files = FaultyFiles::new(power);
         files.cut_after(power);
         let begun = open(&files, SEGMENT);
         let opened = begun.is_ok();
-        let filled = match &begun {
+        let resynced = match &begun {
             Ok(log) => log.mark_resynced().await.is_ok(),
             Err(_) => false,
         };
         drop(begun);
         files.power_cycle();
         let log = open(&files, SEGMENT).expect("opens");
-        if filled {
-            assert!(!log.needs_resync(), "filled, and forgotten after {power}");
+        if resynced {
+            assert!(
+                !log.needs_resync(),
+                "the marker came back after a power loss at {power}"
+            );
         }
         if !opened {
-            assert!(log.needs_resync(), "looks filled after a cut at {power}");
+            assert!(
+                log.needs_resync(),
+                "no marker after a power loss at {power}"
+            );
         }
     }
 }
@@ -305,7 +309,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_was_reported_durable_survives_any_power_cut(
+    fn data_reported_durable_survives_any_power_loss(
         seed in any::<u64>(),
         rounds in prop::collection::vec((prop::collection::vec(step(), 1..25), 0..120u64), 1..5),
     ) {

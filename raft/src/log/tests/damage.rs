@@ -1,4 +1,5 @@
-//! Damaged files: what is cut, what is refused, what is rebuilt, and that bad bytes are never served.
+//! Tests of damaged files: which damage is truncated, rejected or rebuilt, and that damaged bytes
+//! are never served.
 
 use super::support::*;
 use crate::env::Files;
@@ -10,13 +11,13 @@ const BIG: u64 = 8192;
 const HEADER: usize = 16384;
 const FRAMED: usize = 58;
 
-/// A log of three entries that are known to be durable and three that are not, as after a crash.
+/// Returns a crashed log with three entries before the durable mark and three beyond it.
 async fn crashed() -> FaultyFiles {
     let files = FaultyFiles::new(1);
     let log = open(&files, BIG).expect("opens");
     vote_in(&log, 1).await;
     append_all(&log, 1, 0, &["00", "01", "02"]).await;
-    // A quiet moment: the mark is written. (Time is simulated.)
+    // An idle period in simulated time makes the writer update the mark.
     tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     append_all(&log, 1, 3, &["03", "04", "05"]).await;
     files.fork()
@@ -33,7 +34,7 @@ async fn reopened(files: &FaultyFiles, tail: Vec<u8>) -> Result<usize, OpenError
             (1, at as u64, &*format!("{at:02}"))
         );
     }
-    // Whatever was cut stays away, also under a shorter append and another crash.
+    // Truncated entries must not reappear after a shorter append and another crash.
     let next = read.len() as u64;
     append_all(&log, 2, next, &["n"]).await;
     copy.power_cycle();
@@ -59,7 +60,7 @@ async fn a_tail_torn_at_any_byte_loses_only_the_torn_entries() {
         let found = reopened(&files, whole[..cut].to_vec())
             .await
             .expect("opens");
-        assert_eq!(found, expected, "cut at {cut}");
+        assert_eq!(found, expected, "truncated at {cut}");
         let mut zeros = whole.clone();
         zeros[cut..].fill(0);
         let found = reopened(&files, zeros).await.expect("opens");
@@ -74,7 +75,7 @@ async fn a_tail_torn_at_any_byte_loses_only_the_torn_entries() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_entries_after_the_tail_are_not_taken_for_new_ones() {
+async fn stale_entries_after_the_tail_are_not_accepted() {
     let files = crashed().await;
     let whole = bytes(&files);
     let from = |entry: usize| HEADER + entry * FRAMED..HEADER + (entry + 1) * FRAMED;
@@ -89,14 +90,14 @@ async fn old_entries_after_the_tail_are_not_taken_for_new_ones() {
             assert_eq!(
                 found,
                 target.min(6),
-                "entry {source} at the place of {target}"
+                "entry {source} copied over entry {target}"
             );
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hole_before_later_entries_cuts_them_too() {
+async fn entries_after_a_hole_in_the_tail_are_truncated() {
     let files = crashed().await;
     let mut hole = bytes(&files);
     hole[HEADER + 3 * FRAMED..HEADER + 4 * FRAMED].fill(0);
@@ -104,7 +105,7 @@ async fn a_hole_before_later_entries_cuts_them_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn damage_before_the_durable_mark_is_refused_and_nothing_is_changed() {
+async fn damage_before_the_durable_mark_is_rejected_without_changes() {
     let files = crashed().await;
     let whole = bytes(&files);
     for at in HEADER..HEADER + 3 * FRAMED {
@@ -125,13 +126,13 @@ async fn damage_before_the_durable_mark_is_refused_and_nothing_is_changed() {
         assert_eq!(*path, segment_path(0));
         assert_eq!(*offset as usize, HEADER + (at - HEADER) / FRAMED * FRAMED);
         assert_eq!(*durable as usize, 3 * FRAMED);
-        assert_eq!(bytes(&copy), flipped, "the file was touched");
+        assert_eq!(bytes(&copy), flipped, "the file was modified");
     }
 }
 
-/// Under load there is no quiet moment, and a few groups can be most of a segment.
+/// Under load the writer is never idle, and a few batches can fill most of a segment.
 #[tokio::test(start_paused = true)]
-async fn damage_far_behind_the_newest_entries_is_no_torn_tail() {
+async fn damage_far_before_the_end_is_not_a_torn_tail() {
     const SEGMENT: u64 = 12 << 20;
     let files = FaultyFiles::new(1);
     let log = open(&files, SEGMENT).expect("opens");
@@ -148,10 +149,10 @@ async fn damage_far_behind_the_newest_entries_is_no_torn_tail() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_whole_entry_that_this_program_does_not_know_is_refused_and_not_cut() {
+async fn an_intact_entry_of_an_unknown_format_is_rejected_and_not_truncated() {
     let files = crashed().await;
     let at = HEADER + 4 * FRAMED;
-    // Kind, version, group.
+    // Offsets of the kind, the version and the group tag.
     for changed in [12, 13, 16] {
         let mut other = bytes(&files);
         let entry = &mut other[at..at + FRAMED];
@@ -166,13 +167,13 @@ async fn a_whole_entry_that_this_program_does_not_know_is_refused_and_not_cut() 
         };
         assert_eq!(*offset as usize, at);
         assert!(entry.starts_with("4 ("), "{entry}");
-        assert_eq!(bytes(&copy), other, "the file was touched");
+        assert_eq!(bytes(&copy), other, "the file was modified");
         assert!(!inspected(&copy).1.sound());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_mark_falls_back_to_the_other_and_two_are_refused() {
+async fn one_damaged_mark_is_tolerated_and_two_are_rejected() {
     let files = crashed().await;
     let mut one = bytes(&files);
     one[4096] ^= 1;
@@ -188,7 +189,7 @@ async fn a_damaged_mark_falls_back_to_the_other_and_two_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_header_falls_back_to_its_copy_and_two_are_refused() {
+async fn one_damaged_header_copy_is_tolerated_and_two_are_rejected() {
     let files = crashed().await;
     for at in 0..72 {
         let mut header = bytes(&files);
@@ -210,7 +211,7 @@ async fn a_missing_or_damaged_entry_table_is_rebuilt() {
         flipped[at] ^= 4;
         variants.push(flipped);
     }
-    // The table of another segment is no better.
+    // The valid table of another segment must be rebuilt too.
     variants.push(
         files
             .bytes(&segment_path(0).with_extension("entries"))
@@ -249,7 +250,7 @@ async fn damage_in_a_sealed_segment_is_found_when_it_is_read_and_never_served() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_missing_or_short_segment_is_refused() {
+async fn a_missing_or_short_segment_is_rejected() {
     let files = three_segments().await;
     for first in [0, 116] {
         let missing = files.fork();
@@ -264,7 +265,7 @@ async fn a_missing_or_short_segment_is_refused() {
     }
 }
 
-/// Inspects a directory: how many entries it holds, and what was found wrong.
+/// Inspects the directory, and returns the number of valid entries and the report.
 fn inspected(files: &FaultyFiles) -> (usize, crate::log::inspect::Report) {
     let mut entries = 0;
     let report =
@@ -274,7 +275,7 @@ fn inspected(files: &FaultyFiles) -> (usize, crate::log::inspect::Report) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_inspection_finds_nothing_wrong_with_a_sound_directory() {
+async fn inspection_reports_nothing_for_an_intact_directory() {
     let (entries, report) = inspected(&three_segments().await);
     assert_eq!(entries, 6);
     assert_eq!(report.findings, []);
@@ -289,7 +290,7 @@ async fn an_inspection_finds_nothing_wrong_with_a_sound_directory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_inspection_misses_the_segments_that_a_start_misses() {
+async fn inspection_and_recovery_detect_the_same_missing_segments() {
     for first in [0, 116, 232] {
         let files = three_segments().await;
         files.remove(&segment_path(first)).expect("removed");
@@ -299,7 +300,7 @@ async fn an_inspection_misses_the_segments_that_a_start_misses() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_inspection_does_not_miss_a_segment_that_it_cannot_read() {
+async fn inspection_does_not_report_an_unreadable_segment_as_missing() {
     for first in [0, 116, 232] {
         let files = three_segments().await;
         let mut damaged = files.bytes(&segment_path(first)).expect("the segment");
@@ -316,7 +317,7 @@ async fn an_inspection_does_not_miss_a_segment_that_it_cannot_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_inspection_notices_an_old_vote_file() {
+async fn inspection_detects_a_stale_vote_file() {
     let files = three_segments().await;
     let path = std::path::Path::new(DIR).join(VOTE);
     let old = files.bytes(&path).expect("the vote file");
@@ -335,7 +336,7 @@ async fn an_inspection_notices_an_old_vote_file() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_inspection_names_damage_and_tells_a_torn_tail_from_it() {
+async fn inspection_locates_damage_and_distinguishes_it_from_a_torn_tail() {
     let files = three_segments().await;
     let mut flipped = bytes(&files);
     flipped[HEADER + FRAMED + 57] ^= 1;
@@ -348,7 +349,7 @@ async fn an_inspection_names_damage_and_tells_a_torn_tail_from_it() {
         (finding.offset as usize, finding.index),
         (HEADER + FRAMED, Some(1))
     );
-    assert_eq!(bytes(&files), flipped, "an inspection changes nothing");
+    assert_eq!(bytes(&files), flipped, "inspection modified the file");
 
     let torn = crashed().await;
     let mut tail = bytes(&torn);
@@ -367,7 +368,7 @@ fn segments(files: &FaultyFiles) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn the_newest_segments_are_missed_wherever_the_log_ends_without_them() {
+async fn missing_newest_segments_are_detected() {
     let files = three_segments().await;
     let names = segments(&files);
     assert_eq!(names.len(), 3);
@@ -389,7 +390,7 @@ async fn the_newest_segments_are_missed_wherever_the_log_ends_without_them() {
 }
 
 #[tokio::test]
-async fn a_segment_that_was_truncated_away_is_not_missed() {
+async fn a_segment_removed_by_truncation_is_not_reported_missing() {
     let files = three_segments().await;
     let log = open(&files, 120).expect("opens");
     log.truncate_after(Some(0)).await.expect("truncates");

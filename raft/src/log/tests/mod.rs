@@ -8,5 +8,5 @@ mod repair;
 mod segments;
 mod snapshot;
 pub(crate) mod support;
-mod tail_copy;
 mod thread;
+mod truncate;

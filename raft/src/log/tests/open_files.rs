@@ -1,4 +1,5 @@
-//! A log of many segments: few files are open, whatever is read, and a file that is gone is said to be.
+//! Tests of the open-file cache: a log with many segments needs few descriptors, and a missing file
+//! is reported.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -9,7 +10,7 @@ use crate::env::faulty::FaultyFiles;
 use crate::log::{ReadError, inspect};
 use crate::types::EntryId;
 
-/// Room for one entry with a payload of three bytes.
+/// Segment capacity for one entry with a three-byte payload.
 const ONE: u64 = 60;
 const SEGMENTS: u64 = 300;
 
@@ -49,7 +50,7 @@ async fn a_log_of_many_segments_needs_few_open_files() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sealed_segment_whose_file_is_gone_is_named_and_the_rest_goes_on() {
+async fn a_missing_sealed_segment_fails_only_its_own_reads() {
     let files = three_segments().await;
     let log = open(&files, 120).expect("opens");
     files.remove(&segment_path(0)).expect("removed");
@@ -59,7 +60,12 @@ async fn a_sealed_segment_whose_file_is_gone_is_named_and_the_rest_goes_on() {
             if *path == segment_path(0) && source.kind() == ErrorKind::NotFound),
         "{error}"
     );
-    assert_eq!(log.reader().read_cached(0, 58).expect("not known"), None);
+    assert_eq!(
+        log.reader()
+            .read_cached(0, 58)
+            .expect("a cache miss is not an error"),
+        None
+    );
     let error = log.read_entries(0..2, u64::MAX).await.expect_err("gone");
     assert!(error.to_string().contains(".seg"), "{error}");
     append_all(&log, 1, 6, &["06"]).await;
@@ -67,9 +73,10 @@ async fn a_sealed_segment_whose_file_is_gone_is_named_and_the_rest_goes_on() {
     assert_eq!(rest.len(), 5);
 }
 
-/// Readers find a segment in the log first and open its file then.
+/// A reader looks up a segment first and opens its file later, so the file can be replaced in
+/// between.
 #[tokio::test(start_paused = true)]
-async fn a_segment_that_left_the_log_is_not_read_from_the_file_in_its_place() {
+async fn a_removed_segment_is_not_read_from_its_replacement_file() {
     let files = three_segments().await;
     let log = open(&files, 120).expect("opens");
     let segments = log.shared.state.lock().segments.clone();

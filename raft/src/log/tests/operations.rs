@@ -1,4 +1,4 @@
-//! The log as its callers see it: appending, rolling, truncating, purging, reopening, failing.
+//! Tests of the [`Log`] API: append, segment roll, truncate, purge, reopen, and I/O failures.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::log::{FlushMode, Log, OpenError, Vote};
 use crate::types::EntryId;
 
 const BIG: u64 = 1 << 16;
-/// Room for two entries with payloads of two bytes.
+/// Segment capacity for two entries with two-byte payloads.
 const TWO: u64 = 120;
 
 fn numbered(range: std::ops::Range<u64>, term: u64) -> Vec<(u64, u64, String)> {
@@ -25,7 +25,7 @@ async fn append_numbered(log: &Log, range: std::ops::Range<u64>, term: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_appended_is_there_after_reopening() {
+async fn appended_entries_survive_reopening() {
     let files = FaultyFiles::new(1);
     let log = open(&files, BIG).expect("opens");
     append_numbered(&log, 0..5, 1).await;
@@ -55,8 +55,8 @@ async fn entries_can_be_read_before_they_are_written() {
     assert_eq!(log.durable().map(|id| id.index), Some(4));
 }
 
-/// After a restart memory holds only what was appended since: a range that begins in the file and ends in
-/// what is not written yet comes from both.
+/// After a restart the cache holds only new entries, so one range can span the file and the
+/// unwritten entries in the cache.
 #[tokio::test(start_paused = true)]
 async fn a_range_across_the_written_end_is_read_from_file_and_memory() {
     let files = FaultyFiles::new(1);
@@ -76,7 +76,7 @@ async fn a_range_across_the_written_end_is_read_from_file_and_memory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_of_appends_takes_one_sync() {
+async fn a_batch_of_appends_takes_one_fsync() {
     let files = FaultyFiles::new(1);
     let log = open(&files, BIG).expect("opens");
     append_numbered(&log, 0..1, 1).await;
@@ -136,7 +136,7 @@ async fn an_entry_larger_than_a_segment_gets_one_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_is_bounded_in_bytes_but_never_empty() {
+async fn a_read_respects_the_byte_limit_but_is_never_empty() {
     let files = FaultyFiles::new(1);
     for cached in [0, BIG as usize] {
         let mut options = options(BIG);
@@ -151,7 +151,7 @@ async fn an_answer_is_bounded_in_bytes_but_never_empty() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn entries_that_do_not_follow_are_refused() {
+async fn non_contiguous_entries_are_rejected() {
     let files = FaultyFiles::new(1);
     let log = open(&files, BIG).expect("opens");
     append_numbered(&log, 0..3, 2).await;
@@ -173,7 +173,7 @@ async fn a_shorter_append_after_a_truncation_never_resurrects_old_entries() {
         let mut expected = numbered(0..keep + 1, 1);
         expected.push((2, keep + 1, "new".to_string()));
         assert_eq!(contents(&log).await, expected);
-        // Neither at once nor after a power cut.
+        // The old entries must not reappear after a power loss either.
         files.power_cycle();
         let log = open(&files, 58 * 4).expect("opens again");
         assert_eq!(contents(&log).await, expected, "kept up to {keep}");
@@ -194,11 +194,11 @@ async fn everything_can_be_truncated() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_truncation_overtaken_by_appends_keeps_the_new_entries_readable() {
+async fn entries_appended_during_a_truncation_stay_readable() {
     let files = FaultyFiles::new(1);
     let log = open(&files, TWO).expect("opens");
     append_numbered(&log, 0..2, 1).await;
-    // Nothing of this is written yet when the truncation is planned.
+    // These entries are still unwritten when the truncation is queued.
     let old = queue(&log, (2..8).map(|index| entry(1, index, "old")).collect());
     let truncated = {
         let log = log.clone();
@@ -219,7 +219,7 @@ async fn a_truncation_overtaken_by_appends_keeps_the_new_entries_readable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_purge_removes_whole_segments_and_is_remembered() {
+async fn a_purge_deletes_whole_segments_and_is_durable() {
     let files = FaultyFiles::new(1);
     let log = open(&files, TWO).expect("opens");
     append_numbered(&log, 0..7, 1).await;
@@ -236,7 +236,7 @@ async fn a_purge_removes_whole_segments_and_is_remembered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_purge_beyond_the_end_begins_the_log_anew() {
+async fn a_purge_beyond_the_end_restarts_the_log_at_the_given_position() {
     let files = FaultyFiles::new(1);
     let log = open(&files, TWO).expect("opens");
     append_numbered(&log, 0..5, 1).await;
@@ -297,7 +297,7 @@ async fn a_vote_is_read_back_after_reopening() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_directory_in_use_is_refused_until_its_log_is_closed() {
+async fn a_directory_in_use_is_rejected_until_its_log_is_closed() {
     let files = FaultyFiles::new(1);
     let log = open(&files, BIG).expect("opens");
     assert!(matches!(open(&files, BIG), Err(OpenError::Locked { .. })));
@@ -306,7 +306,7 @@ async fn a_directory_in_use_is_refused_until_its_log_is_closed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_directory_of_another_node_or_group_is_refused() {
+async fn a_directory_of_another_node_or_group_is_rejected() {
     let files = FaultyFiles::new(1);
     open(&files, BIG)
         .expect("opens")
@@ -325,7 +325,7 @@ async fn a_directory_of_another_node_or_group_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_without_an_identity_is_refused() {
+async fn a_log_without_an_identity_is_rejected() {
     let files = FaultyFiles::new(1);
     let log = open(&files, BIG).expect("opens");
     append_numbered(&log, 0..1, 1).await;
@@ -335,7 +335,7 @@ async fn a_log_without_an_identity_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_vote_file_is_refused() {
+async fn a_lost_vote_file_is_rejected() {
     let files = FaultyFiles::new(1);
     open(&files, BIG)
         .expect("opens")
@@ -363,7 +363,7 @@ async fn a_failed_sync_or_write_is_final() {
         assert!(truncate.is_err());
         fatal.changed().await.expect("told");
         assert!(fatal.borrow().is_some());
-        // The disk works again; the log must not find out.
+        // The disk works again, but the log must not use it.
         let syncs = files.count(Op::Sync);
         assert!(append(&log, vec![entry(1, 1, "x")]).await.is_err());
         assert!(log.save_vote(Vote::default()).await.is_err());
@@ -374,7 +374,7 @@ async fn a_failed_sync_or_write_is_final() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_start_reads_after_a_failed_sync_survives_a_power_cut() {
+async fn entries_recovered_after_a_failed_fsync_survive_a_power_loss() {
     for seed in 0..30 {
         let files = FaultyFiles::new(seed);
         if seed % 2 == 0 {
@@ -385,14 +385,15 @@ async fn what_a_start_reads_after_a_failed_sync_survives_a_power_cut() {
         files.fail_after(Op::Sync, 0);
         assert!(append(&log, vec![entry(1, 2, "x")]).await.is_err());
         log.close().await.expect_err("the log has failed");
-        // The entry was never acknowledged: it may be lost now, but not after it was counted as durable.
+        // The entry was never acknowledged, so recovery may drop it. Once recovery reports it
+        // durable, it must survive.
         let log = open(&files, BIG).expect("opens");
         let found = log.durable().expect("entries").index;
         assert_eq!(found, if seed % 2 == 0 { 2 } else { 1 });
         append_numbered(&log, found + 1..found + 2, 1).await;
         log.close().await.expect("closes");
         files.power_cycle();
-        let log = open(&files, BIG).expect("opens after the power cut");
+        let log = open(&files, BIG).expect("opens after the power loss");
         let last = EntryId {
             term: 1,
             index: found + 1,
@@ -403,7 +404,7 @@ async fn what_a_start_reads_after_a_failed_sync_survives_a_power_cut() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_vote_that_a_start_reads_after_a_failed_sync_survives_a_power_cut() {
+async fn a_vote_recovered_after_a_failed_fsync_survives_a_power_loss() {
     for seed in 0..30 {
         let files = FaultyFiles::new(seed);
         if seed % 2 == 0 {
@@ -423,13 +424,13 @@ async fn a_vote_that_a_start_reads_after_a_failed_sync_survives_a_power_cut() {
         assert_eq!(found.is_some(), seed % 2 == 0);
         log.close().await.expect("closes");
         files.power_cycle();
-        let log = open(&files, BIG).expect("opens after the power cut");
+        let log = open(&files, BIG).expect("opens after the power loss");
         assert_eq!(log.vote(), found);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn asynchronous_flushing_answers_after_the_write_and_syncs_on_a_timer() {
+async fn async_flush_acknowledges_after_the_write_and_fsyncs_on_a_timer() {
     let files = FaultyFiles::new(1);
     let mut options = options(BIG);
     options.flush = FlushMode::Async {
@@ -446,7 +447,7 @@ async fn asynchronous_flushing_answers_after_the_write_and_syncs_on_a_timer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quiet_log_records_how_far_it_is_durable() {
+async fn an_idle_log_updates_its_durable_mark() {
     let files = FaultyFiles::new(1);
     let log = open(&files, BIG).expect("opens");
     append_numbered(&log, 0..3, 1).await;
@@ -454,7 +455,7 @@ async fn a_quiet_log_records_how_far_it_is_durable() {
     tokio::time::sleep(Duration::from_millis(300)).await;
     let syncs = files.count(Op::Sync);
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(files.count(Op::Sync), syncs, "quiet means quiet");
+    assert_eq!(files.count(Op::Sync), syncs, "an idle log must not fsync");
     files.power_cycle();
     let log = open(&files, BIG).expect("opens again");
     assert_eq!(log.committed(), Some(EntryId { term: 1, index: 2 }));
@@ -467,13 +468,14 @@ async fn a_quiet_log_records_how_far_it_is_durable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_segment_costs_three_syncs_and_a_directory_s() {
+async fn a_new_segment_costs_three_file_fsyncs_and_one_directory_fsync() {
     let files = FaultyFiles::new(1);
     let log = open(&files, TWO).expect("opens");
     append_numbered(&log, 0..2, 1).await;
     let count = || (files.count(Op::Sync), files.count(Op::SyncDir));
     let before = count();
     append_numbered(&log, 2..3, 1).await;
-    // Its empty file (made in advance where there are threads), its header, the vote file; then the entry.
+    // The preallocated file (in the background in production), its header and the vote file, plus
+    // the entry itself.
     assert_eq!((count().0 - before.0, count().1 - before.1), (4, 1));
 }

@@ -1,4 +1,5 @@
-//! Which copies of other nodes are taken for damaged entries, and what an open log mends by itself.
+//! Tests of repair: which copies from other nodes are accepted, and which damage an open log
+//! repairs locally.
 
 use std::ops::Range;
 use std::path::Path;
@@ -14,7 +15,8 @@ const BIG: u64 = 8192;
 const HEADER: usize = HEADER_BYTES as usize;
 const FRAMED: usize = 58;
 
-/// A closed log with an entry for each digit, which is its term. All are equally long: only ids tell two logs apart.
+/// Returns a closed log with one entry per digit of `terms`, in that term. All entries have the
+/// same length, so only their ids distinguish two logs.
 async fn log_of(terms: &str) -> FaultyFiles {
     let files = FaultyFiles::new(1);
     let log = open(&files, BIG).expect("opens");
@@ -29,7 +31,7 @@ fn directory(files: &FaultyFiles) -> Directory {
     Directory::new(Arc::new(files.clone()), Path::new(DIR), "g")
 }
 
-/// Changes bytes under whoever has the file open.
+/// Corrupts bytes in place, so that open handles see the change.
 fn flip(files: &FaultyFiles, path: &Path, range: Range<usize>) {
     let bytes = files.bytes(path).expect("the file");
     let flipped: Vec<u8> = bytes[range.clone()].iter().map(|byte| byte ^ 4).collect();
@@ -49,7 +51,8 @@ fn proven(extent: &Extent, other: &FaultyFiles) -> Option<Proven> {
     patch.take_proven()
 }
 
-/// Whether the bytes are repaired, durably and exactly; if not, nothing was proven.
+/// Damages a byte range and repairs it from `other`. Returns false if no copy could be proven.
+/// Asserts that a repair is exact and durable.
 fn is_repaired(own: &FaultyFiles, damaged: Range<usize>, other: &FaultyFiles) -> bool {
     let (files, path) = (own.fork(), segment_path(0));
     flip(&files, &path, HEADER + damaged.start..HEADER + damaged.end);
@@ -60,21 +63,24 @@ fn is_repaired(own: &FaultyFiles, damaged: Range<usize>, other: &FaultyFiles) ->
     };
     locked.write(&entries).expect("written");
     files.power_cycle();
-    assert!(files.bytes(&path) == own.bytes(&path), "other bytes");
+    assert!(
+        files.bytes(&path) == own.bytes(&path),
+        "the repaired file differs"
+    );
     true
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_is_taken_only_where_own_files_prove_its_index_and_term() {
+async fn a_copy_is_accepted_only_if_local_data_proves_its_index_and_term() {
     for (own, damaged, other, expected) in [
         ("1111", 1..2, "1111", true),
         ("1234", 0..4, "1234", true),
-        // Proven by the entry behind it, however the other log goes on.
+        // Proven by the following local entry, however the other log continues.
         ("1244", 1..2, "1233", true),
         ("1244", 1..2, "12", true),
         // Proven by the durable mark.
         ("1122", 3..4, "11223", true),
-        // An entry of a leader that was replaced, there or here.
+        // One of the two logs has an entry from a deposed leader.
         ("1333", 1..2, "1222", false),
         ("1333", 1..2, "1111", false),
         ("1222", 1..2, "1333", false),
@@ -82,7 +88,7 @@ async fn a_copy_is_taken_only_where_own_files_prove_its_index_and_term() {
         ("1113", 3..4, "1112", false),
         ("1112", 3..4, "1113", false),
         ("1333", 1..4, "1222", false),
-        // The first copy is right, but nothing that is left says so.
+        // The first copy is correct, but no intact local data proves it.
         ("1244", 1..3, "1233", false),
         ("1111", 2..3, "11", false),
     ] {
@@ -117,7 +123,7 @@ async fn a_patch_is_not_written_over_entries_that_came_after_a_truncation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_block_after_the_other_may_go_bad_with_a_check_in_between() {
+async fn a_check_repairs_each_damaged_block_before_the_next_one_fails() {
     let files = three_segments().await;
     let [vote, id] = [VOTE, NODE_ID].map(|name| Path::new(DIR).join(name));
     let table = segment_path(0).with_extension("entries");
@@ -142,7 +148,7 @@ async fn one_block_after_the_other_may_go_bad_with_a_check_in_between() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_directory_of_another_format_is_refused_and_not_taken_for_damage() {
+async fn a_directory_of_another_format_version_is_not_treated_as_damaged() {
     for version in [1, 3] {
         let (files, path) = (three_segments().await, Path::new(DIR).join(NODE_ID));
         let mut bytes = files.bytes(&path).expect("the file")[..29].to_vec();

@@ -1,4 +1,5 @@
-//! What a start finds after one that was cut short: a segment that was never begun, names that no disk has.
+//! Tests of recovery after an interrupted segment roll: a segment file that was never written, and
+//! directory entries that are not durable.
 
 use super::support::*;
 use crate::env::Files;
@@ -6,11 +7,11 @@ use crate::env::faulty::{FaultyFiles, Op};
 use crate::log::OpenError;
 
 const TWO: u64 = 120;
-/// Where the third of [`three_segments`] begins and ends.
+/// Position range of the third segment of [`three_segments`].
 const LAST: std::ops::Range<u64> = 232..348;
 
-/// As [`three_segments`], with the file of a fourth one that nothing was ever written to.
-async fn is_unused() -> FaultyFiles {
+/// Like [`three_segments`], plus a fourth segment file that was never written.
+async fn with_unwritten_segment() -> FaultyFiles {
     let files = three_segments().await;
     files.put(&segment_path(LAST.end), vec![0; 5000]);
     files
@@ -18,7 +19,7 @@ async fn is_unused() -> FaultyFiles {
 
 #[tokio::test(start_paused = true)]
 async fn a_last_segment_without_header_or_entries_is_dropped() {
-    let files = is_unused().await;
+    let files = with_unwritten_segment().await;
     let log = open(&files, TWO).expect("opens");
     assert_eq!(contents(&log).await.len(), 6);
     append_all(&log, 1, 6, &["06"]).await;
@@ -26,25 +27,29 @@ async fn a_last_segment_without_header_or_entries_is_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_segment_before_one_that_was_never_begun_is_looked_at_as_the_last() {
-    let files = is_unused().await;
+async fn the_segment_before_an_unwritten_one_is_recovered_as_the_last() {
+    let files = with_unwritten_segment().await;
     let mut marks = files.bytes(&segment_path(LAST.start)).expect("there");
     marks[4096..12288].fill(0);
     files.put(&segment_path(LAST.start), marks);
     let error = open(&files, TWO).err().expect("refused");
     assert!(error.to_string().contains("durable marks"), "{error}");
     let untouched = files.exists(&segment_path(LAST.end));
-    assert!(untouched.expect("known"), "a refusal changes nothing");
+    assert!(
+        untouched.expect("known"),
+        "a rejected open must change nothing"
+    );
 
-    let files = is_unused().await;
+    let files = with_unwritten_segment().await;
     files.remove(&segment_path(LAST.start)).expect("removed");
     let error = open(&files, TWO).err().expect("refused");
     assert!(matches!(error, OpenError::Missing { .. }), "{error}");
 }
 
-/// A process that ends between renaming a file and syncing its directory leaves a name that only memory has.
+/// A crash between a rename and the directory fsync leaves a directory entry that exists only in
+/// memory.
 #[tokio::test(start_paused = true)]
-async fn nothing_is_confirmed_on_names_that_a_power_cut_takes() {
+async fn no_acknowledgement_depends_on_an_unsynced_directory_entry() {
     for (fails, seed) in (0..7).flat_map(|fails| (0..10).map(move |seed| (fails, seed))) {
         let files = FaultyFiles::new(seed);
         files.fail_after(Op::SyncDir, fails);

@@ -1,4 +1,4 @@
-//! Snapshots: what a start makes of one that was received or saved, with a power cut at each step.
+//! Tests of installing a saved or received snapshot at startup, with a power loss at each step.
 
 use std::path::Path;
 
@@ -30,9 +30,9 @@ async fn start(files: &FaultyFiles) -> Result<Log, String> {
 }
 
 #[tokio::test]
-async fn a_start_finishes_what_a_power_cut_broke_off() {
+async fn startup_completes_a_snapshot_installation_interrupted_by_power_loss() {
     let entry = framed(2);
-    // Whether it was received, the snapshot: the entries that are left, and where they begin.
+    // Columns: received from a leader, the snapshot, expected entry count, expected first position.
     for (received, snapshot, left, first) in [
         (false, snapshot(1, 3, 4 * entry), 2, 4 * entry),
         (true, snapshot(1, 3, 4 * entry), 6, 0),
@@ -78,7 +78,7 @@ async fn a_start_finishes_what_a_power_cut_broke_off() {
 }
 
 #[tokio::test]
-async fn one_whole_copy_is_enough() {
+async fn one_intact_snapshot_copy_is_enough() {
     let files = three_segments().await;
     start(&files)
         .await

@@ -1,4 +1,4 @@
-//! What the log's tests share: a log on a file system in memory, its writer a task.
+//! Test helpers: a log on the in-memory file system, with the writer running as a task.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ pub(crate) fn open(files: &FaultyFiles, segment_bytes: u64) -> Result<Log, OpenE
     Log::open(options(segment_bytes), &env(files))
 }
 
-/// Path of the segment that begins at `first`.
+/// Returns the path of the segment that starts at `first`.
 pub(crate) fn segment_path(first: u64) -> PathBuf {
     Path::new(DIR)
         .join("log")
@@ -54,7 +54,7 @@ pub(crate) fn entry(term: u64, index: u64, payload: &str) -> NewEntry {
     }
 }
 
-/// Queues entries; the receiver gets the outcome.
+/// Appends entries without waiting. The receiver gets the result.
 pub(crate) fn queue(log: &Log, entries: Vec<NewEntry>) -> oneshot::Receiver<io::Result<()>> {
     let (sender, receiver) = oneshot::channel();
     let refused = log.append(
@@ -63,7 +63,7 @@ pub(crate) fn queue(log: &Log, entries: Vec<NewEntry>) -> oneshot::Receiver<io::
             let _ = sender.send(result);
         }),
     );
-    // A refusal drops the sender: the receiver sees that.
+    // A rejected append drops the sender, which the receiver reports as an error.
     drop(refused);
     receiver
 }
@@ -75,7 +75,7 @@ pub(crate) async fn append(log: &Log, entries: Vec<NewEntry>) -> io::Result<()> 
         .unwrap_or_else(|_| Err(io::Error::other("refused")))
 }
 
-/// Appends `payloads` as entries of `term` from `index` on, in one group.
+/// Appends `payloads` in one batch, as entries of `term` starting at `index`.
 pub(crate) async fn append_all(log: &Log, term: u64, index: u64, payloads: &[&str]) {
     let entries = payloads
         .iter()
@@ -85,7 +85,7 @@ pub(crate) async fn append_all(log: &Log, term: u64, index: u64, payloads: &[&st
     append(log, entries).await.expect("appended");
 }
 
-/// As a node does before it has entries of a term.
+/// Saves a vote for `term`, as a node does before it appends entries of that term.
 pub(crate) async fn vote_in(log: &Log, term: u64) {
     let vote = Vote {
         term,
@@ -95,7 +95,7 @@ pub(crate) async fn vote_in(log: &Log, term: u64) {
     log.save_vote(vote).await.expect("saved");
 }
 
-/// Six entries in three segments, closed.
+/// Returns a closed log with six entries in three segments.
 pub(crate) async fn three_segments() -> FaultyFiles {
     let files = FaultyFiles::new(1);
     let log = open(&files, 120).expect("opens");
@@ -105,7 +105,7 @@ pub(crate) async fn three_segments() -> FaultyFiles {
     files
 }
 
-/// Everything in the log, read back by index.
+/// Returns term, index and payload of every entry in the log.
 pub(crate) async fn contents(log: &Log) -> Vec<(u64, u64, String)> {
     log.read_entries(0..u64::MAX, u64::MAX)
         .await

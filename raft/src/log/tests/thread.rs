@@ -1,4 +1,4 @@
-//! The log on real files, its writer a thread.
+//! Tests of the log with the writer on its own thread, mostly on real files.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -88,7 +88,7 @@ async fn many_entries_are_read_back_while_they_are_written_and_after_reopening()
             .expect("scanned");
     }
     assert_eq!(scanned, 2000);
-    // Just written, hence in the page cache.
+    // The bytes were just written, so they are in the page cache.
     assert!(reader.read_cached(0, 60).expect("in range").is_some());
     assert!(reader.read(log.end_position(), 1).is_err());
 }
@@ -104,7 +104,7 @@ async fn two_processes_cannot_share_a_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_space_for_the_next_segment_the_active_one_still_takes_entries() {
+async fn the_active_segment_accepts_entries_without_space_for_the_next_one() {
     let files = FaultyFiles::new(1);
     let env = Env {
         files: Arc::new(files.clone()),
@@ -122,19 +122,20 @@ async fn without_space_for_the_next_segment_the_active_one_still_takes_entries()
     let big = "x".repeat(40_000);
     append_all(&log, 1, 0, &[&big]).await;
     assert_eq!(log.bytes_before_roll(), None);
-    // Less than a segment and the reserve: what was accepted may use it, the next segment is not made.
+    // Less than a segment plus the reserve is free: accepted entries may use the space, but
+    // preallocation may not.
     files.set_free(Some(reserve));
     append_all(&log, 1, 1, &[&big]).await;
     until(|| log.bytes_before_roll().is_some()).await;
     assert!(log.bytes_before_roll() < Some(SEGMENT - 40_000));
     append_all(&log, 1, 2, &["small"]).await;
     append_all(&log, 1, 3, &[&big]).await;
-    log.make_next();
+    log.retry_preallocation();
     append_all(&log, 1, 4, &["small"]).await;
     assert!(log.bytes_before_roll().is_some());
 
     files.set_free(None);
-    log.make_next();
+    log.retry_preallocation();
     until(|| log.bytes_before_roll().is_none()).await;
     append_all(&log, 1, 5, &[&big]).await;
     assert_eq!(contents(&log).await.len(), 6);
@@ -142,7 +143,7 @@ async fn without_space_for_the_next_segment_the_active_one_still_takes_entries()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_asynchronous_flushing_no_write_waits_for_the_disk() {
+async fn async_flush_never_makes_an_append_wait_for_an_fsync() {
     let files = FaultyFiles::new(1);
     let env = Env {
         files: Arc::new(files.clone()),
@@ -159,7 +160,7 @@ async fn with_asynchronous_flushing_no_write_waits_for_the_disk() {
     append_all(&log, 1, 0, &["the first segment is there"]).await;
     until(|| log.durable() == log.appended()).await;
     files.set_hanging(true);
-    // Long enough for the timer to have begun a sync.
+    // Append for long enough that the timer starts an fsync.
     for index in 1..20 {
         append_all(&log, 1, index, &["while the disk hangs"]).await;
         tokio::time::sleep(Duration::from_millis(1)).await;

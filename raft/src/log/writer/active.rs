@@ -1,4 +1,4 @@
-//! The segment that is written to, and its durable mark. When the mark is written is the writer's to say.
+//! The active segment, which receives appends, and its durable mark.
 
 use std::io;
 use std::sync::Arc;
@@ -9,25 +9,26 @@ use crate::log::format::header::{self, Mark};
 use crate::log::format::segment::Segment;
 use crate::types::{EntryId, Position};
 
-/// The segment that is written to.
+/// The writer's state for the active segment.
 pub(super) struct Active {
     pub segment: Arc<Segment>,
     pub file: Arc<dyn LogFile>,
     pub mark_sequence: u64,
     pub mark: Mark,
-    /// Groups written since the mark was.
+    /// Number of batches written since the durable mark was last updated.
     pub unmarked_groups: u32,
 }
 
-/// A sync of it that runs beside the writing.
+/// An fsync of the active segment that runs on a background thread.
 pub(super) struct Syncing {
     pub thread: JoinHandle<io::Result<()>>,
-    /// The last entry that it makes durable, and where that ends.
+    /// The last entry that this fsync makes durable, and its end position.
     pub covers: (Option<EntryId>, Position),
 }
 
 impl Active {
-    /// Records how far the log is durable; says whether there was anything new.
+    /// Writes the durable mark if `durable` has advanced, and returns whether it did. Does not
+    /// fsync.
     pub fn write_mark(
         &mut self,
         durable: (Option<EntryId>, Position),

@@ -1,4 +1,4 @@
-//! Asynchronous flushing: what is written is synced beside the writing, so that writes need not wait for it.
+//! Background fsync for `ASYNC_FLUSH`, so that appends do not wait for the disk.
 
 use std::io;
 
@@ -6,21 +6,22 @@ use super::Writer;
 use super::active::Syncing;
 use crate::env::WriterMode;
 
-/// So many written bytes are synced before their time: what a full segment still has to sync, all writes wait for.
+/// Unsynced bytes that trigger an fsync before the timer does. This bounds the fsync at a segment
+/// roll, which blocks all appends.
 const SYNC_BYTES: u64 = 8 << 20;
 
 impl Writer {
-    /// Begins to sync if much waits for it.
+    /// Starts a background fsync if at least [`SYNC_BYTES`] are unsynced.
     pub(super) fn sync_early(&mut self) -> io::Result<()> {
         if self.written.1.saturating_sub(self.durable.1) >= SYNC_BYTES {
-            self.sync_beside_writing()
+            self.start_background_sync()
         } else {
             Ok(())
         }
     }
 
-    /// Begins to sync what is written, unless a sync runs already.
-    pub(super) fn sync_beside_writing(&mut self) -> io::Result<()> {
+    /// Starts a background fsync of the written data, unless one is already running.
+    pub(super) fn start_background_sync(&mut self) -> io::Result<()> {
         self.collect_finished_sync()?;
         let Some(active) = self.active.as_ref().filter(|_| self.dirty) else {
             return Ok(());
@@ -41,7 +42,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Takes note of a sync that has ended.
+    /// Processes the result of the background fsync if it has finished.
     pub(super) fn collect_finished_sync(&mut self) -> io::Result<()> {
         match &self.syncing {
             Some(syncing) if syncing.thread.is_finished() => self.finish_sync(),
@@ -49,19 +50,19 @@ impl Writer {
         }
     }
 
-    /// Waits for the sync that runs, if one does.
+    /// Waits for the background fsync, if one is running.
     pub(super) fn finish_sync(&mut self) -> io::Result<()> {
         let Some(syncing) = self.syncing.take() else {
             return Ok(());
         };
         let synced = syncing.thread.join();
-        synced.unwrap_or_else(|_| Err(io::Error::other("syncing the log panicked")))?;
+        synced.unwrap_or_else(|_| Err(io::Error::other("the fsync thread panicked")))?;
         self.durable = syncing.covers;
         self.progress(syncing.covers, true);
         Ok(())
     }
 
-    /// Everything that is written is durable when this returns.
+    /// Makes all written data durable before returning.
     pub(super) fn sync_all(&mut self) -> io::Result<()> {
         self.finish_sync()?;
         if self.dirty { self.sync() } else { Ok(()) }

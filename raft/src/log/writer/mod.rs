@@ -1,7 +1,8 @@
-//! The log writer: the only place that writes. Drains the queue, writes, syncs once, then answers.
+//! The log writer, which performs all writes to the segments and the vote file of an open log.
 //!
-//! The same code runs on a thread or in a task; `run` drives it. A failed write or sync is final. Going on in a new
-//! segment is `roll`'s, cutting off the log's end `truncate`'s, asynchronous flushing `background`'s.
+//! It implements group commit: it drains the queue, writes the batch, fsyncs once, and then
+//! completes the jobs. A failed write or fsync stops the writer permanently. `run` drives the
+//! writer on a thread, or in a task in the simulation.
 
 mod active;
 mod background;
@@ -28,15 +29,15 @@ use crate::env::{DirLock, LogFile};
 use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Position};
 
-/// Bytes of entries that one sync covers at most, about.
+/// Approximate maximum size in bytes of one write batch.
 pub(crate) const GROUP_BYTES: u64 = 8 << 20;
 
-/// The durable mark is written with every so many groups, or when this many bytes are durable behind it. Each one is a
-/// second page for the sync to write; damage behind the mark passes for a torn tail.
+/// The durable mark is updated after this many batches, or when it lags by `MARK_EVERY_BYTES`. Each
+/// update adds a page to the next fsync, but damage beyond the mark looks like a torn tail.
 const MARK_EVERY_GROUPS: u32 = 16;
 const MARK_EVERY_BYTES: u64 = 1 << 20;
 
-/// Entries that wait for the next write, all of one generation.
+/// Entries collected for the next write. All belong to one generation.
 #[derive(Default)]
 struct Pending {
     records: Vec<Record>,
@@ -51,29 +52,30 @@ pub(crate) struct Writer {
     purged: PurgedFile,
     active: Option<Active>,
     pending: Pending,
-    /// A file for the next segment, being made.
+    /// Thread that preallocates the next segment file.
     prepared: Option<JoinHandle<io::Result<Arc<dyn LogFile>>>>,
-    /// Purged segments being removed.
+    /// Thread that deletes purged segments.
     removing: Option<JoinHandle<()>>,
-    /// Last entry and end of what is in the active file.
+    /// The last written entry and its end position.
     written: (Option<EntryId>, Position),
     written_generation: u64,
-    /// As `written`, but durable.
+    /// The last fsynced entry and its end position.
     durable: (Option<EntryId>, Position),
-    /// Written since the last sync began (asynchronous flush).
+    /// True if data was written after the last fsync started.
     dirty: bool,
     syncing: Option<Syncing>,
-    /// Who told the writer to end.
+    /// Callback of the `Close` job.
     closing: Option<Done>,
-    /// Kept until the writer ends: nobody else may open the directory before the last write.
+    /// Held until the writer is dropped, so that the directory cannot be reopened before the last
+    /// write.
     _lock: Box<dyn DirLock>,
 }
 
-/// Where a log stands when its writer begins.
+/// Recovered state from which the writer starts.
 pub(crate) struct Start {
     pub vote: VoteFile,
     pub purged: PurgedFile,
-    /// The active segment with its newest mark.
+    /// The active segment, with the sequence number and content of its newest durable mark.
     pub active: Option<(Arc<Segment>, u64, Mark)>,
     pub last: Option<EntryId>,
     pub end: Position,
@@ -112,17 +114,17 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Does the jobs in order. `Ok(false)`: the writer was told to end. After an error nothing may be
-    /// written any more; everybody has been told.
+    /// Executes `jobs` in order. Returns `Ok(false)` after a `Close` job. On an error, all pending
+    /// jobs have been failed and the writer must not be used again.
     pub fn process(&mut self, jobs: Vec<Job>) -> io::Result<bool> {
         let mut jobs = jobs.into_iter();
         while let Some(job) = jobs.next() {
-            let goes_on = !matches!(job, Job::Close { .. });
+            let continues = !matches!(job, Job::Close { .. });
             if let Err(error) = self.one(job) {
                 self.poison(&error, jobs.collect());
                 return Err(error);
             }
-            if !goes_on {
+            if !continues {
                 return Ok(false);
             }
         }
@@ -203,7 +205,7 @@ impl Writer {
         }
     }
 
-    /// Releases the directory, then tells whoever asked the writer to end.
+    /// Releases the directory lock, then completes the `Close` job, if there is one.
     pub fn end(mut self, result: io::Result<()>) {
         let closing = self.closing.take();
         drop(self);
@@ -212,13 +214,13 @@ impl Writer {
         }
     }
 
-    /// Writes and, unless flushing is asynchronous, syncs what waits; then answers.
+    /// Writes the pending entries, fsyncs them under `SYNC_FLUSH`, and completes their jobs.
     fn flush(&mut self) -> io::Result<()> {
         self.write()?;
         if self.dirty && self.shared.options.flush.waits() && !self.leaves_unsynced() {
             self.sync()?;
         }
-        self.answer_written();
+        self.complete_written();
         if self.shared.options.flush.waits() {
             Ok(())
         } else {
@@ -226,15 +228,16 @@ impl Writer {
         }
     }
 
-    /// Answers the appends whose entries are written and, where that is waited for, synced.
-    fn answer_written(&mut self) {
-        // The newest first: whoever counts up to the newest is then not woken again by the others.
+    /// Completes the pending append jobs successfully.
+    fn complete_written(&mut self) {
+        // Newest first: openraft tracks the highest flushed entry, so the older completions cause
+        // no further wakeups.
         for done in self.pending.dones.drain(..).rev() {
             done(Ok(()));
         }
     }
 
-    /// Never: what is answered is durable (I-17).
+    /// Fault injection: returns whether to skip the fsync. Always false in normal builds.
     fn leaves_unsynced(&self) -> bool {
         let follows = || {
             let vote = self.shared.state.lock().vote;
@@ -259,10 +262,11 @@ impl Writer {
         active.unmarked_groups += 1;
         let unmarked = self.durable.1.saturating_sub(active.mark.position);
         if active.unmarked_groups >= MARK_EVERY_GROUPS || unmarked >= MARK_EVERY_BYTES {
-            // What is durable now can be told without a sync of its own: the next one covers the mark.
+            // The mark needs no fsync of its own, because the fsync of this batch covers it.
             let committed = self.shared.state.lock().committed;
             let known = if sabotage::on(Sabotage::MarkAhead) {
-                // I-20: what a power cut takes would pass for damage.
+                // Fault injection: marks unsynced data as durable, so a torn tail looks like
+                // damage.
                 written
             } else {
                 self.durable
@@ -295,12 +299,12 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes everything written durable.
+    /// Fsyncs the active segment.
     fn sync(&mut self) -> io::Result<()> {
         if let Some(active) = &self.active {
             let synced = active.file.sync_data();
             if sabotage::on(Sabotage::SyncRetried) && synced.is_err() {
-                // I-19: the pages may be gone.
+                // Fault injection: retries a failed fsync, although the dirty pages may be lost.
                 active.file.sync_data()?
             } else {
                 synced?
@@ -327,7 +331,7 @@ impl Writer {
         self.progress(self.written, true);
     }
 
-    /// Removes segments in the given order, then makes that durable.
+    /// Deletes segments in the given order, then fsyncs the directory.
     fn unlink<'a>(&self, segments: impl Iterator<Item = &'a Arc<Segment>>) -> io::Result<()> {
         let files = self.shared.files.as_ref();
         let mut any = false;
@@ -341,14 +345,14 @@ impl Writer {
         Ok(())
     }
 
-    /// Is there anything that a quiet moment should be used for?
+    /// Returns whether the durable mark lags behind the written position.
     pub fn has_idle_work(&self) -> bool {
         self.active
             .as_ref()
             .is_some_and(|active| active.mark.position < self.written.1)
     }
 
-    /// Is anything written that is not known to be durable?
+    /// Returns whether any written data is not yet known to be durable.
     pub fn dirty(&self) -> bool {
         self.dirty || self.syncing.is_some()
     }
@@ -357,17 +361,17 @@ impl Writer {
         self.syncing.is_some()
     }
 
-    /// Takes note of a sync beside the writing that has ended.
+    /// Processes the result of the background fsync if it has finished.
     pub fn poll_background_sync(&mut self) -> io::Result<()> {
         self.guarded(Writer::collect_finished_sync)
     }
 
-    /// The timer of asynchronous flushing.
+    /// Handles the `ASYNC_FLUSH` timer by starting a background fsync.
     pub fn timer(&mut self) -> io::Result<()> {
-        self.guarded(Writer::sync_beside_writing)
+        self.guarded(Writer::start_background_sync)
     }
 
-    /// Nothing has come for a while: records how far the log is durable.
+    /// Handles an idle period by fsyncing and updating the durable mark.
     pub fn idle(&mut self) -> io::Result<()> {
         self.guarded(Writer::sync_and_mark)
     }
@@ -387,11 +391,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Nothing is written from here on; everybody who waits or comes later is told.
+    /// Stops the log after `error`: fails all pending and queued jobs, and rejects later ones.
     fn poison(&mut self, error: &io::Error, rest: Vec<Job>) {
         let text = error.to_string();
         let kind = error.kind();
-        tracing::error!(error = %text, "the log cannot be written any more");
+        tracing::error!(error = %text, "writing the log failed; no further writes are accepted");
         self.shared.state.lock().failed = Some(text.clone());
         let again = || io::Error::new(kind, text.clone());
         for done in self.pending.dones.drain(..) {
@@ -406,7 +410,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // Nothing may touch the directory once its lock is released.
+        // Background threads must finish before the directory lock is released.
         if let Some(prepared) = self.prepared.take() {
             let _ = wait(prepared);
         }
@@ -415,14 +419,16 @@ impl Drop for Writer {
     }
 }
 
-/// Waits for a file that is being made.
+/// Waits for the preallocation thread and returns its file.
 fn wait(prepared: JoinHandle<io::Result<Arc<dyn LogFile>>>) -> io::Result<Arc<dyn LogFile>> {
-    prepared
-        .join()
-        .unwrap_or_else(|_| Err(io::Error::other("preparing a segment panicked")))
+    prepared.join().unwrap_or_else(|_| {
+        Err(io::Error::other(
+            "the segment preallocation thread panicked",
+        ))
+    })
 }
 
-/// Answers the caller and passes an error on to the writer.
+/// Completes a job with `result`, and returns the same result to the writer.
 fn answer(done: Done, result: io::Result<()>) -> io::Result<()> {
     match result {
         Ok(()) => {

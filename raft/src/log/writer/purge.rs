@@ -1,4 +1,4 @@
-//! Giving up the beginning of the log. What goes is decided by `state`.
+//! Deletion of purged segments from the start of the log. `State::purge` selects the segments.
 
 use std::io;
 use std::sync::Arc;
@@ -11,38 +11,40 @@ use crate::log::format::purged::Purged;
 use crate::log::format::segment::{self, Segment};
 
 impl Writer {
-    /// `emptied`: no segment is left, and the log goes on in this generation.
+    /// Saves the purge watermark and deletes `dropped`. If no segment remains, `new_generation` is
+    /// the generation in which the log continues.
     pub(super) fn purge(
         &mut self,
         purged: Purged,
         dropped: Vec<Arc<Segment>>,
-        emptied: Option<u64>,
+        new_generation: Option<u64>,
     ) -> io::Result<()> {
         self.flush()?;
         let path = self.shared.options.dir.join(PURGED);
         self.purged
             .save(self.shared.files.as_ref(), &path, purged)?;
-        if let Some(generation) = emptied {
+        if let Some(generation) = new_generation {
             self.finish_sync()?;
             self.vote.save_newest(None)?;
             self.active = None;
             self.moved_to(Some(purged.id), purged.end, generation);
         } else if self.shared.writer == WriterMode::Thread
-            && self.remove_beside(dropped.clone()).is_ok()
+            && self.remove_in_background(dropped.clone()).is_ok()
         {
             return Ok(());
         }
         self.unlink(dropped.iter())
     }
 
-    /// Removing a large file takes tens of milliseconds, which no write shall wait for.
-    fn remove_beside(&mut self, dropped: Vec<Arc<Segment>>) -> io::Result<()> {
+    /// Deletes segments on a background thread, because deleting a large file takes tens of
+    /// milliseconds.
+    fn remove_in_background(&mut self, dropped: Vec<Arc<Segment>>) -> io::Result<()> {
         let (files, before) = (self.shared.files.clone(), self.removing.take());
         let remove = move || {
             let _ = before.map(JoinHandle::join);
             for Segment { path, .. } in dropped.iter().map(Arc::as_ref) {
                 if let Err(error) = segment::remove(files.as_ref(), path) {
-                    tracing::warn!(path = %path.display(), %error, "a purged segment stays until the next start");
+                    tracing::warn!(path = %path.display(), %error, "cannot delete a purged segment; the next start will retry");
                 }
             }
         };

@@ -1,4 +1,5 @@
-//! Writing over damage. The log writer does it, so that it is ordered with truncations, votes and marks.
+//! Overwriting of damaged data. The log writer does this, so that repairs are ordered with
+//! truncations, votes and durable marks.
 
 use std::io;
 

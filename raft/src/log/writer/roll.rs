@@ -1,4 +1,4 @@
-//! Going on in the next segment: its file, made ahead of time, and sealing the full one.
+//! Segment roll: seals the active segment and starts the next one in a preallocated file.
 
 use std::io;
 use std::sync::Arc;
@@ -12,30 +12,33 @@ use crate::log::format::segment::{self, Segment};
 use crate::log::shared::queue::Sealed;
 
 impl Writer {
-    /// Seals the full segment and begins the next one. Waits for the disk three times; each wait must be over before the
-    /// next one begins, or a power cut could leave a log that no start accepts.
+    /// Seals the active segment and makes `segment` active.
+    ///
+    /// The new header, the directory and the vote file are fsynced strictly in that order. In any
+    /// other order, a power loss could leave a log that recovery rejects.
     pub(super) fn roll(&mut self, segment: Arc<Segment>, sealed: Option<Sealed>) -> io::Result<()> {
         self.write()?;
         let file = self.next_file(segment.header.capacity)?;
         let committed = self.shared.state.lock().committed;
         let write_header = || segment::write_header(file.as_ref(), &segment.header, committed);
-        self.sync_beside(&write_header)?;
+        self.sync_concurrently(&write_header)?;
         let files = self.shared.files.clone();
         let before = sealed
             .as_ref()
             .map(|(full, table)| (full.clone(), table.end));
         if let Some((full, table)) = sealed {
             match table.write(files.as_ref(), &full.table_path()) {
-                // It is made again from the segment when it is missed.
+                // A missing table is rebuilt from the segment on demand.
                 Err(error) if is_full(&error) => {}
                 written => written?,
             }
-            // In this order: a reader that finds no pinned table takes the one that is kept, which may be older.
+            // Cache the table before unpinning it: a reader falls back to the cached table, which
+            // could otherwise be stale.
             self.shared.state.lock().keep_table(table);
             *full.pinned.lock() = None;
         }
         segment::install(files.as_ref(), &self.shared.log_dir, &segment)?;
-        // Nothing is written to the segment before it would be missed.
+        // Record the segment before writing entries to it, so that recovery detects its loss.
         self.vote.save_newest(Some(segment.header.first))?;
         if let Some((full, end)) = before {
             segment::release_unused(files.as_ref(), &full, end)?;
@@ -55,37 +58,39 @@ impl Writer {
         Ok(())
     }
 
-    /// Syncs the active segment while `other` waits for another file. A sealed segment is durable as a whole, however
-    /// entries are flushed.
-    fn sync_beside(&mut self, other: &(dyn Fn() -> io::Result<()> + Sync)) -> io::Result<()> {
+    /// Fsyncs the active segment while `other` runs concurrently. A sealed segment is always fully
+    /// durable, even under `ASYNC_FLUSH`.
+    fn sync_concurrently(&mut self, other: &(dyn Fn() -> io::Result<()> + Sync)) -> io::Result<()> {
         std::thread::scope(|scope| {
             let thread = match self.shared.writer {
                 WriterMode::Thread => std::thread::Builder::new().spawn_scoped(scope, other).ok(),
                 WriterMode::Task => None,
             };
             self.sync_all()?;
-            self.answer_written();
+            self.complete_written();
             match thread {
-                Some(thread) => thread
-                    .join()
-                    .unwrap_or_else(|_| Err(io::Error::other("beginning a segment panicked"))),
+                Some(thread) => thread.join().unwrap_or_else(|_| {
+                    Err(io::Error::other("the segment header thread panicked"))
+                }),
                 None => other(),
             }
         })
     }
 
-    /// The file for the next segment: the prepared one if it fits.
+    /// Returns the file for the next segment, using the preallocated file if it has the right
+    /// capacity.
     fn next_file(&mut self, capacity: u64) -> io::Result<Arc<dyn LogFile>> {
-        // Both have the same name: the other one is waited for in any case.
+        // Always wait for the preallocation, because a replacement file has the same name.
         match self.prepared.take().map(wait) {
             Some(Ok(prepared)) if capacity == self.shared.options.segment_bytes => Ok(prepared),
             Some(Err(error)) if !is_full(&error) => Err(error),
-            // Of the wrong size; or there was no space then, which says nothing of now.
+            // The file has the wrong size, or the disk was full earlier and may have space now.
             _ => self.make(capacity),
         }
     }
 
-    /// Makes a segment's file that is needed now: what was accepted may use the reserve.
+    /// Creates a segment file that is needed immediately. Entries that were already accepted may
+    /// use the disk reserve.
     fn make(&self, capacity: u64) -> io::Result<Arc<dyn LogFile>> {
         segment::prepare(
             self.shared.files.as_ref(),
@@ -95,8 +100,8 @@ impl Writer {
         )
     }
 
-    /// Begins to make the next segment's file. Without the space for it nothing is lost yet: the active segment
-    /// has room, and the node takes nothing new until there is space.
+    /// Starts preallocating the next segment file in the background. If the disk is too full, sets
+    /// `next_segment_missing`, which makes the gate reject writes.
     pub(super) fn prepare_next(&mut self) {
         let shared = self.shared.clone();
         let prepare = move || {

@@ -1,4 +1,4 @@
-//! What drives the log writer: a thread, or a task for simulation. The core is the same.
+//! The loop that drives the log writer, on a thread in production and in a task in the simulation.
 
 use std::io;
 use std::sync::Arc;
@@ -9,12 +9,13 @@ use crate::env::{Clock, WriterMode};
 use crate::log::options::FlushMode;
 use crate::log::shared::Shared;
 
-/// Quiet time after a write until the durable mark is written by itself.
+/// Idle time after a write before the durable mark is updated.
 const IDLE: Duration = Duration::from_millis(100);
-/// How soon the end of a sync beside the writing is noticed: after one that failed nothing may be answered.
-const SYNC_ENDS: Duration = Duration::from_millis(10);
+/// Poll interval for a running background fsync. It bounds the time for which appends are
+/// acknowledged after that fsync has failed.
+const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Starts the writer; it runs until it is told to end.
+/// Starts the writer loop, which runs until a `Close` job or an error.
 pub(crate) fn start(shared: &Arc<Shared>, writer: Writer, clock: Arc<dyn Clock>) -> io::Result<()> {
     let shared = shared.clone();
     let timer = FlushTimer::new(shared.options.flush, clock);
@@ -31,10 +32,10 @@ pub(crate) fn start(shared: &Arc<Shared>, writer: Writer, clock: Arc<dyn Clock>)
     Ok(())
 }
 
-/// When the writer must act although nothing came.
+/// Timers for the `ASYNC_FLUSH` interval and for the idle update of the durable mark.
 struct FlushTimer {
     clock: Arc<dyn Clock>,
-    /// Asynchronous flushing: how often to sync.
+    /// The fsync interval under `ASYNC_FLUSH`.
     interval: Option<Duration>,
     synced: tokio::time::Instant,
 }
@@ -52,13 +53,13 @@ impl FlushTimer {
         }
     }
 
-    /// How long to wait for jobs.
+    /// Returns how long the writer may wait for jobs; `None` means indefinitely.
     fn timeout(&self, writer: &Writer) -> Option<Duration> {
         match self.interval {
             Some(interval) if writer.dirty() => {
                 let left = interval.saturating_sub(self.clock.now() - self.synced);
                 Some(if writer.is_syncing() {
-                    left.min(SYNC_ENDS)
+                    left.min(SYNC_POLL_INTERVAL)
                 } else {
                     left
                 })
@@ -67,7 +68,7 @@ impl FlushTimer {
         }
     }
 
-    /// Acts on the timers. `idle`: no job came within the timeout.
+    /// Runs the timer actions that are due. `idle` is true if no job arrived within the timeout.
     fn tick(&mut self, writer: &mut Writer, idle: bool) -> io::Result<()> {
         match self.interval {
             Some(interval) if writer.dirty() => {
@@ -91,9 +92,9 @@ fn thread(shared: &Shared, mut writer: Writer, mut timer: FlushTimer) {
             .queue
             .take_blocking(GROUP_BYTES, timer.timeout(&writer));
         let idle = jobs.is_empty();
-        let outcome = writer.process(jobs).and_then(|goes_on| {
+        let outcome = writer.process(jobs).and_then(|continues| {
             timer.tick(&mut writer, idle)?;
-            Ok(goes_on)
+            Ok(continues)
         });
         if !matches!(outcome, Ok(true)) {
             return writer.end(outcome.map(|_| ()));
@@ -106,7 +107,7 @@ async fn task(shared: Arc<Shared>, mut writer: Writer, mut timer: FlushTimer) {
         let mut jobs = shared.queue.take(GROUP_BYTES);
         let mut quiet = false;
         if jobs.is_empty() {
-            // Being woken says nothing: an earlier take may have had the job already.
+            // A wakeup can be spurious: an earlier take may already have dequeued the job.
             match timer.timeout(&writer) {
                 Some(timeout) => {
                     let woken = tokio::time::timeout(timeout, shared.queue.filled()).await;
@@ -121,9 +122,9 @@ async fn task(shared: Arc<Shared>, mut writer: Writer, mut timer: FlushTimer) {
         if !jobs.is_empty() && !takes.is_zero() {
             tokio::time::sleep(takes).await;
         }
-        let outcome = writer.process(jobs).and_then(|goes_on| {
+        let outcome = writer.process(jobs).and_then(|continues| {
             timer.tick(&mut writer, idle)?;
-            Ok(goes_on)
+            Ok(continues)
         });
         if !matches!(outcome, Ok(true)) {
             return writer.end(outcome.map(|_| ()));

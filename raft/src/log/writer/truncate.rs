@@ -1,4 +1,4 @@
-//! Cutting off the end of the log. What goes is decided elsewhere: by `state`, and at a start by `recovery`.
+//! Truncation of the end of the log on disk. `State::truncate_after` selects the entries.
 
 use std::io;
 use std::sync::Arc;
@@ -36,8 +36,9 @@ impl Writer {
             mark_sequence,
             mark,
         };
-        // Both marks first: a mark after the new end would make the cut look like damage. Whatever they say now:
-        // what was read may be in memory only, since a sync that failed.
+        // Lower both durable marks first: a mark beyond the new end would make the truncation look
+        // like damage. Write them unconditionally, because after a failed fsync the values just
+        // read may exist only in the page cache.
         let committed = self.shared.state.lock().committed;
         for _ in 0..2 {
             active.force_mark((last, end), committed)?;
@@ -45,7 +46,7 @@ impl Writer {
         active.file.sync_data()?;
         self.vote.save_newest(Some(active.segment.header.first))?;
         self.unlink(dropped.iter().rev())?;
-        segment::cut(active.file.as_ref(), &active.segment, end)?;
+        segment::truncate(active.file.as_ref(), &active.segment, end)?;
         self.active = Some(active);
         self.moved_to(last, end, generation);
         Ok(())

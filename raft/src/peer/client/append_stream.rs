@@ -1,10 +1,12 @@
-//! The leader's pipelined stream of AppendEntries to one node.
+//! The leader's pipelined stream of AppendEntries requests to one replica (Raft thesis section
+//! 10.2.2).
 //!
-//! Several requests are under way at a time, bounded in number and bytes; answers come in order. A stream
-//! that makes no progress ends with an error, because openraft itself would wait for ever.
+//! The requests in flight are bounded in number and in bytes, and responses arrive in order. A
+//! stream that makes no progress fails, because openraft has no timeout for it.
 //!
-//! openraft sends a request of its own for each new commit index. It is held back for a moment: under load the next
-//! entries carry the index, and half of the requests are saved.
+//! openraft sends an empty request for each new commit index. The stream delays such a request
+//! briefly. Under load the next entries carry the commit index instead, which halves the number of
+//! requests.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,27 +29,27 @@ use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{LogEntry, TypeConfig};
 use crate::types::Position;
 
-/// Bytes of requests without an answer.
+/// Maximum bytes of requests in flight.
 const WINDOW_BYTES: usize = 16 << 20;
-/// How long a stream waits for a connection before openraft hears that there is none.
+/// Time that a stream waits for a connection before it reports the replica as unreachable.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
-/// How much later than the leader a follower may apply an entry that no other one follows.
+/// Maximum delay of an empty request that only carries a new commit index.
 const COMMIT_WAIT: Duration = Duration::from_millis(3);
 
 type AnswerResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// A request that was sent.
+/// A request in flight.
 struct Sent {
     answer: Answer,
     bytes: usize,
-    /// Of the leader that sent it, this node.
+    /// The term in which this node sent the request as leader.
     term: u64,
     at: Instant,
-    /// Of its last entry; 0 without one.
+    /// End position of the request's last entry; 0 if it has no entries.
     end: Position,
 }
 
-/// A request without entries, to be sent unless another one comes before.
+/// A delayed empty request. It is sent at `until`, unless a request with entries replaces it.
 struct Held {
     request: AppendEntriesRequest<TypeConfig>,
     until: Instant,
@@ -62,11 +64,12 @@ struct AppendStream<S> {
     held: Option<Held>,
     window: VecDeque<Sent>,
     window_bytes: usize,
-    /// When the last answer came, or the window was last empty.
+    /// Time of the last response, or when the window was last empty.
     progress: Instant,
 }
 
-/// Answers to the requests of `input`, in order. Ends after the first one that is not a success.
+/// Sends the requests from `input` and yields their responses in order. The stream ends after the
+/// first failure.
 pub(crate) fn open<S>(link: Arc<Link>, input: S) -> impl Stream<Item = AnswerResult> + Send
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -100,7 +103,8 @@ impl<S> AppendStream<S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
 {
-    /// Requests are taken from the input only once there is a connection: what they say is then new.
+    /// Waits for a connection. No request is taken from `input` before that, so no stale request is
+    /// sent.
     async fn connect(link: Arc<Link>, input: S) -> Result<AppendStream<S>, RPCError<TypeConfig>> {
         let conn = tokio::time::timeout(CONNECT_WAIT, link.connected())
             .await
@@ -161,7 +165,7 @@ where
                 _ = tokio::time::sleep_until(stalled_at), if !self.window.is_empty() => {
                     let quiet = self.conn.progress.since_bulk_written();
                     if quiet >= DEAD_AFTER {
-                        let text = format!("no answer to an append for {} ms", DEAD_AFTER.as_millis());
+                        let text = format!("no response to an append request for {} ms", DEAD_AFTER.as_millis());
                         return Some(Err(unreachable(text)));
                     }
                     self.progress = Instant::now() - quiet;
@@ -170,14 +174,15 @@ where
         }
     }
 
-    /// Sends a request with entries, and holds one without. Returns what must be answered at once.
+    /// Sends a request that has entries, or delays an empty one. Returns a result if one must be
+    /// yielded immediately.
     fn taken(
         &mut self,
         permit: OwnedPermit<Outgoing>,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Option<AnswerResult> {
         if request.entries.is_empty() {
-            // The newest of several, but no longer than the first would have been held.
+            // Replace the delayed request, but keep its deadline.
             let until = match &self.held {
                 Some(held) => held.until,
                 None => Instant::now() + COMMIT_WAIT,
@@ -185,12 +190,12 @@ where
             self.held = Some(Held { request, until });
             return None;
         }
-        // This one's commit index is at least as new as the held one's, and its answer covers both.
+        // This request supersedes the delayed one: its commit index is at least as new.
         self.held = None;
         if let Err(error) = self.send(permit, &request) {
             return Some(Err(error));
         }
-        // I-17: only what a node says that it has counts as being there.
+        // An entry counts as replicated only after the replica has acknowledged it.
         if sabotage::on(Sabotage::AckOnSend) {
             return Some(self.acknowledge_unanswered(&request));
         }
@@ -249,7 +254,7 @@ where
     }
 }
 
-/// The answer to the oldest request.
+/// Waits for the response to the oldest request in flight.
 async fn front(window: &mut VecDeque<Sent>) -> Result<crate::peer::wire::frame::Frame, String> {
     match window.front_mut() {
         Some(sent) => sent.answer.receive().await,
@@ -257,15 +262,16 @@ async fn front(window: &mut VecDeque<Sent>) -> Result<crate::peer::wire::frame::
     }
 }
 
-/// Room in the lane for the held request, when its time has come: at once if nothing can follow it.
+/// Waits until the delayed request is due, then reserves a slot in the append lane. The request is
+/// due immediately if the input has ended.
 async fn due(conn: &Conn, held: &Option<Held>, input_ended: bool) -> Option<OwnedPermit<Outgoing>> {
     if let Some(held) = held.as_ref().filter(|_| !input_ended) {
         tokio::time::sleep_until(held.until).await;
     }
-    conn.append_room().await
+    conn.reserve_append().await
 }
 
-/// Room in the lane and a request to put there. May be dropped at any point without losing a request.
+/// Reserves a slot in the append lane, then takes the next request. Cancel safe.
 async fn take<S>(
     conn: &Conn,
     input: &mut S,
@@ -276,7 +282,7 @@ async fn take<S>(
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
-    let permit = conn.append_room().await?;
+    let permit = conn.reserve_append().await?;
     let request = input.next().await;
     Some((permit, request))
 }

@@ -1,5 +1,7 @@
-//! A leader's care for replicas that are far behind: it sends them its snapshot, keeps the entries that follow it for a while,
-//! and limits the rate at which they get them. What the replica does with a snapshot is `group::install`'s.
+//! Leader-side support for replicas that are far behind.
+//!
+//! The leader sends such a replica its snapshot, briefly retains the entries after the snapshot,
+//! and limits the catch-up rate. `group::maintenance::install` is the replica's side.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,22 +21,24 @@ use crate::peer::wire::frame::Kind;
 use crate::storage::entry::TypeConfig;
 use crate::types::EntryId;
 
-/// Heartbeats wait behind a part.
+/// Size of one snapshot chunk. Heartbeats queue behind a chunk.
 const PART_BYTES: usize = 128 << 10;
-/// A replica that got a snapshot has started again within this time.
-const BACK_WITHIN: Duration = Duration::from_secs(10);
-/// The rate of a replica that lacks fewer bytes is not limited.
+/// Time within which a replica is expected to restart after receiving a snapshot.
+const RESTART_WAIT: Duration = Duration::from_secs(10);
+/// A replica that lags by fewer bytes than this is not rate-limited.
 const NEAR_BYTES: u64 = 32 << 20;
-/// Without a commit for so long there are no writes to be spared, or they wait for this very replica.
-const COMMITS_STAND_AFTER: Duration = Duration::from_millis(100);
+/// The rate limit is lifted after this long without a commit: either there are no writes to
+/// protect, or they are waiting for this replica.
+const COMMIT_IDLE_AFTER: Duration = Duration::from_millis(100);
 const BURST_BYTES: f64 = (4 << 20) as f64;
 
 pub(crate) struct CatchUp {
     pub log: Log,
     bytes_per_second: u64,
-    /// When a replica last took a part of the snapshot.
+    /// Time at which a replica last accepted a snapshot chunk.
     sent: Mutex<Option<Instant>>,
-    /// Streams of entries before this index end: they have kept a purge waiting for too long.
+    /// Streams that have matched less than this index are aborted, because they have delayed a
+    /// purge for too long.
     first_served: AtomicU64,
 }
 
@@ -48,10 +52,10 @@ impl CatchUp {
         }
     }
 
-    /// Whether a replica is about to ask for the entries behind the snapshot.
+    /// Returns whether a replica recently received the snapshot and will need the entries after it.
     pub fn expects_replica(&self) -> bool {
         let sent = self.sent.lock();
-        sent.is_some_and(|sent| sent.elapsed() < BACK_WITHIN)
+        sent.is_some_and(|sent| sent.elapsed() < RESTART_WAIT)
     }
 
     pub fn serve_from(&self, index: u64) {
@@ -62,7 +66,8 @@ impl CatchUp {
         matched >= self.first_served.load(Ordering::Relaxed)
     }
 
-    /// Sends the snapshot as the leader of `term`, from where the other node says that it stands.
+    /// Sends the snapshot in chunks as the leader of `term`, resuming at the offset that the
+    /// replica reports.
     pub(crate) async fn send_snapshot(&self, link: &Link, term: u64) -> Result<(), String> {
         let snapshot = self
             .log
@@ -95,7 +100,7 @@ impl CatchUp {
         Ok(())
     }
 
-    /// The same requests, no faster than a replica may gain on this leader.
+    /// Delays `requests` so that the replica's lag shrinks no faster than the configured rate.
     pub(crate) fn limited<S>(
         self: Arc<CatchUp>,
         requests: S,
@@ -120,13 +125,15 @@ impl CatchUp {
     }
 }
 
-/// Limits how fast a lag shrinks, and not the bytes that are sent: so a replica arrives at any rate of writes.
+/// Limits the rate at which a replica's lag shrinks, rather than the bytes sent, so that the
+/// replica catches up under any write load.
 struct RateLimit {
     bytes_per_second: f64,
-    /// The smallest lag that was allowed at the last look; `None`: any. It never rises: lost ground is made up at full speed.
+    /// The smallest lag currently allowed; `None` means no limit. It never increases, so a replica
+    /// that falls back recovers at full speed.
     allowed: Option<f64>,
     looked: Instant,
-    /// The newest commit, and when it was first seen.
+    /// The latest committed entry, and when it was first observed.
     commit: (Option<EntryId>, Instant),
 }
 
@@ -140,12 +147,12 @@ impl RateLimit {
         }
     }
 
-    /// Whether a request may go that leaves the replica with this lag.
+    /// Returns whether a request that reduces the replica's lag to `lag` may be sent now.
     fn allows(&mut self, lag: u64, committed: Option<EntryId>, now: Instant) -> bool {
         if committed != self.commit.0 {
             self.commit = (committed, now);
         }
-        let is_free = lag < NEAR_BYTES || now - self.commit.1 > COMMITS_STAND_AFTER;
+        let is_free = lag < NEAR_BYTES || now - self.commit.1 > COMMIT_IDLE_AFTER;
         let gained =
             (now - std::mem::replace(&mut self.looked, now)).as_secs_f64() * self.bytes_per_second;
         let least = lag as f64 - BURST_BYTES;
@@ -160,8 +167,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lag_shrinks_at_the_rate_while_the_group_commits_without_the_replica() {
-        // MiB written each 10 ms, whether they are committed: seconds until 132 MiB are sent at 10 MiB a second.
+    fn lag_shrinks_at_the_configured_rate_while_the_group_commits() {
+        // Columns: MiB written every 10 ms, whether they commit, seconds to clear a lag of 132 MiB
+        // at 10 MiB/s.
         for (written, commits, expected) in [(0, true, 10), (1, true, 10), (0, false, 0)] {
             let start = Instant::now();
             let (mut limit, mut lag, mut step) = (RateLimit::new(10 << 20, start), 132, 0);

@@ -1,6 +1,6 @@
-//! One outgoing connection: requests are matched with their answers by id.
+//! One outgoing peer connection, which matches responses to requests by id.
 //!
-//! When it ends, every request that waits on it fails at once.
+//! When the connection ends, all pending requests fail immediately.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,44 +19,45 @@ use crate::peer::wire::frame::{Frame, FrameError, FrameReader, Kind, MAX_FRAME_B
 use crate::peer::wire::writer::{Lanes, Outgoing, Progress, Ticket, lanes, write_frames};
 use crate::storage::entry::TypeConfig;
 
-/// A connection on which nothing arrived for this long is asked for a sign of life.
+/// A ping is sent when nothing has been received for this long.
 const PING_EVERY: Duration = Duration::from_millis(500);
-/// Without any answer for this long a connection is dead, however much the socket still takes.
-const DEAD_AT_LAST: Duration = Duration::from_secs(30);
+/// The connection is closed when nothing has been received for this long, even if the socket still
+/// accepts data.
+const HARD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why a request has no answer.
+/// Reason why a request got no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RequestError {
-    /// No byte of it was handed to the socket.
+    /// No byte of the request was written to the socket.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// The other node says that it did not carry it out.
-    #[error("refused by the other node: {0}")]
+    /// The peer rejected the request without executing it.
+    #[error("rejected by the peer: {0}")]
     Refused(String),
-    /// It may have been carried out.
-    #[error("no answer: {0}")]
+    /// The peer may have executed the request.
+    #[error("no response: {0}")]
     NoAnswer(String),
 }
 
-/// Requests without an answer so far; closed when the connection ends.
+/// Pending requests by id, and the reason if the connection has ended.
 #[derive(Debug, Default)]
 struct Waiting {
     ended: Option<String>,
     by_id: BTreeMap<u64, oneshot::Sender<Frame>>,
 }
 
-/// The requesting end of a connection. Dropping it ends nothing: the connection lasts as long as its work
-/// ([`Conn::start`]) goes on.
+/// Handle for sending requests on a connection. The connection lives as long as the future returned
+/// by [`Conn::start`], not as long as this handle.
 pub(crate) struct Conn {
     lanes: Lanes,
     waiting: Arc<Mutex<Waiting>>,
     next_id: AtomicU64,
     pub progress: Arc<Progress>,
-    /// Of the other node, as it said in the handshake.
+    /// The peer's lease duration, as reported in the handshake.
     pub lease: Duration,
 }
 
-/// An answer that is waited for. Dropping it forgets the request.
+/// A pending response. Dropping it unregisters the request.
 pub(crate) struct Answer {
     id: u64,
     receiver: oneshot::Receiver<Frame>,
@@ -64,8 +65,7 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    /// Waits for the answer. `Err` with the reason when the connection ended. May be dropped and called
-    /// again.
+    /// Waits for the response, or returns the reason why the connection ended. Cancel safe.
     pub(crate) async fn receive(&mut self) -> Result<Frame, String> {
         match (&mut self.receiver).await {
             Ok(frame) => Ok(frame),
@@ -86,7 +86,8 @@ impl Drop for Answer {
 }
 
 impl Conn {
-    /// Starts a connection whose handshake is done. The future does its work; it returns why it ended.
+    /// Wraps a connection that has completed the handshake. The returned future drives the
+    /// connection and resolves to the reason why it ended.
     pub(crate) fn start(
         mut reader: FrameReader<ReadHalf<Box<dyn PeerStream>>>,
         writer: WriteHalf<Box<dyn PeerStream>>,
@@ -102,12 +103,12 @@ impl Conn {
             progress: progress.clone(),
             lease,
         });
-        reader.set_bounds(MAX_FRAME_BYTES, DEAD_AT_LAST);
+        reader.set_bounds(MAX_FRAME_BYTES, HARD_IDLE_TIMEOUT);
         let work = async move {
             let guard = EndGuard(waiting.clone());
             let reason = tokio::select! {
                 reason = read_answers(&mut reader, &waiting, &progress) => reason,
-                error = write_frames(writer, ends, progress.clone()) => format!("writing: {error}"),
+                error = write_frames(writer, ends, progress.clone()) => format!("write failed: {error}"),
                 reason = watch(&lanes.control, &progress) => reason,
             };
             guard.end(&reason);
@@ -116,7 +117,8 @@ impl Conn {
         (conn, work)
     }
 
-    /// Hands a request to a lane. `NotSent` when the connection has ended.
+    /// Allocates a request id and registers it for a response. Fails with `NotSent` if the
+    /// connection has ended.
     pub(crate) fn register(&self) -> Result<Answer, RequestError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
@@ -141,8 +143,8 @@ impl Conn {
         self.lanes.appends.closed().await;
     }
 
-    /// Room in the append lane, to be had before a request is taken from its stream.
-    pub(crate) async fn append_room(&self) -> Option<mpsc::OwnedPermit<Outgoing>> {
+    /// Reserves a slot in the append lane. Returns `None` if the connection has ended.
+    pub(crate) async fn reserve_append(&self) -> Option<mpsc::OwnedPermit<Outgoing>> {
         self.lanes.appends.clone().reserve_owned().await.ok()
     }
 
@@ -155,7 +157,8 @@ impl Conn {
         OutFrame::new(kind, answer.id, head, body)
     }
 
-    /// A small request on the control lane. The caller bounds the wait by dropping the future.
+    /// Sends a small request on the control lane and waits for the response. The caller must apply
+    /// a timeout.
     pub(crate) async fn ask(&self, kind: Kind, head: &[u8]) -> Result<Frame, RequestError> {
         let mut answer = self.register()?;
         let frame = Conn::frame(&answer, kind, head, &[])
@@ -168,7 +171,7 @@ impl Conn {
         accepted(frame)
     }
 
-    /// Puts a call in its lane.
+    /// Queues an application call in the call lane.
     pub(crate) async fn begin_call(
         &self,
         request: Bytes,
@@ -189,7 +192,8 @@ impl Conn {
     }
 }
 
-/// Waits for the answer to a call. Its ticket tells a request that never left from one that may have.
+/// Waits for the response to a call. If the connection ends, `ticket` determines whether the
+/// request was sent.
 pub(crate) async fn answer_to_call(
     mut answer: Answer,
     ticket: &Ticket,
@@ -201,12 +205,12 @@ pub(crate) async fn answer_to_call(
     }
 }
 
-/// Every failure makes openraft wait a little (its configured back-off) before it tries again.
+/// Wraps a failure as `Unreachable`, which makes openraft back off before it retries.
 pub(crate) fn unreachable(text: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(text))
 }
 
-/// Turns the two kinds of refusal into errors.
+/// Converts `Refused` and `Failed` frames to errors.
 pub(crate) fn accepted(frame: Frame) -> Result<Frame, RequestError> {
     let text = || String::from_utf8_lossy(&frame.payload).into_owned();
     match frame.kind {
@@ -231,7 +235,7 @@ impl EndGuard {
 
 impl Drop for EndGuard {
     fn drop(&mut self) {
-        self.end("the connection was given up");
+        self.end("the connection was closed locally");
     }
 }
 
@@ -243,7 +247,7 @@ async fn read_answers(
     loop {
         let frame = match reader.next().await {
             Ok(Some(frame)) => frame,
-            Ok(None) => return "the other side closed the connection".into(),
+            Ok(None) => return "the peer closed the connection".into(),
             Err(error) => return error.to_string(),
         };
         progress.received();
@@ -260,7 +264,7 @@ async fn read_answers(
             | Kind::SnapshotAnswer
             | Kind::Refused
             | Kind::Failed => {
-                // Nobody waits any more when the request was given up.
+                // There is no waiter if the request was cancelled.
                 if let Some(waiter) = waiting.lock().by_id.remove(&frame.id) {
                     let _ = waiter.send(frame);
                 }
@@ -270,26 +274,27 @@ async fn read_answers(
     }
 }
 
-/// Asks for signs of life and ends the connection when there are none.
+/// Pings an idle connection, and returns the reason once the connection is dead.
 async fn watch(control: &mpsc::Sender<Outgoing>, progress: &Progress) -> String {
     loop {
         tokio::time::sleep(PING_EVERY / 2).await;
-        let silent = progress.since_received();
-        if is_dead(silent, progress.since_bulk_written()) {
-            return format!("no sign of life for {} ms", silent.as_millis());
+        let idle = progress.since_received();
+        if is_dead(idle, progress.since_bulk_written()) {
+            return format!("nothing received for {} ms", idle.as_millis());
         }
-        if silent >= PING_EVERY
+        if idle >= PING_EVERY
             && let Ok(ping) = OutFrame::new(Kind::Ping, 0, &[], &[])
         {
-            // A full lane has more urgent frames in it, which are signs of life as well.
+            // If the lane is full, the responses to its frames serve the same purpose.
             let _ = control.try_send(ping.into());
         }
     }
 }
 
-/// Whether a connection is given up: silent, and not even taking bulk data (a slow link does).
-fn is_dead(silent: Duration, since_bulk_written: Duration) -> bool {
-    silent >= DEAD_AT_LAST || (silent >= DEAD_AFTER && since_bulk_written >= DEAD_AFTER)
+/// Returns whether the connection is dead. A connection that receives nothing but still accepts
+/// bulk data is only slow, and gets until [`HARD_IDLE_TIMEOUT`].
+fn is_dead(idle: Duration, since_bulk_written: Duration) -> bool {
+    idle >= HARD_IDLE_TIMEOUT || (idle >= DEAD_AFTER && since_bulk_written >= DEAD_AFTER)
 }
 
 #[cfg(test)]
@@ -297,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_is_dead_when_silent_and_not_taking_data() {
+    fn a_connection_is_dead_when_it_neither_receives_nor_accepts_data() {
         let ms = Duration::from_millis;
         let table = [
             (0, 0, false),
@@ -307,8 +312,8 @@ mod tests {
             (29_999, 100, false),
             (30_000, 0, true),
         ];
-        for (silent, bulk, dead) in table {
-            assert_eq!(is_dead(ms(silent), ms(bulk)), dead, "{silent} {bulk}");
+        for (idle, bulk, dead) in table {
+            assert_eq!(is_dead(ms(idle), ms(bulk)), dead, "{idle} {bulk}");
         }
     }
 }

@@ -1,4 +1,7 @@
-//! What another node promises this one, its leader, with an answer: not to vote for anybody else for a while.
+//! Lease grants. By accepting an AppendEntries request, a follower promises not to vote for another
+//! candidate for one lease duration.
+//!
+//! `group::gate::quorum` combines the grants into the leader lease.
 
 use std::time::Duration;
 
@@ -8,18 +11,18 @@ use tokio::time::Instant;
 
 use crate::storage::entry::TypeConfig;
 
-/// One answer of another node to this one as the leader of `term`.
+/// A follower's grant to this node as the leader of `term`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaseGrant {
     pub term: u64,
-    /// When the request was sent that was answered. The promise was given later.
+    /// Time at which the acknowledged request was sent. The follower's lease started later.
     pub sent: Instant,
-    /// How long it lasts, by the other node's clock.
+    /// Duration of the grant, by the follower's clock.
     pub lease: Duration,
 }
 
-/// Whether whoever gives this answer has renewed its promise. It does so when it finds that nobody has a newer vote
-/// of it, before it looks at its log.
+/// Returns whether a response renews the follower's grant. A follower renews it after checking the
+/// term and before checking its log, so a conflict also counts.
 fn grants_lease(answer: &StreamAppendResult<TypeConfig>) -> bool {
     match answer {
         Ok(_) | Err(StreamAppendError::Conflict(_)) => true,
@@ -27,18 +30,19 @@ fn grants_lease(answer: &StreamAppendResult<TypeConfig>) -> bool {
     }
 }
 
-/// The newest promise of one node. Answers to heartbeats and to entries overtake each other.
+/// The newest grant from one follower. Responses to heartbeats and to entries can arrive out of
+/// order.
 #[derive(Default)]
 pub(crate) struct LatestGrant(Mutex<Option<LeaseGrant>>);
 
 impl LatestGrant {
-    pub(crate) fn hear(&self, promise: LeaseGrant, answer: &StreamAppendResult<TypeConfig>) {
+    pub(crate) fn record(&self, grant: LeaseGrant, answer: &StreamAppendResult<TypeConfig>) {
         if !grants_lease(answer) {
             return;
         }
         let mut newest = self.0.lock();
-        if newest.is_none_or(|newest| (newest.term, newest.sent) < (promise.term, promise.sent)) {
-            *newest = Some(promise);
+        if newest.is_none_or(|newest| (newest.term, newest.sent) < (grant.term, grant.sent)) {
+            *newest = Some(grant);
         }
     }
 
@@ -56,7 +60,7 @@ mod tests {
     use crate::types::EntryId;
 
     #[test]
-    fn the_newest_promise_counts_and_an_answer_that_names_another_vote_is_none() {
+    fn the_newest_grant_is_kept_and_a_higher_vote_grants_nothing() {
         let begun = Instant::now();
         let lease_grant = |term, ms| LeaseGrant {
             term,
@@ -77,7 +81,7 @@ mod tests {
             (lease_grant(6, 50), &matched, lease_grant(6, 50)),
             (lease_grant(4, 60), &matched, lease_grant(6, 50)),
         ] {
-            latest_grant.hear(heard, answer);
+            latest_grant.record(heard, answer);
             assert_eq!(latest_grant.newest(), Some(newest), "{heard:?} {answer:?}");
         }
     }

@@ -1,4 +1,4 @@
-//! The lasting link to one other node: dials, shakes hands, dials again when the connection ends.
+//! A persistent link to one peer. It connects, performs the handshake, and reconnects with backoff.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,19 +22,19 @@ use crate::peer::wire::writer::Ticket;
 use crate::storage::entry::TypeConfig;
 use crate::types::{EntryId, NodeId, NodeName, Position};
 
-/// Bound of one attempt to connect, before the handshake.
-const CONNECT_BOUND: Duration = Duration::from_secs(2);
-/// A machine where nobody listens says so at once.
+/// Timeout of one TCP connection attempt, not including the handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A reachable host without a listener refuses a connection within this time.
 const REFUSED_WITHIN: Duration = Duration::from_millis(100);
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);
 const LAST_BACKOFF: Duration = Duration::from_millis(500);
-/// A connection that lived this long was a good one: the next is tried at once.
+/// After a connection that lasted this long, the link reconnects without backoff.
 const GOOD_AFTER: Duration = Duration::from_secs(1);
-/// Calls to one node without an answer at a time; more wait for their turn.
+/// Maximum number of calls in flight to one peer. Further calls wait.
 pub const CALLS_PER_LINK: usize = 1024;
 /// How long a call waits for a connection.
 const CALL_CONNECT_WAIT: Duration = Duration::from_millis(200);
-/// Bytes of requests of such calls.
+/// Maximum total request bytes of the calls in flight to one peer.
 const CALL_BYTES: usize = 32 << 20;
 
 /// The link from this node to another.
@@ -42,12 +42,12 @@ pub(crate) struct Link {
     pub target: NodeId,
     address: watch::Sender<String>,
     conn: watch::Receiver<Option<Arc<Conn>>>,
-    /// When the last connection began or ended; until there was one, when the link began.
+    /// Time of the last connect or disconnect; initially, the time the link was created.
     changed: watch::Receiver<Instant>,
     refused: Arc<AtomicBool>,
     latest_grant: LatestGrant,
     matched: watch::Sender<Matched>,
-    /// Held by the call that is next to enter the connection's lane.
+    /// Held by the next call to enter the call lane, which preserves the order of calls.
     turn: Mutex<()>,
     calls: Semaphore,
     call_bytes: Semaphore,
@@ -61,7 +61,7 @@ impl Drop for Link {
 }
 
 impl Link {
-    /// Starts dialing `target`. Must be called inside the runtime.
+    /// Starts connecting to `target`. Must be called within a runtime.
     pub(crate) fn start(us: &Identity, target: NodeId, address: String, net: Arc<dyn Net>) -> Link {
         let (conn, receiver) = watch::channel(None);
         let (change, changed) = watch::channel(Instant::now());
@@ -95,12 +95,12 @@ impl Link {
         }
     }
 
-    /// Where the other node listens for peers.
+    /// Returns the address of the peer's listener.
     pub(crate) fn address(&self) -> String {
         self.address.borrow().clone()
     }
 
-    /// The other node is at this address from the next attempt to connect on.
+    /// Sets the peer's address for future connection attempts.
     pub(crate) fn move_to(&self, address: &str) {
         self.address.send_if_modified(|now| {
             let moves = now != address;
@@ -111,7 +111,7 @@ impl Link {
         });
     }
 
-    /// The connection, if there is one now.
+    /// Returns the current connection, if there is one.
     pub(crate) fn current(&self) -> Option<Arc<Conn>> {
         self.conn
             .borrow()
@@ -120,7 +120,7 @@ impl Link {
             .cloned()
     }
 
-    /// For how long there has been no connection; zero while there is one.
+    /// Returns how long the link has been disconnected; zero while it is connected.
     pub(crate) fn down_for(&self) -> Duration {
         if self.conn.borrow().is_some() {
             Duration::ZERO
@@ -129,17 +129,18 @@ impl Link {
         }
     }
 
-    /// Whether the other machine refused the last attempt to connect: it runs, and no node of the group does there.
+    /// Returns whether the last connection attempt was refused: the host is up, but nothing listens
+    /// on the peer port.
     pub(crate) fn is_refused(&self) -> bool {
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// For how long it has been as it is now, with a connection or without.
+    /// Returns the time since the last connect or disconnect.
     pub(crate) fn unchanged_for(&self) -> Duration {
         self.changed.borrow().elapsed()
     }
 
-    /// The connection, as soon as there is one.
+    /// Waits for a connection. Returns `None` if the link has been stopped.
     pub(crate) async fn connected(&self) -> Option<Arc<Conn>> {
         let mut conn = self.conn.clone();
         let up = conn
@@ -148,12 +149,13 @@ impl Link {
         up.ok()?.clone()
     }
 
-    /// Stops dialing and ends the connection.
+    /// Closes the connection and stops reconnecting.
     pub(crate) fn stop(&self) {
         self.task.abort();
     }
 
-    /// A small request of Raft's. Fails at once while there is no connection. The caller bounds the wait.
+    /// Sends a small control request. Fails immediately if the link is disconnected. The caller
+    /// must apply a timeout.
     pub(crate) async fn ask(&self, kind: Kind, head: &[u8]) -> Result<Bytes, RequestError> {
         let conn = self
             .current()
@@ -161,25 +163,25 @@ impl Link {
         Ok(conn.ask(kind, head).await?.payload.into())
     }
 
-    /// Asks the other node how it stands; `None` without an answer within `bound`.
+    /// Requests the peer's status. Returns `None` on any failure or after the timeout `bound`.
     pub(crate) async fn peer_status(&self, bound: Duration) -> Option<PeerStatus> {
         let answer = tokio::time::timeout(bound, self.ask(Kind::Status, &[])).await;
         codec::decode_status(&answer.ok()?.ok()?).ok()
     }
 
-    /// The other node's entries from a position on, as they stand in its files.
+    /// Requests the peer's encoded entries starting at position `from`, for repair.
     pub(crate) async fn copies(&self, from: Position, bound: Duration) -> Result<Bytes, String> {
-        // A new link has no connection yet.
+        // A new link may not be connected yet.
         let wait = CALL_CONNECT_WAIT.saturating_sub(self.down_for());
         let _ = tokio::time::timeout(wait, self.connected()).await;
         let head = codec::encode_copies(from);
         match tokio::time::timeout(bound, self.ask(Kind::Copies, &head)).await {
             Ok(answer) => answer.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("no answer within {bound:?}")),
+            Err(_) => Err(format!("no response within {bound:?}")),
         }
     }
 
-    /// Asks the other node for its vote.
+    /// Requests the peer's vote.
     pub(crate) async fn vote(
         &self,
         request: &VoteRequest<TypeConfig>,
@@ -189,7 +191,8 @@ impl Link {
         codec::decode_vote_answer(&answer).map_err(|error| error.to_string())
     }
 
-    /// The other node's entry at an index, and, if wanted, some that follow it.
+    /// Requests the id of the peer's entry at index `after` and, if `wanted`, a batch of the
+    /// entries that follow it.
     pub(crate) async fn entries(
         &self,
         after: Option<u64>,
@@ -204,8 +207,10 @@ impl Link {
         Ok(entries)
     }
 
-    /// Takes note of the answer to a request that this node sent at `sent`, as the leader of `term`. `end`: of the last entry
-    /// in it, 0 without one.
+    /// Updates the match index and the lease grant from an AppendEntries response.
+    ///
+    /// This node sent the request at `sent`, as the leader of `term`. `end` is the end position of
+    /// its last entry, or 0 if it had none.
     pub(crate) fn answered(
         &self,
         term: u64,
@@ -217,42 +222,42 @@ impl Link {
             let before = std::mem::replace(matched, matched.after(term, end, answer));
             before != *matched
         });
-        // Without a connection it is late, and a newer one is soon there.
+        // The lease duration is unknown after a disconnect. Ignoring the grant is safe.
         let lease = self.conn.borrow().as_ref().map(|conn| conn.lease);
         if let Some(lease) = lease {
-            let promise = LeaseGrant { term, sent, lease };
-            self.latest_grant.hear(promise, answer);
+            let grant = LeaseGrant { term, sent, lease };
+            self.latest_grant.record(grant, answer);
         }
     }
 
-    /// The newest promise of the other node to this one as the leader of `term`.
+    /// Returns the peer's newest grant to this node as the leader of `term`.
     pub(crate) fn lease_grant(&self, term: u64) -> Option<LeaseGrant> {
         self.latest_grant
             .newest()
-            .filter(|promise| promise.term == term)
+            .filter(|grant| grant.term == term)
     }
 
-    /// What the other node has confirmed to this one as the leader of `term`.
+    /// Returns how much of the log the peer has acknowledged to this node as the leader of `term`.
     pub(crate) fn matched(&self, term: u64) -> Option<Matched> {
         let matched = *self.matched.borrow();
         (matched.term == term).then_some(matched)
     }
 
-    /// Waits until the other node has an entry of this one's, the leader of its term.
+    /// Waits until the peer has acknowledged `entry`, which this node must have created as leader.
     pub(crate) async fn has(&self, entry: EntryId) {
         let mut matched = self.matched.subscribe();
         let has = |at: &Matched| at.term == entry.term && at.index >= entry.index;
-        // The sender lives as long as this link.
+        // Cannot fail: the sender lives as long as this link.
         let _ = matched.wait_for(has).await.is_ok();
     }
 
-    /// Text for "there is no connection".
+    /// Returns the error message for a disconnected link.
     pub(crate) fn down(&self) -> String {
         format!("no connection to {}", self.address())
     }
 
-    /// Calls the other node's service and waits for the answer, at most for `deadline` all in all. Calls reach a
-    /// connection in the order in which they were first polled.
+    /// Calls the peer's `PeerService` and waits for the response, for at most `deadline` in total.
+    /// Calls are sent in the order in which they were first polled.
     pub(crate) async fn call(
         &self,
         request: Bytes,
@@ -262,13 +267,14 @@ impl Link {
         let ticket = Arc::new(Ticket::default());
         let late = || {
             format!(
-                "node {} did not answer within {deadline:?}",
+                "node {} did not respond within {deadline:?}",
                 NodeName(self.target)
             )
         };
         let call = async {
             let closed = || RequestError::NotSent("this node is stopping".into());
-            // Fair, as the semaphores are; but whoever has waited for one could be overtaken on the way to the next.
+            // Each semaphore is FIFO, but without this lock a call could be overtaken between two
+            // of them.
             let turn = self.turn.lock().await;
             let bytes = u32::try_from(request.len().min(CALL_BYTES)).unwrap_or(u32::MAX);
             let _bytes = self
@@ -277,8 +283,8 @@ impl Link {
                 .await
                 .map_err(|_| closed())?;
             let _place = self.calls.acquire().await.map_err(|_| closed())?;
-            // A connection that just broke is replaced within that time; a node that is down is better
-            // known at once, by all that wait for their turn.
+            // A broken connection is usually replaced before `connect_until`. That deadline started
+            // with the call, so all queued calls to a dead peer fail together.
             let conn = tokio::time::timeout_at(connect_until, self.connected())
                 .await
                 .map_err(|_| RequestError::NotSent(self.down()))?
@@ -289,7 +295,7 @@ impl Link {
         };
         match tokio::time::timeout(deadline, call).await {
             Ok(answer) => Ok(answer?.payload.into()),
-            // Without a connection, or still in our own queue: it never left.
+            // The request never left this node: the link was down, or the request was still queued.
             Err(_) if ticket.withdraw() => Err(RequestError::NotSent(match self.current() {
                 Some(_) => late(),
                 None => self.down(),
@@ -299,7 +305,7 @@ impl Link {
     }
 }
 
-/// The task behind a link.
+/// The background task that connects and reconnects a link.
 struct Dialer {
     hello: Hello,
     address: watch::Receiver<String>,
@@ -312,14 +318,15 @@ struct Dialer {
 impl Dialer {
     async fn run(self) {
         let mut backoff = Duration::ZERO;
-        let mut said = String::new();
+        let mut logged = String::new();
         loop {
             tokio::time::sleep(backoff).await;
             let mut attempt = std::pin::pin!(self.connect());
             let connected = match tokio::time::timeout(REFUSED_WITHIN, &mut attempt).await {
                 Ok(connected) => connected,
                 Err(_) => {
-                    // The network may be cut since: nobody can tell what runs there.
+                    // A slow attempt may mean a network partition, so an earlier refusal is no
+                    // longer evidence.
                     self.refused.store(false, Ordering::Relaxed);
                     attempt.await
                 }
@@ -330,9 +337,9 @@ impl Dialer {
             self.refused.store(refused, Ordering::Relaxed);
             let failure = match connected {
                 Ok((conn, work)) => {
-                    if !said.is_empty() {
+                    if !logged.is_empty() {
                         tracing::info!(node = %NodeName(self.hello.to), address = %*self.address.borrow(), "peer connected");
-                        said.clear();
+                        logged.clear();
                     }
                     let since = Instant::now();
                     self.change.send_replace(since);
@@ -340,25 +347,26 @@ impl Dialer {
                     let reason = work.await;
                     self.change.send_replace(Instant::now());
                     self.conn.send_replace(None);
-                    // A good connection that broke is replaced at once; one that breaks as soon as it
-                    // stands is not.
+                    // Reconnect immediately after a stable connection, but back off after a
+                    // short-lived one.
                     if since.elapsed() >= GOOD_AFTER {
                         backoff = Duration::ZERO;
-                        said = self.log_failure_once(said, format!("connection ended: {reason}"));
+                        logged =
+                            self.log_failure_once(logged, format!("connection ended: {reason}"));
                         continue;
                     }
                     format!("connection ended: {reason}")
                 }
                 Err(error) => error.to_string(),
             };
-            said = self.log_failure_once(said, failure);
+            logged = self.log_failure_once(logged, failure);
             backoff = next_backoff(backoff);
         }
     }
 
-    /// The same failure comes with every attempt; it is said once.
-    fn log_failure_once(&self, said: String, failure: String) -> String {
-        if failure != said {
+    /// Logs `failure` unless it repeats the previous one, and returns it.
+    fn log_failure_once(&self, logged: String, failure: String) -> String {
+        if failure != logged {
             tracing::warn!(
                 node = %NodeName(self.hello.to), address = %*self.address.borrow(), reason = %failure,
                 "peer not connected"
@@ -372,7 +380,7 @@ impl Dialer {
     ) -> Result<(Arc<Conn>, impl Future<Output = String> + Send + use<>), HandshakeError> {
         let address = self.address.borrow().clone();
         let connect = self.net.connect(&address);
-        let stream = tokio::time::timeout(CONNECT_BOUND, connect)
+        let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect)
             .await
             .map_err(|_| HandshakeError::Slow)?
             .map_err(crate::peer::wire::frame::FrameError::Io)?;
@@ -383,7 +391,7 @@ impl Dialer {
     }
 }
 
-/// The first attempt after a good connection is immediate; then 20 ms, doubling up to 500 ms.
+/// Returns the next reconnect delay: 20 ms, doubling up to 500 ms.
 fn next_backoff(last: Duration) -> Duration {
     (last * 2).clamp(FIRST_BACKOFF, LAST_BACKOFF)
 }

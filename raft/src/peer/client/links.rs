@@ -1,4 +1,4 @@
-//! The links of a node to the others, by id: those it was configured with, and those of nodes that join later.
+//! The table of a node's links to its peers, both configured peers and peers that joined later.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::env::Net;
 use crate::peer::wire::handshake::Identity;
 use crate::types::NodeId;
 
-/// Cheap to clone; all clones know the same nodes.
+/// Shared table of links by node id. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Links(Arc<Table>);
 
@@ -23,7 +23,7 @@ struct Table {
 }
 
 impl Links {
-    /// Starts dialing `peers`. Must be called inside the runtime.
+    /// Starts connecting to `peers`. Must be called within a runtime.
     pub(crate) fn start(
         us: &Identity,
         peers: &BTreeMap<NodeId, String>,
@@ -39,7 +39,7 @@ impl Links {
         links
     }
 
-    /// All of them as they are now.
+    /// Returns a snapshot of all links.
     pub(crate) fn all(&self) -> Arc<ByNode> {
         self.0.by_node.read().clone()
     }
@@ -53,7 +53,8 @@ impl Links {
         self.all().get(&node).cloned()
     }
 
-    /// A node is at this address from now on. Nothing to do where it is this one, or the address is not known.
+    /// Sets a peer's address, and creates a link if there is none. Ignores this node's own id and
+    /// empty addresses.
     pub(crate) fn set_peer_address(&self, node: NodeId, address: &str) {
         if node == self.0.us.node || address.is_empty() {
             return;

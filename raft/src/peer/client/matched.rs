@@ -1,21 +1,22 @@
-//! How far another node's log is known to be the same as its leader's, and durable there.
+//! Tracking of the match index: how much of the leader's log a replica has acknowledged.
 
 use openraft::raft::{StreamAppendError, StreamAppendResult};
 
 use crate::storage::entry::{TypeConfig, entry_id};
 use crate::types::Position;
 
-/// What the answers to the leader of `term` have shown.
+/// The last entry that a replica has acknowledged to the leader of `term`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Matched {
     pub term: u64,
     pub index: u64,
-    /// Where that entry ends; 0 where the answer was to a request without entries.
+    /// End position of that entry; 0 if it was acknowledged by a request without entries.
     pub end: Position,
 }
 
 impl Matched {
-    /// After an answer to the leader of `term`. `end`: of the last entry in the request, if there was one.
+    /// Returns the state after a response to the leader of `term`. `end` is the end position of the
+    /// request's last entry, or 0.
     pub(crate) fn after(
         self,
         term: u64,
@@ -37,7 +38,7 @@ impl Matched {
                 end,
                 ..before
             },
-            // It lost what it had confirmed: its disk was emptied.
+            // A conflict at an acknowledged index means that the replica has lost data.
             Err(StreamAppendError::Conflict(id)) if entry_id(id).index <= before.index => Matched {
                 index: 0,
                 end: 0,
@@ -57,20 +58,20 @@ mod tests {
     use crate::types::EntryId;
 
     #[test]
-    fn only_what_the_newest_leader_was_told_counts() {
+    fn only_responses_in_the_newest_term_count() {
         let id = |index| raft_log_id(EntryId { term: 1, index });
         let vote = RaftVote::from_leader_id(RaftLeaderId::new(9, 2), false);
         let at = |term, index, end| Matched { term, index, end };
         let mut matched = Matched::default();
         for (term, end, answer, expected) in [
             (4, 700, Ok(Some(id(7))), at(4, 7, 700)),
-            // Answers overtake each other, and one without entries moves nothing back.
+            // Reordered responses and responses to empty requests never lower the match index.
             (4, 500, Ok(Some(id(5))), at(4, 7, 700)),
             (4, 0, Ok(Some(id(7))), at(4, 7, 700)),
             (4, 0, Ok(Some(id(8))), at(4, 8, 0)),
             (4, 0, Ok(None), at(4, 8, 0)),
             (4, 0, Err(StreamAppendError::HigherVote(vote)), at(4, 8, 0)),
-            // The leader looks for the place where both logs are the same.
+            // The leader probes for the last entry that both logs share.
             (4, 0, Err(StreamAppendError::Conflict(id(9))), at(4, 8, 0)),
             (4, 0, Err(StreamAppendError::Conflict(id(8))), at(4, 0, 0)),
             (5, 900, Ok(Some(id(3))), at(5, 3, 900)),

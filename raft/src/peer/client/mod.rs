@@ -1,4 +1,5 @@
-//! Outgoing peer connections.
+//! Outgoing peer connections: reconnecting links, pipelined replication, and the leader's record of
+//! each replica's lease grant and match index.
 
 pub(crate) mod append_stream;
 pub(crate) mod catch_up;

@@ -1,4 +1,4 @@
-//! openraft's network over the links of this node.
+//! Implementation of openraft's network traits over this node's peer links.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,30 +28,31 @@ use crate::storage::SnapshotData;
 use crate::storage::entry::{RaftLogId, TypeConfig, raft_log_id};
 use crate::types::{NodeId, NodeName, Peer, epoch_of};
 
-/// Makes openraft's clients. All clients of a node share its link.
+/// Factory for openraft's RPC clients. All clients for one peer share that peer's link.
 pub(crate) struct Network {
     pub links: Links,
     pub saved_term: SavedTerm,
     pub catch_up: Arc<CatchUp>,
-    /// `None` in a group of several voters.
+    /// Set only on a sole voter (a master).
     pub later_epoch: Option<LaterEpoch>,
 }
 
-/// True once another node was found to follow somebody who got the only vote after this one.
+/// Signal that becomes true when this node learns of a master from a later epoch, and so must
+/// restart.
 pub(crate) type LaterEpoch = Arc<watch::Sender<bool>>;
 
-/// The term of the vote that this node saved last.
+/// Returns the term of this node's last saved vote.
 pub(crate) type SavedTerm = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// What a client is for.
+/// The kind of traffic that a client carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     Replication,
-    /// Single small requests on the control lane, never behind entries.
+    /// Single requests on the control lane, which do not queue behind entries.
     Heartbeat,
 }
 
-/// openraft's client of one other node.
+/// openraft's RPC client for one peer.
 pub(crate) struct Client {
     target: NodeId,
     links: Links,
@@ -62,7 +63,8 @@ pub(crate) struct Client {
 }
 
 impl Network {
-    /// The address that this node knows counts, not the one in the stored membership: a node may move.
+    /// Creates a client. An address that this node already knows overrides the one in the stored
+    /// membership, because a node can move.
     fn client(&self, target: NodeId, node: &Peer, purpose: Purpose) -> Client {
         if self.links.get(target).is_none() {
             self.links.set_peer_address(target, &node.address);
@@ -102,7 +104,7 @@ impl Client {
         })
     }
 
-    /// One small request and its answer, within the bound that openraft sets.
+    /// Sends one control request and decodes its response, within openraft's timeout `bound`.
     async fn ask<T>(
         &self,
         kind: Kind,
@@ -115,7 +117,7 @@ impl Client {
             .await
             .map_err(|_| {
                 unreachable(format!(
-                    "node {}: no answer in {bound:?}",
+                    "node {}: no response within {bound:?}",
                     NodeName(self.target)
                 ))
             })?
@@ -140,30 +142,31 @@ impl Client {
         self.checked(answer)
     }
 
-    /// An answer in a stream of entries; an error ends the stream, and openraft purges what it had kept for it.
+    /// Checks a response in a replication stream. Aborts the stream of a replica that is delaying a
+    /// purge, so that openraft purges the entries it retained.
     fn streamed(
         &self,
         answer: StreamAppendResult<TypeConfig>,
     ) -> RpcResult<StreamAppendResult<TypeConfig>> {
         match &answer {
-            Ok(Some(matched)) if !self.catch_up.serves(matched.index()) => {
-                Err(unreachable("too slow for the retention"))
-            }
+            Ok(Some(matched)) if !self.catch_up.serves(matched.index()) => Err(unreachable(
+                "the replica is too slow: the entries that it needs are being deleted",
+            )),
             _ => self.checked(answer),
         }
     }
 
-    /// Asks whether the other node has the snapshot's last entry, and sends the snapshot if not. The node then starts again, and
-    /// says yes when openraft next tries.
+    /// Probes whether the peer has the snapshot's last entry, and sends the snapshot if it does
+    /// not. The peer then restarts to install it, and openraft's next probe succeeds.
     async fn offer(
         &self,
         vote: VoteOf<TypeConfig>,
         last: Option<RaftLogId>,
     ) -> RpcResult<VoteOf<TypeConfig>> {
         let leader_commit = self.catch_up.log.committed().map(raft_log_id);
-        // After the commit index was read, which must not be of a later term.
+        // Check the term after reading the commit index, which must not come from a later term.
         if vote.leader_id.term < (self.saved_term)() {
-            return Err(unreachable("this node leads no more"));
+            return Err(unreachable("this node is no longer the leader"));
         }
         let request = AppendEntriesRequest {
             vote,
@@ -180,12 +183,15 @@ impl Client {
                     .send_snapshot(&link, vote.leader_id.term)
                     .await
                     .map_err(unreachable)?;
-                Err(unreachable("it starts again with the snapshot"))
+                Err(unreachable(
+                    "the replica is restarting to install the snapshot",
+                ))
             }
         }
     }
 
-    /// An answer, unless it names a later epoch: with the only vote this node would elect itself above it.
+    /// Replaces a response that carries a vote from a later epoch with an error. If openraft saw
+    /// that vote, this sole voter would elect itself in a higher term and depose the new master.
     fn checked(
         &self,
         answer: StreamAppendResult<TypeConfig>,
@@ -227,9 +233,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let link = self.link()?;
             if self.purpose == Purpose::Replication {
                 let saved_term = self.saved_term.clone();
-                // openraft reads the commit index after it has looked whether this node still leads. A pause between the
-                // two can join an old vote to the commit index of a later term, by which the other node would apply
-                // entries that are to be replaced.
+                // openraft reads the commit index after it checks leadership. A pause between the
+                // two can combine an old vote with the commit index of a later term, and the
+                // replica would then apply entries that are about to be overwritten.
                 let current = self
                     .catch_up
                     .clone()

@@ -1,4 +1,4 @@
-//! What a connection from another node asks of this one.
+//! The interface through which incoming peer requests reach the local node.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -13,7 +13,8 @@ use crate::peer::wire::peer_status::PeerStatus;
 use crate::storage::entry::TypeConfig;
 use crate::types::{NodeId, Position};
 
-/// The node behind the listener. An `Err` is a text for the other side: there is no result.
+/// Handler for requests from peers. An `Err` is sent to the peer as the reason why there is no
+/// result.
 pub(crate) trait Inbound: Send + Sync + 'static {
     fn vote(
         &self,
@@ -25,13 +26,14 @@ pub(crate) trait Inbound: Send + Sync + 'static {
         request: VoteRequest<TypeConfig>,
     ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, String>>;
 
-    /// One request outside of a stream: a heartbeat.
+    /// Handles a single AppendEntries request outside a stream, such as a heartbeat.
     fn append(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> BoxFuture<'static, Result<StreamAppendResult<TypeConfig>, String>>;
 
-    /// A stream of requests; one answer to each, in order, until the first that is not a success.
+    /// Handles a replication stream. Yields one response per request, in order, and ends after the
+    /// first failure.
     fn stream(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
@@ -42,22 +44,23 @@ pub(crate) trait Inbound: Send + Sync + 'static {
         request: TransferLeaderRequest<TypeConfig>,
     ) -> BoxFuture<'static, Result<TransferLeaderResponse<TypeConfig>, String>>;
 
-    /// How this node stands now; `None` while it cannot tell.
+    /// Returns this node's status, or `None` while its log is being repaired.
     fn peer_status(&self) -> Option<PeerStatus>;
 
-    /// Whole entries from a position on, as they stand in this node's files.
+    /// Returns intact encoded entries starting at position `from`, for the peer's repair.
     fn copies(&self, from: Position) -> BoxFuture<'static, Result<Vec<u8>, String>>;
-    /// Takes a part of its leader's snapshot; how many bytes of it are here.
+    /// Accepts a chunk of the leader's snapshot, and returns the number of bytes received so far.
     fn snapshot(
         &self,
         _from: NodeId,
         _: SnapshotPart,
         _: Bytes,
     ) -> BoxFuture<'static, Result<u64, String>> {
-        Box::pin(async { Err("this node follows no leader yet".to_string()) })
+        Box::pin(async { Err("this node does not follow a leader yet".to_string()) })
     }
 
-    /// The entry at an index as the one before the others, which follow if they are wanted.
+    /// Returns the id of the entry at index `after` as `prev_log_id` and, if `wanted`, a batch of
+    /// the entries that follow it.
     fn entries(
         &self,
         after: Option<u64>,
@@ -72,6 +75,6 @@ pub(crate) trait Inbound: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// The last connection from `from` ended.
+    /// Called when the last incoming connection from the node `from` has closed.
     fn lost(&self, from: NodeId);
 }

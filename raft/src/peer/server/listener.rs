@@ -1,6 +1,7 @@
-//! The accepting side: who may connect, and how many at a time.
+//! The peer listener, which accepts connections, runs the handshake and limits the connections per
+//! peer.
 //!
-//! What an accepted connection asks for is handled by `session`.
+//! `session` serves the requests on an accepted connection.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -18,11 +19,13 @@ use crate::peer::client::links::Links;
 use crate::peer::wire::handshake::{self, Hello, Identity};
 use crate::types::{NodeId, NodeName};
 
-/// Connections whose handshake is not over. One more ends the oldest: a node of ours needs milliseconds.
+/// Maximum number of concurrent handshakes. A further connection closes the oldest one, which is
+/// harmless because a real peer needs only milliseconds.
 const IN_HANDSHAKE: usize = 64;
-/// Connections of one node. It uses one; others are leftovers that have not been noticed to be dead.
+/// Maximum number of connections per peer. A peer uses one; the others are dead connections that
+/// have not been detected yet.
 const PER_NODE: usize = 4;
-/// Pause after a failed accept (out of file descriptors, for one), which would fail again at once.
+/// Delay after a failed accept, for example when file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepted connections by node, oldest first.
@@ -33,17 +36,19 @@ struct Accepted {
     runs: BTreeMap<NodeId, DuplicateNodeDetector>,
 }
 
-/// The last runs of a node whose connections a newer one ended.
+/// Detects two processes that use the same node id, from the incarnations that replace each other's
+/// connections.
 #[derive(Default)]
 struct DuplicateNodeDetector {
     replaced: VecDeque<u64>,
-    /// How often one of them came back.
+    /// Number of times that a replaced incarnation has reconnected.
     returns: u32,
 }
 
 impl DuplicateNodeDetector {
-    /// Returns true if two processes share this node id: after a restart the old process never reconnects. Its last
-    /// connection may be noticed late, once.
+    /// Records that incarnation `by` replaced `ended`, and returns true if two processes share the
+    /// node id. After a normal restart the old incarnation never reconnects, although its last
+    /// connection can be accepted late once.
     fn replace(&mut self, ended: u64, by: u64) -> bool {
         const REMEMBERED: usize = 8;
         const RETURNS: u32 = 3;
@@ -62,18 +67,19 @@ struct Open {
     task: AbortHandle,
 }
 
-/// Shared by all connections of a listener.
+/// State shared by all connections of a listener.
 pub(crate) struct PeerAcceptor {
     filter: AddressFilter,
     us: Identity,
     links: Links,
     inbound: Arc<dyn Inbound>,
     accepted: Mutex<Accepted>,
-    /// Texts of refusals already logged, by reason: a refused node asks again and again.
-    said: Mutex<VecDeque<String>>,
+    /// Recently logged warnings. A rejected peer retries continually, and each warning is logged
+    /// once.
+    logged: Mutex<VecDeque<String>>,
 }
 
-/// Accepts connections until the future is dropped; that ends all of them.
+/// Accepts and serves connections. Dropping the future closes all of them.
 pub(crate) async fn serve(
     listener: Box<dyn PeerListener>,
     us: Identity,
@@ -86,7 +92,7 @@ pub(crate) async fn serve(
         links,
         inbound,
         accepted: Mutex::new(Accepted::default()),
-        said: Mutex::new(VecDeque::new()),
+        logged: Mutex::new(VecDeque::new()),
     });
     let mut tasks = JoinSet::new();
     let mut handshakes: VecDeque<(AbortHandle, Arc<()>)> = VecDeque::new();
@@ -100,7 +106,7 @@ pub(crate) async fn serve(
             }
         };
         while tasks.try_join_next().is_some() {}
-        // The token is given back when the handshake is over.
+        // A connection task drops its token when its handshake has completed.
         handshakes.retain(|(_, token)| Arc::strong_count(token) > 1);
         while handshakes.len() >= IN_HANDSHAKE {
             if let Some((oldest, _)) = handshakes.pop_front() {
@@ -142,7 +148,8 @@ async fn connection(
     drop(token);
     let from = hello.from;
     let session = session::run(reader, writer, from, acceptor.inbound.clone());
-    // A task of its own, so that it can be ended from outside; it also ends with this one.
+    // Run the session as a separate task, so that a newer connection can abort it. Dropping the set
+    // aborts it too.
     let mut task = JoinSet::new();
     let handle = task.spawn(session);
     let number = acceptor.admit(&hello, handle);
@@ -158,8 +165,8 @@ async fn connection(
 }
 
 impl PeerAcceptor {
-    /// Registers a connection and ends those it replaces: all of an older run of the node, and the oldest
-    /// beyond the bound.
+    /// Registers a connection. Closes all connections from an earlier incarnation of the peer, and
+    /// the oldest ones above the limit.
     fn admit(&self, hello: &Hello, task: AbortHandle) -> u64 {
         let mut accepted = self.accepted.lock();
         accepted.next += 1;
@@ -194,7 +201,7 @@ impl PeerAcceptor {
         number
     }
 
-    /// Forgets a connection. True when it was registered and the node has no other.
+    /// Unregisters a connection. Returns true if it was the peer's last one.
     fn leave(&self, from: NodeId, number: u64) -> bool {
         let mut accepted = self.accepted.lock();
         let Some(open) = accepted.by_node.get_mut(&from) else {
@@ -205,18 +212,18 @@ impl PeerAcceptor {
         before > 0 && open.is_empty()
     }
 
-    /// Logs a text unless it is among the last ones logged.
+    /// Logs a warning, unless the same text was logged recently.
     fn warn_once(&self, text: String) {
         const REMEMBERED: usize = 16;
-        let mut said = self.said.lock();
-        if said.contains(&text) {
+        let mut logged = self.logged.lock();
+        if logged.contains(&text) {
             return;
         }
         tracing::warn!("{text}");
-        if said.len() >= REMEMBERED {
-            said.pop_front();
+        if logged.len() >= REMEMBERED {
+            logged.pop_front();
         }
-        said.push_back(text);
+        logged.push_back(text);
     }
 }
 
@@ -225,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_processes_of_one_name_are_told_from_restarts() {
+    fn a_duplicate_node_id_is_distinguished_from_restarts() {
         let mut restarts = DuplicateNodeDetector::default();
         assert!((1..100).all(|run| !restarts.replace(run, run + 1)));
         let mut late = DuplicateNodeDetector::default();
@@ -235,9 +242,9 @@ mod tests {
                 .any(|(before, now)| late.replace(*before, *now))
         );
         let mut two = DuplicateNodeDetector::default();
-        let said = (0..6).map(|turn| two.replace(turn % 2, (turn + 1) % 2));
+        let logged = (0..6).map(|turn| two.replace(turn % 2, (turn + 1) % 2));
         assert_eq!(
-            said.collect::<Vec<_>>(),
+            logged.collect::<Vec<_>>(),
             [false, false, false, true, true, true]
         );
     }

@@ -1,4 +1,4 @@
-//! Incoming peer connections.
+//! Incoming peer connections: the listener, and the dispatch of requests to the local node.
 
 mod address_filter;
 pub(crate) mod inbound;

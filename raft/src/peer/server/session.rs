@@ -1,7 +1,7 @@
-//! One accepted connection: reads requests, has them carried out, sends the answers back.
+//! One accepted peer connection: reads requests, dispatches them, and writes the responses.
 //!
-//! Each stream of appends goes through in order. Calls begin in order; they and everything else run side by side,
-//! within bounds.
+//! The requests of a replication stream are processed in order. Application calls start in arrival
+//! order. Calls and all other requests run concurrently, up to fixed limits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,18 +25,20 @@ use crate::peer::wire::writer::{APPEND_FRAMES, Lanes, Outgoing, Progress, lanes,
 use crate::storage::entry::TypeConfig;
 use crate::types::{NodeId, NodeName};
 
-/// The other side asks for a sign of life each 500 ms when it has nothing else to say.
-const SILENCE: Duration = Duration::from_secs(5);
-/// Votes, heartbeats and transfers under way at a time. Far more than a live node asks for.
+/// Read timeout. A live peer that is idle sends a ping every 500 ms.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of concurrent control requests, such as votes and heartbeats. A healthy peer
+/// sends far fewer.
 const REQUESTS: usize = 64;
-/// A service that has not answered a call after this long has forgotten it; callers wait seconds.
-const CALL_BOUND: Duration = Duration::from_secs(30);
-/// Streams still being taken in by the core: the current one, and given-up ones that it is busy with.
+/// Timeout for an application call. Callers use much shorter deadlines.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of streams that the Raft core may still be reading: the current stream, plus
+/// abandoned ones.
 const STREAMS: usize = 4;
-/// Answers up to this size go with the small frames.
+/// Call responses up to this size use the control lane.
 const SMALL_ANSWER_BYTES: usize = 4 << 10;
 
-/// Why a session ended.
+/// Reason why a session ended with an error.
 #[derive(Debug, thiserror::Error)]
 enum SessionError {
     #[error("{0}")]
@@ -45,7 +47,7 @@ enum SessionError {
     Codec(#[from] CodecError),
     #[error("unexpected {0:?} frame")]
     Unexpected(Kind),
-    #[error("stream {stream} sent more than {APPEND_FRAMES} requests ahead")]
+    #[error("stream {stream} has more than {APPEND_FRAMES} requests in flight")]
     Window { stream: u64 },
 }
 
@@ -58,14 +60,14 @@ impl SessionError {
     }
 }
 
-/// Serves a connection whose handshake is done. Returns why it ended.
+/// Serves a connection that has completed the handshake. Returns the reason why it ended.
 pub(crate) async fn run(
     mut reader: FrameReader<ReadHalf<Box<dyn PeerStream>>>,
     writer: WriteHalf<Box<dyn PeerStream>>,
     from: NodeId,
     inbound: Arc<dyn Inbound>,
 ) -> String {
-    reader.set_bounds(MAX_FRAME_BYTES, SILENCE);
+    reader.set_bounds(MAX_FRAME_BYTES, READ_TIMEOUT);
     let (lanes, ends) = lanes();
     let mut session = Session {
         from,
@@ -79,7 +81,7 @@ pub(crate) async fn run(
     };
     tokio::select! {
         ended = session.read(&mut reader) => match ended {
-            Ok(()) => "closed by the other side".into(),
+            Ok(()) => "closed by the peer".into(),
             Err(error) => {
                 if error.is_malformed() {
                     tracing::warn!(node = %NodeName(from), reason = %error, "malformed data from a peer, connection closed");
@@ -87,7 +89,7 @@ pub(crate) async fn run(
                 error.to_string()
             }
         },
-        error = write_frames(writer, ends, Arc::new(Progress::new())) => format!("writing: {error}"),
+        error = write_frames(writer, ends, Arc::new(Progress::new())) => format!("write failed: {error}"),
     }
 }
 
@@ -95,7 +97,7 @@ struct Session {
     from: NodeId,
     inbound: Arc<dyn Inbound>,
     lanes: Lanes,
-    /// Ended with the session.
+    /// Request tasks, which are aborted when the session ends.
     tasks: JoinSet<()>,
     requests: Arc<Semaphore>,
     calls: Arc<Semaphore>,
@@ -103,7 +105,7 @@ struct Session {
     stream: Option<Current>,
 }
 
-/// The stream that requests are fed to. A newer one replaces it.
+/// The current replication stream. A stream with a higher id replaces it.
 struct Current {
     id: u64,
     requests: mpsc::Sender<(u64, AppendEntriesRequest<TypeConfig>)>,
@@ -134,7 +136,7 @@ impl Session {
         let Frame { kind, id, payload } = frame;
         match kind {
             Kind::Ping => {
-                // A full lane holds other signs of life.
+                // If the lane is full, its frames already show that this node is alive.
                 let _ = self.lanes.control.try_send(small(Kind::Pong, id, &[])?);
             }
             Kind::Vote => {
@@ -168,7 +170,9 @@ impl Session {
             Kind::Status => {
                 let status = self.inbound.peer_status();
                 self.answer(id, Kind::StatusAnswer, async move {
-                    Ok(codec::encode_status(&status.ok_or("it repairs its log")?))
+                    Ok(codec::encode_status(
+                        &status.ok_or("the node is repairing its log")?,
+                    ))
                 })?;
             }
             Kind::Entries => {
@@ -202,7 +206,7 @@ impl Session {
         Ok(())
     }
 
-    /// Carries a small request out beside the others and sends what comes of it.
+    /// Runs a control request in its own task and sends the response.
     fn answer(
         &mut self,
         id: u64,
@@ -210,7 +214,7 @@ impl Session {
         work: impl Future<Output = Result<Vec<u8>, String>> + Send + 'static,
     ) -> Result<(), SessionError> {
         let Ok(turn) = self.requests.clone().try_acquire_owned() else {
-            let refusal = small(Kind::Refused, id, b"too many requests under way")?;
+            let refusal = small(Kind::Refused, id, b"too many requests in flight")?;
             let _ = self.lanes.control.try_send(refusal);
             return Ok(());
         };
@@ -230,18 +234,21 @@ impl Session {
 
     fn call(&mut self, id: u64, request: Bytes) -> Result<(), SessionError> {
         let Ok(turn) = self.calls.clone().try_acquire_owned() else {
-            let refusal = small(Kind::Refused, id, b"too many calls under way")?;
+            let refusal = small(Kind::Refused, id, b"too many calls in flight")?;
             let _ = self.lanes.control.try_send(refusal);
             return Ok(());
         };
         let lanes = self.lanes.clone();
         let call = self.inbound.call(self.from, request);
-        // Begun here: the service sees calls in the order in which they came.
+        // Poll the call once before spawning it, so that the service sees calls in arrival order.
         self.tasks.spawn(begin(async move {
             let _turn: OwnedSemaphorePermit = turn;
-            let (kind, payload) = match tokio::time::timeout(CALL_BOUND, call).await {
+            let (kind, payload) = match tokio::time::timeout(CALL_TIMEOUT, call).await {
                 Ok(payload) => (Kind::CallAnswer, payload),
-                Err(_) => (Kind::Failed, Bytes::from_static(b"the service is too slow")),
+                Err(_) => (
+                    Kind::Failed,
+                    Bytes::from_static(b"the request handler timed out"),
+                ),
             };
             let frame = OutFrame::new(kind, id, &[], &[payload.into()]).or_else(|error| {
                 OutFrame::new(Kind::Failed, id, error.to_string().as_bytes(), &[])
@@ -257,8 +264,8 @@ impl Session {
         Ok(())
     }
 
-    /// Hands a request to its stream. A new stream replaces the one before; requests of older ones are late
-    /// and not looked at.
+    /// Passes a request to its replication stream. A newer stream replaces the current one, and
+    /// requests of older streams are dropped.
     fn feed(
         &mut self,
         stream: u64,
@@ -272,7 +279,7 @@ impl Session {
         if stream > current {
             self.stream = None;
             let Ok(turn) = self.streams.clone().try_acquire_owned() else {
-                let busy = small(Kind::Failed, id, b"busy with earlier streams")?;
+                let busy = small(Kind::Failed, id, b"still processing earlier streams")?;
                 let _ = self.lanes.control.try_send(busy);
                 return Ok(());
             };
@@ -284,7 +291,7 @@ impl Session {
         match current.requests.try_send((id, request)) {
             Ok(()) => Ok(()),
             Err(mpsc::error::TrySendError::Full(_)) => Err(SessionError::Window { stream }),
-            // The stream ended with an error, which the other side learns from its last answer.
+            // The stream ended with an error, which the peer receives as the last response.
             Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
         }
     }
@@ -292,7 +299,8 @@ impl Session {
     fn open(&mut self, id: u64, turn: OwnedSemaphorePermit) -> Current {
         let (sender, receiver) = mpsc::channel(APPEND_FRAMES);
         let given_up = Arc::new(AtomicBool::new(false));
-        // The core takes at most 64 requests ahead of its answers (openraft raft/stream_append.rs:24).
+        // The Raft core accepts at most 64 requests ahead of its responses (openraft,
+        // raft/stream_append.rs).
         let (order, ids) = mpsc::channel(2 * APPEND_FRAMES);
         let feed = Feed {
             receiver,
@@ -313,11 +321,11 @@ impl Session {
     }
 }
 
-/// The requests of a stream on their way into the core. The core's own task holds it, and may hold it longer
-/// than the session lasts; what has been given up is not fed to it any more.
+/// The source from which the Raft core reads a stream's requests. The core's task can outlive the
+/// session, so an abandoned stream yields no more requests.
 struct Feed {
     receiver: mpsc::Receiver<(u64, AppendEntriesRequest<TypeConfig>)>,
-    /// Ids of the requests taken, for the answers.
+    /// Ids of the requests passed to the core, in order, for labelling the responses.
     order: mpsc::Sender<u64>,
     given_up: Arc<AtomicBool>,
     _turn: OwnedSemaphorePermit,
@@ -334,7 +342,7 @@ impl Feed {
     }
 }
 
-/// Sends the answers of a stream back, each with the id of its request.
+/// Sends the responses of a stream, each with the id of its request.
 async fn pump(
     mut answers: stream::BoxStream<'static, Result<StreamAppendResult<TypeConfig>, String>>,
     mut ids: mpsc::Receiver<u64>,

@@ -1,7 +1,8 @@
-//! What the payloads of frames mean: our own data, versioned, none of openraft's types.
+//! Encoding of frame payloads. The formats are versioned and contain no openraft type.
 //!
-//! A payload begins with a version byte. Headers are bincode with a limit; entries follow a fixed header
-//! table as they are, so that their payloads are neither copied on sending nor on receipt.
+//! A payload starts with a version byte, followed by a size-limited bincode header. In an append
+//! request, a fixed-width entry table and the raw entry payloads follow, so large payloads are not
+//! copied for sending or decoding.
 
 use bincode::Options;
 use bytes::{BufMut, Bytes};
@@ -22,14 +23,14 @@ use crate::storage::entry::{
 };
 use crate::types::{EntryId, Members, NodeId, NodeName};
 
-/// Version of the payloads. Another version is refused by the handshake, so a payload with another
-/// version byte is malformed.
+/// Payload format version. The handshake rejects peers of other versions, so any other version byte
+/// is malformed data.
 const VERSION: u8 = 1;
-/// Largest encoded header; a header has a handful of numbers.
+/// Maximum length of an encoded header, which holds only a few integers.
 const MAX_HEADER_BYTES: u64 = 4 << 10;
 /// Largest encoded membership.
 const MAX_MEMBERS_BYTES: u64 = 64 << 10;
-/// Entries in one request; the sender asks its log for at most 300.
+/// Maximum number of entries in one request. A leader sends at most 300.
 const MAX_ENTRIES: usize = 4096;
 /// Bytes of an entry in the table: term 8, index 8, kind 1, payload length 4.
 const ENTRY_HEADER_BYTES: usize = 21;
@@ -38,10 +39,10 @@ const BLANK: u8 = 0;
 const NORMAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// Why a payload cannot be understood. The connection it came from is closed.
+/// Reason why a payload cannot be decoded. The connection is then closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CodecError {
-    #[error("payload version {0}, only {VERSION} is known")]
+    #[error("unsupported payload version {0}, expected {VERSION}")]
     Version(u8),
     #[error("{what}: {source} (first bytes {first})")]
     Header {
@@ -49,13 +50,13 @@ pub(crate) enum CodecError {
         source: bincode::Error,
         first: FirstBytes,
     },
-    #[error("{what} ends early ({bytes} bytes)")]
+    #[error("{what} is truncated ({bytes} bytes)")]
     Short { what: &'static str, bytes: usize },
-    #[error("{count} bytes are left behind {what}")]
+    #[error("{count} trailing bytes after {what}")]
     Trailing { what: &'static str, count: usize },
-    #[error("{0} entries in one request")]
+    #[error("too many entries in one request: {0}")]
     TooManyEntries(u64),
-    #[error("entry {id} follows {previous:?}")]
+    #[error("entry {id} cannot follow {previous:?}")]
     NotConsecutive {
         id: EntryId,
         previous: Option<EntryId>,
@@ -64,7 +65,7 @@ pub(crate) enum CodecError {
     EntryKind { id: EntryId, kind: u8 },
     #[error("membership of entry {id}: {what}")]
     Membership { id: EntryId, what: String },
-    #[error("the request is signed by node {}, but node {} sent it", NodeName(*.signed), NodeName(*.from))]
+    #[error("the request carries the vote of node {}, but node {} sent it", NodeName(*.signed), NodeName(*.from))]
     NotTheSender { signed: NodeId, from: NodeId },
 }
 
@@ -108,7 +109,7 @@ struct VoteAnswerData {
 
 #[derive(Serialize, Deserialize)]
 struct AppendData {
-    /// Which stream the request belongs to; 0 outside of streams.
+    /// Id of the replication stream; 0 for a request outside a stream.
     stream: u64,
     vote: VoteData,
     previous: Option<EntryId>,
@@ -151,13 +152,11 @@ fn encode<T: Serialize>(data: &T) -> Vec<u8> {
     let mut bytes = vec![VERSION];
     options(MAX_HEADER_BYTES)
         .serialize_into(&mut bytes, data)
-        .expect(
-            "headers are a few numbers, far below the limit, and writing to memory cannot fail",
-        );
+        .expect("headers are far below the size limit");
     bytes
 }
 
-/// Decodes a header and returns what follows it.
+/// Decodes a header, and returns it with the number of bytes consumed.
 fn decode_prefix<T: DeserializeOwned>(
     what: &'static str,
     payload: &[u8],
@@ -190,7 +189,7 @@ fn ids(id: &Option<crate::storage::entry::RaftLogId>) -> Option<EntryId> {
     id.as_ref().map(entry_id)
 }
 
-/// A node may only speak for itself.
+/// Checks that the vote in a request belongs to the node that sent the request.
 fn signed_by(vote: &Vote, from: NodeId) -> Result<(), CodecError> {
     match vote.leader_id.voted_for {
         signed if signed == from => Ok(()),
@@ -206,7 +205,7 @@ pub(crate) fn encode_vote(request: &VoteRequest<TypeConfig>) -> Vec<u8> {
     })
 }
 
-/// `from` is the node at the other end of the connection; a candidate asks for its own vote only.
+/// Decodes a vote request from the peer `from`, which must be the candidate.
 pub(crate) fn decode_vote(
     payload: &[u8],
     from: NodeId,
@@ -228,7 +227,7 @@ pub(crate) fn encode_vote_answer(answer: &VoteResponse<TypeConfig>) -> Vec<u8> {
 }
 
 pub(crate) fn decode_vote_answer(payload: &[u8]) -> Result<VoteResponse<TypeConfig>, CodecError> {
-    let data: VoteAnswerData = decode("a vote answer", payload)?;
+    let data: VoteAnswerData = decode("a vote response", payload)?;
     let vote: Vote = data.vote.into();
     Ok(VoteResponse::new(
         vote,
@@ -237,7 +236,8 @@ pub(crate) fn decode_vote_answer(payload: &[u8]) -> Result<VoteResponse<TypeConf
     ))
 }
 
-/// The head (header and entry table) and the entries' payloads, which follow it in order.
+/// Encodes an append request. Returns the head (header and entry table) and the entry payloads,
+/// which follow the head in order.
 pub(crate) fn encode_append(
     request: &AppendEntriesRequest<TypeConfig>,
     stream: u64,
@@ -263,7 +263,7 @@ pub(crate) fn encode_append(
         head.put_u64_le(id.term);
         head.put_u64_le(id.index);
         head.put_u8(kind);
-        // A frame is at most 20 MiB, which `OutFrame` checks; a longer payload cannot leave this node.
+        // `OutFrame` rejects frames above 20 MiB, so a saturated length is never sent.
         head.put_u32_le(u32::try_from(payload.len()).unwrap_or(u32::MAX));
         body.push(payload);
     }
@@ -273,11 +273,11 @@ pub(crate) fn encode_append(
 fn encode_members(members: &Members) -> Bytes {
     let bytes = options(MAX_MEMBERS_BYTES)
         .serialize(members)
-        .expect("a membership names a few nodes, far below the limit");
+        .expect("a membership is far below the size limit");
     Bytes::from(bytes)
 }
 
-/// The request and its stream. Payloads are slices of the received bytes.
+/// Decodes an append request and its stream id. Entry payloads are slices of `payload`.
 pub(crate) fn decode_append(
     payload: &Checksummed,
     from: NodeId,
@@ -383,7 +383,7 @@ pub(crate) fn encode_append_answer(answer: &StreamAppendResult<TypeConfig>) -> V
 pub(crate) fn decode_append_answer(
     payload: &[u8],
 ) -> Result<StreamAppendResult<TypeConfig>, CodecError> {
-    Ok(match decode("an append answer", payload)? {
+    Ok(match decode("an append response", payload)? {
         AppendAnswerData::Matched(id) => Ok(id.map(raft_log_id)),
         AppendAnswerData::Conflict(id) => Err(StreamAppendError::Conflict(raft_log_id(id))),
         AppendAnswerData::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
@@ -433,7 +433,7 @@ pub(crate) fn encode_transfer_answer(answer: &TransferLeaderResponse<TypeConfig>
 pub(crate) fn decode_transfer_answer(
     payload: &[u8],
 ) -> Result<TransferLeaderResponse<TypeConfig>, CodecError> {
-    Ok(match decode("a transfer answer", payload)? {
+    Ok(match decode("a transfer response", payload)? {
         TransferAnswerData::Accepted => Ok(()),
         TransferAnswerData::VoteChanged { expected, actual } => {
             Err(TransferLeaderError::VoteChanged {
@@ -450,7 +450,8 @@ pub(crate) fn decode_transfer_answer(
     })
 }
 
-/// Asks for the entry at an index, and whether what follows it is wanted.
+/// Encodes a request for the id of the entry at index `after` and, if `wanted`, the entries that
+/// follow it.
 pub(crate) fn encode_entries(after: Option<u64>, wanted: bool) -> Vec<u8> {
     encode(&(after, wanted))
 }
@@ -467,14 +468,14 @@ pub(crate) fn decode_copies(payload: &[u8]) -> Result<u64, CodecError> {
     decode("a request for copies", payload)
 }
 
-/// Says which part of which snapshot follows it.
+/// Header of a snapshot chunk.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct SnapshotPart {
-    /// Of the leader that sends it.
+    /// Term of the leader that sends the snapshot.
     pub term: u64,
     /// The last entry that the snapshot covers.
     pub id: EntryId,
-    /// Bytes of the whole snapshot.
+    /// Length of the whole encoded snapshot in bytes.
     pub total: u64,
     pub offset: u64,
 }
@@ -484,17 +485,17 @@ pub(crate) fn encode_snapshot(part: &SnapshotPart, bytes: &[u8]) -> Vec<u8> {
 }
 
 pub(crate) fn decode_snapshot(payload: &Bytes) -> Result<(SnapshotPart, Bytes), CodecError> {
-    let (part, used) = decode_prefix("a part of a snapshot", payload)?;
+    let (part, used) = decode_prefix("a snapshot chunk", payload)?;
     Ok((part, payload.slice(used..)))
 }
 
-/// The answer says how many bytes of the snapshot are there.
+/// Encodes the response to a chunk: the number of snapshot bytes received so far.
 pub(crate) fn encode_snapshot_answer(received: u64) -> Vec<u8> {
     encode(&received)
 }
 
 pub(crate) fn decode_snapshot_answer(payload: &[u8]) -> Result<u64, CodecError> {
-    decode("an answer to a snapshot", payload)
+    decode("a snapshot response", payload)
 }
 
 pub(crate) fn encode_status(status: &PeerStatus) -> Vec<u8> {

@@ -1,7 +1,6 @@
-//! Frames on a connection between nodes: length, CRC32C, kind, request id, payload.
+//! Framing of peer connections: length, CRC32C, kind, request id and payload.
 //!
-//! Owns the bytes around a payload and the bounded reading of them. What a payload means belongs to
-//! `codec`.
+//! Reads are bounded in time and memory. `codec` interprets the payload.
 
 use std::io;
 use std::time::Duration;
@@ -12,30 +11,32 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use crate::checksum::Checksummed;
 use crate::sabotage::{self, Sabotage};
 
-/// Largest value of a frame's length field. An AppendEntries batch is at most about 1 MiB, or one entry, whose
-/// payload may have 18 MiB (`MAX_PAYLOAD_BYTES`); a call carries a client's frame of up to 16 MiB.
-/// 20 MiB leaves room for both.
+/// Maximum value of a frame's length field. It fits an append request (1 MiB of entries plus one
+/// entry of up to 18 MiB) and a call that carries a client frame of up to 16 MiB.
 pub(crate) const MAX_FRAME_BYTES: usize = 20 << 20;
-/// Longest request of a call.
+/// Maximum length in bytes of the request of a call between nodes.
 pub const CALL_BYTES_MAX: usize = MAX_FRAME_BYTES - COUNTED_HEADER_BYTES;
-/// Largest frame before the handshake is over.
+/// Maximum frame length until the handshake has completed.
 pub(crate) const MAX_HANDSHAKE_BYTES: usize = 4 << 10;
 /// Bytes before the payload: length 4, CRC 4, kind 1, flags 1, group 4, request id 8.
 pub(crate) const HEADER_BYTES: usize = 22;
 /// Bytes that the length field counts besides the payload: kind, flags, group, request id.
 const COUNTED_HEADER_BYTES: usize = 14;
-/// Frames up to this size are assembled in the staging buffer and copied out; larger ones get a buffer of
-/// their own, so that a kept slice never holds more memory than its own frame.
+/// Frames up to this size are copied out of the staging buffer. A larger frame gets its own buffer,
+/// so a retained slice never pins more memory than its own frame.
 const STAGED_BYTES: usize = 16 << 10;
 const STAGING_BYTES: usize = 64 << 10;
-/// First size of the buffer of a large frame. It doubles as bytes arrive, whatever length was announced.
+/// Initial buffer size for a large frame. The buffer doubles as bytes arrive, regardless of the
+/// announced length.
 const FIRST_GROWTH_BYTES: usize = 128 << 10;
-/// The same at most, on a connection that has brought half as much in one frame before: growing copies.
+/// Upper limit of the initial buffer size, which grows to twice the largest frame received on the
+/// connection to avoid reallocations.
 const FIRST_GROWTH_BYTES_MAX: usize = 2 << 20;
-/// Payload pieces below this are copied into the frame's head: cheaper than one more buffer to write.
+/// Payload pieces below this size are copied into one buffer, which is cheaper than writing them
+/// separately.
 const COPIED_PIECE_BYTES: usize = 2 << 10;
 
-/// What a frame carries. The numbers are on the wire and are never used again for something else.
+/// Type of a frame. The values are part of the wire format and must never be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
@@ -63,9 +64,9 @@ pub(crate) enum Kind {
     CopiesAnswer = 37,
     Snapshot = 40,
     SnapshotAnswer = 41,
-    /// The request was understood but not carried out; nothing happened. The payload says why.
+    /// The request was rejected and had no effect. The payload is the reason.
     Refused = 48,
-    /// The request may have been carried out, but there is no result. The payload says why.
+    /// The request failed and may have had an effect. The payload is the reason.
     Failed = 49,
 }
 
@@ -104,7 +105,7 @@ impl Kind {
     }
 }
 
-/// A frame as received.
+/// A received frame whose checksum has been verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub kind: Kind,
@@ -112,7 +113,7 @@ pub(crate) struct Frame {
     pub payload: Checksummed,
 }
 
-/// A frame ready to be written: its pieces in order. Large payloads are not copied.
+/// An encoded frame as a sequence of buffers. Large payloads are shared, not copied.
 #[derive(Clone, Debug)]
 pub(crate) struct OutFrame {
     pub pieces: Vec<Bytes>,
@@ -120,7 +121,8 @@ pub(crate) struct OutFrame {
 }
 
 impl OutFrame {
-    /// Puts a frame together. `TooLarge` when the payload would exceed [`MAX_FRAME_BYTES`].
+    /// Encodes a frame whose payload is `head` followed by `body`. Fails with `TooLarge` above
+    /// [`MAX_FRAME_BYTES`].
     pub(crate) fn new(
         kind: Kind,
         id: u64,
@@ -146,7 +148,7 @@ impl OutFrame {
         first.put_slice(head);
         let mut crc = crc32c::crc32c_append(crc32c::crc32c(&first[..4]), &first[8..]);
         for piece in body {
-            crc = piece.crc_behind(crc);
+            crc = piece.crc_after(crc);
         }
         first[4..8].copy_from_slice(&crc.to_le_bytes());
         Ok(OutFrame {
@@ -156,7 +158,7 @@ impl OutFrame {
     }
 }
 
-/// Copies small pieces together and leaves large ones as they are.
+/// Merges adjacent small pieces into one buffer, and keeps large pieces uncopied.
 fn join_small(first: BytesMut, body: &[Checksummed]) -> Vec<Bytes> {
     let mut pieces = Vec::new();
     let mut open = first;
@@ -176,24 +178,24 @@ fn join_small(first: BytesMut, body: &[Checksummed]) -> Vec<Bytes> {
     pieces
 }
 
-/// Why a connection cannot be read on. The connection is useless afterwards.
+/// Error in reading or building a frame. After a read error the connection must be closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("nothing arrived for {0:?}")]
-    Silent(Duration),
-    #[error("the other side closed the connection inside a frame")]
+    #[error("nothing received for {0:?}")]
+    Timeout(Duration),
+    #[error("the peer closed the connection in the middle of a frame")]
     Truncated,
-    #[error("frame of {length} bytes announced, at most {limit} are allowed (first bytes {first})")]
+    #[error("invalid frame length {length}, the limit is {limit} bytes (first bytes {first})")]
     Length {
         length: u64,
         limit: usize,
         first: FirstBytes,
     },
-    #[error("frame of {length} bytes, at most {limit} can be sent")]
+    #[error("a frame of {length} bytes exceeds the limit of {limit} bytes")]
     TooLarge { length: u64, limit: usize },
-    #[error("checksum {found:08x} instead of {expected:08x} (first bytes {first})")]
+    #[error("frame checksum is {found:08x}, expected {expected:08x} (first bytes {first})")]
     Checksum {
         expected: u32,
         found: u32,
@@ -208,7 +210,7 @@ pub(crate) enum FrameError {
 }
 
 impl FrameError {
-    /// True when the bytes themselves were wrong, as opposed to a connection that ended.
+    /// Returns true if the received bytes were invalid, as opposed to an I/O error or a timeout.
     pub(crate) fn is_malformed(&self) -> bool {
         matches!(
             self,
@@ -217,7 +219,7 @@ impl FrameError {
     }
 }
 
-/// The first bytes of something malformed, for the log line.
+/// The first 16 bytes of malformed data, displayed in hex for log lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FirstBytes(Vec<u8>);
 
@@ -236,7 +238,7 @@ impl std::fmt::Display for FirstBytes {
     }
 }
 
-/// Length of the whole frame (header included) that begins with these four bytes.
+/// Returns the total length of the frame, including its header, from its first four bytes.
 fn frame_bytes(prefix: &[u8], limit: usize) -> Result<usize, FrameError> {
     let length = le_u32(prefix) as usize;
     if length < COUNTED_HEADER_BYTES || length > limit {
@@ -249,14 +251,14 @@ fn frame_bytes(prefix: &[u8], limit: usize) -> Result<usize, FrameError> {
     Ok(length + HEADER_BYTES - COUNTED_HEADER_BYTES)
 }
 
-/// Checks a frame that is complete.
+/// Verifies and decodes a complete frame.
 fn check(header: &[u8], payload: Bytes) -> Result<Frame, FrameError> {
     let first = || FirstBytes::of(header);
     let payload = Checksummed::from(payload);
     let front = crc32c::crc32c_append(crc32c::crc32c(&header[..4]), &header[8..HEADER_BYTES]);
-    let expected = payload.crc_behind(front);
+    let expected = payload.crc_after(front);
     let found = le_u32(&header[4..]);
-    // N13: nothing that was damaged on its way is believed.
+    // A frame that was corrupted in transit must never be accepted.
     if found != expected && !sabotage::on(Sabotage::FrameUnchecked) {
         return Err(FrameError::Checksum {
             expected,
@@ -270,7 +272,7 @@ fn check(header: &[u8], payload: Bytes) -> Result<Frame, FrameError> {
         first: first(),
     };
     let kind = Kind::from_byte(header[8]).ok_or_else(|| unknown("kind", u64::from(header[8])))?;
-    // Kept for later versions; a sender of this version writes zero.
+    // The flags and the group number are reserved and must be zero.
     if header[9] != 0 {
         return Err(unknown("flags", u64::from(header[9])));
     }
@@ -288,26 +290,28 @@ fn le_u32(bytes: &[u8]) -> u32 {
     u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]])
 }
 
-/// Reads frames. Every wait for bytes is bounded; memory grows with what arrived.
+/// Frame decoder for a byte stream. Every read has a timeout, and memory grows only with the bytes
+/// received.
 pub(crate) struct FrameReader<R> {
     from: R,
     limit: usize,
-    silence: Duration,
+    read_timeout: Duration,
     staging: Vec<u8>,
     /// The unread part of `staging` is `staging[start..]`.
     start: usize,
-    /// A large frame in the making, and its whole length.
+    /// A partly received large frame and its total length.
     large: Option<(Vec<u8>, usize)>,
     first_growth: usize,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    /// A reader that accepts frames up to `limit` and gives up when nothing arrives for `silence`.
-    pub(crate) fn new(from: R, limit: usize, silence: Duration) -> FrameReader<R> {
+    /// Creates a reader that accepts frames of up to `limit` bytes, with the read timeout
+    /// `silence`.
+    pub(crate) fn new(from: R, limit: usize, read_timeout: Duration) -> FrameReader<R> {
         FrameReader {
             from,
             limit,
-            silence,
+            read_timeout,
             staging: Vec::new(),
             start: 0,
             large: None,
@@ -315,13 +319,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    pub(crate) fn set_bounds(&mut self, limit: usize, silence: Duration) {
+    pub(crate) fn set_bounds(&mut self, limit: usize, read_timeout: Duration) {
         self.limit = limit;
-        self.silence = silence;
+        self.read_timeout = read_timeout;
     }
 
-    /// The next frame; `None` when the other side closed the connection between two frames. May be
-    /// dropped and called again without losing bytes.
+    /// Returns the next frame, or `None` if the peer closed the connection between frames. Cancel
+    /// safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Frame>, FrameError> {
         loop {
             if let Some(frame) = self.take()? {
@@ -338,7 +342,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Takes a whole frame out of what has arrived, if there is one.
+    /// Decodes the next frame from the buffered bytes, if it is complete.
     fn take(&mut self) -> Result<Option<Frame>, FrameError> {
         if let Some((bytes, _)) = self.large.take_if(|(bytes, whole)| bytes.len() == *whole) {
             self.first_growth = (2 * bytes.len()).clamp(self.first_growth, FIRST_GROWTH_BYTES_MAX);
@@ -368,9 +372,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(None)
     }
 
-    /// Waits for more bytes; 0 at the end of the connection.
+    /// Reads more bytes and returns their number, which is 0 at the end of the stream.
     async fn fill(&mut self) -> Result<usize, FrameError> {
-        let silence = self.silence;
+        let read_timeout = self.read_timeout;
         let read = async {
             if let Some((bytes, whole)) = &mut self.large {
                 let missing = *whole - bytes.len();
@@ -391,9 +395,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 .read_buf(&mut (&mut self.staging).limit(room))
                 .await
         };
-        match tokio::time::timeout(silence, read).await {
+        match tokio::time::timeout(read_timeout, read).await {
             Ok(read) => Ok(read?),
-            Err(_) => Err(FrameError::Silent(silence)),
+            Err(_) => Err(FrameError::Timeout(read_timeout)),
         }
     }
 }

@@ -1,7 +1,29 @@
-//! The first two frames of a connection: who is calling, and whether it is let in.
+//! The peer handshake: the first two frames of a connection, which identify both nodes.
 //!
-//! The magic, the format version in front of the greeting, and the form of a refusal never change, so
-//! that two versions of the program can tell each other what is wrong.
+//! # Steps
+//!
+//! 1. The listener checks the caller's IP address, and closes the connection without a response if
+//!    the address is not allowed.
+//! 2. The dialing node sends `Hello`: a magic number, the protocol version, its group and node id,
+//!    the id of the node that it wants to reach, and its incarnation.
+//! 3. The accepting node checks the version, the group, that it is the intended node, and that the
+//!    caller is a different, known node. A node in master/slave mode also accepts unknown ids.
+//! 4. It responds with `Welcome`, which carries its lease duration, or with `Reject` and a reason.
+//!    Data that is not a `Hello` gets no response.
+//!
+//! # Safety
+//!
+//! Raft counts votes and acknowledgements by node id, and assumes that each id is one server with
+//! one log (Raft thesis section 3.3). The handshake binds a connection to a group and a pair of
+//! ids, and `codec` rejects requests that carry another node's vote. A wrong address therefore
+//! cannot make one node count twice, or mix the logs of two groups. Until the handshake completes,
+//! a connection gets at most 4 KiB of buffer and 2 s.
+//!
+//! # Assumptions
+//!
+//! The handshake detects misconfiguration; it is not authentication. Callers from allowed addresses
+//! are trusted. The magic number, the position of the version and the form of `Reject` never
+//! change, so that different versions can report their mismatch.
 
 use std::time::Duration;
 
@@ -16,24 +38,26 @@ use super::frame::{
 use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, NodeName};
 
-/// Both sides have this long for the whole handshake.
-pub(crate) const HANDSHAKE_BOUND: Duration = Duration::from_secs(2);
-/// Version of everything after the handshake. Nodes of different versions do not talk.
+/// Timeout for the whole handshake, on both sides.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Version of the peer protocol. Nodes with different versions reject each other.
 pub(crate) const FORMAT_VERSION: u16 = 6;
 const MAGIC: [u8; 8] = *b"qlogpeer";
 const MAX_REASON_BYTES: usize = 512;
 
-/// Who this node is.
+/// This node's identity and parameters for the handshake.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
     pub group: String,
     pub node: NodeId,
-    /// Changes with each start of the process: tells a restarted node from a second connection.
+    /// Random id of this process, which distinguishes a restarted node from a second connection.
     pub incarnation: u64,
-    /// How long it votes for nobody else after it heard its leader (`raftElectionTimeoutMax`).
+    /// Time after a message from its leader during which this node refuses to vote
+    /// (`raftElectionTimeoutMax`).
     pub lease: Duration,
-    /// Whoever is of its group is let in: nodes join groups of one voter at any time.
-    pub takes_all: bool,
+    /// If set, node ids without a link are accepted too, because slaves can join a master at any
+    /// time.
+    pub accepts_unknown_nodes: bool,
     /// Networks that may connect, in addition to this machine and the members.
     pub whitelist: Vec<ipnet::IpNet>,
 }
@@ -46,41 +70,42 @@ pub(crate) struct Hello {
     pub incarnation: u64,
 }
 
-/// What the accepting node says of itself.
+/// The accepting node's response to a valid `Hello`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Welcome {
     incarnation: u64,
-    /// See [`Identity::lease`]. The caller may be its leader and rely on it.
+    /// See [`Identity::lease`]. If the dialing node is the leader, its lease depends on this value.
     pub lease: Duration,
 }
 
-/// Why a connection did not come about.
+/// Reason why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
     #[error("{0}")]
     Frame(#[from] FrameError),
-    #[error("no handshake within {HANDSHAKE_BOUND:?}")]
+    #[error("no handshake within {HANDSHAKE_TIMEOUT:?}")]
     Slow,
     #[error("the connection was closed during the handshake")]
     Closed,
     #[error("not a quorumlog peer (first bytes {0})")]
     Foreign(FirstBytes),
-    /// The other side does not want us.
+    /// The peer rejected this node.
     #[error("{0}")]
     Rejected(String),
-    /// We do not want the other side.
+    /// This node rejected the peer.
     #[error("refused: {0}")]
     Refused(String),
 }
 
 impl HandshakeError {
-    /// True when nobody listens at the address, and its machine says so.
+    /// Returns true if the connection was refused: the host is up, but nothing listens at the
+    /// address.
     pub(crate) fn is_no_listener(&self) -> bool {
         let refused = std::io::ErrorKind::ConnectionRefused;
         matches!(self, HandshakeError::Frame(FrameError::Io(error)) if error.kind() == refused)
     }
 
-    /// True when the other side sent bytes that no node of ours sends.
+    /// Returns true if the other side sent bytes that no quorumlog node sends.
     pub(crate) fn is_malformed(&self) -> bool {
         match self {
             HandshakeError::Frame(error) => error.is_malformed(),
@@ -90,24 +115,25 @@ impl HandshakeError {
     }
 }
 
-/// What a greeting says, before it is believed.
+/// A decoded `Hello` frame that has not been validated yet.
 #[derive(Debug, PartialEq, Eq)]
 enum Greeting {
     Hello(Hello),
     OtherVersion(u16),
 }
 
-/// Whether to let the sender of `hello` in; the text is sent back and logged there. `knows`: the other nodes of the group.
+/// Decides whether to accept a greeting. The error is sent to the peer, which logs it. `knows`
+/// returns whether a node id is a known peer.
 fn admit(greeting: &Greeting, us: &Identity, knows: impl Fn(NodeId) -> bool) -> Result<(), String> {
     let hello = match greeting {
         Greeting::OtherVersion(version) => {
             return Err(format!(
-                "peer format version {version} here meets {FORMAT_VERSION} at node {}: run the same \
-                 version of the program on all nodes",
+                "the peer protocol version {version} differs from version {FORMAT_VERSION} of \
+                 node {}: run the same version of the program on all nodes",
                 NodeName(us.node)
             ));
         }
-        // N12: nothing is taken from another group, or by another node than was meant.
+        // Data must never be accepted from another group, or by a node other than the intended one.
         Greeting::Hello(_) if sabotage::on(Sabotage::HelloUnchecked) => return Ok(()),
         Greeting::Hello(hello) => hello,
     };
@@ -132,7 +158,7 @@ fn admit(greeting: &Greeting, us: &Identity, knows: impl Fn(NodeId) -> bool) -> 
             NodeName(us.node)
         ));
     }
-    if !us.takes_all && !knows(hello.from) {
+    if !us.accepts_unknown_nodes && !knows(hello.from) {
         return Err(format!(
             "node {} does not know node {}: check dLegerPeers",
             NodeName(us.node),
@@ -149,7 +175,8 @@ fn options() -> impl Options {
 fn hello_frame(hello: &Hello) -> Result<OutFrame, FrameError> {
     let mut payload = MAGIC.to_vec();
     payload.put_u16_le(FORMAT_VERSION);
-    // A group's name is far below the limit; if it were not, the receiver says what is wrong.
+    // A group name is far below the limit. If serialization failed, the peer would reject the empty
+    // body.
     let body = options().serialize(hello).unwrap_or_default();
     payload.extend(body);
     OutFrame::new(Kind::Hello, 0, &payload, &[])
@@ -183,12 +210,12 @@ async fn receive<R: AsyncRead + Unpin>(from: &mut FrameReader<R>) -> Result<Fram
     from.next().await?.ok_or(HandshakeError::Closed)
 }
 
-/// A reader with the bounds that hold before the other side is known.
+/// Returns a frame reader with the size limit and timeout for a connection that is not trusted yet.
 pub(crate) fn reader<R: AsyncRead + Unpin>(from: R) -> FrameReader<R> {
-    FrameReader::new(from, MAX_HANDSHAKE_BYTES, HANDSHAKE_BOUND)
+    FrameReader::new(from, MAX_HANDSHAKE_BYTES, HANDSHAKE_TIMEOUT)
 }
 
-/// The calling side. Returns what the other node says of itself.
+/// Performs the dialing side of the handshake, and returns the peer's `Welcome`.
 pub(crate) async fn greet<R, W>(
     from: &mut FrameReader<R>,
     to: &mut W,
@@ -214,12 +241,12 @@ where
             _ => Err(foreign()),
         }
     };
-    tokio::time::timeout(HANDSHAKE_BOUND, exchange)
+    tokio::time::timeout(HANDSHAKE_TIMEOUT, exchange)
         .await
         .unwrap_or(Err(HandshakeError::Slow))
 }
 
-/// The accepting side. Returns who called.
+/// Performs the accepting side of the handshake, and returns the peer's `Hello`.
 pub(crate) async fn welcome<R, W>(
     from: &mut FrameReader<R>,
     to: &mut W,
@@ -250,7 +277,7 @@ where
             }
         }
     };
-    tokio::time::timeout(HANDSHAKE_BOUND, exchange)
+    tokio::time::timeout(HANDSHAKE_TIMEOUT, exchange)
         .await
         .unwrap_or(Err(HandshakeError::Slow))
 }

@@ -1,4 +1,4 @@
-//! Wire format of peer connections.
+//! The peer wire protocol: framing, payload encoding, handshake and the prioritized frame writer.
 
 pub(crate) mod codec;
 pub(crate) mod frame;

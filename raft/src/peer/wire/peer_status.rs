@@ -1,4 +1,4 @@
-//! What a node says of itself when another node of the group asks.
+//! The status that a node reports to its peers.
 
 use std::collections::BTreeMap;
 
@@ -6,33 +6,35 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{EntryId, NodeId, WriteKind};
 
-/// How a node stands.
+/// A node's response to a status request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PeerStatus {
-    /// Of its process: the same number in two answers means that nothing was forgotten in between.
+    /// Random id of the node's process. Equal values in two responses show that the node did not
+    /// restart in between.
     pub incarnation: u64,
-    /// Its directory was made empty, and what it promised before may be missing.
+    /// True if the node may have lost entries or votes that it acknowledged earlier.
     pub needs_resync: bool,
-    /// Term and candidate of its last durable vote.
+    /// Term and candidate of the node's last durable vote.
     pub voted: Option<(u64, NodeId)>,
-    /// The last entry in its log, maybe not durable.
+    /// The last entry in the node's log, which may not be durable yet.
     pub last: Option<EntryId>,
-    /// The term that it leads.
+    /// The node's term, if it is the leader.
     pub leads: Option<u64>,
-    /// The heaviest entries that its disk has room for.
+    /// The most demanding kind of write that the node's disk has space for.
     pub accepts: Option<WriteKind>,
-    /// How much of its disk is used.
+    /// Used space on the node's data disk, in percent.
     pub disk_percent: u8,
     pub config: ConfigChecksum,
 }
 
-/// What all nodes must be configured alike, of one node: to see that two differ, not how.
+/// Checksums of the settings that must match on all nodes. They detect a mismatch without revealing
+/// the values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ConfigChecksum {
-    /// The nodes of its dLegerPeers.
+    /// Checksum of the node ids in `dLegerPeers`.
     nodes: u32,
     addresses: u32,
-    /// All other keys.
+    /// Checksum of the other keys that must match.
     others: u32,
 }
 
@@ -53,12 +55,12 @@ impl ConfigChecksum {
         tag
     }
 
-    /// Do both name the same nodes, wherever they are?
+    /// Returns whether both configurations list the same node ids, at any addresses.
     pub(crate) fn same_nodes(self, other: ConfigChecksum) -> bool {
         self.nodes == other.nodes
     }
 
-    /// What to tell an operator about the dLegerPeers of two nodes, if they differ.
+    /// Describes for a log line how the two `dLegerPeers` values differ, if they do.
     pub(crate) fn difference(self, other: ConfigChecksum) -> Option<&'static str> {
         match (self.same_nodes(other), self.addresses == other.addresses) {
             (true, true) => None,
@@ -67,7 +69,7 @@ impl ConfigChecksum {
         }
     }
 
-    /// Do all keys but dLegerPeers have the same values?
+    /// Returns whether the keys other than `dLegerPeers` have the same values.
     pub(crate) fn same_others(self, other: ConfigChecksum) -> bool {
         self.others == other.others
     }
@@ -78,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_of_peers_that_differ_are_told_apart() {
+    fn differences_between_peer_lists_are_detected() {
         let tag = |peers: &[(NodeId, &str)]| {
             let peers = peers.iter().map(|(node, at)| (*node, at.to_string()));
             ConfigChecksum::of(&peers.collect(), &[])

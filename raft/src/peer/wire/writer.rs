@@ -1,7 +1,8 @@
-//! The sending half of a connection: bounded lanes, and the task that writes what is in them.
+//! The sending half of a connection: three bounded queues (*lanes*) and the task that writes their
+//! frames.
 //!
-//! Heartbeats and votes have a lane of their own, so that inside this process they never wait behind
-//! more than the batch that is being written.
+//! The control lane carries heartbeats and votes and has priority over the append and call lanes.
+//! Inside this process, a control frame waits for at most the batch being written.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -16,28 +17,29 @@ use tokio::time::Instant;
 
 use super::frame::OutFrame;
 
-/// Frames waiting in a lane. Requests are bounded by their senders' windows before that.
+/// Capacity of each lane in frames.
 const CONTROL_FRAMES: usize = 256;
 pub(crate) const APPEND_FRAMES: usize = 64;
 const CALL_FRAMES: usize = 256;
-/// A batch is closed at this many bytes: the longest a heartbeat waits in our own queues is the write of
-/// one batch (which holds at least one frame, however large).
+/// Size at which a batch is closed. It bounds how long a heartbeat waits in this process, except
+/// that a batch always holds at least one frame.
 const BATCH_BYTES: usize = 256 << 10;
-/// Buffers per write call; the kernel takes at most 1024.
+/// Maximum number of buffers per vectored write. The kernel's limit is 1024.
 const WRITE_PIECES: usize = 64;
-/// A write of which the other side takes nothing for this long ends the connection.
+/// The connection is closed if a write makes no progress for this long.
 const WRITE_STALL: Duration = Duration::from_secs(10);
 
 const WAITING: u8 = 0;
 const TAKEN: u8 = 1;
 const WITHDRAWN: u8 = 2;
 
-/// Who gets a request first: the writer, or a caller who gives up. Decides *not sent* exactly.
+/// Resolves the race between the writer sending a request and the caller withdrawing it, so that
+/// the caller knows exactly whether the request was sent.
 #[derive(Debug, Default)]
 pub(crate) struct Ticket(AtomicU8);
 
 impl Ticket {
-    /// The writer is about to hand bytes to the socket. False when the request was withdrawn.
+    /// Claims the request for sending. Returns false if it was withdrawn.
     fn take(&self) -> bool {
         let taken = self
             .0
@@ -45,7 +47,7 @@ impl Ticket {
         taken.is_ok()
     }
 
-    /// The caller gives up. True when no byte was, or ever will be, handed to the socket.
+    /// Withdraws the request. Returns true if no byte of it was or will be written to the socket.
     pub(crate) fn withdraw(&self) -> bool {
         let withdrawn =
             self.0
@@ -54,11 +56,11 @@ impl Ticket {
     }
 }
 
-/// A frame in a lane, and whether it still needs to be sent when its turn comes.
+/// A queued frame, with the information needed to skip it if it has become obsolete.
 pub(crate) struct Outgoing {
     pub frame: OutFrame,
     pub ticket: Option<Arc<Ticket>>,
-    /// The stream the frame belongs to; frames of a stream that was given up are skipped.
+    /// Id of the frame's replication stream, or 0. Frames of an abandoned stream are skipped.
     pub stream: u64,
 }
 
@@ -72,15 +74,16 @@ impl From<OutFrame> for Outgoing {
     }
 }
 
-/// What the two halves of a connection know of each other.
+/// Activity of a connection, shared by its reading and writing halves.
 #[derive(Debug)]
 pub(crate) struct Progress {
     start: Instant,
-    /// Milliseconds after `start` at which bytes of an append or a large call were last taken by the socket.
+    /// Time at which the socket last accepted bytes of an append or a large call, in milliseconds
+    /// after `start`.
     bulk_written_ms: AtomicU64,
-    /// Milliseconds after `start` at which something was last received.
+    /// Time at which the last frame was received, in milliseconds after `start`.
     received_ms: AtomicU64,
-    /// The newest stream; frames of older ones are not worth sending.
+    /// Id of the newest replication stream. Frames of older streams are skipped.
     pub stream: AtomicU64,
 }
 
@@ -150,7 +153,8 @@ pub(crate) fn lanes() -> (Lanes, LaneEnds) {
     )
 }
 
-/// A call up to this size crosses any link in time for its answer to be the sign of life.
+/// Calls up to this size do not count as bulk data: on any link, their response arrives before the
+/// liveness timeout.
 const SMALL_CALL_BYTES: usize = 16 << 10;
 
 /// Frames that are written together.
@@ -169,13 +173,15 @@ impl Batch {
             return;
         }
         self.bytes += outgoing.frame.bytes;
-        // The socket's buffer takes small calls for a long time after the other side has stopped reading.
+        // Writing a small call does not show that the peer is alive: the socket buffer accepts many
+        // after the peer has stopped reading.
         self.bulk |= bulk && (outgoing.stream != 0 || outgoing.frame.bytes > SMALL_CALL_BYTES);
         self.pieces.extend(outgoing.frame.pieces);
     }
 }
 
-/// Writes what comes down the lanes until the connection breaks or nobody can send any more. Returns why.
+/// Writes the frames from the lanes until a write fails or all senders are dropped, and returns the
+/// error.
 pub(crate) async fn write_frames<W: AsyncWrite + Unpin>(
     mut to: W,
     mut lanes: LaneEnds,
@@ -188,7 +194,7 @@ pub(crate) async fn write_frames<W: AsyncWrite + Unpin>(
             Some(frame) = lanes.control.recv() => (frame, false),
             Some(frame) = lanes.appends.recv() => (frame, true),
             Some(frame) = lanes.calls.recv() => (frame, true),
-            else => return io::Error::new(io::ErrorKind::NotConnected, "nobody sends any more"),
+            else => return io::Error::new(io::ErrorKind::NotConnected, "all senders were dropped"),
         };
         batch.add(first, bulk, &progress);
         gather(&mut batch, &mut lanes, &progress);
@@ -198,7 +204,7 @@ pub(crate) async fn write_frames<W: AsyncWrite + Unpin>(
     }
 }
 
-/// Adds what waits: all of the control lane first, then appends and calls in turn.
+/// Fills the batch with queued frames: control frames first, then appends and calls alternately.
 fn gather(batch: &mut Batch, lanes: &mut LaneEnds, progress: &Progress) {
     while batch.bytes < BATCH_BYTES
         && let Ok(frame) = lanes.control.try_recv()

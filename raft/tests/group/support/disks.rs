@@ -1,4 +1,4 @@
-//! The real file system, with free space as the test says it is, and syncs that may hang.
+//! The real file system, with configurable free space and fsyncs that can be made to hang.
 
 use std::io;
 use std::path::Path;

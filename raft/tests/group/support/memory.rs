@@ -1,4 +1,5 @@
-//! A network in memory that counts requests. With time that stands still, a whole group runs the same way each time.
+//! An in-memory network that counts replication requests. With paused time, a group on this network
+//! runs deterministically.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 
 const BUFFER_BYTES: usize = 1 << 20;
-/// Kind of a frame that carries a replication request, and where its byte stands.
+/// Frame kind of a replication request. `KIND_AT` is the offset of the kind in a frame.
 const STREAM_APPEND: u8 = 21;
 const KIND_AT: usize = 8;
 
@@ -25,7 +26,7 @@ pub struct MemoryNet {
 }
 
 impl MemoryNet {
-    /// Replication requests that were sent so far, to all nodes.
+    /// Returns the number of replication requests sent so far by all nodes.
     pub fn requests(&self) -> usize {
         self.requests.load(Ordering::SeqCst)
     }
@@ -77,10 +78,10 @@ impl Net for MemoryNet {
     }
 }
 
-/// The dialing end of a connection: requests go out here.
+/// The dialing end of a connection, which counts the requests that it sends.
 struct CountingStream {
     stream: DuplexStream,
-    /// The beginning of a frame whose end is not written yet.
+    /// The bytes of a partly written frame.
     unread: Vec<u8>,
     requests: Arc<AtomicUsize>,
 }

@@ -1,4 +1,5 @@
-//! Groups of real nodes in one process: real files and sockets, a network that can be cut.
+//! Test harness: groups of real nodes in one process, on real files and sockets, with a network
+//! that can be partitioned.
 #![allow(dead_code)]
 
 pub mod disks;
@@ -26,16 +27,16 @@ use self::disks::{Free, TestFiles};
 use self::memory::MemoryNet;
 use self::net::{Cuts, TestNet};
 
-/// Long enough for anything that should happen soon, on a busy machine.
+/// Timeout for events that should happen promptly, with a margin for busy machines.
 pub const PATIENCE: Duration = Duration::from_secs(40);
 
-/// A machine that remembers what it applied and answers with the index.
+/// A state machine that records the applied entries and returns each entry's index.
 #[derive(Clone, Default)]
 pub struct Recorder {
     pub applied: Arc<Mutex<Vec<(EntryId, Bytes)>>>,
-    /// Of each payload.
+    /// The applied mark of each payload.
     pub marks: Arc<Mutex<Vec<AppliedMark>>>,
-    /// A payload that makes the machine panic.
+    /// A payload that makes the state machine panic.
     pub poison: Option<Bytes>,
 }
 
@@ -66,7 +67,8 @@ impl StateMachine for Recorder {
     fn advance(&mut self, _entry: &Committed) {}
 }
 
-/// A service that answers with the caller, this node, and the request; or only after a delay.
+/// A service that echoes the caller's id, its own id and the request. The request `sleep N` delays
+/// the response by N ms.
 pub struct Echo {
     pub node: NodeId,
 }
@@ -85,28 +87,28 @@ impl PeerService for Echo {
     }
 }
 
-/// A node that runs.
+/// A running node.
 pub struct Node {
     pub group: Group,
     pub machine: Recorder,
     pub fatal: Arc<Mutex<Option<String>>>,
 }
 
-/// The nodes of one group and what they live on.
+/// The nodes of one group and their environment.
 pub struct Cluster {
     pub dir: TempDir,
     pub cuts: Arc<Cuts>,
     pub peers: BTreeMap<NodeId, String>,
     pub nodes: BTreeMap<NodeId, Node>,
     pub poison: Option<Bytes>,
-    /// Free bytes of each node's disk; without end at first.
+    /// Free bytes on each node's disk, initially unlimited.
     pub free: BTreeMap<NodeId, Free>,
-    /// Free bytes below which a node refuses.
+    /// Free bytes below which a node refuses messages.
     pub disk_reserve: u64,
     pub timers: Timers,
-    /// In place of real sockets.
+    /// If set, replaces real sockets.
     pub memory: Option<Arc<MemoryNet>>,
-    /// Nodes whose syncs do not end.
+    /// For each node, whether its fsyncs hang.
     pub hanging: BTreeMap<NodeId, Arc<AtomicBool>>,
 }
 
@@ -114,7 +116,7 @@ fn plenty() -> Free {
     Arc::new(AtomicU64::new(u64::MAX))
 }
 
-/// Addresses that nobody uses now.
+/// Returns `count` loopback addresses with unused ports.
 pub fn free_addresses(count: usize) -> Vec<String> {
     let listeners: Vec<std::net::TcpListener> = (0..count)
         .map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap())
@@ -140,7 +142,7 @@ pub fn config(
 }
 
 impl Cluster {
-    /// Addresses and a directory for `count` nodes, none of which runs yet.
+    /// Allocates addresses and a directory for `count` nodes, without starting them.
     pub fn new(count: u64) -> Cluster {
         let peers: BTreeMap<NodeId, String> = (1..).zip(free_addresses(count as usize)).collect();
         let cuts = Arc::new(Cuts::new(&peers));
@@ -158,19 +160,19 @@ impl Cluster {
         }
     }
 
-    /// As [`Cluster::new`], without threads and sockets: for tests in which time stands still.
+    /// Like [`Cluster::new`], but without threads or sockets, for tests with paused time.
     pub fn in_memory(count: u64) -> Cluster {
         let mut cluster = Cluster::new(count);
         cluster.memory = Some(Arc::default());
         cluster
     }
 
-    /// Replication requests that all nodes have sent.
+    /// Returns the number of replication requests that all nodes have sent.
     pub fn requests(&self) -> usize {
         self.memory.as_ref().unwrap().requests()
     }
 
-    /// As [`Cluster::new`], with timers under which no leader is lost although the machine is busy.
+    /// Like [`Cluster::new`], with timeouts long enough that a busy machine causes no election.
     pub fn calm(count: u64) -> Cluster {
         let mut cluster = Cluster::new(count);
         cluster.timers = Timers {
@@ -181,7 +183,7 @@ impl Cluster {
         cluster
     }
 
-    /// `count` running nodes.
+    /// Starts `count` nodes.
     pub async fn start(count: u64) -> Cluster {
         let mut cluster = Cluster::new(count);
         for node in 1..=count {
@@ -244,12 +246,12 @@ impl Cluster {
         self.nodes.insert(node, node_);
     }
 
-    /// From now on so many bytes of a node's disk are free.
+    /// Sets the free bytes that a node's disk reports.
     pub fn set_free(&self, node: NodeId, bytes: u64) {
         self.free[&node].store(bytes, Ordering::SeqCst);
     }
 
-    /// Nodes 1 and 2 found the group without node 3, on an operator's word that it has no data.
+    /// Starts nodes 1 and 2 with `accept_empty`, so that they bootstrap without node 3.
     pub async fn start_two_of_three(&mut self) {
         for node in [1, 2] {
             let mut config = self.config(node);
@@ -258,7 +260,7 @@ impl Cluster {
         }
     }
 
-    /// Stops a node in good order.
+    /// Shuts a node down gracefully.
     pub async fn stop_node(&mut self, node: NodeId) {
         if let Some(node) = self.nodes.remove(&node) {
             node.group.shutdown().await;
@@ -269,7 +271,7 @@ impl Cluster {
         &self.nodes[&node].group
     }
 
-    /// The node that leads and takes writes, as soon as there is one among the running nodes.
+    /// Waits until a running node accepts writes, and returns its id.
     pub async fn leader(&self) -> NodeId {
         self.leader_among(&self.nodes.keys().copied().collect::<Vec<_>>())
             .await
@@ -303,7 +305,8 @@ impl Cluster {
             .map(|done| done.result)
     }
 
-    /// Writes until a leader acknowledges it; on a busy machine leaders come and go. It may then be there twice.
+    /// Retries a write until a leader acknowledges it. A leader change can make the write apply
+    /// twice.
     pub async fn acknowledge(&self, payload: &[u8]) {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -315,7 +318,7 @@ impl Cluster {
         }
     }
 
-    /// As [`Cluster::acknowledge`], for what is taken when there is no room for messages.
+    /// Like [`Cluster::acknowledge`], for a metadata write.
     pub async fn acknowledge_small(&self, payload: &[u8]) {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -327,12 +330,12 @@ impl Cluster {
                     return;
                 }
             }
-            assert!(Instant::now() < until, "nobody takes it");
+            assert!(Instant::now() < until, "no node accepts the write");
             sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// Writes two payloads that do not fit one segment.
+    /// Writes two payloads that do not fit in one segment.
     pub async fn seal_segment(&self, leader: NodeId) {
         let half = vec![7; self.config(leader).segment_bytes as usize / 2];
         for _ in 0..2 {
@@ -340,8 +343,8 @@ impl Cluster {
         }
     }
 
-    /// Says for a node's machine that it needs only the last segment.
-    pub fn give_up_sealed_segments(&self, node: NodeId) {
+    /// Requests a purge of all sealed segments of a node, as its state machine would.
+    pub fn purge_sealed_segments(&self, node: NodeId) {
         let reader = self.group(node).reader();
         let (kept, _) = reader.segments().pop().unwrap();
         let marks = self.nodes[&node].machine.marks.lock().unwrap();
@@ -355,7 +358,8 @@ impl Cluster {
         self.group(node).reader().first_position() > 0
     }
 
-    /// The first bytes of what a node applied, each once, in the order in which they came first.
+    /// Returns the distinct first bytes of the payloads that a node has applied, in order of first
+    /// occurrence.
     pub fn numbers(&self, node: NodeId) -> Vec<u8> {
         let mut numbers = Vec::new();
         for payload in self.nodes[&node].machine.payloads() {

@@ -1,5 +1,5 @@
-//! The real network with links that can be cut, each direction by itself, without either side noticing, and with
-//! answers that can be held back.
+//! A network wrapper that can partition links in either direction without closing them, and can
+//! hold back responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,11 +14,11 @@ use quorumlog_raft::env::{Net, PeerListener, PeerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-/// Which directions carry nothing. Shared by all nodes of a group.
+/// The current partitions, shared by all nodes of a group.
 pub struct Cuts {
     nodes: BTreeMap<String, NodeId>,
     cut: Mutex<BTreeSet<(NodeId, NodeId)>>,
-    /// By who asks and who answers: how many bytes of answers may still arrive.
+    /// For each (requester, responder) whose responses are held, the bytes that may still pass.
     held: Mutex<BTreeMap<(NodeId, NodeId), usize>>,
 }
 
@@ -31,30 +31,31 @@ impl Cuts {
         }
     }
 
-    /// Nothing goes from `from` to `to` any more.
+    /// Blocks traffic from `from` to `to`.
     pub fn cut_one_way(&self, from: NodeId, to: NodeId) {
         self.cut.lock().unwrap().insert((from, to));
     }
 
-    /// Nothing goes from the one to the other any more, nor back.
+    /// Blocks traffic between two nodes in both directions.
     pub fn cut_off(&self, one: NodeId, other: NodeId) {
         self.cut_one_way(one, other);
         self.cut_one_way(other, one);
     }
 
-    /// Cuts a node off from all others.
+    /// Partitions a node from all others.
     pub fn isolate(&self, node: NodeId) {
         for other in self.nodes.values().filter(|other| **other != node) {
             self.cut_off(node, *other);
         }
     }
 
-    /// What `answerer` answers to `asker` waits, or arrives, whatever is cut.
+    /// Holds back the responses from `answerer` to `asker`. Released responses arrive despite any
+    /// partition.
     pub fn hold_answers(&self, asker: NodeId, answerer: NodeId) {
         self.held.lock().unwrap().insert((asker, answerer), 0);
     }
 
-    /// Lets so many more bytes of the answers that are held arrive.
+    /// Releases `bytes` more bytes of the held responses.
     pub fn let_answers_pass(&self, asker: NodeId, answerer: NodeId, bytes: usize) {
         *self
             .held
@@ -73,7 +74,7 @@ impl Cuts {
         self.cut.lock().unwrap().contains(&(from, to))
     }
 
-    /// Bytes of answers that may arrive now; `None`: any number.
+    /// Returns the response bytes that may pass now; `None` means unlimited.
     fn answers_left(&self, asker: NodeId, answerer: NodeId) -> Option<usize> {
         let held = self.held.lock().unwrap();
         held.get(&(asker, answerer)).copied()
@@ -107,7 +108,7 @@ impl Net for TestNet {
         Box::pin(async move {
             let to = self.cuts.nodes[&address.replace("127.1", "127.0.0.1")];
             while self.cuts.is_cut(self.me, to) || self.cuts.is_cut(to, self.me) {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             let stream = self.real.connect(address).await?;
             let stream = CutStream {
@@ -123,9 +124,9 @@ impl Net for TestNet {
     }
 }
 
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A dialed connection. Both directions of it pass here.
+/// An outgoing connection, to which the partitions of both directions are applied.
 struct CutStream {
     from: NodeId,
     to: NodeId,
@@ -135,14 +136,14 @@ struct CutStream {
     write_later: Option<Pin<Box<Sleep>>>,
 }
 
-/// Ready when nothing stops the data.
+/// Returns `Ready` once `stopped` is false.
 fn passes(
     stopped: impl Fn() -> bool,
     later: &mut Option<Pin<Box<Sleep>>>,
     cx: &mut Context<'_>,
 ) -> Poll<()> {
     while stopped() {
-        let sleep = later.get_or_insert_with(|| Box::pin(tokio::time::sleep(LOOK_EVERY)));
+        let sleep = later.get_or_insert_with(|| Box::pin(tokio::time::sleep(POLL_INTERVAL)));
         std::task::ready!(sleep.as_mut().poll(cx));
         *later = None;
     }
@@ -173,7 +174,7 @@ impl AsyncRead for CutStream {
         let before = buf.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(cx, buf);
         if read.is_ready() && this.cuts.is_cut(this.to, this.from) {
-            // Cut while it waited: what arrived is lost, and with it the connection.
+            // The link was partitioned during the read: drop the data and reset the connection.
             buf.set_filled(before);
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }

@@ -83,7 +83,7 @@ fn the_gate_opens_only_for_a_ready_leader_with_a_fresh_lease() {
             },
             no_lease(1000),
         ),
-        // The lost lease is what an operator has to know, ready or not.
+        // A lost lease is reported in preference to `NotReady`, because it is the cause.
         (
             GateInput {
                 quorum: since(1000),
@@ -138,7 +138,7 @@ fn the_gate_opens_only_for_a_ready_leader_with_a_fresh_lease() {
 }
 
 #[test]
-fn reads_end_when_no_majority_is_bound_and_when_leadership_was_handed_over() {
+fn reads_are_rejected_without_a_read_lease_and_during_a_transfer() {
     let since = |ms| answered(Some(ms), true);
     let leading = GateInput {
         role: Role::Leader,
@@ -181,7 +181,7 @@ fn reads_end_when_no_majority_is_bound_and_when_leadership_was_handed_over() {
         ready: false,
         ..unheard
     };
-    // Reads, and writes beside them.
+    // Columns: input, expected result of a read, expected result of a write.
     let table = [
         (leading, Ok(()), Ok(())),
         (old(150), no_lease(150), Ok(())),
@@ -189,7 +189,7 @@ fn reads_end_when_no_majority_is_bound_and_when_leadership_was_handed_over() {
         (unheard, lead(&unheard), lead(&unheard)),
         (alone, Ok(()), Ok(())),
         (new, Err(Refusal::NotReady), Err(Refusal::NotReady)),
-        // The log itself turns writes away then.
+        // During a transfer, openraft rejects the writes.
         (gave_away, Err(Refusal::NotReady), Ok(())),
         (
             follower,
@@ -204,7 +204,7 @@ fn reads_end_when_no_majority_is_bound_and_when_leadership_was_handed_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_gate_that_was_open_for_messages_is_asked_again_after_a_millisecond() {
+async fn an_open_gate_is_cached_for_a_millisecond() {
     let last_open = LastOpen::new();
     let shut = || Err(Refusal::Stopping);
     last_open.check(WriteKind::State, || Ok(())).unwrap();
@@ -218,7 +218,7 @@ async fn a_gate_that_was_open_for_messages_is_asked_again_after_a_millisecond() 
 }
 
 #[test]
-fn a_full_disk_takes_what_is_under_way_from_half_of_the_reserve() {
+fn a_full_disk_accepts_replicated_entries_down_to_half_of_the_reserve() {
     for (free, accepts, refuses) in [
         (1600, Some(WriteKind::Messages), false),
         (1599, Some(WriteKind::State), false),
@@ -228,21 +228,21 @@ fn a_full_disk_takes_what_is_under_way_from_half_of_the_reserve() {
         (799, None, true),
         (0, None, true),
     ] {
-        let disk = SpaceLevel::default().look(free, 1600);
+        let disk = SpaceLevel::default().update(free, 1600);
         assert_eq!(
             (disk.accepts(), disk.refuse_entries),
             (accepts, refuses),
             "{free}"
         );
     }
-    let unlimited = SpaceLevel::default().look(0, 0);
+    let unlimited = SpaceLevel::default().update(0, 0);
     assert_eq!(unlimited.accepts(), Some(WriteKind::Messages));
 }
 
 #[test]
 fn a_full_disk_opens_again_only_with_a_margin() {
     let reserve = 1600;
-    let mut disk = SpaceLevel::default().look(5000, reserve);
+    let mut disk = SpaceLevel::default().update(5000, reserve);
     for (free, full) in [
         (1600, false),
         (1599, true),
@@ -251,7 +251,7 @@ fn a_full_disk_opens_again_only_with_a_margin() {
         (1700, false),
         (1600, false),
     ] {
-        disk = disk.look(free, reserve);
+        disk = disk.update(free, reserve);
         assert_eq!((disk.free, disk.refuse_messages), (free, full));
     }
 }

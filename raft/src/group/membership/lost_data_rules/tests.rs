@@ -1,4 +1,4 @@
-//! Tables of what an unfilled node does.
+//! Table tests of the rules for a node that needs a resync.
 
 use super::*;
 use crate::peer::ConfigChecksum;
@@ -15,7 +15,7 @@ fn peers(nodes: u64) -> ConfigChecksum {
     )
 }
 
-fn full(voted: Option<(u64, NodeId)>, last: Option<EntryId>) -> Option<PeerStatus> {
+fn intact(voted: Option<(u64, NodeId)>, last: Option<EntryId>) -> Option<PeerStatus> {
     Some(PeerStatus {
         incarnation: 7,
         needs_resync: false,
@@ -28,8 +28,8 @@ fn full(voted: Option<(u64, NodeId)>, last: Option<EntryId>) -> Option<PeerStatu
     })
 }
 
-fn unfilled(last: Option<EntryId>) -> Option<PeerStatus> {
-    let mut status = full(None, last);
+fn needs_resync(last: Option<EntryId>) -> Option<PeerStatus> {
+    let mut status = intact(None, last);
     if let Some(status) = &mut status {
         status.needs_resync = true;
     }
@@ -38,30 +38,33 @@ fn unfilled(last: Option<EntryId>) -> Option<PeerStatus> {
 
 /// This node is 3; the candidate or leader is 2.
 fn of_three(first: Option<PeerStatus>) -> Others {
-    BTreeMap::from([(1, first), (2, full(Some((5, 2)), id(4, 20)))])
+    BTreeMap::from([(1, first), (2, intact(Some((5, 2)), id(4, 20)))])
 }
 
 #[test]
-fn an_unfilled_node_votes_only_for_a_candidate_that_has_what_all_others_have() {
+fn a_wiped_node_votes_only_for_a_candidate_as_recent_as_all_peers() {
     let ahead = |term, index| {
         let last = EntryId { term, index };
         Err(Blocked::Ahead { node: 1, last })
     };
     let voted = |term| Err(Blocked::Voted { node: 1, term });
-    let emptied = Err(Blocked::TooManyNeedResync { full: 1, needed: 2 });
+    let wiped = Err(Blocked::TooManyNeedResync {
+        intact: 1,
+        needed: 2,
+    });
     let table = [
         (None, Err(Blocked::Unreachable(1))),
-        (full(None, None), Ok(())),
-        (full(Some((4, 1)), id(4, 20)), Ok(())),
-        (full(Some((4, 1)), id(3, 900)), Ok(())),
-        (full(Some((4, 1)), id(4, 21)), ahead(4, 21)),
-        (full(Some((5, 1)), id(5, 1)), ahead(5, 1)),
-        // In the term asked for, it may be this node's own vote that the other one has.
-        (full(Some((5, 1)), id(4, 20)), voted(5)),
-        (full(Some((6, 1)), id(4, 20)), voted(6)),
-        (full(Some((5, 2)), id(4, 20)), Ok(())),
-        // What two emptied nodes confirmed, the third need not have.
-        (unfilled(None), emptied),
+        (intact(None, None), Ok(())),
+        (intact(Some((4, 1)), id(4, 20)), Ok(())),
+        (intact(Some((4, 1)), id(3, 900)), Ok(())),
+        (intact(Some((4, 1)), id(4, 21)), ahead(4, 21)),
+        (intact(Some((5, 1)), id(5, 1)), ahead(5, 1)),
+        // Node 1 is a rival candidate in the requested term, and may hold this node's lost vote.
+        (intact(Some((5, 1)), id(4, 20)), voted(5)),
+        (intact(Some((6, 1)), id(4, 20)), voted(6)),
+        (intact(Some((5, 2)), id(4, 20)), Ok(())),
+        // The third node may lack entries that two wiped nodes acknowledged.
+        (needs_resync(None), wiped),
     ];
     for (first, expected) in table {
         let others = of_three(first);
@@ -70,10 +73,10 @@ fn an_unfilled_node_votes_only_for_a_candidate_that_has_what_all_others_have() {
 }
 
 #[test]
-fn in_larger_groups_a_minority_may_be_emptied_but_all_must_answer() {
-    let at = full(Some((4, 1)), id(4, 20));
+fn in_larger_groups_a_minority_may_be_wiped_but_all_must_respond() {
+    let at = intact(Some((4, 1)), id(4, 20));
     let group = |others: &[Option<PeerStatus>]| -> Others { (1..).zip(others.to_vec()).collect() };
-    let blank = unfilled(None);
+    let blank = needs_resync(None);
     let table = [
         (group(&[at]), true),
         (group(&[at, at, at]), true),
@@ -92,18 +95,21 @@ fn in_larger_groups_a_minority_may_be_emptied_but_all_must_answer() {
 }
 
 #[test]
-fn an_unfilled_node_follows_no_leader_whose_successor_it_may_have_elected() {
+fn a_wiped_node_does_not_follow_a_leader_whose_successor_it_may_have_elected() {
     let table = [
         (None, Err(Blocked::Unreachable(1))),
-        (full(None, None), Ok(())),
-        (full(Some((5, 1)), id(5, 90)), Ok(())),
+        (intact(None, None), Ok(())),
+        (intact(Some((5, 1)), id(5, 90)), Ok(())),
         (
-            full(Some((6, 1)), id(5, 90)),
+            intact(Some((6, 1)), id(5, 90)),
             Err(Blocked::Voted { node: 1, term: 6 }),
         ),
         (
-            unfilled(None),
-            Err(Blocked::TooManyNeedResync { full: 1, needed: 2 }),
+            needs_resync(None),
+            Err(Blocked::TooManyNeedResync {
+                intact: 1,
+                needed: 2,
+            }),
         ),
     ];
     for (first, expected) in table {
@@ -112,63 +118,67 @@ fn an_unfilled_node_follows_no_leader_whose_successor_it_may_have_elected() {
 }
 
 #[test]
-fn a_group_is_founded_only_when_all_were_without_data_at_one_moment() {
+fn a_group_is_new_only_if_all_nodes_were_empty_at_the_same_time() {
     let all = |first, second| -> Others { BTreeMap::from([(1, first), (2, second)]) };
-    let blank = unfilled(None);
-    let restarted = blank.map(|said| PeerStatus {
+    let blank = needs_resync(None);
+    let restarted = blank.map(|status| PeerStatus {
         incarnation: 8,
-        ..said
+        ..status
     });
-    let founder = full(None, id(0, 0));
-    let of_four = blank.map(|said| PeerStatus {
+    let bootstrapper = intact(None, id(0, 0));
+    let of_four = blank.map(|status| PeerStatus {
         config: peers(4),
-        ..said
+        ..status
     });
     let table = [
         (all(blank, blank), all(blank, blank), true),
-        (all(blank, blank), all(blank, founder), true),
+        (all(blank, blank), all(blank, bootstrapper), true),
         (all(blank, blank), all(blank, None), false),
         (all(None, blank), all(blank, blank), false),
-        // Another membership would be another group.
+        // A peer with a different member list would bootstrap a different group.
         (all(blank, of_four), all(blank, of_four), false),
         (all(blank, blank), all(blank, restarted), false),
-        (all(blank, blank), all(blank, full(None, id(1, 1))), false),
+        (all(blank, blank), all(blank, intact(None, id(1, 1))), false),
         (
             all(blank, blank),
-            all(blank, full(Some((1, 2)), None)),
+            all(blank, intact(Some((1, 2)), None)),
             false,
         ),
-        (all(full(None, id(3, 7)), blank), all(blank, blank), false),
-        // A group of one asks nobody.
+        (all(intact(None, id(3, 7)), blank), all(blank, blank), false),
+        // A single-node group has no peers to poll.
         (Others::new(), Others::new(), true),
     ];
-    for (first, second, founds) in table {
+    for (first, second, is_new) in table {
         let found = is_new_group(&first, &second, peers(3));
-        assert_eq!(found, founds, "{first:?} {second:?}");
+        assert_eq!(found, is_new, "{first:?} {second:?}");
     }
 }
 
 #[test]
-fn a_node_is_filled_when_it_has_what_its_leader_had_and_knows_of_every_vote() {
+fn a_resync_completes_with_the_leaders_log_and_no_later_vote() {
     let leader = |term, last| {
-        full(Some((term, 2)), last).map(|said| PeerStatus {
+        intact(Some((term, 2)), last).map(|status| PeerStatus {
             leads: Some(term),
-            ..said
+            ..status
         })
     };
     let others = |first, second| -> Others { BTreeMap::from([(1, first), (2, second)]) };
-    let follower = full(Some((5, 2)), id(5, 90));
+    let follower = intact(Some((5, 2)), id(5, 90));
     let five = others(follower, leader(5, id(5, 100)));
     assert_eq!(target(&five, 5), id(5, 100));
     assert_eq!(target(&five, 4), None, "not the leader of this node's term");
     assert_eq!(target(&others(follower, follower), 5), None, "no leader");
     let blank = others(follower, leader(5, id(4, 99)));
-    assert_eq!(target(&blank, 5), None, "its first entry is on its way");
+    assert_eq!(
+        target(&blank, 5),
+        None,
+        "the leader has no entry of its own term yet"
+    );
     let table = [
         (five.clone(), id(5, 100), id(5, 100), 5, true),
         (five.clone(), id(5, 100), id(5, 140), 5, true),
         (five.clone(), id(5, 100), id(5, 99), 5, false),
-        // A tail of an earlier leader is not this leader's log.
+        // A longer tail from an earlier leader does not count.
         (five.clone(), id(5, 100), id(4, 200), 5, false),
         (five.clone(), None, id(5, 100), 5, false),
         (
@@ -179,7 +189,7 @@ fn a_node_is_filled_when_it_has_what_its_leader_had_and_knows_of_every_vote() {
             false,
         ),
         (
-            others(full(Some((6, 1)), None), leader(5, id(5, 100))),
+            others(intact(Some((6, 1)), None), leader(5, id(5, 100))),
             id(5, 100),
             id(5, 100),
             5,
@@ -187,26 +197,26 @@ fn a_node_is_filled_when_it_has_what_its_leader_had_and_knows_of_every_vote() {
         ),
     ];
     for (others, target, durable, term, expected) in table {
-        let is = filled(&others, target, durable, term);
+        let is = is_resync_complete(&others, target, durable, term);
         assert_eq!(is, expected, "{others:?} {target:?} {durable:?}");
     }
 }
 
 #[test]
-fn an_operator_is_told_when_too_many_were_emptied_to_elect_anybody() {
-    let at = full(Some((4, 1)), id(4, 20));
+fn wiped_peers_are_reported_when_they_prevent_any_election() {
+    let at = intact(Some((4, 1)), id(4, 20));
     let group = |others: &[Option<PeerStatus>]| -> Others { (1..).zip(others.to_vec()).collect() };
-    let new = full(None, None);
+    let new = intact(None, None);
     let table: [(&[_], &[NodeId]); 6] = [
         (&[at, at], &[]),
-        (&[at, unfilled(None)], &[2]),
-        // Nobody has data: the group is yet to be founded.
-        (&[unfilled(None), unfilled(None)], &[]),
-        (&[new, unfilled(None)], &[]),
-        (&[at, at, at, unfilled(None)], &[]),
-        (&[at, at, unfilled(None), unfilled(None)], &[3, 4]),
+        (&[at, needs_resync(None)], &[2]),
+        // No node has data: the group has not been bootstrapped.
+        (&[needs_resync(None), needs_resync(None)], &[]),
+        (&[new, needs_resync(None)], &[]),
+        (&[at, at, at, needs_resync(None)], &[]),
+        (&[at, at, needs_resync(None), needs_resync(None)], &[3, 4]),
     ];
-    for (others, emptied) in table {
-        assert_eq!(also_without_data(&group(others)), emptied, "{others:?}");
+    for (others, wiped) in table {
+        assert_eq!(also_without_data(&group(others)), wiped, "{others:?}");
     }
 }

@@ -7,7 +7,7 @@ fn id(term: u64, index: u64) -> Option<EntryId> {
     Some(EntryId { term, index })
 }
 
-fn said(voted: (u64, NodeId), last: Option<EntryId>) -> Option<PeerStatus> {
+fn status(voted: (u64, NodeId), last: Option<EntryId>) -> Option<PeerStatus> {
     Some(PeerStatus {
         incarnation: 1,
         needs_resync: false,
@@ -21,33 +21,36 @@ fn said(voted: (u64, NodeId), last: Option<EntryId>) -> Option<PeerStatus> {
 }
 
 #[test]
-fn the_vote_is_used_only_where_nobody_else_got_it() {
+fn a_node_leads_only_if_no_other_node_was_promoted() {
     let second = first_term_of(1);
     // The log of node 1 ends with 5/90.
     type Said = (NodeId, Option<PeerStatus>);
     let table: [(&[Said], Step); 10] = [
-        (&[(2, said((second, 1), id(5, 90)))], Step::Lead),
+        (&[(2, status((second, 1), id(5, 90)))], Step::Lead),
         (&[], Step::Lead),
         (&[(2, None)], Step::Wait(vec![2])),
-        (&[(2, said((5, 1), id(5, 90)))], Step::Lead),
+        (&[(2, status((5, 1), id(5, 90)))], Step::Lead),
         (
-            &[(2, said((5, 1), id(5, 80))), (3, None)],
+            &[(2, status((5, 1), id(5, 80))), (3, None)],
             Step::Wait(vec![3]),
         ),
-        // What others have more may have been acknowledged.
-        (&[(2, said((5, 1), id(5, 91))), (3, None)], Step::Fetch(2)),
+        // Additional entries on a peer may have been acknowledged.
+        (&[(2, status((5, 1), id(5, 91))), (3, None)], Step::Fetch(2)),
         (
-            &[(2, said((5, 1), id(5, 91))), (3, said((5, 1), id(5, 92)))],
+            &[
+                (2, status((5, 1), id(5, 91))),
+                (3, status((5, 1), id(5, 92))),
+            ],
             Step::Fetch(3),
         ),
-        (&[(2, said((second, 2), id(second, 70)))], Step::Follow(2)),
-        // Whoever has entries of the new epoch will do.
+        (&[(2, status((second, 2), id(second, 70)))], Step::Follow(2)),
+        // Any peer with entries from the new epoch can serve for the comparison.
         (
-            &[(2, None), (3, said((second, 2), id(second, 70)))],
+            &[(2, None), (3, status((second, 2), id(second, 70)))],
             Step::Follow(3),
         ),
         (
-            &[(2, None), (3, said((second, 2), id(5, 95)))],
+            &[(2, None), (3, status((second, 2), id(5, 95)))],
             Step::Find(2),
         ),
     ];
@@ -58,17 +61,17 @@ fn the_vote_is_used_only_where_nobody_else_got_it() {
 }
 
 #[test]
-fn a_log_is_compared_with_the_masters_rather_than_a_slaves() {
+fn a_log_is_compared_with_the_master_in_preference_to_a_slave() {
     let second = first_term_of(1);
     for master in [2, 3] {
-        let both = said((second, master), id(second, 70));
+        let both = status((second, master), id(second, 70));
         let others = Others::from([(2, both), (3, both)]);
         assert_eq!(next_step(1, id(5, 90), &others), Step::Follow(master));
     }
 }
 
 #[test]
-fn a_vote_that_was_given_to_a_successor_is_gone() {
+fn a_master_that_voted_for_a_successor_is_no_longer_the_sole_voter() {
     let second = first_term_of(1);
     for (voters, (term, voted_for), expected) in [
         (vec![1], (5, 1), true),
@@ -95,27 +98,27 @@ fn a_vote_that_was_given_to_a_successor_is_gone() {
 }
 
 #[test]
-fn the_vote_is_shared_only_with_nodes_that_have_the_beginning_of_this_log() {
+fn expansion_requires_that_every_log_is_a_prefix_of_the_masters() {
     use CannotExpand::*;
     let (term, later) = (first_term_of(1), first_term_of(2));
-    let (slave, empty) = (said((term, 1), id(term, 80)), said((0, 0), None));
-    let unfilled = slave.map(|said| PeerStatus {
+    let (slave, empty) = (status((term, 1), id(term, 80)), status((0, 0), None));
+    let resyncing = slave.map(|status| PeerStatus {
         needs_resync: true,
-        ..said
+        ..status
     });
     let config = ConfigChecksum::of(&BTreeMap::from([(2, String::new())]), &[]);
-    let with_old_keys = slave.map(|said| PeerStatus { config, ..said });
-    // The master's slave, and what nodes 2 and 3 say.
+    let with_old_keys = slave.map(|status| PeerStatus { config, ..status });
+    // Columns: id of the master's slave, status of node 2, status of node 3, expected result.
     for (known, second, third, expected) in [
         (2, slave, empty, Ok(())),
         (4, slave, empty, Err(LeftOut(4))),
         (2, slave, None, Err(Absent(3))),
         (2, with_old_keys, empty, Err(Absent(2))),
-        (2, slave, slave, Err(Stranger(3))),
-        (2, said((term, 1), id(term, 91)), empty, Err(Differs(2))),
-        (2, said((5, 2), id(5, 80)), empty, Err(Differs(2))),
-        (2, said((later, 2), id(term, 80)), empty, Err(Differs(2))),
-        (2, unfilled, empty, Err(TooFewCopies)),
+        (2, slave, slave, Err(NotASlave(3))),
+        (2, status((term, 1), id(term, 91)), empty, Err(Differs(2))),
+        (2, status((5, 2), id(5, 80)), empty, Err(Differs(2))),
+        (2, status((later, 2), id(term, 80)), empty, Err(Differs(2))),
+        (2, resyncing, empty, Err(TooFewCopies)),
         (2, empty, empty, Err(TooFewCopies)),
     ] {
         let others = Others::from([(2, second), (3, third)]);
@@ -129,7 +132,7 @@ fn the_vote_is_shared_only_with_nodes_that_have_the_beginning_of_this_log() {
 }
 
 #[test]
-fn no_two_nodes_begin_the_same_epoch() {
+fn sixteen_consecutive_node_ids_start_distinct_epochs() {
     for epoch in 0..40 {
         let next: Vec<u64> = (1..=16).map(|node| next_epoch(epoch, node)).collect();
         assert!(next.iter().all(|next| *next > epoch && *next <= epoch + 16));

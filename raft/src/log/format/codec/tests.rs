@@ -18,7 +18,7 @@ fn encode(record: &Record) -> Vec<u8> {
     bytes
 }
 
-/// Decodes as a scan does.
+/// Decodes an entry in the same two steps as a segment scan.
 fn scan(bytes: Vec<u8>) -> Result<Record, FrameError> {
     let bytes = Bytes::from(bytes);
     let head = decode_head(&bytes, bytes.len() as u64)?;
@@ -27,7 +27,7 @@ fn scan(bytes: Vec<u8>) -> Result<Record, FrameError> {
 }
 
 #[test]
-fn an_entry_is_decoded_as_it_was_encoded() {
+fn entries_round_trip() {
     for kind in [Kind::Normal, Kind::Blank, Kind::Membership] {
         let record = Record {
             kind,
@@ -50,7 +50,7 @@ fn any_flipped_bit_is_detected() {
 }
 
 #[test]
-fn a_frame_cut_at_any_byte_is_not_an_entry() {
+fn an_entry_truncated_at_any_byte_is_rejected() {
     let bytes = encode(&record(b"payload"));
     for len in 0..bytes.len() {
         assert!(scan(bytes[..len].to_vec()).is_err(), "{len} bytes");
@@ -58,21 +58,21 @@ fn a_frame_cut_at_any_byte_is_not_an_entry() {
 }
 
 #[test]
-fn zeros_are_told_from_damage() {
+fn zeros_are_distinguished_from_damage() {
     assert_eq!(scan(vec![0; 100]).err(), Some(FrameError::Zero));
     assert_eq!(scan(vec![0; 3]).err(), Some(FrameError::Zero));
     assert_eq!(scan(vec![1; 100]).err(), Some(FrameError::Magic));
 }
 
 #[test]
-fn a_length_that_cannot_be_is_refused_before_it_is_used() {
+fn an_invalid_length_is_rejected_before_it_is_used() {
     let mut bytes = encode(&record(b"payload"));
     bytes[8..12].copy_from_slice(&u32::MAX.to_le_bytes());
     assert_eq!(scan(bytes).err(), Some(FrameError::Length(u32::MAX)));
 }
 
 #[test]
-fn an_entry_of_another_group_or_place_is_refused() {
+fn an_entry_of_another_group_or_position_is_rejected() {
     let written = record(b"payload");
     let bytes = Bytes::from(encode(&written));
     assert_eq!(decode(&bytes, GROUP + 1), Err(FrameError::Group));
@@ -102,7 +102,7 @@ fn an_entry_of_another_group_or_place_is_refused() {
 }
 
 #[test]
-fn members_are_decoded_as_they_were_encoded() {
+fn memberships_round_trip() {
     let peer = |address: &str| Peer {
         address: address.to_string(),
     };
@@ -115,7 +115,7 @@ fn members_are_decoded_as_they_were_encoded() {
     for len in 0..bytes.len() {
         assert_eq!(decode_members(&bytes[..len]), None, "{len} bytes");
     }
-    // A length of 2^64-1 must not be believed.
+    // A length of 2^64-1 must not cause an allocation.
     assert_eq!(
         decode_members(&[1, 253, 255, 255, 255, 255, 255, 255, 255, 255]),
         None

@@ -26,7 +26,7 @@ fn read(files: &FaultyFiles) -> Result<Option<Vote>, OpenError> {
 }
 
 #[test]
-fn no_vote_is_told_from_a_vote_in_term_0() {
+fn no_vote_is_distinguished_from_a_vote_in_term_0() {
     assert_eq!(read(&saved(0)).expect("opens"), None);
     let files = saved(0);
     let (mut file, _) = VoteFile::open(&files, Path::new(PATH)).expect("opens");
@@ -78,7 +78,7 @@ fn a_damaged_slot_is_repaired_by_the_next_vote() {
 }
 
 #[test]
-fn both_slots_damaged_is_refused() {
+fn a_file_with_both_slots_damaged_is_rejected() {
     let files = saved(2);
     files.put(Path::new(PATH), vec![0; 2 * BLOCK]);
     assert!(matches!(read(&files), Err(OpenError::Vote { .. })));
@@ -87,7 +87,7 @@ fn both_slots_damaged_is_refused() {
 }
 
 #[test]
-fn a_missing_file_is_refused() {
+fn a_missing_file_is_rejected() {
     assert!(matches!(
         read(&FaultyFiles::new(1)),
         Err(OpenError::Vote { .. })
@@ -95,7 +95,7 @@ fn a_missing_file_is_refused() {
 }
 
 #[test]
-fn a_power_cut_at_any_moment_leaves_the_old_or_the_new_vote() {
+fn a_power_loss_at_any_step_leaves_the_old_or_the_new_vote() {
     for seed in 0..50 {
         for changes in 0..4 {
             let files = saved(2).fork();
@@ -126,7 +126,7 @@ fn a_failed_sync_is_reported() {
 }
 
 #[test]
-fn the_newest_segment_and_the_vote_do_not_disturb_each_other() {
+fn the_newest_segment_and_the_vote_are_saved_independently() {
     let files = saved(3);
     let open = || VoteFile::open(&files, Path::new(PATH)).expect("opens");
     assert_eq!(open().0.newest(), None);

@@ -1,9 +1,9 @@
 use super::*;
 
 #[test]
-fn only_what_was_never_durable_is_cut() {
+fn only_data_beyond_the_durable_mark_is_truncated() {
     use Decision::*;
-    // end of the valid entries, why the scan stopped, durable mark
+    // Columns: end of the valid entries, stop reason, durable mark, expected decision.
     let table = [
         (100, Stop::Empty, 100, Keep),
         (100, Stop::Empty, 60, Keep),

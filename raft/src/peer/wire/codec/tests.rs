@@ -26,8 +26,8 @@ fn three_nodes() -> Membership<NodeId, Peer> {
     Membership::new(voters, nodes).unwrap()
 }
 
-/// An append request of node 1 with entries of these payload sizes; every seventh is a membership, every
-/// fifth is blank.
+/// Returns an append request from node 1 with the given payload sizes. Every seventh entry is a
+/// membership and every fifth is blank.
 fn append(first: u64, sizes: &[usize]) -> AppendRequest {
     let mut entries = Vec::new();
     for (index, size) in (first..).zip(sizes) {
@@ -72,7 +72,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn append_requests_come_back_as_they_were_sent(
+    fn append_requests_round_trip(
         first in 0u64..100,
         sizes in proptest::collection::vec(0usize..3000, 0..40),
         stream in any::<u64>(),
@@ -84,7 +84,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_a_decoder_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), version in any::<bool>()) {
+    fn arbitrary_bytes_never_panic_a_decoder(bytes in proptest::collection::vec(any::<u8>(), 0..200), version in any::<bool>()) {
         let mut bytes = bytes;
         if version && !bytes.is_empty() {
             bytes[0] = VERSION;
@@ -113,7 +113,7 @@ fn every_truncation_of_an_append_request_is_an_error() {
     assert!(decode_append(&whole.clone().into(), 1).is_ok());
     for cut in 0..whole.len() {
         let read = decode_append(&whole.slice(..cut).into(), 1);
-        assert!(read.is_err(), "cut at {cut}: {read:?}");
+        assert!(read.is_err(), "truncated at {cut}: {read:?}");
     }
     let mut longer = whole.to_vec();
     longer.push(0);
@@ -133,7 +133,7 @@ fn received_payloads_are_slices_of_the_frame() {
 }
 
 #[test]
-fn a_count_from_the_wire_reserves_nothing() {
+fn an_entry_count_from_the_wire_is_checked_before_allocating() {
     let mut bytes = encode(&AppendData {
         stream: 1,
         vote: VoteData::from(&vote(1, 1, true)),
@@ -159,7 +159,7 @@ fn a_count_from_the_wire_reserves_nothing() {
 }
 
 #[test]
-fn entries_with_a_gap_are_refused() {
+fn entries_with_a_gap_are_rejected() {
     let mut request = append(4, &[1, 1, 1]);
     request.entries.remove(1);
     let read = decode_append(&wire(&request, 1).into(), 1);
@@ -177,7 +177,7 @@ fn entries_with_a_gap_are_refused() {
 }
 
 #[test]
-fn a_node_speaks_for_itself_only() {
+fn a_request_with_the_vote_of_another_node_is_rejected() {
     let request = append(4, &[1]);
     let read = decode_append(&wire(&request, 1).into(), 2);
     assert!(
@@ -193,7 +193,7 @@ fn a_node_speaks_for_itself_only() {
 }
 
 #[test]
-fn votes_and_answers_come_back_as_they_were_sent() {
+fn votes_transfers_and_responses_round_trip() {
     for transfer in [false, true] {
         for last in [None, Some(log_id(2, 9))] {
             let mut request = VoteRequest::new(vote(u64::MAX, 1, false), last);
@@ -235,7 +235,7 @@ fn votes_and_answers_come_back_as_they_were_sent() {
 }
 
 #[test]
-fn another_payload_version_is_refused() {
+fn another_payload_version_is_rejected() {
     let mut bytes = encode_vote(&VoteRequest::new(vote(3, 1, false), None));
     bytes[0] = VERSION + 1;
     let read = decode_vote(&bytes, 1);

@@ -3,7 +3,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::*;
 
-const SILENCE: Duration = Duration::from_millis(50);
+const READ_TIMEOUT: Duration = Duration::from_millis(50);
 
 fn run<F: Future>(future: F) -> F::Output {
     tokio::runtime::Builder::new_current_thread()
@@ -22,10 +22,10 @@ fn bytes_of(frame: &OutFrame) -> Vec<u8> {
         .collect()
 }
 
-/// Reads everything in `bytes`, as the other side closing the connection at their end.
+/// Decodes all frames in `bytes`, as if the peer closed the connection after them.
 fn read_all(bytes: &[u8]) -> Result<Vec<Frame>, FrameError> {
     run(async {
-        let mut reader = FrameReader::new(bytes, MAX_FRAME_BYTES, SILENCE);
+        let mut reader = FrameReader::new(bytes, MAX_FRAME_BYTES, READ_TIMEOUT);
         let mut frames = Vec::new();
         while let Some(frame) = reader.next().await? {
             frames.push(frame);
@@ -42,7 +42,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn frames_come_back_as_they_were_sent(
+    fn frames_round_trip(
         sent in proptest::collection::vec(
             (kinds(), any::<u64>(), proptest::collection::vec(any::<u8>(), 0..300),
              proptest::collection::vec(0usize..60_000, 0..4)),
@@ -64,8 +64,8 @@ proptest! {
     }
 
     #[test]
-    fn noise_is_never_taken_for_a_frame(noise in proptest::collection::vec(any::<u8>(), 0..2000)) {
-        // A frame needs a matching checksum, which 64 cases of noise do not have.
+    fn random_bytes_are_never_accepted_as_a_frame(noise in proptest::collection::vec(any::<u8>(), 0..2000)) {
+        // Random bytes are very unlikely to have a matching checksum.
         match read_all(&noise) {
             Ok(frames) => prop_assert!(frames.is_empty()),
             Err(_) => prop_assert!(!noise.is_empty()),
@@ -100,7 +100,7 @@ fn every_truncation_is_detected() {
             let read = read_all(&whole[..cut]);
             assert!(
                 matches!(read, Err(FrameError::Truncated)),
-                "cut at {cut}: {read:?}"
+                "truncated at {cut}: {read:?}"
             );
         }
     }
@@ -108,7 +108,7 @@ fn every_truncation_is_detected() {
 }
 
 #[test]
-fn a_huge_announced_length_is_refused_at_once() {
+fn an_invalid_announced_length_is_rejected_immediately() {
     for length in [MAX_FRAME_BYTES as u32 + 1, u32::MAX, 13, 0] {
         let mut bytes = length.to_le_bytes().to_vec();
         bytes.extend([0; 100]);
@@ -121,16 +121,16 @@ fn a_huge_announced_length_is_refused_at_once() {
 }
 
 #[test]
-fn memory_grows_with_what_arrived_and_not_with_the_announced_length() {
+fn memory_grows_with_received_bytes_and_not_with_the_announced_length() {
     run(async {
         let (mut near, far) = tokio::io::duplex(1 << 20);
-        let mut reader = FrameReader::new(far, MAX_FRAME_BYTES, SILENCE);
+        let mut reader = FrameReader::new(far, MAX_FRAME_BYTES, READ_TIMEOUT);
         near.write_all(&(MAX_FRAME_BYTES as u32).to_le_bytes())
             .await
             .unwrap();
         near.write_all(&[1; 100_000]).await.unwrap();
         let read = reader.next().await;
-        assert!(matches!(read, Err(FrameError::Silent(_))), "{read:?}");
+        assert!(matches!(read, Err(FrameError::Timeout(_))), "{read:?}");
         let (bytes, whole) = reader.large.as_ref().unwrap();
         assert_eq!(*whole, MAX_FRAME_BYTES + 8);
         assert!(
@@ -147,7 +147,7 @@ fn a_large_frame_holds_no_more_memory_than_itself() {
     let wire =
         bytes_of(&OutFrame::new(Kind::StreamAppend, 5, b"", std::slice::from_ref(&body)).unwrap());
     run(async {
-        let mut reader = FrameReader::new(&wire[..], MAX_FRAME_BYTES, SILENCE);
+        let mut reader = FrameReader::new(&wire[..], MAX_FRAME_BYTES, READ_TIMEOUT);
         while reader
             .large
             .as_ref()
@@ -171,17 +171,17 @@ fn large_payloads_are_not_copied_on_sending() {
 }
 
 #[test]
-fn silence_ends_a_read() {
+fn a_read_times_out_on_an_idle_connection() {
     run(async {
         let (_near, far) = tokio::io::duplex(100);
-        let mut reader = FrameReader::new(far, MAX_FRAME_BYTES, SILENCE);
+        let mut reader = FrameReader::new(far, MAX_FRAME_BYTES, READ_TIMEOUT);
         let read = reader.next().await;
-        assert!(matches!(read, Err(FrameError::Silent(_))), "{read:?}");
+        assert!(matches!(read, Err(FrameError::Timeout(_))), "{read:?}");
     });
 }
 
 #[test]
-fn a_frame_that_could_not_be_received_is_not_built() {
+fn an_oversized_frame_cannot_be_built() {
     let body = Bytes::from(vec![0; MAX_FRAME_BYTES]).into();
     let built = OutFrame::new(Kind::Call, 1, b"", &[body]);
     assert!(

@@ -6,7 +6,7 @@ fn us() -> Identity {
         node: 2,
         incarnation: 7,
         lease: Duration::from_millis(300),
-        takes_all: false,
+        accepts_unknown_nodes: false,
         whitelist: Vec::new(),
     }
 }
@@ -25,7 +25,7 @@ fn hello() -> Hello {
 }
 
 #[test]
-fn only_a_known_node_of_the_group_that_means_this_node_is_admitted() {
+fn only_a_known_peer_of_the_group_that_addresses_this_node_is_admitted() {
     assert_eq!(admit(&Greeting::Hello(hello()), &us(), knows), Ok(()));
     let with = |change: fn(&mut Hello)| {
         let mut hello = hello();
@@ -46,7 +46,7 @@ fn only_a_known_node_of_the_group_that_means_this_node_is_admitted() {
     }
 }
 
-/// Both sides of a handshake; what the caller and what the accepting side got.
+/// Runs a handshake, and returns the results of the dialing side and the accepting side.
 async fn shake(
     hello: Hello,
 ) -> (
@@ -65,7 +65,7 @@ async fn shake(
 }
 
 #[tokio::test]
-async fn a_handshake_tells_each_side_who_the_other_is() {
+async fn a_handshake_identifies_each_side_to_the_other() {
     let (caller, accepting) = shake(hello()).await;
     let welcome = Welcome {
         incarnation: 7,
@@ -76,7 +76,7 @@ async fn a_handshake_tells_each_side_who_the_other_is() {
 }
 
 #[tokio::test]
-async fn the_caller_learns_why_it_is_refused() {
+async fn a_rejected_peer_receives_the_reason() {
     let mut stranger = hello();
     stranger.group = "another".into();
     let (caller, accepting) = shake(stranger).await;
@@ -88,7 +88,7 @@ async fn the_caller_learns_why_it_is_refused() {
     assert!(matches!(accepting, Err(HandshakeError::Refused(_))));
 }
 
-/// What the accepting side says to these bytes, and what it sends back.
+/// Feeds `bytes` to the accepting side, and returns its error and its response.
 async fn welcome_bytes(bytes: &[u8]) -> (HandshakeError, Vec<u8>) {
     let mut reader = reader(bytes);
     let mut answer = Vec::new();
@@ -103,7 +103,7 @@ fn flat(frame: &OutFrame) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn another_format_version_is_refused_with_a_reason_whatever_follows_it() {
+async fn another_protocol_version_is_rejected_with_a_reason_whatever_its_body() {
     let mut payload = MAGIC.to_vec();
     payload.put_u16_le(FORMAT_VERSION + 1);
     payload.extend(b"something a later version says");
@@ -118,7 +118,7 @@ async fn another_format_version_is_refused_with_a_reason_whatever_follows_it() {
 }
 
 #[tokio::test]
-async fn what_is_not_a_greeting_gets_no_answer() {
+async fn an_invalid_greeting_gets_no_response() {
     let http = b"GET / HTTP/1.1\r\nHost: broker\r\n\r\n".to_vec();
     let no_magic = flat(&OutFrame::new(Kind::Hello, 0, &[0; 40], &[]).unwrap());
     let other_kind = flat(&OutFrame::new(Kind::Vote, 0, &MAGIC, &[]).unwrap());
@@ -134,7 +134,7 @@ async fn what_is_not_a_greeting_gets_no_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_caller_is_dropped_within_the_bound() {
+async fn an_idle_connection_times_out() {
     let (near, _far) = tokio::io::duplex(100);
     let (near_reader, mut near_writer) = tokio::io::split(near);
     let before = tokio::time::Instant::now();
@@ -142,5 +142,5 @@ async fn a_silent_caller_is_dropped_within_the_bound() {
         .await
         .unwrap_err();
     assert!(!error.is_malformed(), "{error}");
-    assert!(before.elapsed() <= HANDSHAKE_BOUND + Duration::from_millis(10));
+    assert!(before.elapsed() <= HANDSHAKE_TIMEOUT + Duration::from_millis(10));
 }

@@ -20,14 +20,14 @@ async fn read_ids(from: impl tokio::io::AsyncRead + Unpin, count: usize) -> Vec<
 }
 
 #[tokio::test]
-async fn small_control_frames_overtake_bulk_that_waits() {
+async fn control_frames_overtake_queued_bulk_frames() {
     let (near, far) = tokio::io::duplex(4096);
     let (lanes, ends) = lanes();
     for id in 1..=5 {
         lanes
             .appends
             .try_send(frame(Kind::StreamAppend, id, 400_000))
-            .unwrap_or_else(|_| panic!("room for {id}"));
+            .unwrap_or_else(|_| panic!("no capacity for frame {id}"));
     }
     let writer = tokio::spawn(write_frames(near, ends, Arc::new(Progress::new())));
     // The first bulk frame is being written when the heartbeat is queued.
@@ -66,7 +66,7 @@ async fn a_withdrawn_request_is_never_written_and_a_taken_one_cannot_be_withdraw
 }
 
 #[tokio::test]
-async fn frames_of_a_stream_that_was_given_up_are_skipped() {
+async fn frames_of_an_abandoned_stream_are_skipped() {
     let (near, far) = tokio::io::duplex(1 << 20);
     let (lanes, ends) = lanes();
     for (id, stream) in [(1, 1), (2, 2), (3, 1), (4, 2)] {
@@ -101,7 +101,7 @@ async fn many_small_frames_arrive_whole_and_in_order_over_short_writes() {
 }
 
 #[tokio::test]
-async fn the_writer_ends_when_the_other_side_is_gone() {
+async fn the_writer_stops_when_the_peer_disconnects() {
     let (near, far) = tokio::io::duplex(64);
     drop(far);
     let (lanes, ends) = lanes();
@@ -114,7 +114,7 @@ async fn the_writer_ends_when_the_other_side_is_gone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_nobody_takes_ends_the_connection() {
+async fn a_stalled_write_closes_the_connection() {
     let (near, _far) = tokio::io::duplex(64);
     let (lanes, ends) = lanes();
     lanes

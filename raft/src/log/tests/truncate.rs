@@ -1,4 +1,4 @@
-//! Cutting off the end of a log where something is in the way: a full disk, a sync that failed.
+//! Tests of truncation on a full disk and after a failed fsync.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use crate::env::faulty::{FaultyFiles, Op};
 use crate::log::format::codec::Kind;
 use crate::log::format::header::HEADER_BYTES;
 
-/// Four entries of two bytes.
+/// Segment capacity for four entries with two-byte payloads.
 const FOUR: u64 = 240;
 
-/// Cutting gives the rest of the file back, and there may be nothing to get it again from.
+/// Truncation frees the rest of the file, and preallocating it again can fail.
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_keeps_no_log_from_opening_and_none_from_truncating() {
+async fn a_full_disk_prevents_neither_opening_nor_truncating() {
     let files = FaultyFiles::new(1);
     let log = open(&files, FOUR).expect("opens");
     append_all(&log, 1, 0, &["00", "01", "02"]).await;
@@ -30,9 +30,9 @@ async fn a_full_disk_keeps_no_log_from_opening_and_none_from_truncating() {
     assert_eq!(contents(&log).await.len(), 5);
 }
 
-/// Whoever leads next writes a first entry that nobody refuses: it needs what room there is.
+/// The next leader's first entry cannot be rejected, so it needs whatever space is available.
 #[tokio::test(start_paused = true)]
-async fn a_log_that_opens_on_a_nearly_full_disk_keeps_what_room_it_can_get() {
+async fn opening_on_a_nearly_full_disk_preallocates_as_much_as_possible() {
     let files = FaultyFiles::new(1);
     let log = open(&files, FOUR).expect("opens");
     append_all(&log, 1, 0, &["00", "01", "02"]).await;
@@ -46,9 +46,9 @@ async fn a_log_that_opens_on_a_nearly_full_disk_keeps_what_room_it_can_get() {
     assert_eq!(len(), whole - left / 2);
 }
 
-/// After a failed sync the marks that are read may be in memory only: they must be written again.
+/// After a failed fsync, the marks may exist only in the page cache and must be rewritten.
 #[tokio::test(start_paused = true)]
-async fn a_truncation_that_is_asked_for_again_after_a_failed_sync_leaves_no_mark_behind_its_end() {
+async fn a_truncation_repeated_after_a_failed_fsync_leaves_no_mark_beyond_the_end() {
     for seed in 0..20 {
         let files = FaultyFiles::new(seed);
         let log = open(&files, FOUR).expect("opens");
@@ -63,13 +63,13 @@ async fn a_truncation_that_is_asked_for_again_after_a_failed_sync_leaves_no_mark
         log.truncate_after(Some(0)).await.expect("truncates");
         files.power_cycle();
         drop(log);
-        let log = open(&files, FOUR).expect("opens after the power cut");
+        let log = open(&files, FOUR).expect("opens after the power loss");
         assert_eq!(contents(&log).await.len(), 1, "seed {seed}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_segment_that_a_membership_ends_gives_its_space_back_until_it_is_written_again() {
+async fn a_segment_sealed_early_frees_its_space_until_it_is_active_again() {
     const CAPACITY: u64 = 1 << 20;
     let files = FaultyFiles::new(1);
     let len = || files.bytes(&segment_path(0)).expect("the segment").len() as u64 - HEADER_BYTES;

@@ -1,5 +1,5 @@
-//! A node whose data directory was emptied: it must not help a node into the lead that lacks acknowledged
-//! entries, and nobody founds a group of which a member is unknown.
+//! Tests of a node whose data directory was wiped. It must not help to elect a node that lacks
+//! acknowledged entries, and no group is bootstrapped while a member is unreachable.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::support::{Cluster, eventually};
 use quorumlog_raft::Role;
 use tokio::time::sleep;
 
-/// Some elections would have been over in that time.
+/// Observation period, long enough for several elections.
 const WATCHED: Duration = Duration::from_secs(10);
 
 async fn start() -> Cluster {
@@ -26,8 +26,8 @@ fn marked(cluster: &Cluster, node: u64) -> bool {
     cluster.config(node).dir.join("unfilled").exists()
 }
 
-/// Nobody among the running nodes leads while it is watched.
-async fn nobody_leads(cluster: &Cluster) {
+/// Asserts that no running node becomes leader during the observation period.
+async fn assert_no_leader(cluster: &Cluster) {
     let until = tokio::time::Instant::now() + WATCHED;
     while tokio::time::Instant::now() < until {
         for node in cluster.nodes.keys() {
@@ -37,10 +37,10 @@ async fn nobody_leads(cluster: &Cluster) {
     }
 }
 
-/// Three nodes, of which the first has all of 30 acknowledged entries, the second lacks 20 of them, and the
-/// last had them and was emptied. Nobody runs. Returns them in that order.
-async fn one_lacks_one_is_emptied(cluster: &mut Cluster) -> (u64, u64, u64) {
-    let (full, lacks, emptied) = (1, 2, 3);
+/// Stops all three nodes and returns their ids. The first has all 30 acknowledged entries, the
+/// second lacks 20, and the third had all but was wiped.
+async fn one_behind_and_one_wiped(cluster: &mut Cluster) -> (u64, u64, u64) {
+    let (full, lacks, wiped) = (1, 2, 3);
     for number in 0..10u8 {
         cluster.acknowledge(&[number]).await;
     }
@@ -49,80 +49,80 @@ async fn one_lacks_one_is_emptied(cluster: &mut Cluster) -> (u64, u64, u64) {
         cluster.acknowledge(&[number]).await;
     }
     cluster.all_have(30).await;
-    cluster.stop_node(emptied).await;
+    cluster.stop_node(wiped).await;
     cluster.stop_node(full).await;
-    empty(cluster, emptied);
-    (full, lacks, emptied)
+    empty(cluster, wiped);
+    (full, lacks, wiped)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_emptied_node_elects_nobody_who_may_lack_what_it_confirmed() {
+async fn a_wiped_node_does_not_elect_a_node_that_may_lack_acknowledged_entries() {
     let mut cluster = start().await;
-    let (full, lacks, emptied) = one_lacks_one_is_emptied(&mut cluster).await;
+    let (full, lacks, wiped) = one_behind_and_one_wiped(&mut cluster).await;
     cluster.start_node(lacks).await;
-    cluster.start_node(emptied).await;
-    nobody_leads(&cluster).await;
+    cluster.start_node(wiped).await;
+    assert_no_leader(&cluster).await;
 
-    // With the node that has everything back, the group serves, and the emptied node is filled.
+    // Once the complete node is back, the group accepts writes and the wiped node resyncs.
     cluster.start_node(full).await;
     cluster.acknowledge(&[30]).await;
     cluster.all_have(31).await;
     cluster.assert_all_the_same();
-    eventually("the emptied node is filled", || !marked(&cluster, emptied)).await;
+    eventually("the wiped node resyncs", || !marked(&cluster, wiped)).await;
 
-    // A filled node votes like any other.
+    // After the resync, the node votes without restrictions.
     cluster.stop_node(full).await;
     cluster.acknowledge(&[31]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_emptied_node_is_taken_at_an_operators_word() {
+async fn accept_empty_lifts_the_restrictions_of_a_wiped_node() {
     let mut cluster = start().await;
-    let (_, lacks, emptied) = one_lacks_one_is_emptied(&mut cluster).await;
+    let (_, lacks, wiped) = one_behind_and_one_wiped(&mut cluster).await;
     cluster.start_node(lacks).await;
-    let mut config = cluster.config(emptied);
+    let mut config = cluster.config(wiped);
     config.accept_empty = true;
-    cluster.start_node_with(emptied, config).await;
+    cluster.start_node_with(wiped, config).await;
     assert_eq!(cluster.leader().await, lacks);
-    assert!(!marked(&cluster, emptied));
+    assert!(!marked(&cluster, wiped));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_is_founded_when_all_of_its_nodes_say_that_they_are_empty() {
+async fn a_group_bootstraps_when_all_nodes_report_that_they_are_empty() {
     let mut cluster = Cluster::calm(3);
     cluster.start_node(1).await;
     cluster.start_node(2).await;
-    nobody_leads(&cluster).await;
+    assert_no_leader(&cluster).await;
     cluster.start_node(3).await;
     cluster.acknowledge(&[0]).await;
     cluster.all_have(1).await;
     for node in 1..=3 {
-        eventually("it counts as filled", || !marked(&cluster, node)).await;
+        eventually("the resync marker is removed", || !marked(&cluster, node)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_emptied_nodes_of_three_do_not_start_over() {
+async fn two_wiped_nodes_of_three_do_not_bootstrap_a_new_group() {
     let mut cluster = start().await;
-    let (full, lacks, emptied) = one_lacks_one_is_emptied(&mut cluster).await;
+    let (full, lacks, wiped) = one_behind_and_one_wiped(&mut cluster).await;
     empty(&cluster, full);
-    for node in [full, lacks, emptied] {
+    for node in [full, lacks, wiped] {
         cluster.start_node(node).await;
     }
-    nobody_leads(&cluster).await;
+    assert_no_leader(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_emptied_node_stays_careful_when_it_is_restarted_half_filled() {
+async fn a_wiped_node_stays_restricted_across_a_restart() {
     let mut cluster = start().await;
-    let (full, lacks, emptied) = one_lacks_one_is_emptied(&mut cluster).await;
-    // It gets its identity, and nothing else.
-    cluster.start_node(emptied).await;
-    cluster.stop_node(emptied).await;
-    assert!(marked(&cluster, emptied));
+    let (full, lacks, wiped) = one_behind_and_one_wiped(&mut cluster).await;
+    // This start creates the node's identity file, but gives it no data.
+    cluster.start_node(wiped).await;
+    cluster.stop_node(wiped).await;
+    assert!(marked(&cluster, wiped));
     cluster.start_node(lacks).await;
-    cluster.start_node(emptied).await;
-    nobody_leads(&cluster).await;
+    cluster.start_node(wiped).await;
+    assert_no_leader(&cluster).await;
     cluster.start_node(full).await;
     cluster.all_have(30).await;
 }
