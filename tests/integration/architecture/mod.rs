@@ -1,0 +1,101 @@
+//! Enforces the structure of the source tree, as `docs/architecture.md` describes it.
+
+mod rules;
+mod sources;
+mod tests;
+
+use std::path::Path;
+
+use self::rules::Violations;
+use self::sources::{Files, Sources};
+
+/// Source folders of the workspace's crates.
+const CRATES: [&str; 4] = ["src", "raft/src", "chaos/src", "chaos/sim/src"];
+/// Folders of integration tests.
+const TEST_FOLDERS: [&str; 3] = ["tests", "raft/tests", "chaos/sim/tests"];
+
+/// Layers of `src/` and of its large folders. A layer may import only the layers before it.
+const LAYERS: [(&[&str], &str); 3] = [
+    (
+        &[],
+        "protocol api config client store cluster broker server node cli",
+    ),
+    (&["store"], "index format state persist read"),
+    (
+        &["broker"],
+        "context naming scheduled produce consume admin status",
+    ),
+];
+
+fn files(folder: &str) -> Files {
+    let files = sources::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
+    assert!(!files.is_empty(), "{folder} has no Rust files");
+    files
+}
+
+fn parse(folder: &str) -> Sources {
+    let sources = Sources::parse(&files(folder));
+    if folder == "src" {
+        sources.with_library("quorumlog")
+    } else {
+        sources
+    }
+}
+
+/// Applies a rule to each folder, and fails with all violations.
+#[track_caller]
+fn check(folders: &[&str], rule: impl Fn(&str) -> Violations) {
+    let mut lines = Vec::new();
+    for folder in folders {
+        let found = rule(folder);
+        lines.extend(found.iter().map(|line| format!("{folder}: {line}")));
+    }
+    assert!(lines.is_empty(), "\n{}", lines.join("\n"));
+}
+
+#[test]
+fn layers_import_only_lower_layers() {
+    check(&["src"], |folder| {
+        let sources = parse(folder);
+        let imports = sources.imports();
+        let internal = imports.iter().filter(|import| import.to.is_some()).count();
+        assert!(internal > 500, "only {internal} imports were resolved");
+        let layers = LAYERS.iter().flat_map(|(parent, order)| {
+            rules::layer_order(&sources, parent, &Vec::from_iter(order.split(' ')))
+        });
+        layers.collect()
+    });
+}
+
+#[test]
+fn no_files_or_folders_form_an_import_cycle() {
+    check(&CRATES, |folder| rules::import_cycles(&parse(folder)));
+}
+
+#[test]
+fn no_folder_has_more_than_15_modules() {
+    check(&[&CRATES[..], &TEST_FOLDERS].concat(), |folder| {
+        rules::folder_sizes(&files(folder))
+    });
+}
+
+#[test]
+fn test_files_follow_one_naming_convention() {
+    check(&[&CRATES[..], &TEST_FOLDERS].concat(), |folder| {
+        rules::test_file_names(&files(folder))
+    });
+}
+
+#[test]
+fn only_the_drill_and_cluster_commands_import_the_harness() {
+    check(&["src", "raft/src"], |folder| {
+        rules::harness_imports(&parse(folder))
+    });
+}
+
+#[test]
+fn data_plane_handlers_do_not_depend_on_remoting() {
+    check(&["src"], |folder| {
+        rules::remoting_in_data_plane(&parse(folder))
+    });
+}

@@ -1,0 +1,173 @@
+//! The structural rules. Each function returns one line per violation.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::sources::{EXTERNAL, Files, Segments, Sources, module_of};
+
+/// Violations of a rule, sorted and without duplicates.
+pub type Violations = BTreeSet<String>;
+
+/// Maximum number of modules directly in a folder.
+pub const MODULES_MAX: usize = 15;
+
+/// Modules that may use the test harness: the commands that run drills and throw-away groups.
+const HARNESS_USERS: [&str; 2] = ["cli::drill", "cli::cluster"];
+
+/// Modules that must work for every transport.
+const DATA_PLANE: [&str; 4] = [
+    "broker::context",
+    "broker::scheduled",
+    "broker::produce",
+    "broker::consume",
+];
+
+/// Modules that belong to the remoting transport.
+const REMOTING: [&str; 3] = ["protocol::frame", "protocol::header", "protocol::codes"];
+
+fn is_within(path: &[String], modules: &[&str]) -> bool {
+    let path = format!("{}::", path.join("::"));
+    (modules.iter()).any(|module| path.starts_with(&format!("{module}::")))
+}
+
+/// Each child of `parent` that is listed in `order` imports only children listed before it, and
+/// every folder in `parent` is listed.
+pub fn layer_order(sources: &Sources, parent: &[&str], order: &[&str]) -> Violations {
+    let depth = parent.len();
+    let in_parent = |module: &Segments| module.len() > depth && module[..depth] == *parent;
+    let rank = |module: &Segments| {
+        let name = in_parent(module).then(|| &module[depth])?;
+        order.iter().position(|layer| layer == name)
+    };
+    let mut found = Violations::new();
+    for module in &sources.modules {
+        let needs_rank = in_parent(module) && (depth == 0 || module.len() > depth + 1);
+        if needs_rank && rank(module).is_none() {
+            found.insert(format!(
+                "{} is not a known layer",
+                module[..=depth].join("::")
+            ));
+        }
+    }
+    for import in sources.imports() {
+        if let (Some(from), Some(to)) = (rank(&import.from), rank(&import.path))
+            && to > from
+        {
+            let (from, path) = (import.from.join("::"), import.path.join("::"));
+            found.insert(format!("{from} imports {path}"));
+        }
+    }
+    found
+}
+
+/// No import cycle exists among the members of any folder. The members are the folder's own module
+/// file, its other files, and its subfolders, each taken as a whole. A cycle between files in
+/// different folders is a cycle between members of their common ancestor.
+///
+/// A `pub use` is not an import: a path through it counts for the file that defines the item.
+pub fn import_cycles(sources: &Sources) -> Violations {
+    // For each member, the members that it imports, each with one path as an example.
+    let mut graph: BTreeMap<Segments, BTreeMap<Segments, String>> = BTreeMap::new();
+    for import in sources.imports() {
+        let Some(to) = import
+            .to
+            .filter(|to| *to != import.from && !import.reexport)
+        else {
+            continue;
+        };
+        let shared = (import.from.iter().zip(&to))
+            .take_while(|(a, b)| a == b)
+            .count();
+        let member = |module: &Segments| {
+            let name = module.get(shared).map_or("self", String::as_str);
+            [&module[..shared], &[name.to_owned()]].concat()
+        };
+        let example = format!(
+            "{} imports {}",
+            import.from.join("::"),
+            import.path.join("::")
+        );
+        let edges = graph.entry(member(&import.from)).or_default();
+        edges.entry(member(&to)).or_insert(example);
+    }
+    let shortest_cycle = |start: &Segments| {
+        let mut seen = BTreeSet::new();
+        let mut queue = VecDeque::from([(start, BTreeSet::new())]);
+        while let Some((member, examples)) = queue.pop_front() {
+            for (next, example) in graph.get(member).into_iter().flatten() {
+                let mut examples = examples.clone();
+                examples.insert(example.as_str());
+                if next == start {
+                    return Some(Vec::from_iter(examples).join("; "));
+                }
+                if seen.insert(next) {
+                    queue.push_back((next, examples));
+                }
+            }
+        }
+        None
+    };
+    graph.keys().filter_map(shortest_cycle).collect()
+}
+
+/// No folder has more than [`MODULES_MAX`] modules directly in it. Test modules count.
+pub fn folder_sizes(files: &Files) -> Violations {
+    let mut children: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for module in files.keys().map(|file| module_of(file)) {
+        for (depth, name) in module.iter().enumerate() {
+            let folder = children.entry(module[..depth].join("/")).or_default();
+            folder.insert(name.clone());
+        }
+    }
+    children.retain(|_, names| names.len() > MODULES_MAX);
+    let folders = children.iter();
+    folders
+        .map(|(folder, names)| format!("{folder}/ has {} modules", names.len()))
+        .collect()
+}
+
+/// Unit tests are inline, in `x/tests.rs` or in `x/tests/`, and no module has a path attribute.
+pub fn test_file_names(files: &Files) -> Violations {
+    let mut found = Violations::new();
+    for (file, text) in files {
+        if file.ends_with("_tests.rs") {
+            found.insert(format!("{file} is not named tests.rs"));
+        }
+        if text
+            .lines()
+            .any(|line| line.trim_start().starts_with("#[path"))
+        {
+            found.insert(format!("{file} has a path attribute"));
+        }
+    }
+    found
+}
+
+/// Only [`HARNESS_USERS`] import the test harness.
+pub fn harness_imports(sources: &Sources) -> Violations {
+    let harness = format!("{EXTERNAL}::quorumlog_chaos");
+    let mut imports = sources.imports();
+    imports.retain(|each| {
+        is_within(&each.path, &[&harness]) && !is_within(&each.from, &HARNESS_USERS)
+    });
+    let modules = imports.iter().map(|import| import.from.join("::"));
+    modules
+        .map(|module| format!("{module} imports quorumlog_chaos"))
+        .collect()
+}
+
+/// No [`DATA_PLANE`] module imports a [`REMOTING`] module or reads the frame of a request.
+pub fn remoting_in_data_plane(sources: &Sources) -> Violations {
+    let mut found = Violations::new();
+    for import in sources.imports() {
+        if is_within(&import.from, &DATA_PLANE) && is_within(&import.path, &REMOTING) {
+            let (from, module) = (import.from.join("::"), import.path[..2].join("::"));
+            found.insert(format!("{from} imports {module}"));
+        }
+    }
+    for (module, field) in &sources.fields {
+        if is_within(module, &DATA_PLANE) && field == "frame" {
+            found.insert(format!("{} reads .frame", module.join("::")));
+        }
+    }
+    found
+}

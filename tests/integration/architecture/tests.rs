@@ -1,0 +1,176 @@
+//! Small source trees that break the rules, to prove that each rule can fail.
+
+use super::rules::{self, MODULES_MAX, Violations};
+use super::sources::{Files, Sources};
+
+fn files(list: &[(&str, &str)]) -> Files {
+    let owned = |(name, text): &(&str, &str)| (name.to_string(), text.to_string());
+    list.iter().map(owned).collect()
+}
+
+fn parse(list: &[(&str, &str)]) -> Sources {
+    Sources::parse(&files(list)).with_library("quorumlog")
+}
+
+#[track_caller]
+fn assert_found(found: Violations, expected: &[&str]) {
+    assert_eq!(Vec::from_iter(found), expected);
+}
+
+#[test]
+fn an_upward_import_is_found_wherever_it_is_written() {
+    for code in [
+        "use crate::high::X;",
+        "pub use crate::{high::{X as Y}};",
+        "fn f(_: Vec<super::high::X>) {}",
+        "fn f() { use crate::high::X; }",
+        "fn f() { assert!(g(&crate::high::X)); }",
+        "macro_rules! m { () => { $crate::high::X } }",
+        "mod inner { type Y = super::super::high::X; }",
+        "#[cfg(test)]\nmod tests;\nuse quorumlog::high::X;",
+    ] {
+        let sources = parse(&[("low.rs", code), ("high.rs", "")]);
+        let found = rules::layer_order(&sources, &[], &["low", "high"]);
+        assert_found(found, &["low imports high::X"]);
+        assert_found(rules::layer_order(&sources, &[], &["high", "low"]), &[]);
+    }
+}
+
+#[test]
+fn test_code_comments_and_strings_are_not_imports() {
+    let low = "#[cfg(test)] mod fake; #[cfg(test)] mod tests { use crate::high::X; }
+        /// [`crate::high::X`]
+        pub(in crate::high) const A: &str = \"crate::high::X\";";
+    let sources = parse(&[
+        ("low.rs", low),
+        ("low/fake.rs", "use crate::high::X;"),
+        ("high.rs", ""),
+    ]);
+    assert_found(rules::layer_order(&sources, &[], &["low", "high"]), &[]);
+}
+
+#[test]
+fn subfolders_need_a_layer_and_keep_their_order() {
+    let sources = parse(&[
+        ("store/index/a.rs", "use crate::store::read::X;"),
+        ("store/read/mod.rs", ""),
+        ("store/new/a.rs", ""),
+    ]);
+    assert_found(
+        rules::layer_order(&sources, &["store"], &["index", "read"]),
+        &[
+            "store::index::a imports store::read::X",
+            "store::new is not a known layer",
+        ],
+    );
+}
+
+#[test]
+fn a_cycle_of_three_files_is_found_through_a_reexport() {
+    let cycles = |last| {
+        rules::import_cycles(&parse(&[
+            ("lib.rs", "pub use self::a::A;"),
+            ("a.rs", "use crate::b::B;"),
+            ("b.rs", "use crate::c::C;"),
+            ("c.rs", last),
+        ]))
+    };
+    assert_found(cycles(""), &[]);
+    assert_found(
+        cycles("use crate::A;"),
+        &["a imports b::B; b imports c::C; c imports a::A"],
+    );
+}
+
+#[test]
+fn a_cycle_between_folders_is_found_without_a_cycle_between_files() {
+    let sources = parse(&[
+        ("a/one.rs", "use crate::b::one::X;"),
+        ("a/two.rs", ""),
+        ("b/one.rs", ""),
+        ("b/two.rs", "use crate::a::two::Y;"),
+    ]);
+    let expected = "a::one imports b::one::X; b::two imports a::two::Y";
+    assert_found(rules::import_cycles(&sources), &[expected]);
+}
+
+#[test]
+fn a_cycle_between_a_module_and_its_child_is_found() {
+    let sources = parse(&[
+        ("a/mod.rs", "fn f() { b::g() }"),
+        ("a/b.rs", "use super::X;"),
+    ]);
+    assert_found(
+        rules::import_cycles(&sources),
+        &["a imports a::b::g; a::b imports a::X"],
+    );
+}
+
+#[test]
+fn a_sixteenth_module_is_found() {
+    let mut files = files(&[("a/mod.rs", ""), ("a/m0/inner.rs", "")]);
+    files.extend((0..MODULES_MAX).map(|n| (format!("a/m{n}.rs"), String::new())));
+    assert_found(rules::folder_sizes(&files), &[]);
+    files.insert("a/more/mod.rs".into(), String::new());
+    assert_found(rules::folder_sizes(&files), &["a/ has 16 modules"]);
+}
+
+#[test]
+fn other_conventions_for_test_files_are_found() {
+    let files = files(&[
+        ("a.rs", "#[path = \"a_tests.rs\"] mod tests;"),
+        ("a_tests.rs", ""),
+    ]);
+    assert_found(
+        rules::test_file_names(&files),
+        &[
+            "a.rs has a path attribute",
+            "a_tests.rs is not named tests.rs",
+        ],
+    );
+}
+
+#[test]
+fn an_import_of_the_harness_is_found_outside_its_commands() {
+    let sources = parse(&[
+        ("cli/drill/mod.rs", "pub use quorumlog_chaos::Drill;"),
+        ("cli/drills.rs", "use super::drill::Drill;"),
+        ("node.rs", "fn f() { quorumlog_chaos::wire::resolve() }"),
+    ]);
+    assert_found(
+        rules::harness_imports(&sources),
+        &[
+            "cli::drills imports quorumlog_chaos",
+            "node imports quorumlog_chaos",
+        ],
+    );
+}
+
+#[test]
+fn remoting_is_found_in_a_data_plane_handler() {
+    for (code, expected) in [
+        (
+            "use crate::protocol::codes::response;",
+            "imports protocol::codes",
+        ),
+        (
+            "use crate::protocol; type E = protocol::header::Ext;",
+            "imports protocol::header",
+        ),
+        ("use crate::api::Response;", "imports protocol::frame"),
+        ("fn f(request: R) { request.frame.len(); }", "reads .frame"),
+        ("fn f(request: R) { dbg!(request.frame); }", "reads .frame"),
+        ("fn f(Request { frame, .. }: Request) {}", "reads .frame"),
+    ] {
+        let sources = parse(&[
+            (
+                "api.rs",
+                "pub use crate::protocol::frame::Reply as Response;",
+            ),
+            ("broker/admin/topics.rs", code),
+            ("broker/produce/send.rs", code),
+        ]);
+        let expected = format!("broker::produce::send {expected}");
+        assert_found(rules::remoting_in_data_plane(&sources), &[&expected]);
+    }
+}
