@@ -1,14 +1,15 @@
-//! A build without the feature `sabotage` has none of it: the variable changes nothing, and neither the
-//! variable nor one of the names is in the program. And what is said of the sabotages agrees: the registry, the
-//! table of what notices each, and the page that shows it.
+//! Checks on the deliberate bugs ("sabotages") that the mutation tests use.
+//!
+//! A build without the `sabotage` feature ignores the environment variable and contains none of the
+//! names. The registry, the table of mutation tests and `chaos/README.md` list the same sabotages.
 
 use std::process::{Command, Output};
 
-/// The registry's own source: the one place that has all the names.
+/// Source of the registry, which defines all sabotage names.
 const REGISTRY: &str = include_str!("../../raft/src/sabotage.rs");
-/// What notices each.
+/// Table of the check that detects each sabotage.
 const TABLE: &str = include_str!("../../chaos/mutation-tests.tsv");
-/// Mistakes in rules that a dependency keeps.
+/// Patch that adds sabotages to dependencies.
 const PATCH: &str = include_str!("../../chaos/mutation-tests.patch");
 const PAGE: &str = include_str!("../../chaos/README.md");
 const VARIABLE: &str = "QUORUMLOG_SABOTAGE";
@@ -34,7 +35,7 @@ fn version(sabotage: Option<&str>) -> Output {
 }
 
 #[test]
-fn the_registry_has_the_sabotages_that_were_promised() {
+fn the_registry_can_be_parsed() {
     let names = names();
     assert!(names.len() >= 20, "{names:?}");
     assert!(names.contains(&"ack-before-sync"), "{names:?}");
@@ -47,7 +48,7 @@ fn rows() -> Vec<Vec<&'static str>> {
 }
 
 #[test]
-fn every_sabotage_has_one_row_in_the_table_and_no_row_is_of_another() {
+fn the_table_has_exactly_one_row_per_sabotage() {
     let mut listed: Vec<&str> = rows().iter().map(|cells| cells[0]).collect();
     let mut names = names();
     listed.sort_unstable();
@@ -72,7 +73,7 @@ fn every_row_of_the_table_can_be_run() {
 }
 
 #[test]
-fn the_mistakes_of_dependencies_are_in_the_registry() {
+fn the_sabotages_of_dependencies_are_in_the_registry() {
     let asked = PATCH.lines().filter(|line| line.starts_with('+'));
     let asked: Vec<&str> = asked
         .filter_map(|line| line.split_once("sabotaged(\"")?.1.split('"').next())
@@ -84,7 +85,7 @@ fn the_mistakes_of_dependencies_are_in_the_registry() {
 }
 
 #[test]
-fn the_page_shows_the_table() {
+fn the_readme_shows_the_current_table() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/chaos/mutation-tests");
     let output = Command::new("bash").args([script, "--table"]).output();
     let output = output.expect("bash runs");
@@ -130,7 +131,7 @@ fn neither_the_variable_nor_a_name_is_in_the_program() {
 
 #[cfg(feature = "sabotage")]
 #[test]
-fn a_sabotage_build_says_what_it_is_and_takes_no_unknown_name() {
+fn a_sabotage_build_identifies_itself_and_rejects_unknown_names() {
     let plain = version(None);
     assert!(String::from_utf8_lossy(&plain.stdout).contains("never for use"));
     assert!(plain.stderr.is_empty());

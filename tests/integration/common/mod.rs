@@ -1,5 +1,6 @@
-//! A cluster of real server processes on loopback, as `quorumlog_chaos::cluster` runs it, for tests: whatever cannot be done is
-//! a panic, and the files of a failed test are kept. What is checked is the tests' own.
+//! Test fixtures: a cluster of broker processes on loopback, built on `quorumlog_chaos::cluster`.
+//!
+//! The methods panic on errors. The files of a failed test are kept for inspection.
 
 pub mod pair;
 pub mod requests;
@@ -25,17 +26,17 @@ pub const BROKER: &str = cluster::BROKER;
 const CLUSTERS_MAX: u32 = 2;
 pub static CLUSTERS: Semaphore = Semaphore::const_new(CLUSTERS_MAX as usize);
 
-/// Generous: test machines are busy.
+/// Timeout for a topic's route to appear. It is generous, because test machines are busy.
 const ROUTED_WITHIN: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
 
-/// What differs from cluster to cluster.
+/// Parameters of a cluster.
 #[derive(Clone, Debug)]
 pub struct Setup {
     pub nodes: usize,
-    /// Configuration lines beyond the usual ones; a key given here replaces the usual one.
+    /// Configuration keys that are added to the default ones, or replace them.
     pub overrides: Vec<(String, String)>,
-    /// Whether the cluster must be the only one that runs.
+    /// Whether other clusters must wait while this cluster runs.
     pub exclusive: bool,
 }
 
@@ -70,7 +71,7 @@ pub struct Cluster {
     _permit: SemaphorePermit<'static>,
 }
 
-/// What only looks.
+/// Exposes the read-only methods of the harness's cluster.
 impl Deref for Cluster {
     type Target = cluster::Cluster;
 
@@ -83,13 +84,13 @@ fn done<T>(result: Result<T, ClusterError>) -> T {
     result.unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// The first of eight free ports.
+/// Returns the first of eight consecutive free ports.
 pub fn free_port() -> u16 {
     done(Site::create(Placement::Loopback, 1)).first_port(0)
 }
 
 impl Cluster {
-    /// Three nodes with the usual configuration, serving.
+    /// Starts three nodes with the default configuration, and waits until they serve.
     pub async fn start() -> Cluster {
         Cluster::start_with(Setup::default()).await
     }
@@ -100,7 +101,7 @@ impl Cluster {
         cluster
     }
 
-    /// Configured, and none of its nodes runs yet.
+    /// Writes the configuration files, but starts no node.
     pub async fn prepare(setup: Setup) -> Cluster {
         let permits = if setup.exclusive { CLUSTERS_MAX } else { 1 };
         let permit = CLUSTERS.acquire_many(permits).await.expect("never closed");
@@ -125,7 +126,7 @@ impl Cluster {
         self.dir.as_ref().expect("there until the drop").path()
     }
 
-    /// Where a node's clients dial.
+    /// Returns the address of a node's broker port.
     pub fn address(&self, at: usize) -> SocketAddr {
         self[at].address
     }
@@ -170,22 +171,22 @@ impl Cluster {
         self.restart_dead().await;
     }
 
-    /// SIGKILL to all of them, before the first is waited for.
+    /// Sends SIGKILL to all `nodes`, then waits for them to exit.
     pub fn kill(&mut self, nodes: &[usize]) {
         done(self.processes.kill(nodes));
     }
 
-    /// SIGSTOP: the node stands still, its connections stay.
+    /// Pauses a node with SIGSTOP. Its connections stay open.
     pub fn pause(&mut self, at: usize) {
         done(self.processes.pause(at));
     }
 
-    /// SIGCONT.
+    /// Resumes a paused node with SIGCONT.
     pub fn resume(&mut self, at: usize) {
         done(self.processes.resume(at));
     }
 
-    /// SIGTERM, and how the node ended.
+    /// Sends SIGTERM to a node, and returns its exit status.
     pub async fn terminate(&mut self, at: usize) -> ExitStatus {
         done(self.processes.terminate(at).await)
     }
@@ -200,17 +201,17 @@ impl Cluster {
         done(self.processes[at].usage()).resident
     }
 
-    /// Waits until one running node leads and all running nodes say so.
+    /// Waits until a running node is the leader and all running nodes agree.
     pub async fn wait_serving(&mut self) {
         done(self.processes.wait_serving().await);
     }
 
-    /// Which node leads. Waits for one.
+    /// Waits for a leader, and returns its index.
     pub async fn leader(&self) -> usize {
         done(self.processes.leader().await)
     }
 
-    /// Does any running node say now that it leads?
+    /// Returns whether any running node currently reports that it is the leader.
     pub async fn anyone_leads(&self) -> bool {
         newest_leader(&self.views().await).is_some()
     }
@@ -225,12 +226,13 @@ impl Cluster {
         done(self.processes.create_topic(name, queues).await);
     }
 
-    /// The route of a topic as a node's name server tells it, once it does.
+    /// Waits until a node's name server has a route for the topic, and returns the route.
     pub async fn wait_route(&self, at: usize, topic: &str) -> Route {
         self.wait_route_where(at, topic, |_| true).await
     }
 
-    /// The route of a topic once it is as `ready` wants it: a node learns of the others by and by.
+    /// Waits until the topic's route satisfies `ready`. A node learns its peers' addresses
+    /// gradually.
     pub async fn wait_route_where(
         &self,
         at: usize,
@@ -252,7 +254,7 @@ impl Cluster {
         }
     }
 
-    /// A history in the cluster's directory.
+    /// Creates a history recorder in the cluster's directory.
     pub fn recorder(&self) -> Arc<Recorder> {
         let path = self.dir().join("history.jsonl");
         Arc::new(Recorder::create(&path).expect("a history file"))
@@ -272,7 +274,7 @@ impl Cluster {
         }
     }
 
-    /// Drains the topic from every node, checks the history, and requires it to be green.
+    /// Drains the topic from every node, and asserts that the history violates no invariant.
     pub async fn drain_and_check(
         &self,
         recorder: &Arc<Recorder>,
@@ -292,7 +294,7 @@ impl Cluster {
     }
 }
 
-/// Everything in a queue from `offset` on, waiting until there are `count` records.
+/// Pulls from the offset in `pull` until it has at least `count` records. Panics after `within`.
 pub async fn read_at_least(
     connection: &Connection,
     mut pull: Pull,

@@ -1,4 +1,4 @@
-//! Brokers from the configuration files that an operator of RocketMQ has, beside a name server.
+//! Brokers started from RocketMQ's configuration files, with a standalone name server.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,14 +19,14 @@ pub const BROKER: &str = "broker-a";
 const PATIENCE: Duration = Duration::from_secs(60);
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
 
-/// One broker: its file, and its process while it runs.
+/// One broker: its configuration file, and its process while it runs.
 struct Broker {
     file: PathBuf,
     port: u16,
     process: Option<ServerProcess>,
 }
 
-/// Node 0 is the master at first.
+/// A name server and its brokers. In master/slave mode, broker 0 is the initial master.
 pub struct Pair {
     pub name_server: SocketAddr,
     brokers: Vec<Broker>,
@@ -34,7 +34,7 @@ pub struct Pair {
     _naming: ServerProcess,
 }
 
-/// A file of `tests/conf`.
+/// Reads a file of `tests/conf`.
 pub fn conf(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/conf")
@@ -48,7 +48,8 @@ fn spawn(dir: &Path, log: &str, args: &[&str]) -> ServerProcess {
 }
 
 impl Pair {
-    /// A master with so many slaves, each with these lines beside its own, and nothing changed but ports and paths.
+    /// Starts a master and `slaves` slaves from RocketMQ's example files, with `lines` appended to
+    /// each file.
     pub async fn start(slaves: usize, lines: &str) -> Pair {
         let file = |at| {
             let own = match at {
@@ -65,7 +66,8 @@ impl Pair {
         Pair::of_files((0..=slaves).map(file).collect()).await
     }
 
-    /// Brokers with these files, in which LISTEN and HA stand for ports and STORE for a directory.
+    /// Starts one broker per configuration text. LISTEN and HA are placeholders for ports, and
+    /// STORE for the data directory.
     pub async fn of_files(files: Vec<String>) -> Pair {
         let dir = tempfile::Builder::new().prefix("quorumlog-test-").tempdir();
         let dir = dir.expect("a temporary directory");
@@ -88,7 +90,7 @@ impl Pair {
     /// Starts one more broker.
     pub async fn add(&mut self, text: &str) {
         let (at, port) = (self.brokers.len(), free_port());
-        // Whatever else fills this machine's disk.
+        // Disable the disk usage limits, because other programs may fill this machine's disk.
         let text =
             format!("{text}\ncleanFileForciblyEnable=false\ndiskSpaceWarningLevelRatio=100\n")
                 .replace("LISTEN", &port.to_string())
@@ -102,7 +104,8 @@ impl Pair {
             process: None,
         });
         self.spawn(at);
-        // Ports that are free are found by binding them.
+        // Wait until the broker has bound its ports, so that `free_port` does not return them
+        // again.
         self.connect(at).await;
     }
 
@@ -114,7 +117,7 @@ impl Pair {
         std::fs::read_to_string(&self.brokers[at].file).expect("a file")
     }
 
-    /// Kills a broker, and starts it with more lines in its file.
+    /// Kills a broker, and restarts it with `lines` appended to its configuration.
     pub fn restart_with(&mut self, at: usize, lines: &str) {
         self.kill(at);
         let text = format!("{}\n{lines}\n", self.file_text(at));
@@ -122,10 +125,10 @@ impl Pair {
         self.spawn(at);
     }
 
-    /// Waits until a broker follows, and has been sent all that its leader had.
+    /// Waits until a broker is ready and has completed its resync.
     pub async fn until_filled(&self, at: usize) {
-        until("it is filled", async || {
-            // Each snapshot that it takes ends its connections.
+        until("the broker has resynced", async || {
+            // Reconnect each time, because installing a snapshot closes the broker's connections.
             let broker = self.connect(at).await;
             let table = broker.runtime_info().await.unwrap_or_default();
             table.get("raftReady").is_some_and(|ready| ready == "true")
@@ -138,7 +141,7 @@ impl Pair {
         until(text, async || self.log(at).contains(text)).await;
     }
 
-    /// The `brokerId` of each broker by the name server's word, and its port.
+    /// Returns the port of each `brokerId` that the name server lists.
     pub async fn ids(&self) -> BTreeMap<u64, u16> {
         let naming = Connection::open(self.name_server, ANSWER_WITHIN).await;
         let cluster = naming.expect("a name server").cluster().await;
@@ -151,7 +154,8 @@ impl Pair {
             .collect()
     }
 
-    /// Waits until the name server names so many brokers, one of them as 0; that one's place here.
+    /// Waits until the name server lists `brokers` brokers including a master, and returns the
+    /// master's index.
     pub async fn master_of(&self, brokers: usize) -> usize {
         let begun = Instant::now();
         loop {
@@ -171,7 +175,7 @@ impl Pair {
         }
     }
 
-    /// Changes a broker's file as an operator does who makes it the master or a slave.
+    /// Edits a broker's configuration file to make it a master or a slave.
     pub fn set_master(&self, at: usize, is_master: bool) {
         let file = &self.brokers[at].file;
         let text = std::fs::read_to_string(file).expect("a file");
@@ -191,8 +195,8 @@ impl Pair {
         std::fs::write(file, lines.collect::<Vec<_>>().join("\n")).expect("a file");
     }
 
-    /// The documents' manual switch: the master is gone, and the slave is started again with a file that makes it the master.
-    /// The time until it serves.
+    /// Promotes a slave as RocketMQ's documentation describes: edits its file and restarts it.
+    /// Returns the time until the broker accepts connections.
     pub async fn promote(&mut self, slave: usize) -> Duration {
         let begun = Instant::now();
         self.set_master(slave, true);
@@ -202,7 +206,7 @@ impl Pair {
         begun.elapsed()
     }
 
-    /// The same with one command, while the slave runs.
+    /// Promotes a running slave with `quorumlog promote`, and returns the time that this took.
     pub async fn promote_by_command(&self, slave: usize) -> Duration {
         let begun = Instant::now();
         let output = self.run_promote(slave, &[]).await;
@@ -220,7 +224,7 @@ impl Pair {
         command.output().await.expect("the program starts")
     }
 
-    /// Lets a master go on that was paused, and waits until it follows the new one.
+    /// Resumes a paused master, and waits until it follows the new master.
     pub async fn resume_as_slave(&self, at: usize) {
         let before = self.log(at).len();
         self.resume(at);
@@ -231,7 +235,7 @@ impl Pair {
         }
     }
 
-    /// What was cut from a broker's log, in directories that `quorumlog log` reads.
+    /// Returns the directories that hold the entries truncated from a broker's log.
     pub fn cut(&self, at: usize) -> Vec<PathBuf> {
         let cut = self.dir.path().join(format!("store{at}/cut"));
         let copies = std::fs::read_dir(cut).into_iter().flatten().flatten();
@@ -246,7 +250,7 @@ impl Pair {
         self.brokers[at].process = Some(spawn(self.dir.path(), &log, &args));
     }
 
-    /// Its disk is lost.
+    /// Kills a broker and deletes its data directory.
     pub fn empty(&mut self, at: usize) {
         self.kill(at);
         std::fs::remove_dir_all(self.store(at)).expect("its directory");
@@ -277,13 +281,13 @@ impl Pair {
         SocketAddr::from(([127, 0, 0, 1], self.brokers[at].port))
     }
 
-    /// What a broker has said.
+    /// Returns a broker's log output.
     pub fn log(&self, at: usize) -> String {
         let log = self.dir.path().join(format!("broker{at}.log"));
         std::fs::read_to_string(log).unwrap_or_default()
     }
 
-    /// A connection to a broker, as soon as it serves.
+    /// Connects to a broker, and retries until it accepts connections.
     pub async fn connect(&self, at: usize) -> Connection {
         let begun = Instant::now();
         loop {
@@ -309,12 +313,14 @@ impl Drop for Pair {
     }
 }
 
-/// Stored with this code; `None`: refused for want of replicas.
+/// Sends a message. Returns the response code if it was stored, or `None` if it was rejected for
+/// lack of replicas.
 pub async fn send(to: &Connection, topic: &str, key: &str) -> Option<i32> {
     send_with(to, topic, key, true).await
 }
 
-/// `waits`: for more replicas than the log itself needs.
+/// Like [`send`], with `waits` as the WAIT property: whether to wait for more replicas than the
+/// Raft majority.
 pub async fn send_with(to: &Connection, topic: &str, key: &str, waits: bool) -> Option<i32> {
     let message =
         Message::new(topic, 0, key, key.to_owned()).with_property("WAIT", &waits.to_string());
@@ -335,11 +341,11 @@ pub async fn send_with(to: &Connection, topic: &str, key: &str, waits: bool) -> 
     }
 }
 
-/// Waits until something holds.
+/// Polls until `holds` returns true. Panics with `what` after a timeout.
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let begun = Instant::now();
     while !holds().await {
-        assert!(begun.elapsed() < PATIENCE, "never: {what}");
+        assert!(begun.elapsed() < PATIENCE, "timed out waiting until {what}");
         sleep(Duration::from_millis(50)).await;
     }
 }

@@ -1,4 +1,5 @@
-//! Requests that only tests send: queue locks, messages given back, batches, who is in a group, where a queue begins.
+//! Requests that only the tests send: queue locks, send-back, batches, member lists and offset
+//! queries.
 
 use quorumlog_chaos::wire::{
     Connection, Frame, Message, SendForm, SendOptions, SendOutcome, WireError, batch_body, code,
@@ -6,7 +7,7 @@ use quorumlog_chaos::wire::{
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-/// A queue as locks name it.
+/// A queue in a lock request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct QueueRef {
@@ -15,7 +16,7 @@ pub struct QueueRef {
     pub topic: String,
 }
 
-/// A message given back for a later retry.
+/// A request to redeliver a message later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SendBack {
     pub group: String,
@@ -65,7 +66,7 @@ pub async fn unregister(
     to.call(request).await.map(drop)
 }
 
-/// Client ids of a group's members, sorted; none when the broker knows nobody.
+/// Returns the sorted client IDs of a group's members. The list is empty for an unknown group.
 pub async fn consumer_list(to: &Connection, group: &str) -> Result<Vec<String>, WireError> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
@@ -117,7 +118,7 @@ pub async fn unlock(
         .map(drop)
 }
 
-/// Gives a message back for a retry.
+/// Sends a message back for redelivery.
 pub async fn send_back(to: &Connection, back: &SendBack) -> Result<(), WireError> {
     let mut request = Frame::request(code::SEND_BACK)
         .with("offset", back.position)
@@ -132,7 +133,8 @@ pub async fn send_back(to: &Connection, back: &SendBack) -> Result<(), WireError
     to.call(request).await.map(drop)
 }
 
-/// Sends messages of one topic and queue as one batch (320); the reply's offset is the first one's.
+/// Sends messages of one topic and queue as a batch (code 320). The response has the offset of the
+/// first message.
 pub async fn send_batch(
     to: &Connection,
     messages: &[Message],

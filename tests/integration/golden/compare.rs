@@ -1,5 +1,5 @@
-//! What differs between a recorded reply and ours, in words, and what is learnt from the pair to rewrite later
-//! requests. Knows nothing of connections.
+//! Compares a recorded response with the live response, and describes each difference. It also
+//! learns the live values of IDs and positions, which later requests need. It does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +12,8 @@ use serde_json::Value;
 
 use super::transcript::{Recorded, Request};
 
-/// Fields whose values are the same on every broker that is fed the same requests. The others are times,
-/// positions, ids and counters of the broker's own.
+/// Response fields that must be equal on every broker that receives the same requests. Other fields
+/// hold broker-specific times, positions, IDs and counters.
 const SAME: [&str; 11] = [
     "IS_SUB_CHANGE",
     "forbiddenType",
@@ -36,7 +36,7 @@ const MAPS: [&str; 5] = [
     "subscriptionGroupTable",
 ];
 
-/// What the recording's values are here, as far as replies have told.
+/// Live equivalents of recorded values, learnt from the responses so far.
 #[derive(Default)]
 pub struct Learnt {
     /// Positions in the log.
@@ -46,12 +46,13 @@ pub struct Learnt {
     /// The replies to sends, by the message's unique id.
     sent: BTreeMap<String, Frame>,
     pop_times: BTreeMap<String, String>,
-    /// A send went otherwise than recorded: queue offsets cannot be compared from then on.
+    /// Whether a send had a different effect than recorded. Later queue offsets are not comparable.
     shifted: bool,
 }
 
 impl Learnt {
-    /// The fields by which a request names a half message or a popped one, as they are here.
+    /// Returns the live values of the request fields that identify a half message or a popped
+    /// message.
     pub fn receipts(&self, request: &Request) -> BTreeMap<String, String> {
         let mut fields = BTreeMap::new();
         if let Some(sent) = request
@@ -84,7 +85,7 @@ impl Learnt {
     }
 }
 
-/// Everything in which `ours` differs from what was recorded.
+/// Returns all differences between the live response `ours` and the recorded response.
 pub fn reply(
     request: &Request,
     recorded: &Recorded,
@@ -119,7 +120,7 @@ pub fn reply(
         match recorded.ext.get(name) {
             None => differences.push(format!("field {name} is new")),
             Some(was) if was == value => {}
-            // The broker's choice.
+            // The broker chooses the queue.
             Some(_) if is_send && request.leaves_queue() && name.starts_with("queue") => {
                 learnt.shifted = true;
             }
@@ -154,7 +155,7 @@ fn records(recorded: &Bytes, ours: &Bytes, learnt: &mut Learnt, differences: &mu
         Ok(ours) => ours,
         Err(error) => return differences.push(format!("body: {error}")),
     };
-    // Which queue a pop begins with is the broker's choice.
+    // The broker chooses the queue at which a pop starts.
     recorded.sort_by_key(|record| record.queue);
     ours.sort_by_key(|record| record.queue);
     if recorded.len() != ours.len() {
@@ -217,9 +218,9 @@ fn body(code: i64, recorded: &Bytes, ours: &Bytes, differences: &mut Vec<String>
     }
     if code == 208 {
         let (was, is) = (queues(recorded), queues(ours));
-        return differences.extend((was != is).then(|| format!("body says {was:?}, here {is:?}")));
+        return differences.extend((was != is).then(|| format!("body has {was:?}, here {is:?}")));
     }
-    // Some clients read only what they are used to.
+    // Some clients can parse numeric keys only in the form that RocketMQ writes.
     let is_bare = |json: &Bytes| quoted(json).as_bytes() != &json[..];
     if is_bare(recorded) != is_bare(ours) {
         differences.push("body has other quotes around numbers that are keys".to_owned());
@@ -238,11 +239,12 @@ fn body(code: i64, recorded: &Bytes, ours: &Bytes, differences: &mut Vec<String>
     }
     let (was, is) = (told(code, &recorded), told(code, &ours));
     if was != is {
-        differences.push(format!("body says {was:?}, here {is:?}"));
+        differences.push(format!("body has {was:?}, here {is:?}"));
     }
 }
 
-/// The queues of a group's progress, with their ends. Whether it has committed in its retry topic depends on the moment.
+/// Returns the queues in a group's consume stats, with their end offsets. Retry topics are left
+/// out, because their commits depend on timing.
 fn queues(body: &[u8]) -> Option<BTreeSet<(MessageQueue, i64)>> {
     let rows = read_rows::<Progress>(body, "offsetTable")?
         .into_iter()
@@ -301,7 +303,8 @@ fn shape(value: &Value) -> BTreeSet<String> {
     paths
 }
 
-/// What a body must say literally: members of a group, granted queues, the queues of the broker.
+/// Returns the values that must match exactly: group members, locked or assigned queues, and route
+/// queues.
 fn told(code: i64, body: &Value) -> BTreeSet<String> {
     let elements = match code {
         38 => &body["consumerIdList"],

@@ -1,18 +1,19 @@
-//! The one list of what differs from the recordings, with the reasons. `docs/protocol.md` gives each reason too.
+//! Known differences from the recordings, with reasons. `docs/protocol.md` must list each reason.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::player::Difference;
 
-/// An expected difference. It must occur in each scenario named; what is not listed must not occur.
+/// An expected difference. It must occur in each listed scenario. Unlisted differences fail the
+/// test.
 struct Expected {
-    /// Names; `*` for any.
+    /// Scenario names, or `*` for any scenario.
     scenarios: &'static [&'static str],
     request: i64,
-    /// What `compare` says; with `*` at its end, the beginning of it.
+    /// Descriptions as `compare` produces them. A trailing `*` matches any suffix.
     what: &'static [&'static str],
-    /// The same words as in `docs/protocol.md`.
+    /// The reason, worded exactly as in `docs/protocol.md`.
     why: &'static str,
 }
 
@@ -63,7 +64,7 @@ const EXPECTED: &[Expected] = &[
             "j49_trace",
         ],
         105,
-        &["body says *"],
+        &["body has *"],
         "An earlier request 327 had cleared the inherit bit of TBW102 on the recorded name server",
     ),
     expected(
@@ -252,7 +253,7 @@ impl Expected {
         names.find(|name| *name == "*" || *name == scenario)
     }
 
-    /// The scenario and the words of this entry that a difference is found under.
+    /// Returns the scenario name and the description of this entry that match `found`.
     fn matching(&self, found: &Difference) -> Option<(&'static str, &'static str)> {
         let scenario = self.names(&found.scenario)?;
         let mut what = self.what.iter().copied();
@@ -264,8 +265,8 @@ impl Expected {
     }
 }
 
-/// Requires that the differences found are those expected, each at least once, and that the page of the
-/// protocol gives every reason.
+/// Asserts that exactly the expected differences were found, and that `docs/protocol.md` lists
+/// every reason.
 pub fn check(found: &[Difference]) {
     let mut seen = BTreeSet::new();
     let mut problems = Vec::new();

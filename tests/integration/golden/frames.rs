@@ -1,5 +1,5 @@
-//! Decodes frames recorded between RocketMQ 5.5.0 and its clients (`tests/golden`), compares with what the
-//! recorder read, and writes the recorded replies again.
+//! Codec tests on the recorded frames. Each frame must decode to the values that the recorder saw,
+//! and re-encoded responses must keep their fields.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,8 @@ struct Recorded {
     raw: Bytes,
 }
 
-/// The recorded lines whose bytes were kept: frames, or what is none.
+/// Returns the recorded lines that include raw bytes: either the valid frames or the malformed
+/// input.
 fn recorded(malformed: bool) -> Vec<Recorded> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir()).unwrap() {
@@ -62,7 +63,7 @@ fn frames() -> Vec<(Recorded, Frame)> {
     frames
 }
 
-/// A scalar of a recorded header as our ext fields show it.
+/// Converts a scalar of a recorded header to its text in decoded ext fields.
 fn literal(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -77,7 +78,7 @@ fn number(value: &Value) -> i64 {
 }
 
 #[test]
-fn every_recorded_frame_is_decoded_to_what_the_recorder_read() {
+fn every_recorded_frame_decodes_to_the_recorded_values() {
     for (recorded, frame) in frames() {
         let (line, place) = (&recorded.line, &recorded.place);
         let header = &frame.header;
@@ -106,7 +107,7 @@ fn every_recorded_frame_is_decoded_to_what_the_recorder_read() {
 }
 
 #[test]
-fn what_was_no_frame_to_rocketmq_is_none_to_us() {
+fn input_that_rocketmq_rejected_as_malformed_is_rejected() {
     let malformed = recorded(true);
     assert_eq!(malformed.len(), 11);
     for recorded in malformed {
@@ -126,7 +127,7 @@ fn json_header(raw: &[u8]) -> serde_json::Map<String, Value> {
 }
 
 #[test]
-fn a_recorded_reply_written_by_us_keeps_its_fields() {
+fn a_reencoded_response_keeps_its_fields() {
     let mut replies = 0;
     for (recorded, frame) in frames() {
         let (line, place) = (&recorded.line, &recorded.place);
@@ -170,7 +171,7 @@ fn a_recorded_reply_written_by_us_keeps_its_fields() {
 }
 
 #[test]
-fn every_recorded_request_of_a_client_has_fields_that_we_can_read() {
+fn every_recorded_client_request_can_be_parsed() {
     let mut read = BTreeMap::new();
     for (recorded, frame) in frames() {
         let (line, place) = (&recorded.line, &recorded.place);
@@ -230,7 +231,7 @@ fn every_recorded_request_of_a_client_has_fields_that_we_can_read() {
 }
 
 #[test]
-fn every_recorded_pull_body_is_whole_records() {
+fn every_recorded_pull_body_consists_of_whole_records() {
     let mut count = 0;
     for (recorded, frame) in frames() {
         let pulled = recorded.line["to"] == 11 && frame.header.code == 0;

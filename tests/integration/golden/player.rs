@@ -1,9 +1,10 @@
-//! Plays one transcript against a running group: sends what the clients sent, in order and on connections as
-//! recorded, and holds what comes back against what was recorded.
+//! Replays one transcript against a running group, in the recorded order and on the recorded
+//! connections, and compares the responses with the recording.
 //!
-//! Rewritten on the way: positions and message ids of a send-back, as replies told them; times of a search, by
-//! the clock; the suspension of pulls that ended without a message when they were recorded, to a second. What is asked again:
-//! the offset of a group, because what a pull commits is stored behind the pull's reply.
+//! Requests are adapted as follows. Positions and message IDs are replaced by their live values.
+//! Timestamps are shifted to the current time. Long polls that expired in the recording are
+//! shortened to one second. Offset queries are retried, because the commit in a pull is stored
+//! after the pull's response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -22,7 +23,7 @@ use tokio::time::timeout;
 use super::compare::{self, Learnt};
 use super::transcript::{Call, Line, Recorded, Request, Step, Transcript};
 
-/// What the group answers to; whatever else is asked must get 3.
+/// Request codes that the broker supports. Every other code must get response code 3.
 const BROKER_CODES: &[i64] = &[
     10, 11, 12, 14, 15, 17, 18, 25, 26, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 41, 42, 46,
     100, 101, 102, 105, 106, 200, 201, 202, 203, 204, 205, 206, 207, 208, 215, 216, 219, 222, 223,
@@ -37,16 +38,16 @@ const NOT_SUPPORTED: i32 = 3;
 const HEARTBEAT: i64 = 34;
 const QUERY_OFFSET: i64 = 14;
 
-/// How long a pull is held that ran out when it was recorded, milliseconds.
+/// Duration of a long poll that expired in the recording, in milliseconds.
 const SHORT_HOLD_MS: i64 = 1000;
-/// The longest hold of a recorded pull, and some more: test machines are busy.
+/// Response timeout: the longest recorded long poll, plus a margin for busy machines.
 const REPLY_WITHIN: Duration = Duration::from_secs(40);
 const PUSH_WITHIN: Duration = Duration::from_secs(5);
-/// What a pull commits is stored behind its reply.
+/// Time allowed for the commit in a pull, which is stored after the pull's response.
 const COMMITTED_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
-/// Where the servers of the recording are here.
+/// Live addresses of the recorded servers.
 pub struct Servers {
     pub leader: SocketAddr,
     pub name_server: SocketAddr,
@@ -91,11 +92,11 @@ struct Player<'a> {
     scenario: &'a str,
     wires: BTreeMap<String, Wire>,
     asked: BTreeMap<Call, &'a Request>,
-    /// When the last push came on a connection that was recorded since its last heartbeat.
+    /// Per connection, the arrival number of the last recorded push since the last heartbeat.
     pushed: BTreeMap<String, u64>,
-    /// Connections and groups that a recorded push came for, of C++ clients.
+    /// Connections and groups of C++ clients that received a recorded push.
     told: BTreeSet<(String, Option<String>)>,
-    /// Our opaque for each recorded request of the server.
+    /// Live opaque of each recorded request from the server.
     calls: BTreeMap<Call, i32>,
     learnt: Learnt,
     compared: usize,
@@ -130,7 +131,8 @@ impl<'a> Player<'a> {
         wire.unwrap_or_else(|| panic!("{}: {conn} is not open", self.scenario))
     }
 
-    /// `client-1->broker`, `client-1->ns`, or a node of the recorded group.
+    /// Maps a recorded connection name, such as `client-1->broker` or `client-1->ns`, to a live
+    /// address.
     fn address(&self, conn: &str) -> SocketAddr {
         let (_, server) = conn.split_once("->").expect("a server");
         match server {
@@ -282,14 +284,14 @@ impl<'a> Player<'a> {
         }
     }
 
-    /// A request without an answer in the recording so far.
+    /// Returns whether a request with this code has no recorded response yet.
     fn asks_still(&self, conn: &str, code: i64) -> bool {
         let mut asked = self.asked.iter();
         asked.any(|((on, _), request)| on == conn && request.code == code)
     }
 
-    /// Closes a connection. What came and was not recorded is a difference, unless the client left before
-    /// its answer.
+    /// Closes a connection. A received frame that is not in the recording is a difference, unless
+    /// the recorded client disconnected before that frame.
     async fn close(&mut self, conn: &str, line: usize) {
         let Some(mut wire) = self.wires.remove(conn) else {
             return;
@@ -301,7 +303,7 @@ impl<'a> Player<'a> {
             let unanswered = if frame.is_response() {
                 self.asked.contains_key(&call)
             } else {
-                // A C++ consumer is told once more, if it stays that long.
+                // A C++ consumer gets a second notification if it stays connected long enough.
                 self.asks_still(conn, HEARTBEAT) || self.told.remove(&(conn.to_owned(), group))
             };
             if !unanswered {
@@ -312,7 +314,7 @@ impl<'a> Player<'a> {
     }
 }
 
-/// The properties of a send that names its time of delivery.
+/// Returns the properties of a timer send, with the delivery time shifted to the current clock.
 fn with_timer_moved(request: &Request) -> Option<String> {
     let properties = request.field("i")?;
     let time = properties
@@ -329,7 +331,7 @@ fn wall_ms() -> i64 {
     now.expect("a clock after 1970").as_millis() as i64
 }
 
-/// One connection; a task reads it.
+/// One connection, with a task that reads from it.
 struct Wire {
     writer: OwnedWriteHalf,
     inbox: Arc<Inbox>,
@@ -350,13 +352,14 @@ impl Wire {
         }
     }
 
-    /// Closes our half, and waits until the peer has closed its own: it knows then that the client is gone.
+    /// Closes the write half and waits for the server to close. The server has then processed the
+    /// disconnect.
     async fn close(&mut self) {
         let _closed = self.writer.shutdown().await;
         self.inbox.is_closed_within(PUSH_WITHIN).await;
     }
 
-    /// Writes what the peer may refuse: that it closed shows elsewhere.
+    /// Writes bytes and ignores errors. The reader detects a closed connection.
     async fn write(&mut self, bytes: &[u8]) {
         let _closed = self.writer.write_all(bytes).await;
     }
@@ -381,7 +384,7 @@ async fn receive(mut read: OwnedReadHalf, inbox: Arc<Inbox>) {
     }
 }
 
-/// What came and was not looked at yet, each with its number on the connection.
+/// Received frames that were not yet compared, each with its arrival number.
 #[derive(Default)]
 struct Inbox {
     came: Mutex<Came>,

@@ -1,4 +1,4 @@
-//! Where the recorded frames are, and the base64 that they are written in.
+//! Location and base64 decoding of the recordings.
 
 use std::path::{Path, PathBuf};
 

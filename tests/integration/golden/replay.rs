@@ -1,5 +1,5 @@
-//! Replays what real clients said to RocketMQ 5.5.0 (`tests/golden`) to a group of three, and requires the same
-//! reply codes, fields and bodies, but for the differences that `differences` lists with their reasons.
+//! Replays the recorded client traffic against a group of three. Response codes, fields and bodies
+//! must match RocketMQ 5.5.0, except for the entries in `differences`.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use super::{differences, transcript};
 use crate::common::{Cluster, Setup};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn recorded_clients_get_the_replies_that_rocketmq_gave_them() {
-    // A busy machine is no reason to change the leader: what is compared is what an undisturbed group says.
+async fn responses_match_the_rocketmq_recordings() {
+    // Long election timeouts prevent a leader change on a busy machine.
     let setup = Setup::default()
         .exclusive()
         .with("brokerClusterName", "GoldenCluster")
@@ -21,7 +21,7 @@ async fn recorded_clients_get_the_replies_that_rocketmq_gave_them() {
     let cluster = Cluster::start_with(setup).await;
     let leader = cluster.leader().await;
     let followers = cluster.followers().await;
-    // A list of groups must have one whose members can be compared.
+    // The list of groups needs one entry, so that its JSON fields can be compared.
     let group = Frame::request(200).with_body(r#"{"groupName":"listed"}"#);
     let broker = cluster.connect(leader).await;
     broker.call(group).await.expect("a group");
@@ -31,7 +31,7 @@ async fn recorded_clients_get_the_replies_that_rocketmq_gave_them() {
         followers: followers.iter().map(|at| cluster.address(*at)).collect(),
     });
     let mut playing = JoinSet::new();
-    // What a pull finds of timers depends on the moment: they are played when the group has nothing else to do.
+    // The timer transcript depends on timing, so it runs last, while the group is idle.
     let (timed, others): (Vec<_>, _) = transcript::load()
         .into_iter()
         .partition(|transcript| transcript.scenario == "j55_timer");

@@ -1,4 +1,4 @@
-//! A recorded transcript as steps to replay, in the order that they were seen on the wire.
+//! Parses a recording into steps to replay, in wire order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use super::recorded::{base64, dir};
 const PULL: i64 = 11;
 const POP: i64 = 200_050;
 
-/// Connection and opaque: what a reply is matched by.
+/// Connection name and opaque, which together match a response to its request.
 pub type Call = (String, i64);
 
 pub enum Step {
@@ -20,12 +20,12 @@ pub enum Step {
     Close,
     /// The server closes.
     Closed,
-    /// Bytes that are no frame.
+    /// Bytes that are not a valid frame.
     Noise(Bytes),
     Request(Request),
     /// The server's reply to the request of this opaque.
     Reply(Recorded),
-    /// A request of the server.
+    /// A request from the server to the client.
     Push(Recorded),
 }
 
@@ -36,19 +36,19 @@ pub struct Line {
     pub step: Step,
 }
 
-/// What a client asked.
+/// A recorded client request.
 pub struct Request {
     pub code: i64,
     pub one_way: bool,
-    /// The whole line, to be written again.
+    /// The recorded header, from which the request is encoded again.
     pub header: Map<String, Value>,
     pub body: Bytes,
     pub wall_ms: i64,
-    /// A pull that ended without a message when it was recorded.
+    /// Whether this is a pull or pop that returned no message in the recording.
     pub ran_out: bool,
 }
 
-/// What the server said.
+/// A recorded frame from the server.
 pub struct Recorded {
     pub opaque: i64,
     pub flag: i64,
@@ -105,7 +105,7 @@ fn lines(values: &[Value]) -> Vec<Line> {
             })),
             ("req", false) => Some(Step::Push(recorded(value))),
             ("resp", false) => Some(Step::Reply(recorded(value))),
-            // A client's answer, to a request of the server or to nothing, needs no answer.
+            // A response from the client is replayed as a one-way request.
             _ => Some(Step::Request(Request {
                 code: number(&value["code"]),
                 one_way: true,
@@ -188,14 +188,16 @@ fn header(value: &Value) -> Map<String, Value> {
             .map(|(k, v)| (k.clone(), v.clone())),
     );
     if number(&value["code"]) == PULL && value["language"] == "JAVA" {
-        // A young group serves Java's pulls where it refuses others: it must not matter how old this one is.
+        // A newly started group serves Java pulls that it rejects from other clients. Use another
+        // language, so that the result does not depend on the group's age.
         header.insert("language".to_owned(), json!("GO"));
         header.remove("raw_b64");
     }
     header
 }
 
-/// The body; of one that was cut, its beginning, over and over.
+/// Returns the body. If the recording truncated it, the recorded prefix is repeated to the original
+/// length.
 fn body(value: &Value) -> Bytes {
     let mut body = value["body_b64"].as_str().map(base64).unwrap_or_default();
     let length = value["body_len"].as_u64().unwrap_or(0) as usize;
@@ -241,7 +243,7 @@ impl Request {
         number(&self.header["opaque"])
     }
 
-    /// It answers a request of the server.
+    /// Returns whether this frame is the client's response to a request from the server.
     pub fn is_answer(&self) -> bool {
         self.header.get("flag") == Some(&json!(1))
     }
@@ -251,13 +253,14 @@ impl Request {
         Some(literal(self.header.get("extFields")?.get(name)?))
     }
 
-    /// A send that leaves the queue to the broker.
+    /// Returns whether this send lets the broker choose the queue.
     pub fn leaves_queue(&self) -> bool {
         let queue = self.field("e").or_else(|| self.field("queueId"));
         queue.is_some_and(|queue| queue.starts_with('-'))
     }
 
-    /// The frame, with the fields in `changed` replaced: as it was recorded, as far as that is known.
+    /// Encodes the frame as closely to the recording as possible, with the fields in `changed`
+    /// replaced.
     pub fn encode(&self, changed: &BTreeMap<String, String>) -> Bytes {
         if changed.is_empty()
             && let Some(raw) = self.header.get("raw_b64")

@@ -1,5 +1,5 @@
-//! Bytes that are no request, over real sockets: each gets an error or a closed connection, while other
-//! clients go on and the server's memory stays where it was.
+//! Malformed input on real sockets. Each case gets an error response or a closed connection, other
+//! clients are unaffected, and the server's memory stays bounded.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,21 +19,21 @@ use crate::common::Cluster;
 
 const TOPIC: &str = "bad_input";
 const PATIENCE: Duration = Duration::from_secs(10);
-/// What a node may grow by during all of this.
+/// Allowed growth of a node's resident memory during a test, in bytes.
 const GROWTH_MAX: u64 = 96 * 1024 * 1024;
 
-/// What the server did with some bytes.
+/// The server's reaction to some input.
 #[derive(Debug, PartialEq)]
 enum Reaction {
     Closed,
     Replied,
 }
 
-/// Sends bytes and waits for an answer or the end. With `hang_up` nothing more follows, so that the server
-/// cannot wait for the rest of a frame either.
+/// Sends bytes and waits for a response or for the connection to close. With `hang_up`, the write
+/// half is closed, so that the server cannot wait for the rest of a frame.
 async fn poke(to: SocketAddr, bytes: &[u8], hang_up: bool) -> Reaction {
     let mut stream = TcpStream::connect(to).await.expect("the server listens");
-    // The server may close while it is still being written to.
+    // The server may close the connection during the write.
     let _closed = stream.write_all(bytes).await;
     if hang_up {
         let _closed = stream.shutdown().await;
@@ -50,7 +50,7 @@ async fn poke(to: SocketAddr, bytes: &[u8], hang_up: bool) -> Reaction {
     }
 }
 
-/// A client that works all the time; it must not notice anything.
+/// A well-behaved client that sends and pulls continuously, and must see no errors.
 struct Healthy {
     stop: Arc<AtomicBool>,
     sent: Arc<AtomicU64>,
@@ -79,13 +79,13 @@ impl Healthy {
         Healthy { stop, sent, task }
     }
 
-    /// The other client goes on: it gets some more requests through, now that the damage is done.
+    /// Requires ten more successful round trips, then stops the client.
     async fn end(self) {
         let before = self.sent.load(Ordering::Relaxed);
         let begun = Instant::now();
         while self.sent.load(Ordering::Relaxed) < before + 10 {
             let waited = begun.elapsed();
-            assert!(waited < PATIENCE, "the other client stands still");
+            assert!(waited < PATIENCE, "the healthy client is stalled");
             assert!(!self.task.is_finished(), "the other client has failed");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
@@ -103,7 +103,7 @@ pub fn frame(kind: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Whole byte sequences that can be no request, whatever follows.
+/// Returns byte sequences that cannot be the start of a valid request.
 fn broken_frames() -> Vec<Vec<u8>> {
     let mut cases: Vec<Vec<u8>> = Vec::new();
     for length in [
@@ -149,7 +149,7 @@ fn broken_frames() -> Vec<Vec<u8>> {
     }
     let deep = [b"{\"code\":105,\"x\":".to_vec(), vec![b'['; 200_000]].concat();
     cases.push(frame(0, &deep, b""));
-    // A binary header that announces more than it has.
+    // A binary header whose length fields exceed its size.
     let mut binary = vec![0, 105, 0, 1, 221, 0, 0, 0, 1, 0, 0, 0, 0];
     binary.extend(u32::MAX.to_be_bytes());
     binary.extend(u32::MAX.to_be_bytes());
@@ -161,7 +161,7 @@ fn broken_frames() -> Vec<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bytes_that_are_no_request_end_their_connection_and_nothing_else() {
+async fn malformed_frames_affect_only_their_own_connection() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
     let at = cluster.leader().await;
@@ -169,8 +169,7 @@ async fn bytes_that_are_no_request_end_their_connection_and_nothing_else() {
     let before = cluster.resident(at);
     for to in [cluster.address(at), cluster.name_server(at)] {
         for bytes in broken_frames() {
-            // Some of these a lenient server can read as a request that it has to refuse; the point is
-            // that it never just sits there.
+            // A lenient server may parse some of these and return an error. It must never hang.
             poke(to, &bytes, true).await;
         }
         let mut rng = Rng::new(7);
@@ -179,9 +178,9 @@ async fn bytes_that_are_no_request_end_their_connection_and_nothing_else() {
             rng.fill(&mut noise);
             poke(to, &noise, true).await;
         }
-        every_cut(to).await;
+        send_all_prefixes(to).await;
     }
-    // Lengths that cannot be are refused at once, not when the client hangs up.
+    // An invalid length closes the connection immediately, without waiting for more input.
     for bytes in broken_frames().iter().take(9) {
         let reaction = poke(cluster.address(at), bytes, false).await;
         assert_eq!(reaction, Reaction::Closed, "{:?}", &bytes[..4]);
@@ -191,8 +190,8 @@ async fn bytes_that_are_no_request_end_their_connection_and_nothing_else() {
     assert!(grown < GROWTH_MAX, "grew by {} MiB", grown >> 20);
 }
 
-/// A valid request cut off after each of its bytes.
-async fn every_cut(to: SocketAddr) {
+/// Sends every proper prefix of a valid request.
+async fn send_all_prefixes(to: SocketAddr) {
     let message = Message::new(TOPIC, 0, "cut", &b"never stored"[..]);
     for kind in [HeaderKind::Json, HeaderKind::Binary] {
         let whole = SendOptions::default().request(&message).encode(kind);
@@ -223,7 +222,7 @@ async fn announced_lengths_take_no_memory() {
         stream.write_all(&bytes).await.expect("a few bytes");
         waiting.push(stream);
     }
-    // A request behind them has been served when they have been looked at.
+    // Once these later requests are served, the server has read the partial frames.
     let other = cluster.connect(at).await;
     for _ in 0..20 {
         other.max_offset(TOPIC, 0).await.expect("an offset");
@@ -234,7 +233,7 @@ async fn announced_lengths_take_no_memory() {
     healthy.end().await;
 }
 
-/// Requests whose frames are right and whose fields are not.
+/// Returns well-framed requests with invalid fields.
 fn wrong_fields() -> Vec<(&'static str, Frame)> {
     let pull = |name: &str, value: &str| {
         let mut frame = Frame::request(code::PULL);
@@ -295,7 +294,7 @@ fn wrong_fields() -> Vec<(&'static str, Frame)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_fields_get_an_error_and_the_connection_lives() {
+async fn invalid_fields_get_an_error_and_the_connection_stays_open() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;
@@ -306,7 +305,7 @@ async fn wrong_fields_get_an_error_and_the_connection_lives() {
             "{what}: {answer:?}"
         );
     }
-    // Huge and negative values that are numbers all the same must be survived, whatever is answered.
+    // The server must survive extreme but valid numbers. Any response is acceptable.
     for (count, offset) in [
         (i32::MAX, 0),
         (-1, 0),
@@ -340,7 +339,7 @@ async fn wrong_fields_get_an_error_and_the_connection_lives() {
     for at in 0..50_000 {
         many = many.with(&format!("field{at}"), at);
     }
-    // Too many fields may cost the sender its connection, and nobody else's.
+    // Too many fields may close this connection, but no other.
     let _either = cluster.connect_leader().await.request(many).await;
     assert_eq!(
         leader.max_offset(TOPIC, 0).await,
@@ -351,11 +350,11 @@ async fn wrong_fields_get_an_error_and_the_connection_lives() {
     assert_eq!(good.offset, 0);
 }
 
-/// Batch bodies with lengths that do not add up.
+/// Returns batch bodies with inconsistent lengths.
 fn bad_batches() -> Vec<Vec<u8>> {
     let good = batch_body(&[Message::new(TOPIC, 0, "in-batch", &b"x"[..])]).to_vec();
     let mut cases: Vec<Vec<u8>> = (1..good.len()).map(|len| good[..len].to_vec()).collect();
-    // The body's length. (The total size in front is looked at by nobody, RocketMQ included.)
+    // Corrupt the body length. The leading total size is ignored, as in RocketMQ.
     for value in [u32::MAX, 1 << 30] {
         let mut bad = good.clone();
         bad[16..20].copy_from_slice(&value.to_be_bytes());

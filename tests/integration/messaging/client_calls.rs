@@ -1,4 +1,5 @@
-//! What reaches a client through the broker: replies to its requests, questions of tools, new offsets.
+//! Requests from the broker to a client: request-reply messages, queries from admin tools, and
+//! offset resets.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ const TOPIC: &str = "relay";
 const PATIENCE: Duration = Duration::from_secs(10);
 const MOVED: i32 = 21;
 
-/// A group with three messages, and a client `c` that one node knows: a follower, or the leader.
+/// Starts a cluster with three messages, and connects client `c` to the leader or to a follower.
 async fn start(setup: Setup, at_leader: bool) -> (Cluster, Connection) {
     let cluster = Cluster::start_with(setup).await;
     cluster.create_topic(TOPIC, 1).await;
@@ -37,7 +38,11 @@ async fn introduce(client: &Connection) {
         .await
         .expect("joined");
     assert_eq!(
-        client.server_request(PATIENCE).await.expect("told").code,
+        client
+            .server_request(PATIENCE)
+            .await
+            .expect("a request from the broker")
+            .code,
         40
     );
 }
@@ -50,7 +55,7 @@ async fn front(cluster: &Cluster, at: usize) -> Connection {
         .expect("a write front")
 }
 
-/// Answers the next request of the broker, and returns it.
+/// Responds to the broker's next request with `body`, and returns that request.
 async fn answer(client: &Connection, body: &str) -> Frame {
     let asked = client.server_request(PATIENCE).await.expect("a request");
     let answer = Frame {
@@ -109,7 +114,7 @@ async fn a_reply_reaches_its_requester_once_wherever_the_two_are_connected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tool_reaches_a_consumer_of_another_node() {
+async fn an_admin_tool_reaches_a_consumer_on_another_node() {
     let (cluster, consumer) = start(Setup::default(), false).await;
     let tool = cluster.connect_leader().await;
     let ask = |code| {
@@ -146,7 +151,7 @@ async fn a_tool_reaches_a_consumer_of_another_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reset_outlives_old_commits_and_the_leader_until_the_consumer_has_followed() {
+async fn a_reset_survives_stale_commits_and_a_failover_until_the_consumer_applies_it() {
     let (mut cluster, consumer) = start(Setup::default(), false).await;
     let from = |offset| Pull::new("g", TOPIC, 0, offset);
     let leader = cluster.leader().await;
@@ -172,7 +177,7 @@ async fn a_reset_outlives_old_commits_and_the_leader_until_the_consumer_has_foll
     consumer
         .commit_offset("g", TOPIC, 0, 3)
         .await
-        .expect("taken");
+        .expect("a commit");
     assert_eq!(consumer.consumer_offset("g", TOPIC, 0).await, Ok(Some(0)));
     let pulled = consumer.pull(&from(3)).await.expect("a reply");
     assert_eq!(
@@ -184,24 +189,27 @@ async fn a_reset_outlives_old_commits_and_the_leader_until_the_consumer_has_foll
     consumer
         .commit_offset("g", TOPIC, 0, 2)
         .await
-        .expect("taken");
+        .expect("a commit");
     assert_eq!(consumer.consumer_offset("g", TOPIC, 0).await, Ok(Some(2)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn consumers_are_told_of_a_reset_where_pulls_are_not_to_tell_it() {
+async fn a_client_side_reset_is_pushed_to_consumers() {
     let setup = Setup::default().with("useServerSideResetOffset", "false");
     let (_cluster, consumer) = start(setup, true).await;
     consumer
         .commit_offset("g", TOPIC, 0, 1)
         .await
-        .expect("taken");
+        .expect("a commit");
     for (force, offset) in [(false, 1), (true, 3)] {
         consumer
             .call(reset(-1).with("isForce", force))
             .await
             .expect("reset");
-        let told = consumer.server_request(PATIENCE).await.expect("told");
+        let told = consumer
+            .server_request(PATIENCE)
+            .await
+            .expect("a request from the broker");
         let body = format!(r#"{{"offsetTable":{}}}"#, table(offset));
         assert_eq!((told.code, told.body), (220, body.into()));
     }
@@ -210,7 +218,7 @@ async fn consumers_are_told_of_a_reset_where_pulls_are_not_to_tell_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_reset_a_pop_gets_what_was_acknowledged_or_invisible() {
+async fn a_pop_after_a_reset_returns_acknowledged_and_invisible_messages() {
     let (_cluster, consumer) = start(Setup::default(), true).await;
     for _ in 0..2 {
         consumer.call(reset(0)).await.expect("reset");

@@ -1,4 +1,4 @@
-//! Delayed messages: many due at once, and delay levels that change.
+//! Delayed messages: bursts, changed delay levels, and changed topics.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ fn message(key: &str, level: u32) -> Message {
     Message::new(TOPIC, 0, key, key.to_owned()).with_property("DELAY", &level.to_string())
 }
 
-/// Sends until it is stored: a new leader gives a level its queue within a moment.
+/// Retries a send until it is stored. A new leader needs a moment to create the delay queues.
 async fn send_first(leader: &Connection, message: &Message) {
     let begun = Instant::now();
     loop {
@@ -35,9 +35,10 @@ async fn send_first(leader: &Connection, message: &Message) {
     }
 }
 
-/// Far more than were due in each look at a level must not take a look each.
+/// Delivery must not be limited to one batch per polling interval.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_due_together_is_delivered_together() {
+#[ignore = "slow; run by .ci/run"]
+async fn a_burst_of_due_messages_is_delivered_promptly() {
     const MESSAGES: usize = 12_000;
     const AT_A_TIME: usize = 1_000;
     const DELAY: Duration = Duration::from_secs(5);
@@ -68,7 +69,7 @@ async fn what_is_due_together_is_delivered_together() {
     }
 }
 
-/// Starts the only node again with other levels.
+/// Restarts the only node with different delay levels.
 async fn restart_with(cluster: &mut Cluster, levels: &str) -> Connection {
     let line = format!("messageDelayLevel={levels}");
     cluster.restart_with(0, &line).await;
@@ -76,7 +77,7 @@ async fn restart_with(cluster: &mut Cluster, levels: &str) -> Connection {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn levels_may_be_added_and_taken_away() {
+async fn delay_levels_can_be_added_and_removed() {
     let mut cluster = Cluster::start_with(setup("1s 10m")).await;
     cluster.create_topic(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;
@@ -92,7 +93,7 @@ async fn levels_may_be_added_and_taken_away() {
     assert_eq!(second[0].key(), Some("of a level that goes"));
 }
 
-/// Topics are made smaller, deleted, and made again while messages for them wait.
+/// Topics are shrunk, deleted or recreated while delayed messages for them are pending.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_delayed_message_is_lost_with_its_queue_or_topic() {
     let cluster = Cluster::start_with(setup("2s")).await;
@@ -110,7 +111,10 @@ async fn no_delayed_message_is_lost_with_its_queue_or_topic() {
         .await
         .expect("a smaller topic");
     for topic in ["made-again", "deleted"] {
-        leader.delete_topic(topic).await.expect("no topic");
+        leader
+            .delete_topic(topic)
+            .await
+            .expect("the topic is deleted");
     }
     cluster.create_topic("made-again", 1).await;
     for (topic, place, queue) in [
@@ -123,9 +127,9 @@ async fn no_delayed_message_is_lost_with_its_queue_or_topic() {
     }
 }
 
-/// Its consumers run on with the offsets of the old topic.
+/// Running consumers continue with the offsets of the deleted topic.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_topic_that_is_made_again_hides_no_new_message_from_running_consumers() {
+async fn running_consumers_receive_all_messages_of_a_recreated_topic() {
     let cluster = Cluster::start_with(setup("1s")).await;
     let leader = cluster.connect_leader().await;
     let message = |key: &str| Message::new("renewed", 0, key, key.to_owned());
@@ -134,7 +138,10 @@ async fn a_topic_that_is_made_again_hides_no_new_message_from_running_consumers(
         send_first(&leader, &message(key)).await;
     }
     let old = read_at_least(&leader, Pull::new("g", "renewed", 0, 0), 3, PATIENCE).await;
-    leader.delete_topic("renewed").await.expect("no topic");
+    leader
+        .delete_topic("renewed")
+        .await
+        .expect("the topic is deleted");
     cluster.create_topic("renewed", 1).await;
     for key in ["d", "e"] {
         send_first(&leader, &message(key)).await;

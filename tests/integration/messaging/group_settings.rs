@@ -1,4 +1,4 @@
-//! The settings of a subscription group: set by request, kept in the log, and followed by pulls.
+//! Subscription group settings: set by request, replicated in the log, and applied to pulls.
 
 use quorumlog_chaos::wire::{Connection, Frame, Pull, Topic};
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ async fn read(broker: &Connection, request: Frame) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_settings_of_a_group_are_checked_and_outlive_the_leader() {
+async fn group_settings_are_validated_and_survive_a_failover() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic("t", 1).await;
     let broker = cluster.connect(cluster.followers().await[0]).await;
@@ -70,7 +70,7 @@ async fn the_settings_of_a_group_are_checked_and_outlive_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn consumers_are_sent_to_the_brokers_that_their_group_names() {
+async fn pulls_suggest_the_brokers_in_the_group_settings() {
     let lines = "slaveReadEnable=true\naccessMessageInMemoryMaxRatio=0";
     let mut pair = Pair::start(2, lines).await;
     let (master, slave) = (pair.connect(0).await, pair.connect(2).await);
@@ -81,7 +81,7 @@ async fn consumers_are_sent_to_the_brokers_that_their_group_names() {
     for key in ["a", "b"] {
         assert!(send(&master, "t", key).await.is_some());
     }
-    // After the first message, which is far behind, and after the last one.
+    // Checks the suggested broker after the first message (a lagging consumer) and after the last.
     let suggests = async |broker: &Connection, expected: [i64; 2]| {
         for (offset, expected) in (0..).zip(expected) {
             let mut pull = Pull::new("g", "t", 0, offset);

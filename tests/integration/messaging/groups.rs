@@ -1,4 +1,4 @@
-//! Consumer groups: who is in one, who is told about changes, and queue locks.
+//! Consumer groups: membership, change notifications and queue locks.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ async fn told(connection: &Connection, why: &str) {
     let pushed = connection
         .server_request(PATIENCE)
         .await
-        .unwrap_or_else(|| panic!("not told: {why}"));
+        .unwrap_or_else(|| panic!("no notification: {why}"));
     assert_eq!(pushed.code, code::NOTIFY_CONSUMERS_CHANGED, "{why}");
     assert_eq!(
         pushed.ext.get("consumerGroup").map(String::as_str),
@@ -36,7 +36,7 @@ async fn told(connection: &Connection, why: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_are_told_when_one_comes_or_goes() {
+async fn members_are_notified_of_joins_and_departures() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 4).await;
     let first = cluster.connect_leader().await;
@@ -46,12 +46,12 @@ async fn members_are_told_when_one_comes_or_goes() {
         consumer_list(&first, GROUP).await,
         Ok(vec!["c1".to_owned()])
     );
-    // Its own arrival may be announced to itself, once.
+    // A member may be notified once of its own arrival.
     let _own = first.server_request(Duration::from_millis(200)).await;
 
     let second = cluster.connect_leader().await;
     join(&second, "c2").await;
-    told(&first, "c2 came").await;
+    told(&first, "c2 joined").await;
     let both = vec!["c1".to_owned(), "c2".to_owned()];
     assert_eq!(consumer_list(&first, GROUP).await, Ok(both.clone()));
     join(&second, "c2").await;
@@ -67,7 +67,7 @@ async fn members_are_told_when_one_comes_or_goes() {
 
     let third = cluster.connect_leader().await;
     join(&third, "c3").await;
-    told(&first, "c3 came").await;
+    told(&first, "c3 joined").await;
     drop(third);
     told(&first, "c3's connection closed").await;
     assert_eq!(
@@ -77,7 +77,7 @@ async fn members_are_told_when_one_comes_or_goes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_hundred_members_are_told_of_each_other_a_few_times() {
+async fn notifications_for_200_joins_are_coalesced() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let (begun, mut members) = (Instant::now(), Vec::new());
@@ -85,7 +85,7 @@ async fn two_hundred_members_are_told_of_each_other_a_few_times() {
         members.push(cluster.connect(leader).await);
         join(&members[number], &format!("c{number}")).await;
     }
-    told(&members[199], "the last one came").await;
+    told(&members[199], "the last member joined").await;
     let mut times = 0;
     while members[0]
         .server_request(Duration::from_millis(100))
@@ -96,11 +96,12 @@ async fn two_hundred_members_are_told_of_each_other_a_few_times() {
     }
     assert!(
         (5..=5 + begun.elapsed().as_secs()).contains(&times),
-        "told {times} times"
+        "notified {times} times"
     );
 }
 
-/// A heartbeat v2, with a subscription of that version or without any. Is the next one to carry them?
+/// Sends a v2 heartbeat, with a subscription of `version` or with none. Returns whether the broker
+/// requests the subscriptions in the next heartbeat.
 async fn asks_for_subscriptions(connection: &Connection, version: Option<i64>) -> bool {
     let subscription =
         version.map(|version| json!({"topic": TOPIC, "subString": "*", "subVersion": version}));
@@ -113,8 +114,8 @@ async fn asks_for_subscriptions(connection: &Connection, version: Option<i64>) -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn subscriptions_that_heartbeats_leave_out_are_asked_for_when_unknown_or_old() {
-    // A group would serve any pull in its first minute.
+async fn omitted_subscriptions_are_requested_when_unknown_or_outdated() {
+    // Use one node: a group of nodes serves any pull during its first minute.
     let cluster = Cluster::start_with(Setup {
         nodes: 1,
         ..Setup::default()
@@ -141,7 +142,8 @@ async fn subscriptions_that_heartbeats_leave_out_are_asked_for_when_unknown_or_o
     assert!(!asks_for_subscriptions(&client, None).await);
 }
 
-/// Asked again: on a busy machine the other nodes may answer too late for one reply.
+/// Waits until `node` lists both members. On a busy machine, one response may lack the members of
+/// slow peers.
 async fn knows_both(node: &Connection, when: &str) {
     let both = Ok(vec!["c1".to_owned(), "c2".to_owned()]);
     let begun = Instant::now();
@@ -154,10 +156,10 @@ async fn knows_both(node: &Connection, when: &str) {
     }
 }
 
-/// Members share out the queues by the list that any node gives them: one that knows a part of them only would leave
-/// queues alone, or give them away twice.
+/// Consumers divide the queues according to the member list of any node. An incomplete list would
+/// leave queues unassigned or assign them twice.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_restarted_knows_all_members_at_once() {
+async fn a_restarted_node_lists_all_members_immediately() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 4).await;
     let restarted = (cluster.leader().await + 1) % 3;
@@ -172,10 +174,10 @@ async fn a_node_that_was_restarted_knows_all_members_at_once() {
     cluster.kill(&[restarted]);
     cluster.restart_dead().await;
     let first = cluster.connect(restarted).await;
-    knows_both(&first, "nobody came yet").await;
+    knows_both(&first, "before any heartbeat").await;
     join(&first, "c2").await;
-    knows_both(&first, "one came").await;
-    // Java's push consumer says in its heartbeat only what it wants.
+    knows_both(&first, "after one heartbeat").await;
+    // Java's push consumer sends its subscription only in heartbeats, not in pulls.
     let unheard = Pull {
         subscription: None,
         subscription_version: 1,
@@ -185,9 +187,9 @@ async fn a_node_that_was_restarted_knows_all_members_at_once() {
     assert_eq!(pulled.code, code::PULL_NOT_FOUND);
 }
 
-/// The C++ client may be too busy connecting to share out the queues when it is told first.
+/// The C++ client may miss the first notification while it is still connecting.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cpp_consumer_is_told_twice_that_it_came() {
+async fn a_cpp_consumer_is_notified_twice_after_it_joins() {
     let cluster = Cluster::start().await;
     let consumer = cluster.connect_leader().await;
     let header = br#"{"code":34,"flag":2,"language":"CPP","opaque":1,"version":253}"#;
@@ -200,7 +202,7 @@ async fn a_cpp_consumer_is_told_twice_that_it_came() {
         .send_bytes(heartbeat.into())
         .await
         .expect("a heartbeat");
-    told(&consumer, "it came").await;
+    told(&consumer, "the consumer joined").await;
     told(&consumer, "once more").await;
     let third = consumer.server_request(Duration::from_secs(2)).await;
     assert_eq!(third, None);
@@ -218,8 +220,8 @@ async fn a_queue_is_locked_by_one_client_until_it_unlocks() {
     };
     let (low, all) = ([queue(0), queue(1)], [queue(0), queue(1), queue(2)]);
     let held = lock(&leader, GROUP, "c1", &low).await;
-    assert_eq!(held, Ok(vec![]), "no lock for a group that there is not");
-    // As consumers do: a heartbeat comes before the first lock, and makes the group.
+    assert_eq!(held, Ok(vec![]), "an unknown group gets no lock");
+    // Like a real consumer, send a heartbeat before the first lock. It creates the group.
     let groups = [GROUP, "other_group"].map(|group| Consumer::new(group, TOPIC, "*", 1));
     let joined = leader.heartbeat("c1", &[], &groups).await;
     joined.expect("a heartbeat");
@@ -228,12 +230,16 @@ async fn a_queue_is_locked_by_one_client_until_it_unlocks() {
         assert_eq!(held.as_deref(), Ok(&low[..]), "c1 {what}");
     }
     let held = lock(&leader, GROUP, "c2", &all).await;
-    assert_eq!(held, Ok(vec![queue(2)]), "only what is free");
+    assert_eq!(held, Ok(vec![queue(2)]), "only free queues are locked");
     let held = lock(&leader, "other_group", "c2", &low).await;
-    assert_eq!(held.as_deref(), Ok(&low[..]), "locks are a group's own");
+    assert_eq!(held.as_deref(), Ok(&low[..]), "locks are per group");
     unlock(&leader, GROUP, "c2", &low).await.expect("an answer");
     let held = lock(&leader, GROUP, "c2", &low).await;
-    assert_eq!(held, Ok(vec![]), "another's lock cannot be undone");
+    assert_eq!(
+        held,
+        Ok(vec![]),
+        "a client cannot release the lock of another client"
+    );
     unlock(&leader, GROUP, "c1", &low).await.expect("an answer");
     let held = lock(&leader, GROUP, "c2", &all).await;
     assert_eq!(held.as_deref(), Ok(&all[..]));

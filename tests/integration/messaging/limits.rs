@@ -1,4 +1,4 @@
-//! What the broker does not take, the code it says so with, and the last size that it still takes.
+//! Request limits: the largest accepted values, and the response codes beyond them.
 
 use quorumlog_chaos::wire::{
     Connection, Frame, Message, Pull, SendForm, SendOptions, SendOutcome, WireError, batch_body,
@@ -31,7 +31,7 @@ async fn refused(connection: &Connection, message: &Message, expected: i32, name
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn limits_are_answered_with_their_code_and_name() {
+async fn exceeding_a_limit_returns_its_code_and_value() {
     let cluster =
         Cluster::start_with(Setup::default().with("autoCreateTopicEnable", "false")).await;
     cluster.create_topic(TOPIC, 2).await;
@@ -127,9 +127,9 @@ async fn requests_that_cannot_be_served_get_their_code() {
     leader.delete_topic(TOPIC).await.expect("absent already");
 }
 
-/// Nothing is ever deleted, and equal disks fill up together: what is there is read to its end all the same.
+/// Disks of equal size fill up together. Consumers must still be able to pull, commit and lock.
 #[tokio::test(flavor = "multi_thread")]
-async fn consumers_go_on_when_the_disks_have_no_room_for_messages() {
+async fn consumers_continue_when_the_disks_are_full() {
     const GROUP: &str = "late-readers";
     let here = std::env::temp_dir();
     let free = Env::real().files.free_bytes(&here).expect("free space");

@@ -1,5 +1,5 @@
-//! Look-ups of messages: found at every node as soon as the send was answered, and the truth about sends whose outcome
-//! nobody knew.
+//! Message queries. Every node finds a message as soon as it is acknowledged, and a query resolves
+//! the outcome of an `[UNKNOWN]` send.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Command, Output};
@@ -14,7 +14,7 @@ use crate::common::{Cluster, Setup};
 const TOPIC: &str = "lookups";
 /// Longer than a node waits for a majority.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// How soon after there is a majority a look-up is answered.
+/// Longest allowed time from the return of the majority to the response of a query.
 const SOON: Duration = Duration::from_secs(1);
 
 async fn send(leader: &Connection, message: &Message) -> Stored {
@@ -23,7 +23,7 @@ async fn send(leader: &Connection, message: &Message) -> Stored {
     stored.unwrap_or_else(|| panic!("{}: {outcome:?}", message.key))
 }
 
-/// What `quorumlog query` says of a key.
+/// Returns the exit code and output of `quorumlog query` for a key.
 fn ask(cluster: &Cluster, key: &str, topic: Option<&str>) -> (Option<i32>, String) {
     let nodes: Vec<_> = (0..cluster.len())
         .map(|at| cluster.address(at).to_string())
@@ -105,7 +105,7 @@ async fn every_node_finds_a_message_as_soon_as_it_is_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_message_that_waits_is_found_in_its_topic_and_shown_as_waiting() {
+async fn a_delayed_message_is_found_in_its_topic_and_shown_as_pending() {
     let setup = Setup::default().with("messageDelayLevel", "3s 10m");
     let cluster = Cluster::start_with(setup).await;
     cluster.create_topic(TOPIC, 1).await;
@@ -134,8 +134,8 @@ async fn a_message_that_waits_is_found_in_its_topic_and_shown_as_waiting() {
     assert_eq!((found.len(), found[0].offset), (1, 0));
 }
 
-/// Sends while the majority gets lost; the keys of those that were answered `[UNKNOWN]`.
-async fn send_in_vain(leader: Arc<Connection>, prefix: String) -> Vec<String> {
+/// Sends while the majority is being killed, and returns the keys that ended as `[UNKNOWN]`.
+async fn send_during_majority_loss(leader: Arc<Connection>, prefix: String) -> Vec<String> {
     let sends = (0..400).map(async |number| {
         tokio::time::sleep(Duration::from_millis(number)).await;
         let key = format!("{prefix}-{number}");
@@ -153,7 +153,8 @@ async fn send_in_vain(leader: Arc<Connection>, prefix: String) -> Vec<String> {
     unknown
 }
 
-/// Whether each message is there, by what a node says; and when it said the last.
+/// Queries `node` for each key. Returns whether each message exists, and when the last response
+/// arrived.
 async fn look_up(node: &Connection, keys: &[String]) -> (BTreeMap<String, bool>, Instant) {
     let found = keys.iter().map(async |key| {
         let found = node.query_messages(TOPIC, key).await;
@@ -164,7 +165,7 @@ async fn look_up(node: &Connection, keys: &[String]) -> (BTreeMap<String, bool>,
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_truth_about_unknown_sends_is_told_with_the_majority_and_never_changes() {
+async fn a_query_resolves_unknown_sends_permanently_once_a_majority_returns() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
     let mut told = BTreeMap::new();
@@ -173,11 +174,11 @@ async fn the_truth_about_unknown_sends_is_told_with_the_majority_and_never_chang
         let followers = cluster.followers().await;
         let connection = Arc::new(cluster.connect(leader).await.with_timeout(PATIENCE));
         let prefix = format!("stays-{leader_stays}");
-        let sends = tokio::spawn(send_in_vain(connection.clone(), prefix));
+        let sends = tokio::spawn(send_during_majority_loss(connection.clone(), prefix));
         tokio::time::sleep(Duration::from_millis(100)).await;
         cluster.kill(&followers);
         let unknown = sends.await.expect("the sends were answered");
-        // Asked while there is no majority, answered when there is one.
+        // A query sent without a majority is answered when the majority returns.
         let (answers, answered) = if leader_stays {
             let keys = unknown.clone();
             let asked = tokio::spawn(async move { look_up(&connection, &keys).await });
@@ -194,10 +195,10 @@ async fn the_truth_about_unknown_sends_is_told_with_the_majority_and_never_chang
             let (answers, answered) = look_up(&node, &unknown).await;
             (answers, answered - back)
         };
-        assert!(answered < SOON, "told after {answered:?}");
+        assert!(answered < SOON, "answered after {answered:?}");
         let stored = answers.values().filter(|stored| **stored).count();
         println!(
-            "{} unknown, {stored} stored, told after {answered:?}",
+            "{} unknown, {stored} stored, answered after {answered:?}",
             answers.len()
         );
         told.extend(answers);
@@ -214,7 +215,7 @@ async fn the_truth_about_unknown_sends_is_told_with_the_majority_and_never_chang
     }
 }
 
-/// The keys of all messages, without the help of any index of keys.
+/// Returns the keys of all messages by pulling them, without using the key index.
 async fn everything(leader: &Connection) -> BTreeSet<String> {
     let end = leader.max_offset(TOPIC, 0).await.expect("an answer");
     let pull = quorumlog_chaos::wire::Pull::new("g", TOPIC, 0, 0);
@@ -224,7 +225,8 @@ async fn everything(leader: &Connection) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_majority_messages_are_found_and_nothing_is_called_absent() {
+#[ignore = "slow; run by .ci/run"]
+async fn without_a_majority_queries_find_messages_but_never_report_absence() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
     let leader = cluster.leader().await;
@@ -256,7 +258,7 @@ async fn without_a_majority_messages_are_found_and_nothing_is_called_absent() {
 }
 
 #[test]
-fn a_group_that_does_not_answer_leaves_it_open() {
+fn a_query_to_an_unreachable_group_is_undecided() {
     let (status, text) = said(&run(&["query", "k", "--broker", "127.0.0.1:1"]));
     assert_eq!(status, Some(3));
     assert!(text.starts_with("unknown: "), "{text}");

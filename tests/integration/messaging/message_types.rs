@@ -1,4 +1,5 @@
-//! Transactions, timer messages and POP as their clients see them. What holds when leaders die is the scenarios' (rows K).
+//! Transactions, timer messages and POP, as clients observe them. The chaos scenarios cover these
+//! message types under failover.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -44,7 +45,7 @@ async fn pop(to: &Connection, request: Frame) -> Vec<Popped> {
     reply.popped(GROUP).unwrap()
 }
 
-fn held_pop(messages: usize) -> Frame {
+fn long_poll_pop(messages: usize) -> Frame {
     Frame::pop(GROUP, TOPIC, messages, LONG).with("pollTime", PATIENCE.as_millis())
 }
 
@@ -64,7 +65,7 @@ fn keys(records: &[Record]) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_ends_once_and_one_that_nobody_ends_is_kept() {
+async fn a_transaction_ends_once_and_an_abandoned_transaction_is_kept() {
     let setup = Setup::default()
         .with("transactionTimeOut", "1")
         .with("transactionCheckInterval", "1")
@@ -125,9 +126,9 @@ async fn a_timer_can_be_recalled_until_it_is_delivered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_hundred_members_that_wait_get_a_message_each() {
+async fn each_of_200_waiting_pops_gets_one_message() {
     let (_cluster, to) = single(Setup::default(), 4).await;
-    let pops = join_all((0..200).map(|_| pop(&to, held_pop(1))));
+    let pops = join_all((0..200).map(|_| pop(&to, long_poll_pop(1))));
     let sends = join_all((0..200).map(|number| send(&to, message(&number.to_string()))));
     let popped = tokio::join!(pops, sends).0.concat();
     assert_eq!(
@@ -146,12 +147,12 @@ async fn two_hundred_members_that_wait_get_a_message_each() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_orderly_pop_waits_for_the_message_before() {
+async fn an_orderly_pop_waits_for_the_previous_message() {
     let (_cluster, to) = single(Setup::default(), 1).await;
     for (key, tag) in [("first", "A"), ("filtered", "B"), ("second", "A")] {
         send(&to, message(key).with_tag(tag)).await;
     }
-    let orderly = || held_pop(1).with("order", true).with("exp", "A");
+    let orderly = || long_poll_pop(1).with("order", true).with("exp", "A");
     let first = pop(&to, orderly()).await.remove(0);
     assert!(pop(&to, orderly().with("pollTime", 0)).await.is_empty());
     let (again, _) = tokio::join!(
@@ -174,7 +175,7 @@ async fn an_orderly_pop_waits_for_the_message_before() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offset_beyond_the_end_and_an_old_receipt_hide_no_message() {
     let (_cluster, to) = single(Setup::default(), 1).await;
-    let at_once = || held_pop(1).with("pollTime", 0);
+    let at_once = || long_poll_pop(1).with("pollTime", 0);
     pop(&to, at_once()).await;
     to.commit_offset(GROUP, TOPIC, 0, 4).await.unwrap();
     assert!(pop(&to, at_once()).await.is_empty());
@@ -188,12 +189,12 @@ async fn an_offset_beyond_the_end_and_an_old_receipt_hide_no_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pop_from_before_the_topic_grew_holds_up_no_later_one() {
+async fn a_pop_that_predates_a_new_queue_does_not_block_later_pops() {
     let (cluster, to) = single(Setup::default(), 1).await;
-    pop(&to, held_pop(1).with("pollTime", 0)).await;
+    pop(&to, long_poll_pop(1).with("pollTime", 0)).await;
     let later = async {
         cluster.create_topic(TOPIC, 2).await;
-        pop(&to, held_pop(1).with("pollTime", 0)).await;
+        pop(&to, long_poll_pop(1).with("pollTime", 0)).await;
         let sent = send(
             &to,
             Message {
@@ -201,8 +202,8 @@ async fn a_pop_from_before_the_topic_grew_holds_up_no_later_one() {
                 ..message("new")
             },
         );
-        tokio::join!(pop(&to, held_pop(1).with("pollTime", 10_000)), sent).0
+        tokio::join!(pop(&to, long_poll_pop(1).with("pollTime", 10_000)), sent).0
     };
-    let (earlier, later) = tokio::join!(pop(&to, held_pop(1)), later);
+    let (earlier, later) = tokio::join!(pop(&to, long_poll_pop(1)), later);
     assert_eq!(earlier.len() + later.len(), 1);
 }

@@ -1,4 +1,5 @@
-//! Messages that are large, compressed, traces, filtered by their properties, or given up by an orderly consumer.
+//! Special messages: large, compressed, traces, filtered by SQL92, and dead-lettered by an orderly
+//! consumer.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ const TOPIC: &str = "kinds";
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_largest_message_goes_through_a_follower_and_outlives_a_restart() {
+#[ignore = "slow; run by .ci/run"]
+async fn the_largest_message_is_forwarded_and_survives_a_restart() {
     const LARGEST: usize = (16 << 20) - (256 << 10);
     let setup = Setup::default().with("maxMessageSize", "67108864");
     let mut cluster = Cluster::start_with(setup.with("slaveReadEnable", "false")).await;
@@ -22,7 +24,7 @@ async fn the_largest_message_goes_through_a_follower_and_outlives_a_restart() {
     let follower = follower.with_timeout(PATIENCE);
     let of_bytes =
         |bytes| SendOptions::default().request(&Message::new(TOPIC, 0, "k", vec![7; bytes]));
-    // On a busy machine so many bytes may take longer than a send may.
+    // On a busy machine a send of this size may time out, so retry.
     for (bytes, wanted) in [(LARGEST + 1, code::MESSAGE_ILLEGAL), (LARGEST, 0)] {
         for attempt in 1.. {
             let reply = follower.request(of_bytes(bytes)).await.expect("a reply");
@@ -43,7 +45,7 @@ async fn the_largest_message_goes_through_a_follower_and_outlives_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trace_topic_is_there_and_compressed_bodies_keep_their_flags() {
+async fn the_trace_topic_exists_and_compressed_bodies_keep_their_flags() {
     const TRACE: &str = "RMQ_SYS_TRACE_TOPIC";
     const LZ4_AND_ZSTD: [i32; 2] = [0x101, 0x201];
     let setup = Setup::default().with("autoCreateTopicEnable", "false");
@@ -67,7 +69,7 @@ async fn the_trace_topic_is_there_and_compressed_bodies_keep_their_flags() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sql92_is_checked_at_the_subscription_and_a_pull_gets_what_matches() {
+async fn sql92_expressions_are_validated_and_filter_pulls() {
     let cluster = Cluster::start_with(Setup::default().with("enablePropertyFilter", "true")).await;
     cluster.create_topic(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;
@@ -93,9 +95,9 @@ async fn sql92_is_checked_at_the_subscription_and_a_pull_gets_what_matches() {
     assert_eq!(bodies.collect::<Vec<_>>(), ["2", "3"]);
 }
 
-/// Java 4.9 sends it with as many tries as are allowed, not with more.
+/// Java 4.9 sends such a message with a retry count equal to the maximum, not above it.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_an_orderly_consumer_gives_up_is_a_dead_letter() {
+async fn an_orderly_consumers_last_retry_becomes_a_dead_letter() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;

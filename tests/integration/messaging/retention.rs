@@ -1,4 +1,5 @@
-//! Retention as clients see it, and with a master and its slave. Groups under faults are the scenarios' (rows O3 to O6).
+//! Retention on a single broker and in master/slave mode. The chaos scenarios cover retention in
+//! groups under faults.
 
 use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, Topic, decode_records};
 
@@ -18,7 +19,7 @@ async fn send(to: &Connection, message: Message) -> Frame {
         .unwrap()
 }
 
-/// Sends until all that was there before is deleted.
+/// Sends bulk messages until retention has deleted all earlier segments.
 async fn displace(to: &Connection) {
     until("the topic is there", async || {
         to.create_topic(&Topic::new("bulk", 1)).await.is_ok()
@@ -33,7 +34,7 @@ async fn displace(to: &Connection) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_that_wait_outlive_their_segments() {
+async fn pending_messages_survive_the_deletion_of_their_segments() {
     let more = [
         ("brokerDeduplication", "false"),
         ("recallMessageEnable", "true"),
@@ -82,7 +83,8 @@ async fn messages_that_wait_outlive_their_segments() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_master_that_was_away_for_longer_than_the_retention_follows_its_former_slave() {
+#[ignore = "slow; run by .ci/run"]
+async fn a_master_down_for_longer_than_the_retention_follows_its_former_slave() {
     let lines = KEYS.map(|(key, value)| format!("{key}={value}\n")).concat();
     let mut pair = Pair::start(1, &lines).await;
     pair.restart_with(1, &lines);
@@ -119,7 +121,7 @@ async fn timers_alone_cannot_fill_the_disk() {
         reply.code == 2 && reply.remark_text().contains("more than half of the log")
     })
     .await;
-    until("timers are taken again", async || {
+    until("timers are accepted again", async || {
         assert_eq!(send(&to, plain()).await.code, 0);
         send(&to, timer()).await.code == 0
     })

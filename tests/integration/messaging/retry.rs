@@ -1,5 +1,5 @@
-//! Messages that a consumer gives back: delayed, delivered again through the group's retry topic, and put
-//! with the dead letters in the end.
+//! Messages that a consumer sends back. They are delayed, redelivered through the group's retry
+//! topic, and finally moved to the dead-letter queue.
 
 use std::time::{Duration, Instant};
 
@@ -30,7 +30,7 @@ fn back(record: &Record, delay_level: i32) -> SendBack {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_message_given_back_comes_again_after_its_delay_and_ends_with_the_dead_letters() {
+async fn a_message_sent_back_is_redelivered_and_finally_dead_lettered() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;
@@ -57,7 +57,7 @@ async fn a_message_given_back_comes_again_after_its_delay_and_ends_with_the_dead
     assert_eq!(again.property("RETRY_TOPIC"), Some(TOPIC));
     assert_eq!(again.property("TAGS"), Some("A"));
 
-    // Once was all that this consumer allows.
+    // This consumer allows only one retry.
     send_back(&leader, &back(&again, 1))
         .await
         .expect("an answer");
@@ -74,7 +74,7 @@ async fn a_message_given_back_comes_again_after_its_delay_and_ends_with_the_dead
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_delayed_retry_outlives_the_leader() {
+async fn a_delayed_retry_survives_a_failover() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
     let leader = cluster.connect_leader().await;

@@ -1,5 +1,5 @@
-//! Where the name servers send clients: as soon as there is something new, and when a machine is gone without a word,
-//! as one that lost its power: nothing answers there, not even a refusal.
+//! Topic routes from the name servers: new topics, and nodes that are unresponsive without closing
+//! their connections, as after a power cut.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::common::{BROKER, Cluster, Setup};
 
 const TOPIC: &str = "routes";
 
-/// Where the write front of a node is to be found.
+/// Returns the address that the route lists for a node's write front.
 fn front(route: &Route, node: usize) -> Option<&String> {
     let name = format!("{BROKER}-front-n{node}");
     let mut brokers = route.broker_datas.iter();
@@ -19,9 +19,9 @@ fn front(route: &Route, node: usize) -> Option<&String> {
     broker.broker_addrs.get(&0)
 }
 
-/// A client that connects there waits for as long as a whole send may take.
+/// A client that connects to an unresponsive node would use up its whole send timeout.
 #[tokio::test(flavor = "multi_thread")]
-async fn producers_are_sent_to_a_living_node_while_one_is_silent() {
+async fn the_write_front_of_an_unresponsive_node_moves_to_a_live_node() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 4).await;
     let leader = cluster.leader().await;
@@ -42,7 +42,7 @@ async fn producers_are_sent_to_a_living_node_while_one_is_silent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_server_apart_keeps_all_fronts_and_sends_nobody_to_a_silent_node() {
+async fn a_standalone_name_server_moves_write_fronts_to_live_nodes() {
     let apart = Pair::of_files(Vec::new()).await;
     let setup = Setup::default().with("namesrvAddr", &apart.name_server.to_string());
     let mut cluster = Cluster::start_with(setup).await;
@@ -66,12 +66,12 @@ async fn a_name_server_apart_keeps_all_fronts_and_sends_nobody_to_a_silent_node(
     served_by([1, 1, 2]).await;
 }
 
-/// Whoever is told that a topic does not exist asks again half a minute later.
+/// A client that gets TOPIC_NOT_EXIST retries only after 30 s.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_server_that_lags_knows_the_topics_all_the_same() {
+async fn a_lagging_name_server_still_routes_new_topics() {
     let mut cluster = Cluster::start().await;
     let behind = cluster.followers().await[0];
-    // More than there is: it takes no entries.
+    // The reserve exceeds the disk size, so this node appends no entries.
     let reserve = format!("diskReserveBytes={}", 1u64 << 60);
     cluster.restart_with(behind, &reserve).await;
 
@@ -79,7 +79,7 @@ async fn a_name_server_that_lags_knows_the_topics_all_the_same() {
     let made = leader.create_topic(&Topic::new("new", 1)).await;
     made.expect("a topic");
     let server = cluster.connect_name_server(behind).await;
-    // On a busy machine the leader may answer too late for one reply.
+    // On a busy machine a single query to the leader may time out, so retry.
     cluster.wait_route(behind, "new").await;
     let missing = server.route("never-made").await;
     assert!(
@@ -88,13 +88,14 @@ async fn a_name_server_that_lags_knows_the_topics_all_the_same() {
     );
 }
 
-/// As RocketMQ's name server does: older clients of some languages read ids without quotes only.
+/// Matches RocketMQ's name server. Some older clients can parse only unquoted broker IDs.
 #[tokio::test(flavor = "multi_thread")]
-async fn ids_of_brokers_are_quoted_for_clients_that_read_them_so() {
+async fn broker_ids_are_quoted_only_for_clients_that_support_it() {
     let cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
     let server = cluster.connect_name_server(0).await;
-    // Go's client, the last Java client before 4.9.4, the first from then on, and an old one that asks for it.
+    // The Go client, the last Java client before 4.9.4, Java 4.9.4, and an old client that requests
+    // standard JSON.
     for (version, asks, quoted) in [
         (317, false, false),
         (400, false, false),
@@ -122,11 +123,11 @@ async fn ids_of_brokers_are_quoted_for_clients_that_read_them_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_lease_comes_back_says_that_a_topic_is_not_there() {
+async fn a_leader_reports_a_missing_topic_once_its_lease_is_renewed() {
     let mut cluster = Cluster::start().await;
     let (leader, followers) = (cluster.leader().await, cluster.followers().await);
     let naming = cluster.connect_name_server(leader).await;
-    // Two voters are left, and the one that stands still cannot be elected without the other.
+    // Two voters remain, and the paused one cannot be elected without the leader's vote.
     cluster.kill(&followers[..1]);
     cluster.pause(followers[1]);
     sleep(Duration::from_millis(450)).await;

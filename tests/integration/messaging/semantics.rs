@@ -1,4 +1,4 @@
-//! Queues as a consumer sees them: offsets, committed offsets, tags, long polling.
+//! Queue semantics for consumers: offsets, committed offsets, tags and long polling.
 
 use std::time::{Duration, Instant};
 
@@ -33,7 +33,7 @@ async fn send_tagged(connection: &Connection, topic: &str, tags: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_queue_counts_from_zero_and_says_where_to_go_on() {
+async fn offsets_start_at_zero_and_pulls_return_the_next_offset() {
     let cluster = Cluster::start().await;
     cluster.create_topic("offsets", 2).await;
     let leader = cluster.connect_leader().await;
@@ -76,7 +76,7 @@ async fn a_queue_counts_from_zero_and_says_where_to_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_committed_offset_outlives_the_leader() {
+async fn a_committed_offset_survives_a_failover() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic("commits", 2).await;
     let leader = cluster.connect_leader().await;
@@ -130,7 +130,7 @@ async fn a_committed_offset_outlives_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pull_by_tag_returns_what_matches_and_passes_the_rest() {
+async fn a_pull_by_tag_returns_matches_and_skips_the_rest() {
     let cluster = Cluster::start().await;
     cluster.create_topic("tags", 1).await;
     let leader = cluster.connect_leader().await;
@@ -150,7 +150,7 @@ async fn a_pull_by_tag_returns_what_matches_and_passes_the_rest() {
         assert_eq!(pulled.next, 5, "{expression:?} examined everything");
     }
 
-    // Without a subscription in the pull, the heartbeat's counts.
+    // A pull without a subscription uses the subscription from the heartbeat.
     let mut pull = Pull::new("heartbeat_tags", "tags", 0, 0);
     pull.subscription = None;
     let consumer = Consumer::new("heartbeat_tags", "tags", "B", 7);
@@ -165,7 +165,7 @@ async fn a_pull_by_tag_returns_what_matches_and_passes_the_rest() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_held_pull_is_woken_by_what_it_waits_for_and_by_nothing_else() {
+async fn a_long_poll_is_woken_only_by_a_matching_message() {
     let cluster = Cluster::start().await;
     cluster.create_topic("polls", 1).await;
     let leader = cluster.connect_leader().await;
@@ -174,14 +174,17 @@ async fn a_held_pull_is_woken_by_what_it_waits_for_and_by_nothing_else() {
     let begun = Instant::now();
     let none = leader.pull(&pull).await.expect("an answer");
     assert_eq!((none.code, none.next), (code::PULL_NOT_FOUND, 0));
-    assert!(begun.elapsed() >= Duration::from_millis(900), "not held");
+    assert!(
+        begun.elapsed() >= Duration::from_millis(900),
+        "the pull did not wait"
+    );
 
-    // Far longer than the test waits: only a message can answer it.
+    // The long poll outlasts the test's timeout, so only a message can complete it.
     pull.suspend = Some(Duration::from_secs(25));
     pull.subscription = Some("wanted".to_owned());
     let held = leader.pull(&pull);
     let wake = async {
-        // On the same connection: a held pull must not block it.
+        // Send on the same connection, which a long poll must not block.
         send_tagged(&leader, "polls", &["other", "wanted"]).await;
     };
     let (woken, ()) = tokio::time::timeout(PATIENCE, async { tokio::join!(held, wake) })
@@ -194,7 +197,7 @@ async fn a_held_pull_is_woken_by_what_it_waits_for_and_by_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_batch_is_consecutive_records_with_their_own_properties() {
+async fn a_batch_is_stored_as_consecutive_records_with_their_own_properties() {
     let cluster = Cluster::start().await;
     cluster.create_topic("batches", 1).await;
     let leader = cluster.connect_leader().await;

@@ -1,4 +1,4 @@
-//! Copies of a node's directory, to be damaged.
+//! Helpers that copy a data directory and corrupt the copy.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ pub fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Files in `log/` with this ending, oldest first.
+/// Returns the files in `log/` with this extension, oldest first.
 pub fn of_kind(dir: &Path, ending: &str) -> Vec<PathBuf> {
     let mut paths: Vec<PathBuf> = std::fs::read_dir(dir.join("log"))
         .expect("the log")

@@ -1,5 +1,5 @@
-//! Damage to files that a real node wrote: what is torn is not called damage, what is damaged is not called
-//! torn, and each difference between replicas is found by its invariant.
+//! Corruption of files that a real node wrote. The offline reader distinguishes a torn tail from
+//! damage, and each difference between replicas violates the expected invariant.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const TOPIC: &str = "damage";
 const HEADER: usize = 16384;
 const FRAME: usize = 56;
 
-/// A stopped single node with some segments.
+/// Fills `dir` with the files of a cleanly stopped single node that has several segments.
 async fn stopped_node(dir: &Path) {
     let setup = Setup {
         nodes: 1,
@@ -37,7 +37,7 @@ fn read(dir: &Path) -> NodeFiles {
     offline::read(dir).expect("readable files")
 }
 
-/// A copy of `good` with one change.
+/// Copies `good`, applies `change` to the copy, and reads the copy.
 fn changed(good: &Path, name: &str, change: impl FnOnce(&Path)) -> NodeFiles {
     let dir = good.with_file_name(name);
     copy(good, &dir);
@@ -45,7 +45,8 @@ fn changed(good: &Path, name: &str, change: impl FnOnce(&Path)) -> NodeFiles {
     read(&dir)
 }
 
-/// What is broken by the files of nodes that had called an index committed.
+/// Returns the invariants that the files violate, given that the nodes reported `committed` as
+/// their commit index.
 fn found(nodes: &[NodeFiles], committed: Option<u64>) -> Vec<Invariant> {
     let recorder = Recorder::in_memory(|| 0);
     for at in 0..nodes.len() {
@@ -61,7 +62,7 @@ fn found(nodes: &[NodeFiles], committed: Option<u64>) -> Vec<Invariant> {
     report.counts.into_keys().collect()
 }
 
-/// Writes an entry's checksum anew.
+/// Recomputes the checksum of the entry at byte offset `at`.
 fn seal_entry(bytes: &mut [u8], at: usize) {
     let len = u32::from_le_bytes(bytes[at + 8..at + 12].try_into().expect("four bytes"));
     let crc = crc32c::crc32c(&bytes[at + 8..at + FRAME + len as usize]);
@@ -69,7 +70,7 @@ fn seal_entry(bytes: &mut [u8], at: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_is_told_from_a_torn_tail_and_each_difference_by_its_invariant() {
+async fn damage_is_distinguished_from_a_torn_tail_and_violates_the_expected_invariant() {
     let temporary = tempfile::tempdir().expect("a directory");
     let good = temporary.path().join("good");
     stopped_node(&good).await;
@@ -130,7 +131,7 @@ fn votes(good: &Path, whole: &NodeFiles) {
         bytes[17] ^= 1;
         bytes[4096 + 17] ^= 1;
     });
-    let error = offline::read(&identity).expect_err("whose directory is it?");
+    let error = offline::read(&identity).expect_err("the identity is unreadable");
     assert!(error.to_string().contains("node.id"), "{error}");
 }
 
@@ -149,7 +150,7 @@ fn tails(good: &Path, whole: &NodeFiles) {
     assert_eq!(torn.entries, whole.entries);
     assert_eq!(found(&[torn], whole.last()), []);
 
-    // The same place, but an entry that was durable is gone: the node was stopped, and marked its end.
+    // A missing last entry is damage, because the clean shutdown recorded the end of the log.
     let cut = changed(good, "cut", |dir| {
         let path = of_kind(dir, "seg").pop().expect("segments");
         let entry = whole.entries.last().expect("entries");
@@ -161,7 +162,7 @@ fn tails(good: &Path, whole: &NodeFiles) {
 }
 
 fn replicas(good: &Path, whole: &NodeFiles) {
-    // Whole by every checksum, but one byte of a blank entry's tag for later versions differs.
+    // All checksums are valid, but one reserved byte of a blank entry differs.
     let differs = changed(good, "differs", |dir| {
         let entry = &whole.entries[2];
         let at = HEADER + entry.position as usize;
@@ -174,7 +175,7 @@ fn replicas(good: &Path, whole: &NodeFiles) {
     let nodes = [whole.clone(), differs];
     assert_eq!(found(&nodes, None), [Invariant::LogMatching]);
 
-    // Of three voters, one alone has the last entries.
+    // Only one of three voters has the last entries.
     let mut short = whole.clone();
     short.entries.truncate(whole.entries.len() - 5);
     let nodes = [whole.clone(), short.clone(), short.clone()].map(|mut node| {
@@ -192,7 +193,7 @@ fn indexes(good: &Path, whole: &NodeFiles) {
     });
     assert_eq!((bad.bad_indexes.len(), bad.damage.len()), (1, 0));
     assert_eq!(found(&[bad], whole.last()), []);
-    // Whole by every checksum, but the second item of the first row is not where the message is.
+    // All checksums are valid, but the second entry of the first queue has a wrong position.
     let wrong = changed(good, "wrong-index", |dir| {
         edit(&of_kind(dir, "index")[0], |bytes| {
             let count =

@@ -1,5 +1,5 @@
-//! A group under load, with kills: what its nodes said of themselves, what they served and what lies in their
-//! files is one story.
+//! A group under load and leader kills. The status that the nodes report, the messages that they
+//! serve and the contents of their files must agree.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const TOPIC: &str = "offline";
 const QUEUES: i32 = 3;
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Asks every node what it has to say of itself, again and again, one after the other.
+/// Records the runtime info of every node in a loop.
 fn observe(nodes: Vec<Node>, recorder: Arc<Recorder>) -> JoinHandle<()> {
     tokio::spawn(async move {
         loop {
@@ -38,7 +38,7 @@ fn observe(nodes: Vec<Node>, recorder: Arc<Recorder>) -> JoinHandle<()> {
     })
 }
 
-/// Sends until it is acknowledged, under one key, and says where the message is.
+/// Retries a send with the same key until it is acknowledged, and returns the message's location.
 async fn send(cluster: &Cluster, message: &Message) -> Stored {
     loop {
         let leader = cluster.connect_leader().await;
@@ -48,8 +48,9 @@ async fn send(cluster: &Cluster, message: &Message) -> Stored {
     }
 }
 
-/// What entries can do beside plain sends: repeated keys, a batch's worth of delays, topics that go.
-async fn curiosities(cluster: &Cluster) {
+/// Writes log entries other than plain sends: duplicates, batches, a recreated topic and a delayed
+/// message.
+async fn write_special_entries(cluster: &Cluster) {
     cluster.create_topic("gone", 1).await;
     cluster.create_topic("twice", 1).await;
     for topic in ["gone", "twice"] {
@@ -58,7 +59,7 @@ async fn curiosities(cluster: &Cluster) {
         let again = send(cluster, &message).await;
         assert_eq!((first.offset, again.offset), (0, 0));
     }
-    // A batch again, and one that only begins like it.
+    // A repeated batch, and a longer batch that starts with the same messages.
     let leader = cluster.connect_leader().await;
     let messages = ["b1", "b2", "b3"].map(|key| Message::new("twice", 0, key, body(key, 100)));
     for (count, offset) in [(2, 1), (2, 1), (3, 3)] {
@@ -75,14 +76,14 @@ async fn curiosities(cluster: &Cluster) {
         .is_err()
     {}
     cluster.create_topic("gone", 1).await;
-    // It goes on where the deleted one ended.
+    // The recreated topic continues at the end offset of the deleted topic.
     let message = Message::new("gone", 0, "same", body("same", 100));
     assert_eq!(send(cluster, &message).await.offset, 1);
     let delayed = Message::new("twice", 0, "late", body("late", 50)).with_property("DELAY", "1");
     send(cluster, &delayed).await;
 }
 
-/// What a drain of `node` returned.
+/// Returns the messages that the last drain of node `name` read from a queue.
 fn drained(events: &[Event], name: &str, queue: i32) -> Vec<Got> {
     let mut op = None;
     let mut found = Vec::new();
@@ -99,11 +100,12 @@ fn drained(events: &[Event], name: &str, queue: i32) -> Vec<Got> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_nodes_say_and_serve_is_what_lies_in_their_files() {
+#[ignore = "slow; run by .ci/run"]
+async fn reported_status_and_served_messages_match_the_files() {
     let setup = Setup::default().with("mappedFileSizeCommitLog", "1048576");
     let mut cluster = Cluster::start_with(setup).await;
     cluster.create_topic(TOPIC, QUEUES).await;
-    curiosities(&cluster).await;
+    write_special_entries(&cluster).await;
     let recorder = cluster.recorder();
     for node in cluster.nodes() {
         recorder.boot(&node.name);
@@ -176,7 +178,7 @@ async fn what_nodes_say_and_serve_is_what_lies_in_their_files() {
     let report = check(&events, &options);
     assert!(report.is_green(), "{report}");
     println!("{report}");
-    // The run's directory is enough to come to the same verdict, and the nodes' files in it are judged, too.
+    // The run's directory is enough to repeat the check, which includes the nodes' files.
     save_options(cluster.dir(), &options).expect("written options");
     let again = run_dir(cluster.dir()).expect("a run's directory");
     assert!(again.is_green(), "{again}");
@@ -207,11 +209,12 @@ fn judge_files(files: &[NodeFiles]) {
         let keys = |topic: &str| -> Vec<String> {
             let got = node.queue(topic, 0, committed).expect("a whole log");
             let mut keys: Vec<String> = got.into_iter().map(|got| got.key).collect();
-            // A delayed message is not recognised: one that was sent again is there again.
+            // Delayed messages are not deduplicated, so a retried one appears twice.
             keys.dedup();
             keys
         };
-        // A repeated key adds nothing; a topic made again is another one; a delayed message is delivered.
+        // Duplicates add nothing, a recreated topic starts empty, and a delayed message is
+        // delivered.
         assert_eq!(
             keys("twice"),
             ["same", "b1", "b2", "b1", "b2", "b3", "late"]

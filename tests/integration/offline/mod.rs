@@ -1,5 +1,4 @@
-//! The offline reader on directories that real nodes wrote: it finds what the nodes themselves serve, proves
-//! what a group's files prove together, and tells a torn tail from damage.
+//! Tests of the harness's offline reader on data directories that real nodes wrote.
 
 mod copies;
 mod damage;

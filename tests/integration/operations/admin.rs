@@ -1,4 +1,5 @@
-//! What operators do with a group: the commands for people, changes that outlive a leader, and the ways in to a node.
+//! Administration: the CLI's admin commands, settings that survive a failover, and the addresses of
+//! a node.
 
 use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
@@ -12,7 +13,7 @@ use crate::common::{BROKER, Cluster, Setup};
 
 const WITHIN: Duration = Duration::from_secs(20);
 
-/// What a command prints, or its error.
+/// Runs a CLI command. Returns its standard output, or its standard error if it fails.
 fn run(cluster: &Cluster, words: &str) -> Result<String, String> {
     let servers = Vec::from_iter(cluster.iter().map(|node| node.name_server.to_string()));
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
@@ -28,7 +29,7 @@ fn run(cluster: &Cluster, words: &str) -> Result<String, String> {
     }
 }
 
-/// One member of each line of JSON.
+/// Runs a CLI command with `--json`, and returns the value at `pointer` in each output line.
 fn each(cluster: &Cluster, words: &str, pointer: &str) -> Value {
     let text = run(cluster, &format!("{words} --json")).unwrap();
     text.lines()
@@ -37,7 +38,7 @@ fn each(cluster: &Cluster, words: &str, pointer: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_person_makes_a_topic_sends_reads_and_resets_a_group() {
+async fn the_cli_creates_a_topic_sends_reads_and_resets_a_group() {
     let mut cluster = Cluster::start().await;
     for (words, pointer, wanted) in [
         ("topic list", "", json!([[]])),
@@ -91,7 +92,7 @@ async fn a_person_makes_a_topic_sends_reads_and_resets_a_group() {
         let error = run(&cluster, words).unwrap_err();
         assert!(error.contains(advice), "{words}: {error}");
     }
-    // The first name server of the list is gone.
+    // The commands still work when the first name server in the list is down.
     cluster.kill(&[0]);
     cluster.wait_serving().await;
     assert_eq!(
@@ -102,7 +103,7 @@ async fn a_person_makes_a_topic_sends_reads_and_resets_a_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settings_outlive_the_leader_and_the_lag_is_told_without_a_majority() {
+async fn settings_survive_a_failover_and_lag_is_reported_without_a_majority() {
     let mut cluster = Cluster::start().await;
     for words in ["topic create t", "send t a b c", "read t -g g -n 1"] {
         run(&cluster, words).unwrap();
@@ -148,9 +149,10 @@ async fn settings_outlive_the_leader_and_the_lag_is_told_without_a_majority() {
     assert_eq!(each(&cluster, "topic list", "/0/messages"), json!([3]));
 }
 
-/// `mqadmin statsAll` and `consumerProgress` begin with this list, and print 0 for each lag that is refused after it.
+/// `mqadmin statsAll` and `consumerProgress` request this list first, and print 0 for each lag
+/// query that fails afterwards.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_cannot_tell_lags_gives_no_list_of_topics() {
+async fn a_node_that_cannot_report_lag_rejects_the_topic_list() {
     let mut cluster = Cluster::start().await;
     let (leader, followers) = (cluster.leader().await, cluster.followers().await);
     cluster.create_topic("t", 1).await;

@@ -1,6 +1,8 @@
-//! `quorumlog drill` as an operator calls it. Properties: a drill on a throw-away group ends with a report whose figures
-//! are there and whose safety promises were judged; a given group is not touched without consent, is held to what it
-//! claims, and is left undamaged however the drill ends.
+//! `quorumlog drill`, run as an operator runs it.
+//!
+//! A drill on a temporary group produces a report with measurements and a verdict on each safety
+//! guarantee. An external cluster is not touched without consent, and its faults are undone however
+//! the drill ends.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::common::{Cluster, Setup};
 
-/// Runs a drill on loopback, whoever runs the test, and gives its report.
+/// Runs a drill and returns its report. It uses loopback, so that it needs no privileges.
 fn drill(words: &[&str], out: &Path) -> (Output, Report) {
     let output = Command::new(env!("CARGO_BIN_EXE_quorumlog"))
         .arg("drill")
@@ -36,7 +38,8 @@ fn text(output: &Output) -> String {
     )
 }
 
-/// What is promised whatever the machine's speed. How long writes may be away is judged on a machine of one's own.
+/// Asserts the guarantees that do not depend on the machine's speed. Downtime limits need a
+/// dedicated machine.
 fn safety_held(drill: &Drill, output: &Output) {
     let of_speed = |id: &str| matches!(id, "rto" | "unnoticed");
     for promise in drill.promises.iter().filter(|one| !of_speed(&one.id)) {
@@ -50,7 +53,8 @@ fn safety_held(drill: &Drill, output: &Output) {
 }
 
 #[test]
-fn a_drill_of_killed_leaders_reports_its_downtime_and_that_nothing_is_lost() {
+#[ignore = "slow; run by .ci/run"]
+fn the_leader_kill_drill_reports_downtime_and_no_loss() {
     let out = tempfile::tempdir().expect("a directory");
     let (output, report) = drill(&["leader-kill", "--repeat", "2"], out.path());
     let drill = &report.drills[0];
@@ -83,7 +87,8 @@ fn a_drill_of_killed_leaders_reports_its_downtime_and_that_nothing_is_lost() {
 }
 
 #[test]
-fn a_drill_of_a_lost_majority_sees_every_write_refused_by_the_contract() {
+#[ignore = "slow; run by .ci/run"]
+fn the_majority_loss_drill_sees_every_write_refused() {
     let out = tempfile::tempdir().expect("a directory");
     let (output, report) = drill(&["majority-loss", "--repeat", "1"], out.path());
     let drill = &report.drills[0];
@@ -97,7 +102,7 @@ fn a_drill_of_a_lost_majority_sees_every_write_refused_by_the_contract() {
 }
 
 #[test]
-fn a_given_group_is_told_the_plan_and_not_touched_without_consent() {
+fn a_drill_prints_its_plan_and_does_not_touch_an_external_cluster_without_consent() {
     let dir = tempfile::tempdir().expect("a directory");
     let touched = dir.path().join("touched");
     let file = dir.path().join("group.conf");
@@ -124,7 +129,7 @@ fn a_given_group_is_told_the_plan_and_not_touched_without_consent() {
     assert!(!touched.exists(), "a command was run without consent");
 }
 
-/// A file that tells how to pause and resume the nodes.
+/// Writes a cluster description with commands that pause and resume the nodes.
 fn file_of(cluster: &Cluster) -> PathBuf {
     let lines: String = (0..cluster.len())
         .map(|at| {
@@ -139,7 +144,8 @@ fn file_of(cluster: &Cluster) -> PathBuf {
     file
 }
 
-/// A drill that pauses the leader of a given group, in a process group of its own as a terminal starts it.
+/// Builds a drill command that pauses the cluster's leader. It runs in its own process group, as it
+/// does in a terminal.
 fn pause_leader_of(cluster: &Cluster, out: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
     command
@@ -154,7 +160,7 @@ fn pause_leader_of(cluster: &Cluster, out: &Path) -> Command {
     command
 }
 
-/// Does any node stand still (SIGSTOP)?
+/// Returns whether any node is paused by SIGSTOP.
 fn is_any_paused(cluster: &Cluster) -> bool {
     (0..cluster.len()).any(|at| {
         let path = format!("/proc/{}/status", cluster.pid(at));
@@ -164,7 +170,7 @@ fn is_any_paused(cluster: &Cluster) -> bool {
 }
 
 #[tokio::test]
-async fn an_interrupted_drill_mends_the_group_that_it_was_given() {
+async fn an_interrupted_drill_undoes_its_fault() {
     let cluster = Cluster::start().await;
     let out = tempfile::tempdir().expect("a directory");
     let drill = pause_leader_of(&cluster, out.path())
@@ -172,10 +178,13 @@ async fn an_interrupted_drill_mends_the_group_that_it_was_given() {
         .expect("the program");
     let begun = Instant::now();
     while !is_any_paused(&cluster) {
-        assert!(begun.elapsed() < Duration::from_secs(60), "nothing is done");
+        assert!(
+            begun.elapsed() < Duration::from_secs(60),
+            "no node was paused"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    // As Ctrl-C does it: to the drill and to everything that it started in its group.
+    // Like Ctrl-C, signal the drill's whole process group.
     kill_process_group(Pid::from_child(&drill), Signal::INT).expect("a signal");
     let output = drill.wait_with_output().expect("the drill's end");
     assert!(!is_any_paused(&cluster), "{}", text(&output));
@@ -184,7 +193,8 @@ async fn an_interrupted_drill_mends_the_group_that_it_was_given() {
 }
 
 #[tokio::test]
-async fn followers_that_answer_no_reads_are_not_said_to_have_everything() {
+#[ignore = "slow; run by .ci/run"]
+async fn a_drill_skips_the_replica_check_when_followers_serve_no_reads() {
     let setup = Setup::default().with("slaveReadEnable", "false");
     let cluster = Cluster::start_with(setup).await;
     let out = tempfile::tempdir().expect("a directory");

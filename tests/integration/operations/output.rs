@@ -1,4 +1,4 @@
-//! Where a node's lines go, when nothing can take them.
+//! Log output that cannot be written.
 
 use std::fs::OpenOptions;
 use std::process::{Command, Stdio};
@@ -11,14 +11,15 @@ use crate::common::free_port;
 
 const SERVES_WITHIN: Duration = Duration::from_secs(20);
 
-/// A log file on a full disk must not end the node: it has writes to refuse and reads to serve.
+/// A log file on a full disk must not stop the node, which still has to serve reads and reject
+/// writes.
 #[tokio::test]
 async fn a_node_serves_though_its_output_cannot_be_written() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let port = free_port();
     let conf = dir.path().join("broker.conf");
     let store = dir.path().join("store");
-    // The unknown key makes a warning before the doors open.
+    // The unknown key causes a warning before the listeners open.
     let text = format!(
         "brokerName=b\nbrokerIP1=127.0.0.1\nlistenPort={port}\nnamesrvListenPort={}\n\
          storePathRootDir={}\nunknownKey=1\n",
@@ -48,7 +49,7 @@ async fn a_node_serves_though_its_output_cannot_be_written() {
             store.join("vote").exists() && TcpStream::connect(("127.0.0.1", port)).await.is_ok();
         ended = process.try_wait().expect("the node's state");
     }
-    // The line that says where it serves comes after the doors are open: it must have survived that as well.
+    // The node logs its addresses after the listeners open, and must survive that write too.
     if ended.is_none() {
         sleep(Duration::from_millis(500)).await;
         ended = process.try_wait().expect("the node's state");

@@ -1,4 +1,4 @@
-//! The scenarios that take seconds, run as `chaos` runs them.
+//! The smoke tier of the chaos scenarios, which take seconds each.
 
 use std::path::Path;
 
@@ -6,7 +6,8 @@ use quorumlog_chaos::checker;
 use quorumlog_chaos::scenario::{self, Runner, Tier, Verdict};
 
 #[test]
-fn the_scenarios_of_the_smoke_tier_are_valid() {
+#[ignore = "slow; run by .ci/run"]
+fn the_smoke_scenarios_pass() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let server = Path::new(env!("CARGO_BIN_EXE_quorumlog")).to_owned();
     let mut runner = Runner::new(server, dir.path().to_owned(), None);
@@ -17,7 +18,7 @@ fn the_scenarios_of_the_smoke_tier_are_valid() {
         let record = runner.run(&scenario, 1).expect("a recorded run");
         assert_eq!(record.verdict, Verdict::Held, "{record:#?}");
         assert_eq!(record.coverage.dumps, scenario.nodes, "{record:#?}");
-        // What the run left is enough to judge it again, and is held to the same floor.
+        // The run's directory is enough to repeat the check, with the same minimum coverage.
         let again = checker::run_dir(&record.dir).expect("a run's directory");
         assert!(again.is_green(), "{again}");
         assert_eq!(again.coverage, record.coverage);

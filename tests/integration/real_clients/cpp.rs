@@ -1,6 +1,7 @@
-//! The C++ client: sends, push consumption by tag, and orderly consumption, through a kill of the leader.
-//! Property: nothing acknowledged is missing, nothing is delivered out of order within a queue, a message
-//! is stored twice only if the result of its send was unknown.
+//! The C++ client across a leader kill: sends, push consumption by tag, and orderly consumption.
+//!
+//! No acknowledged message is missing, each queue is delivered in order, and a message is stored
+//! twice only if the result of its send was unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,8 +13,8 @@ use super::script::Script;
 use crate::common::Cluster;
 
 const PATIENCE: Duration = Duration::from_secs(90);
-/// Sends before the kill, and after it.
-const SOME: usize = 400;
+/// Number of acknowledged sends in each phase of a test.
+const PROGRESS: usize = 400;
 
 fn name_servers(cluster: &Cluster) -> String {
     let addresses: Vec<String> = (0..cluster.len())
@@ -45,27 +46,27 @@ fn longest_gap(rows: &[Value]) -> Duration {
     Duration::from_secs_f64(longest)
 }
 
-/// Now, on the clock that the scripts report by, seconds.
+/// Returns the current time in seconds on the monotonic clock, which the scripts also use.
 fn now() -> f64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     now.tv_sec as f64 + now.tv_nsec as f64 / 1e9
 }
 
-/// Kills the leader with SIGKILL between `SOME` acknowledged sends and `SOME` more, restarts it, and waits
-/// for `SOME` more. Returns when it was killed.
+/// Kills the leader with SIGKILL between `PROGRESS` acknowledged sends and `PROGRESS` more, restarts it, and waits
+/// for `PROGRESS` more. Returns when it was killed.
 async fn kill_leader_under(cluster: &mut Cluster, producer: &mut Script) -> f64 {
-    producer.wait(PATIENCE, |rows| acknowledged(rows).len() >= SOME);
+    producer.wait(PATIENCE, |rows| acknowledged(rows).len() >= PROGRESS);
     let leader = cluster.leader().await;
     let killed = now();
     cluster.kill(&[leader]);
-    producer.wait(PATIENCE, |rows| acknowledged(rows).len() >= 2 * SOME);
+    producer.wait(PATIENCE, |rows| acknowledged(rows).len() >= 2 * PROGRESS);
     cluster.restart_dead().await;
-    producer.wait(PATIENCE, |rows| acknowledged(rows).len() >= 3 * SOME);
+    producer.wait(PATIENCE, |rows| acknowledged(rows).len() >= 3 * PROGRESS);
     killed
 }
 
-/// Sends one of whose attempts has an unknown result: those that failed, and the one under way when the
-/// leader died, which the client tries again by itself.
+/// Returns the keys of sends that had an attempt with an unknown result: failed sends, and the send
+/// in flight at the kill, which the client retries automatically.
 fn unknown(sent: &[Value], killed: f64) -> BTreeSet<&str> {
     let under_way = |row: &Value| {
         let (began, ended) = (row["began"].as_f64(), row["ended"].as_f64());
@@ -77,9 +78,8 @@ fn unknown(sent: &[Value], killed: f64) -> BTreeSet<&str> {
         .collect()
 }
 
-/// A message was stored twice only if a result was unknown, and then under another id: this client gives
-/// each attempt of a send an id of its own, so the broker cannot tell a retry from a new message. The same id
-/// is never stored twice.
+/// Asserts that a message is stored twice only after an unknown result, and never with the same ID.
+/// This client uses a new ID for each attempt, so the broker cannot deduplicate its retries.
 fn check_duplicates(sent: &[Value], killed: f64, delivered: &[Value]) {
     let unknown = unknown(sent, killed);
     let mut places: BTreeMap<&str, BTreeMap<(i64, i64), &str>> = BTreeMap::new();
@@ -195,7 +195,7 @@ async fn the_cpp_client_consumes_in_order_through_a_leader_kill() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Java, Python and root; run by .ci/run"]
-async fn a_delivery_that_fails_in_the_cpp_client_comes_again() {
+async fn a_failed_delivery_to_the_cpp_client_is_retried() {
     let cluster = Cluster::start().await;
     cluster.create_topic("cpp_retry", 2).await;
     let home = cluster.dir().to_owned();
@@ -227,8 +227,8 @@ async fn a_delivery_that_fails_in_the_cpp_client_comes_again() {
     consumer.finish();
 }
 
-/// Within a queue offsets only grow, and the sequence numbers of each key never go back. (A retry may go to another
-/// queue: that is the client's choice. Whether a message may be there twice is for [`check_duplicates`].)
+/// Asserts that within a queue, offsets increase and the sequence numbers of each key never
+/// decrease. The client may send a retry to another queue. [`check_duplicates`] checks duplicates.
 fn check_order(delivered: &[Value]) {
     let mut newest: BTreeMap<i64, i64> = BTreeMap::new();
     let mut sequence: BTreeMap<(i64, i64), i64> = BTreeMap::new();

@@ -1,49 +1,51 @@
-//! Compares what clients were told, request by request, with what is in the queues. Knows nothing of keys: two
-//! requests with the same message are two messages.
+//! Checks the result of each send request against the contents of the queues. Keys are ignored: two
+//! requests with the same message count as two messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Where a message is.
+/// Location of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     pub queue: i32,
     pub offset: i64,
-    /// In the commit log; an offset message id names it.
+    /// Position in the commit log, as encoded in an offset message ID.
     pub position: i64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum Outcome {
     Ok(Place),
     Refused,
-    /// It may be stored, once.
+    /// The message may be stored, at most once.
     Unknown,
 }
 
 #[derive(Clone, Debug)]
 pub struct Request {
     pub body: String,
-    pub told: Told,
+    pub told: Outcome,
 }
 
-/// What is wrong; `queues` has the bodies of all that consumers get.
+/// Returns all inconsistencies. `queues` holds the body of every message that consumers can read.
 pub fn faults(requests: &[Request], queues: &BTreeMap<Place, String>) -> Vec<String> {
     let mut faults = Vec::new();
     let mut taken = BTreeSet::new();
-    // How many messages with a body there may be.
+    // Maximum number of stored messages with each body.
     let mut allowed: BTreeMap<&str, usize> = BTreeMap::new();
     for Request { body, told } in requests {
-        if *told != Told::Refused {
+        if *told != Outcome::Refused {
             *allowed.entry(body).or_default() += 1;
         }
-        let Told::Ok(place) = told else { continue };
+        let Outcome::Ok(place) = told else { continue };
         match queues.get(place) {
             None => faults.push(format!("{body:?} is not at {place:?}")),
             Some(other) if other != body => {
                 faults.push(format!("{body:?} is not at {place:?}, but {other:?}"));
             }
             Some(_) if !taken.insert(place) => {
-                faults.push(format!("{place:?} was told for two requests of {body:?}"));
+                faults.push(format!(
+                    "{place:?} was returned for two requests of {body:?}"
+                ));
             }
             Some(_) => {}
         }
@@ -76,15 +78,15 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_lie_is_found() {
-        let ok = |offset| Told::Ok(place(offset));
+    fn each_kind_of_inconsistency_is_found() {
+        let ok = |offset| Outcome::Ok(place(offset));
         let elsewhere = Place {
             position: 7,
             ..place(0)
         };
-        let (refused, unknown) = (Told::Refused, Told::Unknown);
-        // Requests, the bodies in the queue, and a word of the only fault.
-        type Case<'a> = (&'a [(&'a str, Told)], &'a [&'a str], Option<&'a str>);
+        let (refused, unknown) = (Outcome::Refused, Outcome::Unknown);
+        // Requests, the bodies in the queue, and part of the expected fault's text.
+        type Case<'a> = (&'a [(&'a str, Outcome)], &'a [&'a str], Option<&'a str>);
         let cases: [Case; 11] = [
             (&[("a", ok(0)), ("a", ok(1))], &["a", "a"], None),
             (&[("a", unknown), ("b", refused)], &[], None),
@@ -92,7 +94,7 @@ mod tests {
             (&[("a", ok(0)), ("b", ok(0))], &["a"], Some("but \"a\"")),
             (&[("a", ok(0)), ("a", ok(0))], &["a"], Some("two requests")),
             (&[("a", ok(0))], &[], Some("is not at")),
-            (&[("a", Told::Ok(elsewhere))], &["a"], Some("is not at")),
+            (&[("a", Outcome::Ok(elsewhere))], &["a"], Some("is not at")),
             (&[("a", refused)], &["a"], Some("by 0 requests")),
             (
                 &[("a", ok(0)), ("a", refused)],

@@ -1,6 +1,8 @@
-//! The Java client reuses `Message` objects, sends them side by side and tries again, by itself and by its program, while
-//! leaders are killed and cut off. Property: every OK is a message of its own, where the OK said; no refused request is
-//! stored.
+//! The Java client under leader kills and partitions. It reuses `Message` objects, sends
+//! concurrently, and retries both automatically and in application code.
+//!
+//! Each successful send must be a distinct message at the reported location, and no refused send
+//! may be stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,27 +15,27 @@ use quorumlog_chaos::wire::{Frame, Pull, SendOutcome, classify};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::history::{Place, Request, Told, faults};
+use super::history::{Outcome, Place, Request, faults};
 use super::script::{Script, java_libraries};
 
 const TOPIC: &str = "java_history";
 const QUEUES: i32 = 4;
-/// Five kills of the leader and one isolation each. `JAVA_ROUNDS` replaces it.
+/// Number of rounds, each with five leader kills and one partition. `JAVA_ROUNDS` overrides it.
 const ROUNDS: usize = 1;
 /// Longer than an election.
 const CUT_FOR: Duration = Duration::from_secs(3);
-/// Longer than the group tries to find out what became of a send.
+/// Longer than a node waits for the outcome of a send.
 const NO_MAJORITY_FOR: Duration = Duration::from_secs(4);
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Acknowledged requests between two faults.
-const SOME: usize = 500;
+const PROGRESS: usize = 500;
 
 type Result<T> = std::result::Result<T, ClusterError>;
 
 #[test]
 #[ignore = "needs Java, Python and root; run by .ci/run"]
-fn what_the_java_client_is_told_is_true() {
-    // The namespaces do not reach Maven's repository.
+fn send_results_of_the_java_client_match_the_stored_messages() {
+    // Fetch the libraries first, because the network namespaces cannot reach Maven's repository.
     java_libraries();
     let site = Site::create(Placement::Namespaces, 3).expect("network namespaces (needs root)");
     let site = Arc::new(site);
@@ -45,7 +47,7 @@ fn what_the_java_client_is_told_is_true() {
 async fn run(site: &Arc<Site>) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let server = Path::new(env!("CARGO_BIN_EXE_quorumlog"));
-    // As it is by default: with it a `Message` object that is sent again is taken for a retry.
+    // This is the default. With deduplication, a reused `Message` object would count as a retry.
     let setup = Setup::new(server, dir.path()).with("brokerDeduplication", "false");
     let mut cluster = Cluster::start(site, &setup).await?;
     cluster.create_topic(TOPIC, QUEUES).await?;
@@ -73,7 +75,7 @@ async fn run(site: &Arc<Site>) -> Result<()> {
     }
     let rows = client.finish();
     let requests: Vec<Request> = rows.iter().map(request).collect();
-    // Whatever is still on its way has been stored by then, or never will be.
+    // After this delay, every in-flight send is either stored or discarded.
     sleep(NO_MAJORITY_FOR).await;
     let queues = read_all(&cluster).await?;
     println!(
@@ -84,12 +86,12 @@ async fn run(site: &Arc<Site>) -> Result<()> {
     );
     let faults = faults(&requests, &queues);
     assert!(faults.is_empty(), "{} faults: {faults:#?}", faults.len());
-    let unknown = |request: &Request| request.told == Told::Unknown;
+    let unknown = |request: &Request| request.told == Outcome::Unknown;
     assert!(requests.iter().any(unknown), "no outcome was unknown");
     Ok(())
 }
 
-/// SIGKILL to the leader and `others` more; they start again after `down`.
+/// Kills the leader and `others` more nodes, and restarts them after `down`.
 async fn kill_leader(cluster: &mut Cluster, others: usize, down: Duration) -> Result<()> {
     let leader = cluster.leader().await?;
     let dead: Vec<usize> = (leader..=leader + others).map(|at| at % 3).collect();
@@ -98,14 +100,14 @@ async fn kill_leader(cluster: &mut Cluster, others: usize, down: Duration) -> Re
     cluster.restart_dead().await
 }
 
-/// Clients still reach the leader, the other nodes do not.
+/// Partitions the leader from its peers for a while. Clients can still reach it.
 async fn isolate_leader(cluster: &mut Cluster) -> Result<()> {
     let leader = cluster.leader().await?;
     let site = cluster.site().clone();
     let network = site.network().expect("the nodes are in namespaces");
     network.cut(&isolated(leader, 3))?;
     sleep(CUT_FOR).await;
-    assert!(network.dropped()? > 0, "the cut has cut nothing");
+    assert!(network.dropped()? > 0, "the partition dropped no packet");
     network.remove_cuts()?;
     cluster.wait_serving().await
 }
@@ -114,7 +116,7 @@ fn wait_acknowledged(client: &mut Script) {
     let before = client.catch_up();
     client.wait(PATIENCE, |rows| {
         let new = rows[before..].iter();
-        new.filter(|row| row["reply"]["code"] == 0).count() >= SOME
+        new.filter(|row| row["reply"]["code"] == 0).count() >= PROGRESS
     });
 }
 
@@ -127,19 +129,19 @@ fn request(row: &Value) -> Request {
         }
     };
     let told = match outcome {
-        Some(SendOutcome::Ok(stored)) => Told::Ok(Place {
+        Some(SendOutcome::Ok(stored)) => Outcome::Ok(Place {
             queue: stored.queue,
             offset: stored.offset,
             position: stored.position.expect("an offset message id"),
         }),
-        Some(SendOutcome::Fail { .. }) => Told::Refused,
-        Some(SendOutcome::Info { .. }) | None => Told::Unknown,
+        Some(SendOutcome::Fail { .. }) => Outcome::Refused,
+        Some(SendOutcome::Info { .. }) | None => Outcome::Unknown,
     };
     let body = row["body"].as_str().expect("a body").to_owned();
     Request { body, told }
 }
 
-/// Everything that a consumer gets.
+/// Returns the body of every message that a consumer can read.
 async fn read_all(cluster: &Cluster) -> Result<BTreeMap<Place, String>> {
     let leader = cluster.leader().await?;
     let connection = cluster.connect(leader).await?;
@@ -163,10 +165,11 @@ async fn read_all(cluster: &Cluster) -> Result<BTreeMap<Place, String>> {
     Ok(queues)
 }
 
-/// How many requests ended in which way.
+/// Summarises the number of requests per result.
 fn counts(rows: &[Value], requests: &[Request]) -> String {
     let sends: BTreeSet<_> = rows.iter().map(|row| row["send"].as_i64()).collect();
-    let count = |wanted: fn(&Told) -> bool| requests.iter().filter(|it| wanted(&it.told)).count();
+    let count =
+        |wanted: fn(&Outcome) -> bool| requests.iter().filter(|it| wanted(&it.told)).count();
     let mut replies: BTreeMap<String, usize> = BTreeMap::new();
     for row in rows {
         let remark = row["reply"]["remark"].as_str().unwrap_or_default();
@@ -179,8 +182,8 @@ fn counts(rows: &[Value], requests: &[Request]) -> String {
         "{} requests of {} sends: {} OK, {} refused, {} unknown (replies: {replies:?})",
         requests.len(),
         sends.len(),
-        count(|told| matches!(told, Told::Ok(_))),
-        count(|told| *told == Told::Refused),
-        count(|told| *told == Told::Unknown)
+        count(|told| matches!(told, Outcome::Ok(_))),
+        count(|told| *told == Outcome::Refused),
+        count(|told| *told == Outcome::Unknown)
     )
 }

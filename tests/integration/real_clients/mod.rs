@@ -1,5 +1,5 @@
-//! Unmodified clients against a group of real processes, through the leader's death. The C++ client comes
-//! as a Python wheel, the Java client as jars; both are installed below the target directory.
+//! Unmodified RocketMQ clients against real broker processes, across failovers. The C++ client (a
+//! Python wheel) and the Java client are installed below the target directory.
 
 mod cpp;
 mod history;

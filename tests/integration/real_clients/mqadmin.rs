@@ -1,4 +1,4 @@
-//! The quick start of the classic pair, and a group without its majority, looked at with RocketMQ's own `mqadmin`.
+//! Output of RocketMQ's `mqadmin` for a master with a slave, and for a group without a majority.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ fn mqadmin(home: &std::path::Path, arguments: &[&str]) -> String {
     told
 }
 
-/// Cells of the rows in which the first cells are these.
+/// Returns the cells of each output row whose first cell is `first`.
 fn rows<'a>(told: &'a str, first: &str) -> Vec<Vec<&'a str>> {
     let cells = told.lines().map(|line| line.split_whitespace().collect());
     let cells = cells.filter(|cells: &Vec<&str>| cells.first() == Some(&first));
@@ -89,7 +89,7 @@ async fn mqadmin_shows_the_master_and_its_slave() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Java, Python and root; run by .ci/run"]
-async fn mqadmin_tells_the_lag_without_a_majority() {
+async fn mqadmin_reports_the_lag_without_a_majority() {
     let mut cluster = Cluster::start().await;
     let left = cluster.leader().await;
     let name_server = cluster.name_server(left).to_string();

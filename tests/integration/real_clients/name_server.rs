@@ -1,5 +1,5 @@
-//! A group that registers with RocketMQ's own name server: an unmodified client that knows no other one finds the leader, and
-//! its successor.
+//! Registration with RocketMQ's own name server. A client that uses only that name server finds the
+//! leader, and the next leader after a failover.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ struct RocketMq(Child);
 
 impl Drop for RocketMq {
     fn drop(&mut self) {
-        // It may have ended by itself; both calls fail then.
+        // Both calls fail if the process has already exited.
         let _ended = self.0.kill();
         let _ended = self.0.wait();
     }
@@ -46,7 +46,7 @@ fn start(class: &str, keys: &str, dir: &std::path::Path) -> RocketMq {
     RocketMq(process.expect("java"))
 }
 
-/// The topic's route, once it names this address as the leader's.
+/// Waits until the topic's route lists `leader` as the master, and returns the route.
 async fn route_to(name_server: &Connection, leader: &str) -> Route {
     let begun = Instant::now();
     loop {
@@ -87,7 +87,7 @@ async fn a_real_name_server_knows_the_leader_and_its_successor() {
         sleep(Duration::from_millis(100)).await;
     };
     let mut route = route_to(&name_server, &cluster.address(leader).to_string()).await;
-    // Each name is registered by itself.
+    // Each broker name is registered separately.
     while route.broker_datas.len() < 4 {
         assert!(begun.elapsed() < PATIENCE, "{route:?}");
         sleep(Duration::from_millis(20)).await;
@@ -110,7 +110,7 @@ async fn a_real_name_server_knows_the_leader_and_its_successor() {
         "the name server knows the next leader {:?} after the kill",
         killed.elapsed()
     );
-    // The dead node's front goes, too.
+    // The dead node's write front is also removed from the route.
     while name_server
         .route(TOPIC)
         .await
@@ -136,7 +136,7 @@ async fn shares_a_topic_with_a_real_broker(
     name_server: &Connection,
     dir: &std::path::Path,
 ) {
-    // It listens two ports below, too.
+    // The broker also listens on `port - 2`.
     let port = free_port() + 2;
     let keys = format!(
         "brokerName=real\nbrokerIP1=127.0.0.1\nlistenPort={port}\nhaListenPort=0\nnamesrvAddr={}\ntimerWheelEnable=false\n",
@@ -164,7 +164,7 @@ async fn shares_a_topic_with_a_real_broker(
             .broker(BROKER)
             .is_some()
     );
-    // A client asks any one broker for its queues.
+    // A client may query any one broker for its queue assignment.
     let query = json!({"topic": TOPIC, "consumerGroup": "g", "clientId": "c", "messageModel": "BROADCASTING"});
     let assigned = retry(PATIENCE, Duration::from_millis(100), async || {
         let reply = cluster

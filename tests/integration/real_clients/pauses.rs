@@ -1,5 +1,6 @@
-//! Nodes die at random under a Java push consumer with default settings: how long it stands still, all in all, with and without
-//! reads from followers. Nothing is missed, and nothing comes out of order.
+//! Node kills under a Java push consumer with default settings. Measures the consumer's total
+//! pause, with and without reads from followers, and checks that it receives every message in
+//! order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,17 +15,17 @@ use crate::common::{Cluster, Setup};
 
 const TOPIC: &str = "pauses";
 const QUEUES: i32 = 4;
-/// `KILLS` replaces it.
+/// Number of kills. The environment variable `KILLS` overrides it.
 const KILLS: usize = 1;
 /// The client asks for routes every 30 s.
 const BETWEEN_KILLS: Duration = Duration::from_secs(40);
-/// Longer than any message needs while nothing is wrong.
+/// Delivery gaps above this duration count as pauses.
 const PAUSE: Duration = Duration::from_millis(500);
 const PATIENCE: Duration = Duration::from_secs(90);
-/// The nodes that die, drawn once.
+/// Order in which nodes are killed, a fixed random sequence.
 const VICTIMS: [usize; 10] = [1, 0, 2, 2, 0, 1, 0, 2, 1, 0];
 
-/// Sends a message to each queue in turn until it is told to stop; how many were stored.
+/// Sends to the queues in turn until `stopped` is set, and returns the bodies that were stored.
 async fn produce(cluster: &Mutex<Cluster>, stopped: &AtomicBool) -> Vec<String> {
     let mut stored = Vec::new();
     let mut number = 0;
@@ -47,13 +48,14 @@ async fn produce(cluster: &Mutex<Cluster>, stopped: &AtomicBool) -> Vec<String> 
     stored
 }
 
-/// Kills a node, watches the consumer, and starts the node again; the sum of the pauses of all queues.
+/// Kills and restarts a node `kills` times, and returns the sum of the delivery pauses of all
+/// queues.
 async fn kill_and_watch(cluster: &Mutex<Cluster>, consumer: &mut Script, kills: usize) -> Duration {
     // The consumer balances its queues every 20 s at first.
     sleep(Duration::from_secs(25)).await;
     let mut pauses = Duration::ZERO;
     let mut seen = consumer.catch_up();
-    // Of each queue: one may stand still while the others go on.
+    // Tracked per queue, because one queue may stall while the others continue.
     let mut last = [Instant::now(); QUEUES as usize];
     for round in 0..kills {
         cluster.lock().await.kill(&[VICTIMS[round % VICTIMS.len()]]);
@@ -92,7 +94,7 @@ async fn wait_for_all(consumer: &mut Script, stored: &[String]) {
     }
 }
 
-/// The first delivery of each message comes in the order of its queue.
+/// Asserts that first deliveries are in queue order.
 fn assert_in_order(rows: &[serde_json::Value]) {
     let mut reached: BTreeMap<u64, i64> = BTreeMap::new();
     let mut delivered = BTreeSet::new();
@@ -138,6 +140,6 @@ async fn consumers_miss_nothing_when_nodes_die() {
     let kills = kills.map_or(KILLS, |kills| kills.parse().expect("a number"));
     let (with, without) = tokio::join!(sum_of_pauses(true, kills), sum_of_pauses(false, kills));
     println!(
-        "{kills} deaths: a queue stood still for {with:?} with reads from followers, for {without:?} without"
+        "{kills} deaths: a queue was paused for {with:?} with reads from followers, for {without:?} without"
     );
 }

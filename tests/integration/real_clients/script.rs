@@ -1,4 +1,5 @@
-//! Client programs as child processes that report by JSON lines and stop when their input ends.
+//! Runs client programs as child processes. A program reports in JSON lines, and exits when its
+//! standard input closes.
 
 use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader};
@@ -10,11 +11,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// The Python of a virtual environment that has the client installed. Made once a build directory.
+/// Returns the Python of a virtual environment with the C++ client. The environment is created once
+/// per build directory.
 pub fn python() -> PathBuf {
     static MADE: OnceLock<PathBuf> = OnceLock::new();
     static MAKING: Mutex<()> = Mutex::new(());
-    let _making = MAKING.lock().expect("nobody panics while installing");
+    let _making = MAKING.lock().expect("no panic while installing");
     MADE.get_or_init(|| {
         let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("cpp-client");
         let python = dir.join("bin/python");
@@ -37,10 +39,11 @@ pub fn python() -> PathBuf {
     .clone()
 }
 
-/// The jars of the Java client, of RocketMQ's name server and of `mqadmin`, for a class path. Fetched once a build directory.
+/// Returns the class path of RocketMQ's client, name server and `mqadmin`. The jars are fetched
+/// once per build directory.
 pub fn java_libraries() -> PathBuf {
     static FETCHING: Mutex<()> = Mutex::new(());
-    let _fetching = FETCHING.lock().expect("nobody panics while fetching");
+    let _fetching = FETCHING.lock().expect("no panic while fetching");
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("java");
     let (asked_for, fetched) = (scripts().join("pom.xml"), dir.join("pom.xml"));
     let asked_for_text = std::fs::read(&asked_for).expect("the list of libraries");
@@ -73,7 +76,7 @@ fn run(command: &mut Command) {
     );
 }
 
-/// A running script and what it has reported so far.
+/// A running client program and its reports so far.
 pub struct Script {
     process: Child,
     input: Option<ChildStdin>,
@@ -89,7 +92,7 @@ impl Script {
         Script::start(command.args(arguments))
     }
 
-    /// The same for a Java program of one file.
+    /// Starts a single-file Java program. Logs of the client itself go to `home`.
     pub fn java(name: &str, arguments: &[&str], home: &Path) -> Script {
         let mut user_home = OsString::from("-Duser.home=");
         user_home.push(home);
@@ -99,7 +102,7 @@ impl Script {
         Script::start(command.args(arguments))
     }
 
-    /// Starts a program and waits until it says that its client has started.
+    /// Starts a program and waits until it reports that its client has started.
     fn start(command: &mut Command) -> Script {
         let mut process = command
             .stdin(Stdio::piped())
@@ -132,13 +135,13 @@ impl Script {
         script
     }
 
-    /// Takes in what was reported so far. Returns how much that is.
+    /// Collects pending reports without blocking, and returns the total number of reports.
     pub fn catch_up(&mut self) -> usize {
         self.rows.extend(self.lines.try_iter());
         self.rows.len()
     }
 
-    /// Waits until what was reported satisfies `enough`.
+    /// Waits until the reports satisfy `enough`. Panics after `within`.
     pub fn wait(&mut self, within: Duration, enough: impl Fn(&[Value]) -> bool) {
         let begun = Instant::now();
         while !enough(&self.rows) {
@@ -163,7 +166,7 @@ impl Script {
         }
     }
 
-    /// Ends the script's input, waits for its end, and returns everything it reported.
+    /// Closes the program's input, waits until it is done, and returns all its reports.
     pub fn finish(mut self) -> Vec<Value> {
         drop(self.input.take());
         self.wait(Duration::from_secs(60), |rows| {
@@ -176,7 +179,7 @@ impl Script {
 
 impl Drop for Script {
     fn drop(&mut self) {
-        // It has usually ended by itself; both calls fail then.
+        // Both calls fail if the process has already exited.
         let _ended = self.process.kill();
         let _ended = self.process.wait();
     }

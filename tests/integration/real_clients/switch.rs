@@ -1,4 +1,4 @@
-//! The manual switch of a master and its slave under the Java client: nothing that it was told is stored is missing.
+//! Manual promotions under load from the Java client. No acknowledged message may be missing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use crate::common::pair::Pair;
 
 const TOPIC: &str = "switched";
 const QUEUES: i32 = 4;
-/// `SWITCHES` replaces it.
+/// Number of promotions. The environment variable `SWITCHES` overrides it.
 const ROUNDS: usize = 2;
 const PATIENCE: Duration = Duration::from_secs(90);
 /// Acknowledged requests between two switches.
-const SOME: usize = 300;
+const PROGRESS: usize = 300;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Java, Python and root; run by .ci/run"]
@@ -32,11 +32,12 @@ async fn nothing_acknowledged_is_missing_after_switches() {
         let before = client.catch_up();
         client.wait(PATIENCE, |rows| {
             let new = rows[before..].iter();
-            new.filter(|row| row["reply"]["code"] == 0).count() > SOME
+            new.filter(|row| row["reply"]["code"] == 0).count() > PROGRESS
         });
         let (old, new) = (round % 2, (round + 1) % 2);
         pair.until_filled(new).await;
-        // Every third one stands still, and believes afterwards that it is the master.
+        // Every third master is paused instead of killed, and resumes believing that it is the
+        // master.
         match round % 3 {
             2 => pair.pause(old),
             _ => pair.kill(old),
@@ -78,7 +79,7 @@ async fn nothing_acknowledged_is_missing_after_switches() {
     let missing: Vec<_> = missing.collect();
     assert!(missing.is_empty(), "{missing:?}");
     println!(
-        "what was cut from the logs is in {} copies",
+        "truncated entries are saved in {} copies",
         pair.cut(0).len() + pair.cut(1).len()
     );
 }

@@ -1,5 +1,6 @@
-//! On how many replicas a message is when its sender hears of it, with RocketMQ's keys for that, and with a follower that is
-//! there, dead, or stands still.
+//! Acknowledgement policy of a Raft group: the number of replicas that store a message before the
+//! send is acknowledged, for RocketMQ's configuration keys and a follower that is up, dead or
+//! paused.
 
 use std::time::{Duration, Instant};
 
@@ -9,11 +10,12 @@ use serde_json::Value;
 use crate::common::{BROKER, Cluster, Setup, free_port};
 
 const TOPIC: &str = "acks";
-/// A node is given up 2.5 s after its last word, and a shortage is waited out for a second.
+/// Time until the loss of a follower has taken effect. A node leaves the in-sync set 2.5 s after
+/// its last response, and the leader waits another second before it rejects sends.
 const SETTLED: Duration = Duration::from_secs(6);
 const CLIENT_LIMIT: Duration = Duration::from_secs(3);
 
-/// What becomes of one of the two followers.
+/// State of one of the two followers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Follower {
     Up,
@@ -21,10 +23,12 @@ enum Follower {
     Paused,
 }
 
-/// What a sender is told: one of these at first, and this once everybody knows of the follower.
-type Told = (&'static [Option<i32>], Option<i32>);
+/// Expected send results: the results allowed right after the fault, and the result once the
+/// in-sync set has changed.
+type Outcome = (&'static [Option<i32>], Option<i32>);
 
-/// Stored with this code; `None`: refused for want of replicas.
+/// Sends a message. Returns the response code if it was stored, or `None` if it was rejected for
+/// lack of replicas.
 async fn send(leader: &Connection, key: &str, waits: &str) -> Option<i32> {
     let message = Message::new(TOPIC, 0, key, key.to_owned()).with_property("WAIT", waits);
     let begun = Instant::now();
@@ -43,7 +47,7 @@ async fn send(leader: &Connection, key: &str, waits: &str) -> Option<i32> {
     }
 }
 
-async fn try_out(keys: &[(&str, &str)], rows: &[(Follower, Told)]) {
+async fn check_results(keys: &[(&str, &str)], rows: &[(Follower, Outcome)]) {
     let setup = keys.iter().fold(Setup::default(), |setup, (key, value)| {
         setup.with(key, value)
     });
@@ -62,7 +66,7 @@ async fn try_out(keys: &[(&str, &str)], rows: &[(Follower, Told)]) {
         }
         let keys = ["first", "later"].map(|when| format!("{number}-{when}"));
         let first = send(&leader, &keys[0], "true").await;
-        // What waits for replicas holds up nothing else.
+        // Sends with WAIT=false are not blocked by a missing replica.
         let alone = ["alone", "alone-through-another"].map(|how| format!("{number}-{how}"));
         let does_not_wait = tokio::join!(
             send(&leader, &alone[0], "false"),
@@ -83,13 +87,13 @@ async fn try_out(keys: &[(&str, &str)], rows: &[(Follower, Told)]) {
             Follower::Dead => cluster.restart_dead().await,
             Follower::Paused => cluster.resume(follower),
         }
-        // It is back: as before.
+        // Sends succeed again once the follower has recovered.
         let back = Instant::now();
         while send(&leader, "again", "true").await != Some(0) {
             assert!(back.elapsed() < Duration::from_secs(30), "{state:?}");
         }
     }
-    // What a status calls stored is there, what was refused is not.
+    // Messages reported as stored exist; rejected messages do not.
     for (key, is_stored) in stored {
         let found = leader.query_messages(TOPIC, &key).await.expect("an answer");
         assert_eq!(!found.is_empty(), is_stored, "{key}");
@@ -101,34 +105,37 @@ const SLAVE_TIMEOUT: Option<i32> = Some(code::FLUSH_SLAVE_TIMEOUT);
 const NO_SLAVE: Option<i32> = Some(code::SLAVE_NOT_AVAILABLE);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_three_replicas_are_waited_for_and_without_one_nothing_is_written() {
+#[ignore = "slow; run by .ci/run"]
+async fn sends_that_require_three_replicas_are_rejected_when_one_is_down() {
     let keys = [("totalReplicas", "3"), ("inSyncReplicas", "3")];
-    let rows: [(Follower, Told); 3] = [
+    let rows: [(Follower, Outcome); 3] = [
         (Follower::Up, (&[STORED], STORED)),
         (Follower::Dead, (&[None], None)),
-        // It is given up while the send waits, or just after.
+        // The follower leaves the in-sync set while the send waits, or just afterwards.
         (Follower::Paused, (&[SLAVE_TIMEOUT, NO_SLAVE], None)),
     ];
-    try_out(&keys, &rows).await;
+    check_results(&keys, &rows).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_fewer_in_sync_fewer_are_enough_where_the_keys_say_so() {
+#[ignore = "slow; run by .ci/run"]
+async fn auto_in_sync_replicas_lowers_the_required_acks() {
     let keys = [
         ("inSyncReplicas", "3"),
         ("minInSyncReplicas", "1"),
         ("enableAutoInSyncReplicas", "true"),
     ];
-    let rows: [(Follower, Told); 2] = [
+    let rows: [(Follower, Outcome); 2] = [
         (Follower::Dead, (&[STORED], STORED)),
         (Follower::Paused, (&[SLAVE_TIMEOUT, STORED], STORED)),
     ];
-    try_out(&keys, &rows).await;
+    check_results(&keys, &rows).await;
 }
 
-/// All three have the same file but for ports and paths: each finds its own address, and keeps it.
+/// The three configurations differ only in ports and paths. Each node finds its own address in
+/// `controllerAddr` and keeps it across restarts.
 #[tokio::test(flavor = "multi_thread")]
-async fn brokers_that_are_their_own_controllers_find_themselves() {
+async fn brokers_find_their_own_address_in_controller_addr() {
     let port = free_port();
     let addresses = format!("127.0.0.1:{port};127.0.0.2:{port};127.0.0.3:{port}");
     let mut setup = Setup::default()
@@ -145,7 +152,7 @@ async fn brokers_that_are_their_own_controllers_find_themselves() {
     }
     let mut cluster = Cluster::start_with(setup).await;
     cluster.create_topic(TOPIC, 1).await;
-    // A node is named once it has told the group how clients reach it.
+    // A node is listed once it has announced its client address to the group.
     let metadata = async |cluster: &Cluster| {
         let begun = Instant::now();
         loop {
@@ -173,7 +180,7 @@ async fn brokers_that_are_their_own_controllers_find_themselves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn operators_see_who_is_in_sync() {
+async fn admin_requests_report_the_in_sync_set() {
     let mut cluster = Cluster::start().await;
     let at = cluster.leader().await;
     let leader = cluster.connect(at).await;

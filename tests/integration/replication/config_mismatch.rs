@@ -1,4 +1,4 @@
-//! Nodes that are configured differently where they must not be.
+//! Detection of settings that must be equal on all nodes but differ.
 
 use std::time::Duration;
 
@@ -6,17 +6,18 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::Cluster;
 
-const TOLD_WITHIN: Duration = Duration::from_secs(20);
+const LOGGED_WITHIN: Duration = Duration::from_secs(20);
 
-/// A copied file with one changed line is the usual mistake; clients would see another broker at each node.
+/// The usual mistake is a copied file with one changed line. Clients would then see different
+/// behaviour on each node.
 #[tokio::test]
-async fn a_node_whose_configuration_differs_from_the_others_says_so() {
+async fn a_configuration_mismatch_is_logged() {
     let mut cluster = Cluster::start().await;
     cluster.restart_with(2, "messageDelayLevel=1s 2s").await;
     let begun = Instant::now();
     let mut said = String::new();
     while !said.contains("configuration mismatch with node n0") {
-        assert!(begun.elapsed() < TOLD_WITHIN, "n2 said only: {said}");
+        assert!(begun.elapsed() < LOGGED_WITHIN, "log of n2: {said}");
         sleep(Duration::from_millis(50)).await;
         said = std::fs::read_to_string(cluster.dir().join("n2.log")).expect("the node's log");
     }

@@ -1,5 +1,5 @@
-//! Configurations of RocketMQ as its documents have them, with nothing changed but ports and paths. Those of masters with slaves that
-//! differ in what senders are told are in `pairs`.
+//! Example configurations from RocketMQ's documentation, unchanged except for ports and paths. The
+//! master/slave examples that differ in their send results are tested in `pairs`.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use crate::common::pair::{Pair, conf, send};
 
 const TOPIC: &str = "configured";
 const PATIENCE: Duration = Duration::from_secs(60);
-/// What every broker needs that runs beside others.
+/// Configuration lines that let several brokers run on one machine.
 const PLACE: &str = "\nlistenPort=LISTEN\nstorePathRootDir=STORE\n";
 
 async fn until_stored(broker: &Connection) {
@@ -22,8 +22,8 @@ async fn until_stored(broker: &Connection) {
     }
 }
 
-/// Three that elect: one dies, and writing goes on; with one left nothing is written. Each is known by its own id when it does not
-/// lead.
+/// Checks a group of three with elections: writes continue after one node dies, and are rejected
+/// when only one node is left. A follower keeps its `brokerId` across the election.
 async fn elects(files: Vec<String>) {
     let mut group = Pair::of_files(files).await;
     let first = group.master_of(3).await;
@@ -76,9 +76,10 @@ async fn a_dledger_group_elects_its_leader() {
     elects((0..3).map(file).collect()).await;
 }
 
-/// Configurations 7 to 10 and 14.
+/// Covers the files 07, 09, 10 and 14 of `tests/conf`.
 #[tokio::test(flavor = "multi_thread")]
-async fn brokers_in_controller_mode_are_their_own_controllers() {
+#[ignore = "slow; run by .ci/run"]
+async fn a_group_in_controller_mode_elects_its_leader() {
     let port = free_port().to_string();
     let more = [
         "09-controller-in-namesrv.conf",
@@ -91,7 +92,7 @@ async fn brokers_in_controller_mode_are_their_own_controllers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_that_are_in_sync_confirm_in_controller_mode() {
+async fn controller_mode_can_wait_for_all_in_sync_replicas() {
     let port = free_port().to_string();
     let file = [
         conf("07-controller.conf").replace("9878", &port),
@@ -107,7 +108,7 @@ async fn all_that_are_in_sync_confirm_in_controller_mode() {
         .await
         .expect("a topic");
     until_stored(&leader).await;
-    // In sync for 2.5 s more: it is waited for, although a majority has the message.
+    // A paused follower stays in sync for 2.5 s, so the send waits although a majority has it.
     let paused = (at + 1) % 3;
     group.pause(paused);
     let begun = Instant::now();
@@ -117,8 +118,8 @@ async fn all_that_are_in_sync_confirm_in_controller_mode() {
     assert!(waited > Duration::from_secs(1), "{told:?} after {waited:?}");
 }
 
-/// The quick start: what operators see of a master and its slave, and configuration 13: the slave serves reads when the master is
-/// gone, and to consumers that are far behind.
+/// Covers RocketMQ's quick start and file 13 of `tests/conf`: the slave serves consumers that are
+/// far behind, and serves all reads when the master is down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slave_serves_reads() {
     let lines = conf("13-reads-from-slaves.conf").replace("=40", "=0");
@@ -134,13 +135,13 @@ async fn a_slave_serves_reads() {
     for key in ["a", "b", "c"] {
         assert_eq!(send(&master, TOPIC, key).await, Some(0));
     }
-    let table = master.runtime_info().await.expect("what it tells");
+    let table = master.runtime_info().await.expect("runtime info");
     assert_eq!(table["slaveFallBehind"], "0", "{table:?}");
     let mut pull = Pull::new("g", TOPIC, 0, 0);
     pull.max_messages = 1;
     let pulled = master.pull(&pull).await.expect("an answer");
     assert_eq!((pulled.code, pulled.suggested), (0, 1));
-    // The slave hears with the next heartbeat that the last message counts.
+    // The slave learns from the next heartbeat that the last message is committed.
     sleep(Duration::from_millis(500)).await;
     pair.kill(0);
     let slave = pair.connect(1).await;

@@ -1,7 +1,9 @@
-//! A node is down while messages are acknowledged by the other two; one of those loses its directory, the
-//! other dies. Property: the two that are left, one that lacks the messages and one that is empty, serve
-//! nothing; when the node that has the messages is back, every one is there, the empty node is filled, and
-//! it votes again.
+//! Loss of a data directory while another node is out of date.
+//!
+//! Two nodes acknowledge messages while the third is down. Then one of the two loses its data
+//! directory and the other dies. The outdated node and the empty node must not elect a leader. When
+//! the node with the messages returns, no message is missing, and the empty node resyncs and votes
+//! again.
 
 use std::time::{Duration, Instant};
 
@@ -12,12 +14,12 @@ use crate::common::Cluster;
 use crate::messaging::semantics::send;
 
 const TOPIC: &str = "emptied";
-/// Several elections would have been over in that time.
+/// Observation period, long enough for several elections.
 const WATCHED: Duration = Duration::from_secs(4);
 const FILLED_WITHIN: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_emptied_node_and_one_that_lacks_messages_serve_nothing_by_themselves() {
+async fn a_wiped_node_and_an_outdated_node_elect_no_leader() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
     let recorder = cluster.recorder();
@@ -46,7 +48,7 @@ async fn an_emptied_node_and_one_that_lacks_messages_serve_nothing_by_themselves
     assert_eq!(cluster.leader().await, full);
     let begun = Instant::now();
     while dir.join("unfilled").exists() {
-        assert!(begun.elapsed() < FILLED_WITHIN, "not filled");
+        assert!(begun.elapsed() < FILLED_WITHIN, "the resync did not finish");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     cluster

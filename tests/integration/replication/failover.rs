@@ -1,4 +1,5 @@
-//! The leader goes away under load, in three ways: nothing acknowledged is missing, and writing goes on.
+//! Failover under load. The leader is killed, paused or shut down; no acknowledged message is lost,
+//! and writes resume.
 
 use std::time::{Duration, Instant};
 
@@ -12,19 +13,19 @@ use crate::common::{Cluster, Setup};
 const TOPIC: &str = "failover";
 const QUEUES: i32 = 4;
 
-/// A run of this size says something; the exact number does not matter.
-const SOME: u64 = 200;
+/// Number of acknowledged messages that counts as progress. The exact value does not matter.
+const PROGRESS: u64 = 200;
 const PATIENCE: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_leader_costs_no_message_and_a_client_writes_again() {
+async fn writes_resume_and_no_message_is_lost_after_a_leader_kill() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, QUEUES).await;
     let recorder = cluster.recorder();
     let reading = cluster.readers(TOPIC, QUEUES).start(&recorder);
     let load = cluster.producers(TOPIC, QUEUES).start(&recorder);
     assert!(
-        load.progress(SOME, PATIENCE).await,
+        load.progress(PROGRESS, PATIENCE).await,
         "no load before the kill"
     );
     let leader = cluster.leader().await;
@@ -32,17 +33,17 @@ async fn a_killed_leader_costs_no_message_and_a_client_writes_again() {
     recorder.fault_start("kill-leader", &[]);
     cluster.kill(&[leader]);
     assert!(
-        load.progress(SOME, PATIENCE).await,
+        load.progress(PROGRESS, PATIENCE).await,
         "no load after the kill"
     );
     cluster.restart_dead().await;
     recorder.fault_end("kill-leader");
     assert!(
-        load.progress(SOME, PATIENCE).await,
+        load.progress(PROGRESS, PATIENCE).await,
         "no load after the restart"
     );
     let acknowledged = load.stop().await;
-    assert!(reading.stop().await > SOME);
+    assert!(reading.stop().await > PROGRESS);
 
     let events = recorder.events().expect("the history");
     let recovery = recovery_after(&events, killed).expect("an acknowledgement");
@@ -55,7 +56,7 @@ async fn a_killed_leader_costs_no_message_and_a_client_writes_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_stood_still_acknowledges_nothing_it_cannot_keep() {
+async fn no_acknowledged_message_is_lost_when_the_leader_is_paused() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, QUEUES).await;
     let recorder = cluster.recorder();
@@ -64,38 +65,38 @@ async fn a_leader_that_stood_still_acknowledges_nothing_it_cannot_keep() {
     load.timeout = Duration::from_secs(1);
     let load = load.start(&recorder);
     assert!(
-        load.progress(SOME, PATIENCE).await,
+        load.progress(PROGRESS, PATIENCE).await,
         "no load before the pause"
     );
     let leader = cluster.leader().await;
     recorder.fault_start("pause-leader", &[]);
     cluster.pause(leader);
-    let went_on = load.progress(SOME, PATIENCE).await;
+    let went_on = load.progress(PROGRESS, PATIENCE).await;
     cluster.resume(leader);
     recorder.fault_end("pause-leader");
-    assert!(went_on, "no load while the old leader stood still");
+    assert!(went_on, "no progress while the old leader was paused");
     assert!(
-        load.progress(SOME, PATIENCE).await,
+        load.progress(PROGRESS, PATIENCE).await,
         "no load after the pause"
     );
     load.stop().await;
-    assert!(reading.stop().await > SOME);
+    assert!(reading.stop().await > PROGRESS);
     cluster
         .drain_and_check(&recorder, TOPIC, QUEUES, &Options::default())
         .await;
 }
 
-/// A machine that is off does not say so: what a follower has passed to it is handed to the next leader, and stored once, although
-/// the old one has taken it, too.
+/// A powered-off machine does not close its connections. The follower retries its forwarded send on
+/// the next leader, and the message is stored once although the old leader also received it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_send_that_went_to_a_silent_leader_is_stored_by_the_next_one() {
+async fn a_send_forwarded_to_an_unresponsive_leader_is_stored_once_by_the_next() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, QUEUES).await;
-    // By then each node has opened its session.
+    // Wait until each node has opened its session.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let leader = cluster.leader().await;
     let follower = cluster.connect((leader + 1) % 3).await;
-    let message = Message::new(TOPIC, 0, "passed on", b"m".to_vec());
+    let message = Message::new(TOPIC, 0, "forwarded", b"m".to_vec());
     cluster.pause(leader);
     let outcome = follower.send(&message, &SendOptions::default()).await;
     cluster.resume(leader);
@@ -105,7 +106,7 @@ async fn a_send_that_went_to_a_silent_leader_is_stored_by_the_next_one() {
     assert_eq!(follower.max_offset(TOPIC, 0).await, Ok(1));
 }
 
-/// Clients that are connected to other nodes hear nothing of a leader's death.
+/// The leader's death is invisible to clients that are connected to other nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_send_through_another_node_fails_when_the_leader_dies() {
     let mut cluster = Cluster::start().await;
@@ -118,9 +119,9 @@ async fn no_send_through_another_node_fails_when_the_leader_dies() {
     load.connections = 16;
     load.attempts = 1;
     let load = load.start(&recorder);
-    assert!(load.progress(SOME, PATIENCE).await, "no load before");
+    assert!(load.progress(PROGRESS, PATIENCE).await, "no load before");
     cluster.kill(&[leader]);
-    assert!(load.progress(SOME, PATIENCE).await, "no load after");
+    assert!(load.progress(PROGRESS, PATIENCE).await, "no load after");
     let acknowledged = load.stop().await;
     let events = recorder.events().expect("the history");
     let mut failed = sends(&events, 0, u64::MAX);
@@ -139,9 +140,9 @@ async fn leads(node: &Connection) -> bool {
     said.is_ok_and(|said| said.get("raftRole").is_some_and(|role| role == "leader"))
 }
 
-/// The pull is older than the commit, and comes to the next leader after it.
+/// The pull carries an older offset than the commit, but reaches the next leader after the commit.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pull_that_went_to_a_silent_leader_takes_no_offset_back() {
+async fn a_pull_forwarded_to_an_unresponsive_leader_does_not_rewind_the_offset() {
     const GROUP: &str = "readers";
     let mut cluster = Cluster::start_with(Setup::default().with("slaveReadEnable", "false")).await;
     cluster.create_topic(TOPIC, QUEUES).await;
@@ -150,15 +151,15 @@ async fn a_pull_that_went_to_a_silent_leader_takes_no_offset_back() {
     let other = cluster.connect((leader + 2) % 3).await;
     let mut pull = Pull::new(GROUP, TOPIC, 0, 0);
     let made = follower.pull(&pull).await;
-    made.expect("an answer, and the group is made");
+    made.expect("a pull, which creates the group");
     pull.commit = Some(3);
 
     cluster.pause(leader);
     let (pulled, committed) = tokio::join!(follower.pull(&pull), async {
-        // Sooner than the follower gives the old leader up.
+        // Commit before the follower times out on the old leader.
         let begun = Instant::now();
         let next = loop {
-            assert!(begun.elapsed() < PATIENCE, "nobody leads");
+            assert!(begun.elapsed() < PATIENCE, "no leader was elected");
             if leads(&follower).await {
                 break &follower;
             }
@@ -169,7 +170,7 @@ async fn a_pull_that_went_to_a_silent_leader_takes_no_offset_back() {
         next.commit_offset(GROUP, TOPIC, 0, 7).await
     });
     cluster.resume(leader);
-    // Refused, if the election took long.
+    // The pull is rejected if the election took long.
     assert!(
         matches!(pulled, Ok(_) | Err(WireError::Code { .. })),
         "{pulled:?}"
@@ -181,7 +182,7 @@ async fn a_pull_that_went_to_a_silent_leader_takes_no_offset_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_restart_by_sigterm_costs_no_message() {
+async fn a_rolling_restart_loses_no_message() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, QUEUES).await;
     let recorder = cluster.recorder();
@@ -189,24 +190,27 @@ async fn a_rolling_restart_by_sigterm_costs_no_message() {
     let load = cluster.producers(TOPIC, QUEUES).start(&recorder);
     for at in 0..cluster.len() {
         assert!(
-            load.progress(SOME, PATIENCE).await,
+            load.progress(PROGRESS, PATIENCE).await,
             "no load before node {at}"
         );
         let status = cluster.terminate(at).await;
         assert!(status.success(), "node {at} ended with {status}");
         cluster.restart_dead().await;
     }
-    assert!(load.progress(SOME, PATIENCE).await, "no load in the end");
+    assert!(
+        load.progress(PROGRESS, PATIENCE).await,
+        "no load in the end"
+    );
     load.stop().await;
-    assert!(reading.stop().await > SOME);
+    assert!(reading.stop().await > PROGRESS);
     cluster
         .drain_and_check(&recorder, TOPIC, QUEUES, &Options::default())
         .await;
 }
 
-/// A send without a number is `[UNKNOWN]` when its leader dies.
+/// A send without a sequence number cannot be retried, and ends as `[UNKNOWN]` if the leader dies.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_send_through_a_node_that_has_just_started_has_a_number() {
+async fn the_first_send_through_a_restarted_node_has_a_sequence_number() {
     let mut cluster = Cluster::start_with(Setup::default().with("writeHoldTimeout", "2000")).await;
     cluster.create_topic("first", 1).await;
     let follower = cluster.followers().await[0];
@@ -224,7 +228,8 @@ async fn the_first_send_through_a_node_that_has_just_started_has_a_number() {
         .request(options.request(&Message::new("first", 0, "", "body")))
         .await
         .unwrap();
-    // The id that a numbered send is given has its born time, that of another one the leader's time.
+    // The generated ID contains the born time if the send has a sequence number, and the leader's
+    // time otherwise.
     let has_number = reply
         .ext
         .get("transactionId")

@@ -1,4 +1,5 @@
-//! What any node does for any client: passing sends on, serving reads, routing, and recognising a retry.
+//! Every node serves every client: it forwards sends, serves reads and routes, and deduplicates
+//! retries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -19,7 +20,7 @@ use crate::messaging::semantics::send;
 const PATIENCE: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_takes_a_send_and_serves_the_same_records() {
+async fn every_node_accepts_sends_and_serves_the_same_records() {
     let cluster = Cluster::start().await;
     cluster.create_topic("anywhere", 1).await;
     for at in 0..cluster.len() {
@@ -34,7 +35,7 @@ async fn every_node_takes_a_send_and_serves_the_same_records() {
         let pull = Pull::new("readers", "anywhere", 0, 0);
         let mut records = read_at_least(&node, pull, cluster.len(), PATIENCE).await;
         for record in &mut records {
-            // The one field that is the serving node's own: where it can be asked for the message.
+            // Only the store host differs between nodes: it is the address of the serving node.
             assert_eq!(record.store_host.ip(), node.peer().ip());
             record.store_host = node.peer();
             record.store_host.set_port(0);
@@ -46,7 +47,7 @@ async fn every_node_takes_a_send_and_serves_the_same_records() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retry_with_the_same_key_finds_the_first_message_even_at_the_next_leader() {
+async fn a_retry_is_deduplicated_even_after_a_failover() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic("again", 1).await;
     let leader = cluster.connect_leader().await;
@@ -59,10 +60,11 @@ async fn a_retry_with_the_same_key_finds_the_first_message_even_at_the_next_lead
         assert_eq!((again.queue, again.offset), (first.queue, first.offset));
         assert_eq!(again.position, first.position);
     }
-    // The same key on other bytes is another message.
+    // The same key with a different body is a different message.
     let other = Message::new("again", 0, "once", &b"other bytes"[..]);
     assert_eq!(send(&leader, &other).await.offset, 1);
-    // And so is what a consumer sends to its topic again, to have it later. Clients mark what they have pulled.
+    // A pulled message that a consumer sends again is also new. Clients mark pulled messages with
+    // MAX_OFFSET.
     let pulled = message.clone().with_property("MAX_OFFSET", "2");
     assert_eq!(send(&leader, &pulled).await.offset, 2);
 
@@ -77,12 +79,13 @@ async fn a_retry_with_the_same_key_finds_the_first_message_even_at_the_next_lead
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_lags_leaves_it_to_the_leader_to_say_that_something_is_missing() {
+async fn a_lagging_follower_forwards_pulls_for_unknown_queues() {
     let cluster = Cluster::start().await;
     let leader = cluster.connect_leader().await;
     let follower = cluster.connect(cluster.followers().await[0]).await;
     for round in 0..20 {
-        // At once after the leader's answer: the follower has not applied it yet.
+        // The pull follows the leader's response immediately, before the follower has applied the
+        // change.
         let name = format!("new-{round}");
         for queues in 1..=2 {
             let created = leader.create_topic(&Topic::new(&name, queues)).await;
@@ -95,8 +98,8 @@ async fn a_follower_that_lags_leaves_it_to_the_leader_to_say_that_something_is_m
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pulls_that_wait_at_the_leader_leave_room_for_sends() {
-    /// More than a link between two nodes carries at a time.
+async fn forwarded_long_polls_do_not_block_sends() {
+    /// More than the number of requests that a peer link allows in flight.
     const PULLS: usize = 1_100;
     let setup = Setup::default().with("slaveReadEnable", "false");
     let cluster = Cluster::start_with(setup).await;
@@ -119,7 +122,8 @@ async fn pulls_that_wait_at_the_leader_leave_room_for_sends() {
         let key = format!("quiet-{at}");
         send(&follower, &Message::new("quiet", 1, &key, key.clone())).await;
     }
-    // Those for which there was no place are told that there is nothing, but not at once: they ask again.
+    // Pulls over the limit get PULL_NOT_FOUND after a delay, so that they do not retry in a tight
+    // loop.
     let (told, after) = pulls.join_next().await.expect("a pull").expect("its end");
     assert_eq!(told.expect("an answer").code, code::PULL_NOT_FOUND);
     assert!(after >= Duration::from_secs(1), "{after:?}");
@@ -127,12 +131,12 @@ async fn pulls_that_wait_at_the_leader_leave_room_for_sends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_comes_in_one_write_through_a_follower_takes_effect_in_that_order() {
+async fn pipelined_requests_through_a_follower_take_effect_in_order() {
     const BURST: i64 = 200;
     let cluster = Cluster::start().await;
     cluster.create_topic("in-turn", 1).await;
     let leader = cluster.connect_leader().await;
-    // Makes the group.
+    // This pull creates the consumer group.
     let pull = Pull::new("readers", "in-turn", 0, 0);
     leader.pull(&pull).await.expect("an answer");
     let follower = cluster.address(cluster.followers().await[0]);
@@ -164,7 +168,7 @@ async fn what_comes_in_one_write_through_a_follower_takes_effect_in_that_order()
     }
 }
 
-/// The replies, in the order of their requests.
+/// Sends all requests in one TCP write, and returns the responses in request order.
 async fn in_one_write(to: SocketAddr, requests: impl Iterator<Item = Frame>) -> Vec<Frame> {
     let mut bytes = BytesMut::new();
     let mut waiting = 0;
@@ -227,7 +231,7 @@ async fn a_send_creates_its_topic_and_every_name_server_routes_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_write_front_of_the_route_takes_messages_of_the_topic() {
+async fn every_write_front_in_the_route_accepts_sends() {
     let cluster = Cluster::start().await;
     cluster.create_topic("fronts", 4).await;
     let route = cluster

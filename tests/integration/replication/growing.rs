@@ -1,4 +1,5 @@
-//! Brokers that join those that have messages: a slave, a third voter, a learner in controller mode.
+//! Adding brokers to a deployment that has messages: a slave, a third voter, or a learner in
+//! controller mode.
 
 use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, Topic};
 use quorumlog_raft::log::identity_of;
@@ -51,7 +52,7 @@ async fn first_message(broker: &Connection) -> Sent {
     sent
 }
 
-/// What node `at` of three adds to its file.
+/// Returns the configuration lines that make node `at` a member of a group of three.
 fn group_keys(group: &str, port: u16, at: usize) -> String {
     let peers = [0, 1, 2]
         .map(|at| format!("n{at}-127.0.0.1:{}", port + at))
@@ -77,6 +78,7 @@ async fn make_group(brokers: &mut Pair) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
 async fn a_single_broker_grows_into_a_pair_and_a_group_with_its_messages_and_offsets() {
     let mut brokers = Pair::of_files(vec![BROKER.to_owned()]).await;
     let single = brokers.connect(0).await;
@@ -107,7 +109,7 @@ async fn a_single_broker_grows_into_a_pair_and_a_group_with_its_messages_and_off
             .expect("an answer"),
         Some(1)
     );
-    // It is sent a log in which it had the only vote once.
+    // The resynced log contains a membership in which this node was the sole voter.
     brokers.spawn(0);
     brokers.until_filled(0).await;
     brokers.kill(1);
@@ -116,7 +118,8 @@ async fn a_single_broker_grows_into_a_pair_and_a_group_with_its_messages_and_off
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pair_that_was_switched_is_told_its_keys_and_grows_into_a_group() {
+#[ignore = "slow; run by .ci/run"]
+async fn a_pair_grows_into_a_group_after_a_promotion() {
     let mut brokers = Pair::start(1, "").await;
     let mut sent = first_message(&brokers.connect(0).await).await;
     brokers.until_filled(1).await;
@@ -134,6 +137,7 @@ async fn a_pair_that_was_switched_is_told_its_keys_and_grows_into_a_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
 async fn a_broker_outside_the_controllers_joins_as_a_learner() {
     let file = conf("07-controller.conf").replace("9878", &free_port().to_string()) + BROKER;
     let mut brokers = Pair::of_files(vec![file.clone(); 3]).await;
@@ -149,19 +153,19 @@ async fn a_broker_outside_the_controllers_joins_as_a_learner() {
     let id = id_of_learner(&brokers).await;
     assert!(id > Some(3), "{id:?}");
 
-    // It follows the next leader, and does not take the address that has become free.
+    // The learner follows the next leader, and does not claim the dead leader's address.
     brokers.kill(leader);
     sent.add(&brokers.connect(3).await, "next leader").await;
     brokers.restart_with(3, "");
     let learner = brokers.connect(3).await;
     sent.add(&learner, "started again").await;
     sent.are_served_by(&learner).await;
-    until("it has its id", async || {
+    until("the learner has its old ID", async || {
         id_of_learner(&brokers).await == id
     })
     .await;
 
-    // It makes no majority, and has its own copy.
+    // The learner does not count towards a majority, but serves reads from its own replica.
     brokers.kill((leader + 1) % 3);
     let message = Message::new(TOPIC, 0, "minority", "minority");
     let outcome = learner.send(&message, &SendOptions::default()).await;
@@ -171,7 +175,7 @@ async fn a_broker_outside_the_controllers_joins_as_a_learner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_slaves_with_one_broker_id_are_told() {
+async fn a_duplicate_broker_id_is_logged_on_every_broker() {
     let mut brokers = Pair::start(1, "").await;
     brokers
         .add(&format!("{BROKER}brokerRole=SLAVE\nbrokerId=1"))

@@ -1,5 +1,5 @@
-//! All nodes killed at once under load, again and again: every acknowledged message is at its offset on
-//! every node. (Says nothing about a power cut: the page cache survives a killed process.)
+//! Repeated kills of all nodes under load. Every acknowledged message must keep its offset on every
+//! node. This does not simulate a power cut, because the page cache survives a killed process.
 
 use std::time::Duration;
 
@@ -10,16 +10,16 @@ use crate::common::{Cluster, Setup};
 const TOPIC: &str = "kill_all";
 const QUEUES: i32 = 4;
 
-/// Set this variable for more rounds than an ordinary run has time for.
+/// Environment variable that overrides the number of rounds.
 const ROUNDS: &str = "QUORUMLOG_KILL_ALL_ROUNDS";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_killed_at_once_keeps_what_it_acknowledged() {
+async fn killing_all_nodes_loses_no_acknowledged_message() {
     let rounds: usize = match std::env::var(ROUNDS) {
         Ok(text) => text.parse().expect("a number of rounds"),
         Err(_) => 5,
     };
-    // Small segments and larger bodies, so that a kill can meet the beginning of a new segment.
+    // With small segments and large bodies, a kill can coincide with the creation of a segment.
     let setup = Setup::default().with("mappedFileSizeCommitLog", "8388608");
     let mut cluster = Cluster::start_with(setup).await;
     cluster.create_topic(TOPIC, QUEUES).await;

@@ -1,5 +1,5 @@
-//! One of three nodes is left, or cannot reach the others: what is committed can be read there, sends are refused in words, and
-//! nobody is told that something does not exist.
+//! Behaviour of the last reachable node of three. It serves committed data, rejects sends with a
+//! reason, and never reports a topic or offset as nonexistent.
 
 use std::time::{Duration, Instant};
 
@@ -14,15 +14,15 @@ const TOPIC: &str = "one_left";
 const GROUP: &str = "readers";
 const MESSAGES: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(20);
-/// What a consumer that starts can wait for each of its queues.
+/// Acceptable latency of an offset query. A starting consumer sends one per queue.
 const SOON: Duration = Duration::from_secs(1);
 
-/// A topic, and nodes that know where clients find each of them.
+/// Starts a cluster with a topic, and waits until each node knows all client addresses.
 async fn start(setup: Setup) -> Cluster {
     let cluster = Cluster::start_with(setup).await;
     cluster.create_topic(TOPIC, 2).await;
     for at in 0..3 {
-        // The group's own name and three write fronts.
+        // The route lists the group's broker name and three write fronts.
         cluster
             .wait_route_where(at, TOPIC, |route| route.broker_datas.len() == 4)
             .await;
@@ -31,16 +31,16 @@ async fn start(setup: Setup) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_committed_can_be_read_from_a_leader_that_is_left() {
-    one_left(true).await;
+async fn a_surviving_leader_serves_committed_data() {
+    check_last_node(true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_committed_can_be_read_from_a_follower_that_is_left() {
-    one_left(false).await;
+async fn a_surviving_follower_serves_committed_data() {
+    check_last_node(false).await;
 }
 
-async fn one_left(leader_survives: bool) {
+async fn check_last_node(leader_survives: bool) {
     let mut cluster = start(Setup::default()).await;
     let leader = cluster.leader().await;
     let connection = cluster.connect(leader).await;
@@ -63,7 +63,7 @@ async fn one_left(leader_survives: bool) {
     };
     let node = cluster.connect(left).await;
     read_at_least(&node, Pull::new(GROUP, TOPIC, 0, 0), MESSAGES, PATIENCE).await;
-    // Some heartbeats, which tell the followers that the commit is in the log of a majority.
+    // Wait a few heartbeats, so that the followers learn that the offset is committed.
     tokio::time::sleep(SOON / 4).await;
     let others: Vec<usize> = (0..3).filter(|at| *at != left).collect();
     cluster.kill(&others);
@@ -75,7 +75,7 @@ async fn one_left(leader_survives: bool) {
     let known = node.consumer_offset(GROUP, TOPIC, 0).await;
     let took = begun.elapsed();
     let none = node.consumer_offset(GROUP, TOPIC, 1).await;
-    // Clients that ask for routes find the node that is left, whichever name they use.
+    // Every broker name in the route points to the surviving node.
     let own = cluster.address(left).to_string();
     let begun = Instant::now();
     let name_server = cluster.connect_name_server(left).await;
@@ -111,9 +111,9 @@ async fn one_left(leader_survives: bool) {
     );
 }
 
-/// Others may have elected another one.
+/// The other nodes may have elected a new leader.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_reaches_nobody_does_not_name_itself() {
+async fn an_isolated_leader_does_not_list_itself_as_master() {
     for slave_read in ["true", "false"] {
         let setup = Setup::default().with("slaveReadEnable", slave_read);
         let mut cluster = start(setup).await;
@@ -130,9 +130,10 @@ async fn a_leader_that_reaches_nobody_does_not_name_itself() {
     }
 }
 
-/// A client that is told 17 gives up, or makes the topic anew; one whose connection ends asks the next name server.
+/// A client that gets TOPIC_NOT_EXIST (17) gives up or recreates the topic. A client whose
+/// connection is closed tries the next name server.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_emptied_name_server_denies_no_topic() {
+async fn a_wiped_name_server_does_not_report_topics_as_missing() {
     let mut cluster = start(Setup::default()).await;
     let (emptied, off, left) = (0, 1, 2);
     cluster.kill(&[emptied, off]);
@@ -145,23 +146,23 @@ async fn an_emptied_name_server_denies_no_topic() {
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     };
-    // Once the two nodes have met.
+    // Wait until the two running nodes are connected.
     tokio::time::sleep(SOON).await;
     let route = name_server.route(TOPIC).await;
     let topics = route.map(|route| route.broker_datas.len());
-    assert!(matches!(topics, Ok(1..)), "passed on: {topics:?}");
+    assert!(matches!(topics, Ok(1..)), "forwarded: {topics:?}");
     cluster.kill(&[left]);
     let name_server = cluster.connect_name_server(emptied).await;
     let route = name_server.route(TOPIC).await;
     assert!(
         matches!(route, Err(WireError::Closed(_))),
-        "nobody to ask: {route:?}"
+        "no peer is running: {route:?}"
     );
 }
 
-/// What an operator reads, and pastes.
+/// Operators copy options from this log line, so no log field may look like the option's argument.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_waits_for_the_others_says_what_can_be_typed_and_no_more_than_it_knows() {
+async fn a_node_waiting_for_peers_logs_a_usable_option_and_claims_no_resync() {
     let mut cluster = Cluster::prepare(Setup::default()).await;
     cluster.spawn(0);
     let log = cluster[0].log.clone();

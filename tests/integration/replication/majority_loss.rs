@@ -1,5 +1,5 @@
-//! Two of three nodes gone: every send is refused or unknown, says so, in time; and what was refused is
-//! nowhere once the group is whole again.
+//! Loss of two of three nodes. Every send fails in time as `[REFUSED]` or `[UNKNOWN]`, and no
+//! refused message appears after the group has recovered.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,11 +13,11 @@ use crate::common::Cluster;
 
 const TOPIC: &str = "majority_loss";
 const QUEUES: i32 = 2;
-/// A leader may acknowledge or take in writes for so long after it lost its majority.
+/// Time for which a leader may still accept or acknowledge writes after it has lost its majority.
 const LEASE: Duration = Duration::from_millis(400);
-/// A client's own time limit: every answer must come before.
+/// Default send timeout of clients. Every response must arrive earlier.
 const CLIENT_LIMIT: Duration = Duration::from_secs(3);
-/// Longer than any answer takes on a busy machine.
+/// Longer than any response takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,10 +30,11 @@ async fn a_follower_alone_refuses_writes_that_then_never_appear() {
     run(false).await;
 }
 
-/// Java clients before 5.0 take any error in reply for "this group has never consumed": they would start over, or skip
-/// what they have not read. Without an answer they ask again.
+/// Java clients before 5.0 interpret any error response as "this group has no offset", and then
+/// restart from the beginning or skip unread messages. After a timeout they retry instead.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_old_client_is_told_that_its_group_has_never_consumed() {
+#[ignore = "slow; run by .ci/run"]
+async fn old_clients_get_no_error_for_an_offset_query_without_a_majority() {
     const GROUP: &str = "majority_loss_readers";
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, QUEUES).await;
@@ -53,19 +54,19 @@ async fn no_old_client_is_told_that_its_group_has_never_consumed() {
         let request = Frame { version, ..request };
         connection.request_within(request, PATIENCE)
     };
-    // V4_9_7 and V5_1_2, of a queue without an offset: nobody can say that it has none.
+    // V4_9_7 and V5_1_2 query a queue without an offset. Its absence cannot be confirmed.
     let (old, new) = tokio::join!(ask(407, 1), ask(437, 1));
     assert!(matches!(old, Err(WireError::Timeout(_))), "{old:?}");
     assert!(new.is_ok_and(|reply| reply.code == code::SYSTEM_BUSY));
-    // One that is known is told: at worst messages come again.
+    // A known offset is returned even if it may be stale: at worst, messages are redelivered.
     let (old, new) = tokio::join!(ask(407, 0), ask(437, 0));
     for reply in [old, new] {
         assert_eq!(reply.map(|reply| reply.number("offset")), Ok(Some(0)));
     }
 }
 
-/// Under load few sends get as far as the log, because those before them fill what may be under way: a leader that
-/// takes in what it cannot have confirmed shows itself when nothing else is going on.
+/// Under load, earlier sends use up the in-flight limit and few later sends reach the log. A leader
+/// that wrongly accepts writes without a majority is therefore easiest to detect when it is idle.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_leader_without_followers_refuses_the_first_send() {
     let mut cluster = Cluster::start().await;
@@ -76,7 +77,7 @@ async fn an_idle_leader_without_followers_refuses_the_first_send() {
     let others: Vec<usize> = (0..cluster.len()).filter(|at| *at != leader).collect();
     cluster.kill(&others);
     tokio::time::sleep(3 * LEASE).await;
-    refuses_for_certain(&cluster, leader).await;
+    assert_sends_refused(&cluster, leader).await;
 }
 
 async fn run(leader_survives: bool) {
@@ -86,7 +87,7 @@ async fn run(leader_survives: bool) {
     let mut before = load(&cluster, "before");
     before.messages = u64::MAX;
     let before = before.start(&recorder);
-    // However often a busy machine has a lease run out meanwhile.
+    // The timeout allows for leases that expire on a busy machine.
     assert!(before.progress(100, CLIENT_LIMIT * 5).await, "no load");
     before.stop().await;
 
@@ -97,7 +98,7 @@ async fn run(leader_survives: bool) {
         cluster.followers().await[0]
     };
     let others: Vec<usize> = (0..cluster.len()).filter(|at| *at != survivor).collect();
-    // Sends are under way while the others die.
+    // Sends are in flight while the other nodes die.
     let mut during = load(&cluster, "during");
     during.nodes = vec![cluster.node(survivor)];
     during.messages = u64::MAX;
@@ -110,14 +111,14 @@ async fn run(leader_survives: bool) {
     let lost_at = Instant::now();
     let lost = recorder.now();
     recorder.fault_start(QUORUM_LOSS, &[]);
-    // Long enough for what was under way to be answered, and for more to be asked.
+    // Wait until the in-flight sends have failed and new sends have started.
     tokio::time::sleep_until((lost_at + CLIENT_LIMIT).into()).await;
     during.stop().await;
     assert!(lost_at.elapsed() > LEASE);
-    refuses_for_certain(&cluster, survivor).await;
+    assert_sends_refused(&cluster, survivor).await;
     late_sends(&cluster, survivor, &recorder).await;
     recorder.fault_end(QUORUM_LOSS);
-    every_answer_says_why(&recorder.events().expect("the history"), lost);
+    assert_outcome_prefixes(&recorder.events().expect("the history"), lost);
 
     cluster.restart_dead().await;
     let options = Options {
@@ -141,10 +142,10 @@ fn load(cluster: &Cluster, prefix: &str) -> Producers {
     }
 }
 
-/// Sends that begin when the lease is certainly over: refused, not unknown.
-async fn refuses_for_certain(cluster: &Cluster, survivor: usize) {
+/// Checks that sends which start after the lease has expired are `[REFUSED]`, not `[UNKNOWN]`.
+async fn assert_sends_refused(cluster: &Cluster, survivor: usize) {
     let connection = cluster.connect(survivor).await;
-    // Not in the history: the refusal itself is looked at. Its absence is checked with the others'.
+    // These sends are not recorded in the history. The final drain checks that they are absent.
     for at in 0..3 {
         let message = Message::new(TOPIC, 0, &format!("certain-{at}"), &b"refused"[..]);
         let options = SendOptions {
@@ -164,15 +165,16 @@ async fn refuses_for_certain(cluster: &Cluster, survivor: usize) {
 async fn late_sends(cluster: &Cluster, survivor: usize, recorder: &Arc<Recorder>) {
     let mut late = load(cluster, "late");
     late.nodes = vec![cluster.node(survivor)];
-    // All at once: the survivor may hold each for a second.
+    // Send concurrently, because the survivor may hold each send for a second.
     late.messages = 1;
     late.connections = 20;
     let acknowledged = late.start(recorder).finish().await;
     assert_eq!(acknowledged, 0, "acknowledged without a majority");
 }
 
-/// Every send begun after the loss got code 1 with a prefix, before the client would have given up.
-fn every_answer_says_why(events: &[Event], lost: u64) {
+/// Checks that every send started after the loss got code 1 and an outcome prefix, within the
+/// client's timeout.
+fn assert_outcome_prefixes(events: &[Event], lost: u64) {
     let mut begun = std::collections::BTreeMap::new();
     let mut answers = 0;
     for event in events.iter().filter(|event| event.t >= lost) {

@@ -1,5 +1,5 @@
-//! A master and its slaves, with RocketMQ's configuration files as they are: what a sender is told while slaves are there, dead, or
-//! stand still.
+//! Send results in master/slave mode with RocketMQ's example configurations, while slaves are up,
+//! dead or paused.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,8 @@ use tokio::time::sleep;
 use crate::common::pair::{Pair, conf, send};
 
 const TOPIC: &str = "pairs";
-/// A slave is given up 2.5 s after its last word, and a shortage is waited out for a second.
+/// Time until the loss of a slave has taken effect. A slave leaves the in-sync set 2.5 s after its
+/// last response, and the master waits another second before it rejects sends.
 const SETTLED: Duration = Duration::from_secs(4);
 
 const STORED: Option<i32> = Some(0);
@@ -23,11 +24,12 @@ enum Slaves {
     Paused(usize),
 }
 
-/// What a sender is told: one of these at first, and this once everybody knows of the slaves.
-type Told = (&'static [Option<i32>], Option<i32>);
+/// Expected send results: the results allowed right after the fault, and the result once the
+/// in-sync set has changed.
+type Outcome = (&'static [Option<i32>], Option<i32>);
 
-/// A file, its slaves, and what happens to them.
-type Row = (&'static str, usize, &'static [(Slaves, Told)]);
+/// A configuration file, the number of slaves, and the faults with their expected results.
+type Row = (&'static str, usize, &'static [(Slaves, Outcome)]);
 
 const ROWS: [Row; 6] = [
     (
@@ -77,7 +79,7 @@ const ROWS: [Row; 6] = [
     ),
 ];
 
-/// Until all slaves that are needed are there.
+/// Waits until enough slaves are in sync for a send to succeed.
 async fn until_stored(master: &Connection, file: &str) {
     let begun = Instant::now();
     while send(master, TOPIC, "again").await != STORED {
@@ -86,7 +88,7 @@ async fn until_stored(master: &Connection, file: &str) {
     }
 }
 
-async fn try_out((file, slaves, rows): Row) {
+async fn check_results((file, slaves, rows): Row) {
     let lines = match file {
         "11-master.conf" => String::new(),
         file => conf(file),
@@ -99,8 +101,8 @@ async fn try_out((file, slaves, rows): Row) {
         .expect("a topic");
     until_stored(&master, file).await;
     let mut sent = Vec::new();
-    for (state, (at_first, told_later)) in rows {
-        // Also those that no send has needed so far.
+    for (state, (at_first, expected_later)) in rows {
+        // Wait for all slaves, even if no send has needed them so far.
         for at in 1..=slaves {
             pair.until_filled(at).await;
         }
@@ -121,7 +123,7 @@ async fn try_out((file, slaves, rows): Row) {
             at_first.contains(&first),
             "{file}, {state:?}: {first:?} at first"
         );
-        assert_eq!(later, *told_later, "{file}, {state:?}");
+        assert_eq!(later, *expected_later, "{file}, {state:?}");
         sent.extend(keys.into_iter().zip([first, later]));
         for at in gone {
             match state {
@@ -131,7 +133,7 @@ async fn try_out((file, slaves, rows): Row) {
         }
         until_stored(&master, file).await;
     }
-    // What a status calls stored is there, what was refused is not.
+    // Messages reported as stored exist; rejected messages do not.
     for (key, told) in sent {
         let found = master.query_messages(TOPIC, &key).await.expect("an answer");
         assert_eq!(!found.is_empty(), told.is_some(), "{file}: {key}");
@@ -139,9 +141,10 @@ async fn try_out((file, slaves, rows): Row) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn senders_are_told_what_the_documents_say() {
-    // Two at a time: more would measure the machine.
+#[ignore = "slow; run by .ci/run"]
+async fn send_results_match_the_rocketmq_documentation() {
+    // Run two at a time. With more, timing depends on the machine's load.
     for two in ROWS.chunks(2) {
-        futures_util::future::join_all(two.iter().copied().map(try_out)).await;
+        futures_util::future::join_all(two.iter().copied().map(check_results)).await;
     }
 }

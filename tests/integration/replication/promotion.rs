@@ -1,4 +1,4 @@
-//! The manual switch of a master and its slave, as operators of RocketMQ do it, under load.
+//! Manual promotion of a slave under load, following RocketMQ's procedure.
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
@@ -17,7 +17,7 @@ const TOPIC: &str = "switched";
 const PATIENCE: Duration = Duration::from_secs(60);
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
-/// The master by the name server's word.
+/// Connects to the broker that the name server lists as master.
 async fn master(name_server: SocketAddr) -> Result<Connection, WireError> {
     let naming = Connection::open(name_server, ANSWER_WITHIN).await?;
     let cluster = naming.cluster().await?;
@@ -30,7 +30,7 @@ async fn master(name_server: SocketAddr) -> Result<Connection, WireError> {
     Connection::open(address, ANSWER_WITHIN).await
 }
 
-/// Sends until it is told to stop; the keys that got SEND_OK.
+/// Sends until `stopped` is set, and returns the keys that got SEND_OK.
 async fn produce(name_server: SocketAddr, stopped: Arc<AtomicBool>) -> Vec<String> {
     let mut stored = Vec::new();
     let mut number = 0;
@@ -56,13 +56,13 @@ async fn produce(name_server: SocketAddr, stopped: Arc<AtomicBool>) -> Vec<Strin
     stored
 }
 
-/// Waits until the sender has stored some more at a broker.
+/// Waits until the producer has stored more than 50 further messages on broker `at`.
 async fn until_more_is_stored(pair: &Pair, at: usize) {
     let broker = pair.connect(at).await;
     let mut ends = std::collections::BTreeSet::new();
     until("more is stored", async || {
         ends.extend(broker.max_offset(TOPIC, 0).await);
-        // The first step may be the gap of a new master.
+        // Skip the first increase, which may be the offset gap of a promotion.
         ends.iter()
             .nth(1)
             .zip(ends.last())
@@ -71,9 +71,9 @@ async fn until_more_is_stored(pair: &Pair, at: usize) {
     .await;
 }
 
-/// Broker 1 is the master, and has these keys.
+/// Asserts that broker 1, the master, has all `stored` keys.
 async fn assert_all_there(pair: &Pair, stored: &[String]) {
-    // A consumer passes over the offsets that nobody got.
+    // The pull skips the offset gaps.
     let master = pair.connect(1).await;
     let end = master.max_offset(TOPIC, 0).await.expect("an offset");
     let all = master.pull_up_to(Pull::new("g", TOPIC, 0, 0), end).await;
@@ -87,22 +87,22 @@ async fn assert_all_there(pair: &Pair, stored: &[String]) {
     assert!(missing.is_empty(), "{missing:?}");
 }
 
-/// First the slave's: it is sent everything again, although a switch was long ago. Then the master's: it begins no new log beside
-/// the one that its slave has.
-async fn disks_are_lost(pair: &mut Pair) {
+/// Wipes the slave's disk, then the master's. The slave resyncs the whole log, including earlier
+/// promotions. The master must not bootstrap a new log while its slave has the old one.
+async fn lose_both_disks(pair: &mut Pair) {
     let begun = Instant::now();
     pair.empty(0);
     pair.spawn(0);
     let master = pair.connect(1).await;
     let in_sync =
-        async || master.runtime_info().await.expect("what it tells")["inSyncReplicas"].clone();
-    // The master has noticed that its slave was gone.
+        async || master.runtime_info().await.expect("runtime info")["inSyncReplicas"].clone();
+    // Wait until the master has noticed that its slave was down.
     sleep(Duration::from_secs(1)).await;
     while in_sync().await != "2" {
         assert!(begun.elapsed() < PATIENCE, "{}", pair.log(0));
         sleep(Duration::from_millis(50)).await;
     }
-    // The slave is started again while there is no master: it is registered all the same.
+    // The slave registers with the name server even if it restarts without a master.
     pair.kill(0);
     pair.empty(1);
     pair.spawn(0);
@@ -118,7 +118,8 @@ async fn disks_are_lost(pair: &mut Pair) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slave_takes_its_master_s_place_and_nothing_acknowledged_is_missing() {
+#[ignore = "slow; run by .ci/run"]
+async fn promoting_a_slave_loses_no_acknowledged_message() {
     let mut pair = Pair::start(1, "").await;
     let first = pair.connect(0).await;
     first
@@ -132,7 +133,7 @@ async fn a_slave_takes_its_master_s_place_and_nothing_acknowledged_is_missing() 
         let (old, new) = (round % 2, (round + 1) % 2);
         pair.until_filled(new).await;
         until_more_is_stored(&pair, old).await;
-        // One that stands still believes afterwards that it is the master.
+        // A paused master still believes that it is the master when it resumes.
         if stands_still {
             pair.pause(old)
         } else {
@@ -148,7 +149,7 @@ async fn a_slave_takes_its_master_s_place_and_nothing_acknowledged_is_missing() 
         } else {
             pair.spawn(old)
         }
-        // Its own file still says that it is the master.
+        // The old master becomes a slave although its configuration still specifies a master.
         let follows = Instant::now();
         let says = "regardless of brokerRole";
         while pair.log(old).matches(says).count() < round / 2 + 1 {
@@ -174,7 +175,7 @@ async fn a_slave_takes_its_master_s_place_and_nothing_acknowledged_is_missing() 
     pair.until_filled(0).await;
     until_more_is_stored(&pair, 1).await;
     stopped.store(true, Ordering::Relaxed);
-    let stored = producer.await.expect("it ends by itself");
+    let stored = producer.await.expect("the producer finishes");
     assert!(stored.len() > 100, "{}", stored.len());
     assert_all_there(&pair, &stored).await;
     for copy in [pair.cut(0), pair.cut(1)].concat() {
@@ -186,12 +187,13 @@ async fn a_slave_takes_its_master_s_place_and_nothing_acknowledged_is_missing() 
         let said = String::from_utf8_lossy(&read.stdout);
         assert!(read.status.success(), "{}: {said}", copy.display());
     }
-    disks_are_lost(&mut pair).await;
+    lose_both_disks(&mut pair).await;
 }
 
-/// The master waits for no slave: what it acknowledges while its successor starts is nowhere else.
+/// With asynchronous replication, messages acknowledged during the promotion exist only on the old
+/// master.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_master_that_runs_hands_over_and_nothing_acknowledged_is_missing() {
+async fn a_handover_from_a_running_master_loses_no_acknowledged_message() {
     let pair = Pair::start(2, "inSyncReplicas=1").await;
     let first = pair.connect(0).await;
     first
@@ -206,26 +208,27 @@ async fn a_master_that_runs_hands_over_and_nothing_acknowledged_is_missing() {
     pair.until_said(0, "handing over").await;
     until_more_is_stored(&pair, 1).await;
     stopped.store(true, Ordering::Relaxed);
-    assert_all_there(&pair, &producer.await.expect("it ends by itself")).await;
+    assert_all_there(&pair, &producer.await.expect("the producer finishes")).await;
     until_in_sync(&pair.connect(1).await, "3").await;
     assert!(pair.cut(0).is_empty() && pair.cut(2).is_empty());
 }
 
 async fn until_in_sync(master: &Connection, replicas: &str) {
     until("the replicas are in sync", async || {
-        master.runtime_info().await.expect("what it tells")["inSyncReplicas"] == replicas
+        master.runtime_info().await.expect("runtime info")["inSyncReplicas"] == replicas
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_promotion_that_waits_in_vain_is_taken_back() {
+#[ignore = "slow; run by .ci/run"]
+async fn a_promotion_that_times_out_is_rolled_back() {
     let mut pair = Pair::start(2, "").await;
     let master = pair.connect(0).await;
     pair.until_filled(2).await;
     pair.master_of(3).await;
-    until("slave 1 has told of itself", async || {
-        let table = master.runtime_info().await.expect("what it tells");
+    until("slave 1 has announced its address", async || {
+        let table = master.runtime_info().await.expect("runtime info");
         table["raftAddresses"].contains(&pair.address(1).to_string())
     })
     .await;
@@ -239,9 +242,9 @@ async fn a_promotion_that_waits_in_vain_is_taken_back() {
     );
     assert_eq!(pair.file_text(2), before);
     until_in_sync(&master, "2").await;
-    // It was waiting for this one.
+    // The promotion was waiting for slave 1. Remove that slave.
     let forget = Frame::request(1011).with("brokerControllerIdsToClean", 1);
-    master.call(forget).await.expect("it is forgotten");
+    master.call(forget).await.expect("slave 1 is removed");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! Nodes that are told to stop, one after the other, under load: clients notice as little as can be.
+//! Graceful shutdown and rolling restarts under load, with minimal impact on clients.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,24 +11,25 @@ use crate::common::Cluster;
 
 const TOPIC: &str = "stopping";
 const PATIENCE: Duration = Duration::from_secs(10);
-/// As clients try by default, each time another broker name.
+/// Default number of send attempts of clients. Each attempt uses another broker name.
 const ATTEMPTS: usize = 3;
-/// Shorter than any election, on a machine that has time for a send at once; on a busy one each takes longer.
+/// Longest allowed pause between sends, shorter than any election. On a busy machine the limit is
+/// [`GAP_MAX_IN_SENDS`] times the mean send latency instead.
 const GAP_MAX: Duration = Duration::from_millis(250);
 const GAP_MAX_IN_SENDS: u32 = 10;
 
-/// What one producer saw.
+/// Results of one producer.
 #[derive(Debug, Default)]
 struct Seen {
     sent: u64,
     failed: Vec<String>,
     longest_gap: Duration,
     mean: Duration,
-    /// Attempts that failed and were made up for.
+    /// Errors of failed attempts.
     retried: Vec<String>,
 }
 
-/// Sends one message after the other until it is told to stop, as a client does that knows all nodes.
+/// Sends sequentially until `stop` is set, and retries on the next node like a real client.
 async fn produce(nodes: Vec<SocketAddr>, first: usize, stop: Arc<AtomicBool>) -> Seen {
     let mut seen = Seen::default();
     let mut connection: Option<Connection> = None;
@@ -100,16 +101,16 @@ async fn a_rolling_restart_fails_no_send_and_leaves_no_gap() {
     }
 }
 
-/// After an error consumers wait for 3 s.
+/// An error response would make the consumer back off for 3 s.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_held_pull_is_sent_elsewhere_when_its_node_stops() {
+async fn a_long_poll_is_redirected_when_its_node_stops() {
     let mut cluster = Cluster::start().await;
     cluster.create_topic(TOPIC, 1).await;
     let leader = cluster.leader().await;
     let connection = cluster.connect(leader).await;
     let mut pull = Pull::new("readers", TOPIC, 0, 0);
     let made = connection.pull(&pull).await;
-    made.expect("an answer, and the group is made");
+    made.expect("a pull, which creates the group");
     pull.suspend = Some(Duration::from_secs(15));
     let (pulled, status) = tokio::join!(connection.pull(&pull), async {
         tokio::time::sleep(Duration::from_millis(300)).await;

@@ -1,4 +1,5 @@
-//! The rows of `tests/conf/truth-table.txt` with real brokers: what a sender is told, by the keys and the replicas in sync.
+//! Runs `tests/conf/truth-table.txt` on real brokers: the send result for each configuration and
+//! number of in-sync replicas.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,17 +15,17 @@ const TOPIC: &str = "truth";
 const BROKERS: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(60);
 const LEASE: Duration = Duration::from_millis(500);
-/// Groups at a time: they wait more than they work.
-const AT_ONCE: usize = 3;
+/// Number of groups that run concurrently. They mostly wait for timeouts.
+const CONCURRENCY: usize = 3;
 
 struct Row {
     in_sync: usize,
     waits: bool,
-    /// Those that are not in sync are far behind, and not dead.
+    /// Whether the out-of-sync replicas are lagging rather than dead.
     lagging: bool,
-    /// So many of those in sync stand still.
+    /// Number of in-sync replicas that are paused.
     paused: usize,
-    /// With a code, or refused.
+    /// Expected response code of a stored message, or `None` for a rejection.
     told: Option<i32>,
 }
 
@@ -44,7 +45,7 @@ fn told(is_elected: bool, in_sync: usize, need: &str) -> Option<i32> {
     }
 }
 
-/// The rows by their keys, most replicas first.
+/// Returns the rows grouped by configuration, in descending order of in-sync replicas.
 fn table() -> BTreeMap<String, Vec<Row>> {
     let mut table: BTreeMap<String, Vec<Row>> = BTreeMap::new();
     let text = conf("truth-table.txt");
@@ -91,7 +92,7 @@ async fn start(keys: &str) -> Pair {
 async fn until_in_sync(leader: &Connection, wanted: usize) {
     let begun = Instant::now();
     loop {
-        let table = leader.runtime_info().await.expect("what it tells");
+        let table = leader.runtime_info().await.expect("runtime info");
         let in_sync = table
             .get("inSyncReplicas")
             .and_then(|count| count.parse().ok());
@@ -113,7 +114,7 @@ async fn write_beyond_the_gap(leader: &Connection) {
     }
 }
 
-async fn try_out(keys: String, rows: Vec<Row>) {
+async fn check_results(keys: String, rows: Vec<Row>) {
     let mut group = start(&keys).await;
     let at = group.master_of(BROKERS).await;
     let leader = group.connect(at).await;
@@ -136,7 +137,7 @@ async fn try_out(keys: String, rows: Vec<Row>) {
             write_beyond_the_gap(&leader).await;
         }
         until_in_sync(&leader, row.in_sync).await;
-        // Until its lease ends, a leader that lost its majority cannot know it.
+        // A leader notices the loss of its majority only when its lease expires.
         sleep(LEASE).await;
         others[..row.paused]
             .iter()
@@ -147,13 +148,14 @@ async fn try_out(keys: String, rows: Vec<Row>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn real_brokers_do_what_the_table_says() {
+#[ignore = "slow; run by .ci/run"]
+async fn send_results_match_the_truth_table() {
     let tried = async |(keys, rows)| {
-        tokio::spawn(try_out(keys, rows))
+        tokio::spawn(check_results(keys, rows))
             .await
-            .expect("as the table says")
+            .expect("results match the table")
     };
     stream::iter(table())
-        .for_each_concurrent(AT_ONCE, tried)
+        .for_each_concurrent(CONCURRENCY, tried)
         .await;
 }
