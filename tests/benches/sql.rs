@@ -1,4 +1,4 @@
-//! What an SQL92 filter costs for each message that it looks at: `cargo bench --bench sql`.
+//! Measures the cost of an SQL92 filter per examined message: `cargo bench --bench sql`.
 
 use std::hint::black_box;
 use std::time::Instant;
@@ -6,7 +6,8 @@ use std::time::Instant;
 use quorumlog::protocol::message::Properties;
 use quorumlog::protocol::sql::Sql;
 
-/// What a Java producer and the broker give each message, and three properties of the user's.
+/// The properties that a Java producer and the broker add to each message, plus three user
+/// properties.
 const PROPERTIES: &str = "KEYS=order-1234567;UNIQ_KEY=7F0000010B5C18B4AAC27D3E5A1B0001;WAIT=true;TAGS=TagB;\
     region=eu-west;amount=250;price=19.99;MSG_REGION=DefaultRegion;TRACE_ON=true;CLUSTER=DefaultCluster";
 const ROUNDS: usize = 1_001;

@@ -1,4 +1,4 @@
-"""Makes a topic and a group at the cluster that NAMESRV_ADDR names, for clients that cannot do it themselves.
+"""Creates a topic and a group on the cluster at NAMESRV_ADDR, for clients without an admin API.
 
 Usage: admin.py NAME [MESSAGE_TYPE]
 """
@@ -14,7 +14,7 @@ CREATE_TOPIC, GET_ROUTE, CREATE_GROUP = 17, 105, 200
 
 
 def call(address, code, body=b"", **fields):
-    """The body of the reply to one request; OSError if it fails."""
+    """Sends one request and returns the response body. Raises OSError if the request fails."""
     fields = {name: str(value) for name, value in fields.items()}
     header = json.dumps({"code": code, "language": "JAVA", "version": 513, "opaque": 1, "extFields": fields}).encode()
     with socket.create_connection(tuple(address.rsplit(":", 1)), timeout=30) as connection:
@@ -43,12 +43,12 @@ def patiently(attempt, seconds=60):
 
 
 def master(topic="TBW102", fronts=0):
-    """The cluster's name and the master's address, if every name server has them in the topic's route."""
+    """Returns the cluster name and the master's address. Raises OSError unless every name server has the route."""
     for server in os.environ["NAMESRV_ADDR"].split(";"):
         route = json.loads(call(server, GET_ROUTE, topic=topic))
         if len(route["brokerDatas"]) <= fronts:
             raise OSError(f"{server} does not know all {fronts} write fronts")
-        # A write front's name is the group's with an ending.
+        # A write front's name is the broker name plus a suffix.
         broker = min(route["brokerDatas"], key=lambda broker: broker["brokerName"])
         if "0" not in broker["brokerAddrs"]:
             raise OSError(f"{server} knows no master of {broker['brokerName']}")
@@ -56,7 +56,7 @@ def master(topic="TBW102", fronts=0):
 
 
 def make(name, message_type="NORMAL"):
-    """Makes a topic of four queues, and a group of the same name that retries a message once."""
+    """Creates a topic with four queues, and a group of the same name that retries a message once."""
     _, address = master()
     group = {"groupName": name, "retryMaxTimes": 1, "consumeMessageOrderly": message_type == "FIFO"}
     call(address, CREATE_GROUP, json.dumps(group).encode())

@@ -1,4 +1,4 @@
-<!-- What the Maven projects of this folder share. -->
+<!-- Parent of the Maven projects in this folder. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>quorumlog</groupId>

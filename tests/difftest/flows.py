@@ -32,7 +32,7 @@ BAD_TEXTS = [None, "", "$none", "$ b", "$" + "x" * 300]
 
 
 class Sequence:
-    """One topic with one queue, one group, and one kind of requests."""
+    """A sequence of related requests, on one topic with one queue and one group."""
 
     def __init__(self, seed, defaults):
         self.random, self.defaults, self.ops = random.Random(seed), defaults, []
@@ -50,7 +50,7 @@ class Sequence:
         return len(self.ops) - 1
 
     def maybe_bad(self, code, fields=None, **more):
-        """One in ten has a field that is missing, no number, negative or huge."""
+        """One request in ten has a field that is missing, non-numeric, negative or huge."""
         if self.random.random() < 0.1:
             name, usual = self.pick(*self.defaults(code).items())
             value = self.pick(*(BAD_NUMBERS if isinstance(usual, int) or name == "bornTime" else BAD_TEXTS))

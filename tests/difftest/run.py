@@ -1,4 +1,4 @@
-"""Runs difftest.py with the sequences of flows.py beside its own: see "Differences that generated requests show" in docs/protocol.md."""
+"""Runs difftest.py with the additional request sequences of flows.py. See docs/protocol.md."""
 import json
 import re
 import select
@@ -6,8 +6,8 @@ import time
 
 import difftest
 
-import excuses
 import flows
+import known_differences
 
 REPLIES, POPS = (324, 325), (200050, 200052)
 TOOLS = (202, 203, 204, 208, 300, 321, 351)
@@ -19,7 +19,7 @@ def defaults(code):
 
 
 class Side(difftest.Side):
-    """Also remembers the fields of replies, and answers what the broker asks of the client on connection 2."""
+    """Also records response fields, and responds to the broker's requests on connection 2."""
 
     def __init__(self, *args):
         super().__init__(*args)
@@ -39,12 +39,12 @@ class Side(difftest.Side):
         return op["c"], fields, body
 
     def stored(self, op, fields):
-        # One that waits is not looked for in its queue.
+        # A pending (delayed, timer or half) message is not expected in its queue.
         super().stored(dict(op, p="DELAY") if "waits" in op else op, fields)
 
     def finish(self, op, started, wait=None):
         pushed = self.answer(op, started[0]) if "answer" in op else {}
-        # RocketMQ may never answer these. A short wait for a held pull is too short on a busy machine.
+        # RocketMQ may never respond to these requests. A shorter wait for a long poll would fail on a busy machine.
         if wait or op["c"] == 37 and difftest.X(op, "commitOrRollback") not in (8, 12) or op.get("bad") == "pollTime":
             wait = 1
         reply, body = super().finish(op, started, wait)
@@ -64,7 +64,7 @@ class Side(difftest.Side):
 
 
 def view(side, op, reply, body):
-    """A reply without times, handles, addresses, and counters that all sequences share."""
+    """Returns a response without times, handles, addresses, and counters that all sequences share."""
     seen = plain_view(side, dict(op, c=11) if op["c"] in POPS else op, reply, body)
     seen.update({"pushed." + name: side.unsym(str(value)) for name, value in reply.get("pushed", {}).items()})
     for name, value in seen.items():
@@ -87,7 +87,7 @@ def view(side, op, reply, body):
 class Run(difftest.Run):
     def compare(self, op, theirs, ours):
         found = super().compare(op, theirs, ours)
-        # The sequence need not be repeated without this request: both states are still the same.
+        # The two brokers still have the same state, so the sequence need not be repeated without this request.
         if "answer" in op or "known: outcome unknown" == self.apart or "queue locks" in str(self.apart) or op["c"] in flows.FIELDS and not {0, 210} & {theirs[0]["code"], ours[0]["code"]}:
             self.apart = None
         return found
@@ -96,7 +96,7 @@ class Run(difftest.Run):
 difftest.defaults, difftest.view, difftest.Side, difftest.Run = defaults, view, Side, Run
 difftest.gen = lambda seed, make: flows.Sequence(seed, defaults).ops if seed % 5 else plain_gen(seed, make)
 difftest.READS += (46, 400, 200052, 200054, *TOOLS)
-difftest.EXCUSES = [excuse for excuse in difftest.EXCUSES if excuse[0] not in excuses.GONE] + excuses.EXCUSES
+difftest.EXCUSES = [excuse for excuse in difftest.EXCUSES if excuse[0] not in known_differences.OBSOLETE] + known_differences.MATCHERS
 
 if __name__ == "__main__":
     difftest.main()

@@ -1,4 +1,5 @@
-// Chromium as the tests start it. As a program it takes one picture: node browser.js URL FILE [WIDTH] [dark]
+// Starts Chromium for the tests. As a program, it takes a screenshot:
+//   node browser.js URL FILE [WIDTH] [dark]
 
 import { execSync } from "node:child_process";
 import { fileURLToPath } from "node:url";

@@ -1,5 +1,6 @@
-// Does the steps of conf/Containerfile where there is no container runtime, and asks the broker in the result. A stage is a
-// folder, this machine's Rust stands for the first image, and chroot in a network of its own for the container. As root:
+// Runs the steps of conf/Containerfile without a container runtime, and queries the resulting
+// broker. Each stage is a folder, the local Rust toolchain replaces the build image, and a chroot
+// in a network namespace replaces the container. Run it as root:
 //
 //   node tests/ops/container.js [PROFILE=dev]
 
@@ -42,7 +43,7 @@ for (const [line, step, text] of read("conf/Containerfile").matchAll(/^(\w+) (.*
   STEPS[step](text);
 }
 
-// A runtime brings /dev, /proc and /etc/hosts.
+// A container runtime would provide /dev, /proc and /etc/hosts.
 shell("mkdir dev proc && cp -a /dev/*random dev && echo 127.0.0.1 broker > etc/hosts", { cwd: stage.root });
 const prepare = 'ip link set lo up && mount -t proc proc "$0/proc" && exec "$@"';
 const program = ["chroot", `--userspec=${stage.user}`, stage.root, ...stage.program];

@@ -1,11 +1,13 @@
-// What metrics cost at 64 connections x 16, with one topic and with the load spread over 10,048. Needs perf and a release build:
+// Measures the CPU cost of metrics at 64 connections x 16 in flight, with one topic and with 10,048
+// topics. It needs perf and a build with `--profile dist`:
 //
 //   QUORUMLOG=target/dist/quorumlog node tests/ops/cost.js [ROUNDS]
 //
-// Each round runs a fresh group with metricsExporterType=DISABLE and one with PROM, each node of which is scraped once in the
-// 15 s. CPU time a message moves by far more than 1 % between equal runs, so the verdict is by the profile: the share of samples
-// whose stack passes through code that the key switches on. Exit status 1 if that is more than 1 %. On a busy machine the
-// share is too high: fewer messages bear the same scrapes.
+// Each round runs a new group with metricsExporterType=DISABLE and another with PROM, whose nodes
+// are scraped once in 15 s. CPU time per message varies by far more than 1 % between runs, so the
+// result comes from the profile: the share of samples in code that the key enables. The exit status
+// is 1 if that share exceeds 1 %. A busy machine inflates the share, because it processes fewer
+// messages per scrape.
 
 import assert from "node:assert/strict";
 import fs from "node:fs";
@@ -28,7 +30,7 @@ async function measure(metricsExporterType, topics) {
   const pids = group.nodes.map(node => node.process.pid).join();
   const load = seconds => succeeds(leader.bench("-c", 64, "-i", 16, "-d", seconds, "--pids", pids, ...topics));
   const scrape = () => metricsExporterType === "PROM" && Promise.all(group.nodes.map(node => node.get("metrics")));
-  // Until all topics are made.
+  // Wait until all topics are created.
   await patiently(async () => assert.ok(JSON.parse(await load(3)).messages > 15000, "the machine is too busy"));
   await scrape();
   const profile = `${group.dir}/perf.data`;
@@ -54,7 +56,7 @@ for (const [name, topics] of [["1 topic", []], ["10,048 topics", ["--topics-each
     const us = all.map(one => one.us);
     console.log(`${name}, ${type}: ${median(all.map(one => one.rate)).toFixed(0)} msg/s, ${median(us).toFixed(1)} us a message (${us.map(one => one.toFixed(1)).join(" ")});`,
       `metrics in ${ours} of ${samples} samples: ${percent(ours)} % +- ${percent(2 * Math.sqrt(ours))}`);
-    // Without any such sample the profile has no names.
+    // No samples in metrics code means that the profile lacks symbols.
     if (type === "PROM" && (ours === 0 || ours > samples / 100)) process.exitCode = 1;
   }
 }

@@ -1,4 +1,4 @@
-// A group with a shop's traffic, to look at its page: node demo.js. It runs until Ctrl-C.
+// Runs a group with sample traffic until Ctrl-C, for viewing its web page: node demo.js
 
 import { Group, shop } from "./group.js";
 

@@ -1,4 +1,4 @@
-// A group of three real nodes, and just enough of a client to give it something to show.
+// Test fixture: a group of three nodes, and a minimal client that generates traffic.
 
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -24,7 +24,7 @@ export function start(program, args, log) {
   return children.at(-1);
 }
 
-// The exit status, and all that it printed.
+// Runs a program, and resolves to its exit status and output.
 export const run = (program, args, input) => new Promise(done => {
   const ended = (error, out, err) => done({ status: error ? error.code ?? error.signal : 0, text: out + err });
   execFile(program, args, { maxBuffer: 1 << 28, timeout: 300e3 }, ended).stdin.end(input);
@@ -41,7 +41,7 @@ export async function patiently(attempt) {
   }
 }
 
-// Below the ports that the system gives to outgoing connections.
+// Ports are chosen below the ephemeral range.
 let lastPort = 10000 + Math.floor(Math.random() * 20000);
 export async function freePort() {
   const port = (lastPort += 4);
@@ -94,7 +94,7 @@ export class Node {
     return this.call(310, { a: "shop", b: topic, c: "TBW102", d: 4, e: 0, f: sysFlag, g: Date.now(), h: 0, i }, body);
   }
 
-  // Pulls from queue 0, and commits what it got.
+  // Pulls from queue 0, and commits the next offset.
   async consume(consumerGroup, topic, queueOffset, maxMsgNums) {
     const queue = { consumerGroup, topic, queueId: 0 };
     const rest = { sysFlag: 4, subscription: "*", commitOffset: 0, suspendTimeoutMillis: 0, subVersion: 0 };
@@ -129,7 +129,7 @@ export class Group {
         brokerClusterName: "RaftCluster", brokerName: "RaftNode00", brokerIP1: "127.0.0.1", listenPort: port, namesrvListenPort: 0,
         storePathRootDir: `${dir}/${name}`, enableDLegerCommitLog: true, dLegerGroup: "RaftNode00", dLegerPeers: peers.join(";"),
         dLegerSelfId: name, metricsPromExporterPort: web, drillReportDir: `${dir}/drill`,
-        // A busy machine must not look like a dead leader.
+        // Long timeouts keep a busy machine from causing elections.
         raftHeartbeatInterval: 500, raftElectionTimeoutMin: 1500, raftElectionTimeoutMax: 3000,
         ...more(`${dir}/${name}`),
       };
@@ -139,7 +139,7 @@ export class Group {
     return Object.assign(new Group(), { dir, nodes });
   }
 
-  // Starts all nodes; gives them when all is well, the leader first.
+  // Starts all nodes, and returns them, leader first, once the group is healthy.
   start() {
     this.nodes.forEach(node => node.start());
     return this.healthy();
@@ -152,7 +152,8 @@ export class Group {
   });
 }
 
-// A shop's traffic through one node, until the function that it gives is called. The group `invoicing` reads one message only.
+// Sends sample shop traffic through one node until the returned function is called. The group
+// `invoicing` reads only one message.
 export async function shop(node) {
   let [runs, order] = [true, 1000];
   const buy = topic => node.send(topic, JSON.stringify({ order: ++order, total: "49.90" }), { KEYS: `order-${order}`, TAGS: "paid" });

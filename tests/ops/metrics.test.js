@@ -1,4 +1,4 @@
-// /metrics against RocketMQ's own, and the board and the alerts against a real Prometheus.
+// Compares /metrics with RocketMQ's, and runs the dashboard and alert queries on Prometheus.
 
 import assert from "node:assert/strict";
 import fs from "node:fs";
@@ -9,7 +9,8 @@ const GOLDEN = new Map([...read("tests/ops/metrics-5.5.0.txt").matchAll(/^(\w+) 
   .map(([, name, type, labels, buckets]) => [name, { type, labels, buckets }]));
 const ALERTS = [...read("conf/alerts.yml").matchAll(/expr: (.*)/g)].map(([, query]) => query);
 
-// The same of a scrape. Series of one name with different labels show as a list.
+// Returns the type, labels and buckets of each metric in a scrape. A metric with several label sets
+// appears as a list.
 function shapes(text) {
   const distinct = values => [...new Set(values)].join(" ");
   return new Map([...text.matchAll(/^# TYPE (\w+) (\w+)\n((?:\w.*\n)+)/gm)].map(([, name, type, lines]) => {
@@ -82,11 +83,11 @@ test("Prometheus scrapes a group under load", async t => {
   t.after(await shop(leader));
   await patiently(async () => assert.equal((await leader.bench("-c", 8, "-i", 8, "-d", 3)).status, 0));
 
-  await t.test("sums over the nodes are what was done", async () => {
+  await t.test("sums over the nodes match the generated traffic", async () => {
     for (const [series, value] of Object.entries(TRUTHS)) await gives(`sum(${series}) == ${value}`);
   });
 
-  await t.test("names, types, labels and buckets are RocketMQ's, or docs/ says why a name is missing", async () => {
+  await t.test("names, types, labels and buckets are RocketMQ's, or the docs explain the missing name", async () => {
     const ours = shapes((await leader.get("metrics")).text);
     const [, missing] = read("docs/monitoring.md").split("### RocketMQ metrics that are not exported");
     const excused = [...missing.split("\n#")[0].matchAll(/^\| (`[^|]*`) \| \w.* \|$/gm)].flatMap(([, names]) => names.match(/\w+/g));
@@ -98,7 +99,7 @@ test("Prometheus scrapes a group under load", async t => {
     }
   });
 
-  await t.test("promtool finds nothing but that RocketMQ's names say milliseconds", async () => {
+  await t.test("promtool objects only to the millisecond units in RocketMQ names", async () => {
     for (const node of group.nodes) {
       const { text } = await node.get("metrics");
       const theirs = [...shapes(text).keys()].filter(name => GOLDEN.has(name) && name.endsWith("_milliseconds")).sort();
@@ -108,7 +109,7 @@ test("Prometheus scrapes a group under load", async t => {
     assert.match((await run("promtool", ["check", "rules", `${ROOT}/conf/alerts.yml`])).text, new RegExp(`SUCCESS: ${ALERTS.length} rules`));
   });
 
-  await t.test("every query of the board, and of the alerts without its threshold, returns data", async () => {
+  await t.test("every query of the dashboard, and of the alerts without its threshold, returns data", async () => {
     const board = JSON.parse(read("conf/grafana.json"));
     const [, series, label] = board.templating.list[1].query.match(/^label_values\((\w+), (\w+)\)$/);
     await gives(`${series}{${label}="RaftNode00"}`);

@@ -1,4 +1,5 @@
-// The web page in Chromium, while its group fills up and falls apart. The page is loaded once: all else is live.
+// Tests the web page in Chromium while the group takes traffic and loses nodes. The page is loaded
+// once and must update itself.
 
 import assert from "node:assert/strict";
 import test from "node:test";
@@ -112,7 +113,7 @@ test("the page", async t => {
     await pictures("drill", LOOKS.slice(2));
   });
 
-  await t.test("the page's own node goes, and comes back", async () => {
+  await t.test("the page's own node stops and restarts", async () => {
     await own.kill();
     await says("#health", `Unreachable.*${own.name}, which serves this page`);
     await page.screenshot({ path: `${group.dir}/no-answer.png` });

@@ -1,4 +1,5 @@
-// The HTTP port against strangers; health, doctor, bundle, status, log files; the unit, the manual, completions.
+// Tests the HTTP port under abuse; health, doctor, bundle, status and log files; and the systemd
+// unit, manual and completions.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -15,13 +16,13 @@ async function gives(asked, status, pattern) {
   assert.equal(answer.status, status, answer.text);
 }
 
-// All that comes back until the connection ends.
+// Sends raw bytes, and resolves to everything received until the connection closes.
 const raw = (port, bytes) => new Promise(done => {
   let got = "";
   net.connect(port, "127.0.0.1").on("data", part => (got += part)).on("error", () => {}).on("close", () => done(got)).write(bytes);
 });
 
-// Takes a port, unless somebody has it already.
+// Occupies a port, unless it is already in use.
 const occupy = port => net.createServer().on("error", () => {}).listen(port, "127.0.0.1").unref();
 
 test("a node from before its start to the loss of its majority", async t => {
@@ -47,7 +48,7 @@ test("a node from before its start to the loss of its majority", async t => {
 
   others.forEach(other => other.start());
   await group.healthy();
-  await t.test("clients that say nothing keep nobody out, and are closed", async t => {
+  await t.test("idle connections block no other client, and are closed", async t => {
     const slow = Array.from({ length: 100 }, () => raw(node.web, "GET / HT"));
     await Promise.race(slow);
     assert.equal(await Promise.race([node.get("livez").then(({ text }) => text), Promise.all(slow)]), "alive\n");
@@ -61,7 +62,7 @@ test("a node from before its start to the loss of its majority", async t => {
       ["\x16\x03\x01", /^HTTP\/1.1 400/],
     ]) assert.match(await raw(node.web, `${request}\r\n\r\n`), answer);
 
-    await t.test("meanwhile all say that the group is healthy", () => patiently(async () => {
+    await t.test("meanwhile all commands report a healthy group", () => patiently(async () => {
       for (const each of group.nodes) {
         await gives(each.get("readyz?for=write"), 200, /^ready: n. leads/);
         await gives(each.get("readyz?for=read"), 200, /^ready: n. serves reads/);
@@ -72,7 +73,7 @@ test("a node from before its start to the loss of its majority", async t => {
       await gives(doctor("--strict"), 1, /; running.*WARN +configuration.*ok +peer.*ok +group +healthy/s);
     }));
 
-    await t.test("and the bundle has all but secrets and messages", async () => {
+    await t.test("the bundle contains everything except secrets and messages", async () => {
       await node.send("private", "hunter5");
       const bundle = () => quorumlog("bundle", "-c", node.file, "--out", `${group.dir}/bundle.tar`);
       await gives(bundle(), 0, /files/);
@@ -85,7 +86,7 @@ test("a node from before its start to the loss of its majority", async t => {
     await Promise.all(slow);
   });
 
-  await t.test("without the majority it lives, and is not ready", async () => {
+  await t.test("without a majority the node is live but not ready", async () => {
     await Promise.all(others.map(other => other.kill()));
     await patiently(() => gives(node.get("readyz?for=write"), 503, /majority is lost/));
     await gives(node.get("readyz?for=read"), 503, /^not ready/);

@@ -1,4 +1,4 @@
-"""The C++ client, through the Python wheel that has it inside, at the cluster that NAMESRV_ADDR names."""
+"""Tests the C++ client, through the Python wheel that bundles it, on the cluster at NAMESRV_ADDR."""
 
 import ctypes
 import os
@@ -12,7 +12,7 @@ from rocketmq.client import Message, Producer, PullConsumer, PushConsumer, RecvM
 from rocketmq.exceptions import ffi_check
 from rocketmq.ffi import SEND_EXCEPTION_CALLBACK, SEND_SUCCESS_CALLBACK, MessageModel, _CConsumeStatus, _CSendResult, dll
 
-# So many sends in turn reach every queue and every write front.
+# Number of round-robin sends that reaches every queue and every write front.
 ROUND = 14
 Delivery = namedtuple("Delivery", "text times at")
 # Clients live as long as the process: the library takes seconds to shut one down.
@@ -20,7 +20,7 @@ clients = []
 
 
 def wait_for_locks(client):
-    """The wheel counts the time limit of its connections' lock from 1970, and drops a request that finds it taken."""
+    """Works around a bug: the wheel treats its lock timeout as an absolute time, so a request fails if the lock is held."""
     set_limit = dll._ZN8rocketmq8MQClient29setTcpTransportTryLockTimeoutEm
     set_limit(ctypes.c_void_p(client._handle), ctypes.c_uint64(int(time.time() + 3600) * 1000))
 
@@ -59,7 +59,7 @@ class ClientTest(unittest.TestCase):
             self.assertEqual(SendStatus.OK, self.producer.send_sync(self.message(text, **settings)).status)
 
     def listen(self, expression="*", succeeds=lambda delivery: True, **settings):
-        """Starts a push consumer. The list grows by what it has succeeded with."""
+        """Starts a push consumer, and returns a list that collects the successfully consumed messages."""
         done = []
 
         def on_message(_consumer, handle):
@@ -135,7 +135,7 @@ class ClientTest(unittest.TestCase):
     def test_broadcast(self):
         members = [self.listen(message_model=MessageModel.BROADCASTING) for _ in range(2)]
 
-        # A member begins at the ends of the queues, whenever it gets to them.
+        # A member starts at the end of each queue when it is assigned, so keep sending until both receive.
         def send_and_look():
             self.send_round("m")
             return [{delivery.text for delivery in list(done)} for done in members]
@@ -172,6 +172,6 @@ class ClientTest(unittest.TestCase):
 
 
 if __name__ == "__main__":
-    # The library writes its logs and offsets there.
+    # The library writes its logs and offsets below HOME.
     os.environ["HOME"] = os.environ["CLIENT_HOME"]
     os._exit(0 if unittest.main(exit=False).result.wasSuccessful() else 1)

@@ -1,4 +1,4 @@
-// What the Go client can send and consume.
+// Send and consume tests for the Go client.
 
 package clients
 
@@ -139,7 +139,7 @@ func TestOrderlyAndDeadLetters(t *testing.T) {
 	f.await(f.deadLetters(), "bad")
 }
 
-// byTag ends each transaction as the tag of its message says.
+// byTag commits or rolls back each transaction according to the tag of its message.
 type byTag struct{ checked inbox }
 
 func (*byTag) ExecuteLocalTransaction(m *primitive.Message) primitive.LocalTransactionState {
@@ -183,7 +183,7 @@ func TestRequestReply(t *testing.T) {
 		if err == nil {
 			// CreateReplyMessage drops the body that it is given.
 			reply.Body = append([]byte("re: "), request.Body...)
-			// A failure shows at the requester.
+			// The requester detects a failed send.
 			_, _ = f.producer.SendSync(ctx, reply)
 		}
 		return consumer.ConsumeSuccess

@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// So many sends in turn reach every queue and every write front.
+	// Number of round-robin sends that reaches every queue and every write front.
 	roundSize = 7
 	timeout   = 30 * time.Second
 	patience  = 90 * time.Second
@@ -89,7 +89,7 @@ func round(prefix string) (texts []string) {
 	return texts
 }
 
-// messages is a round whose tag is its prefix.
+// messages returns a round of messages, with prefix as their tag.
 func (f *fixture) messages(prefix string) (all []*primitive.Message) {
 	for _, text := range round(prefix) {
 		all = append(all, primitive.NewMessage(f.topic, []byte(text)).WithTag(prefix))
@@ -143,7 +143,7 @@ type handler func(*primitive.MessageExt) consumer.ConsumeResult
 
 func succeed(*primitive.MessageExt) consumer.ConsumeResult { return consumer.ConsumeSuccess }
 
-// listen starts a push consumer. The inbox grows by what it has succeeded with.
+// listen starts a push consumer. The inbox collects the successfully consumed messages.
 func (f *fixture) listen(selector consumer.MessageSelector, handle handler, options ...consumer.Option) *inbox {
 	done := new(inbox)
 	c, err := rocketmq.NewPushConsumer(f.consumerOptions(options...)...)

@@ -7,12 +7,12 @@ import uuid
 
 import admin
 
-# The client opens its log there when it is imported.
+# The client opens its log below HOME when it is imported.
 os.environ["HOME"] = os.environ["CLIENT_HOME"]
 
 from rocketmq import ClientConfiguration, Credentials, FilterExpression, Message, Producer, SimpleConsumer
 
-# So many sends in turn reach every queue and every write front.
+# Number of round-robin sends that reaches every queue and every write front.
 ROUND = 7
 # The shortest time that the proxy allows.
 INVISIBLE_SECONDS = 10

@@ -9,7 +9,7 @@ const { isDeepStrictEqual, promisify } = require('node:util');
 const execFile = promisify(require('node:child_process').execFile);
 const { Consumer, Message, Producer } = require('ali-ons');
 
-// So many sends in turn reach every queue and every write front.
+// Enough bodies for round-robin sends to reach every queue and every write front.
 const round = prefix => Array.from({ length: 7 }, (_, n) => `${prefix}-${n}`);
 
 function client(Kind, options) {
@@ -41,7 +41,7 @@ async function sendRound(topic, tag, change = () => {}) {
   }
 }
 
-// Starts a push consumer. The list grows by what it is given.
+// Starts a push consumer, and returns a list that collects the delivered messages.
 function listen(topic, { expression = '*', fails = false, ...options } = {}) {
   const given = [];
   const consumer = client(Consumer, { consumerGroup: topic, consumeFromWhere: 'CONSUME_FROM_FIRST_OFFSET', ...options });

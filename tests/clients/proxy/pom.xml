@@ -1,4 +1,4 @@
-<!-- The jars of RocketMQ's proxy, which stands between gRPC clients and the group. -->
+<!-- Fetches RocketMQ's proxy, which connects the gRPC clients to the brokers. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <parent>

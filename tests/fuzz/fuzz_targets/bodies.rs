@@ -1,4 +1,5 @@
-//! Bodies: records, batches, properties, JSON requests, tag expressions, ids, names.
+//! Fuzzes the body parsers: records, batches, properties, JSON requests, tag expressions, IDs and
+//! names.
 
 #![no_main]
 

@@ -1,4 +1,5 @@
-//! A stream of bytes, in pieces of a size that the input chooses, cut into frames.
+//! Fuzzes the frame decoder with a byte stream that arrives in pieces. The input selects the piece
+//! size.
 
 #![no_main]
 
@@ -6,7 +7,7 @@ use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
 use quorumlog::protocol::frame::{Frame, FrameError};
 
-/// Frames of a stream, and how it ended; `piece` bytes arrive at a time.
+/// Returns the frames of a stream and its final state, when `piece` bytes arrive at a time.
 fn decode(stream: &[u8], piece: usize) -> (Vec<Frame>, Option<FrameError>) {
     let mut buffer = BytesMut::new();
     let mut frames = Vec::new();

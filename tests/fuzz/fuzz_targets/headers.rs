@@ -1,5 +1,5 @@
-//! One header of either form in a well-formed frame: read, compared with serde_json, read as every request,
-//! and written again.
+//! Fuzzes JSON and binary headers in a well-formed frame. Each header is decoded, compared with
+//! serde_json, parsed as every request type, and encoded again.
 
 #![no_main]
 

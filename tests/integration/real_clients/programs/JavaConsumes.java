@@ -8,8 +8,8 @@ import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.MessageExt;
 
 /**
- * Consumes with the Java client's push consumer until its input ends, and prints one line for each message: its body, queue and
- * offset. One thread, so that the lines are in the order in which the client was given the messages.
+ * Runs a Java push consumer until standard input closes, and prints the body, queue and offset of
+ * each message. It uses one thread, so that the lines are in delivery order.
  *
  * <p>Usage: JavaConsumes NAME_SERVERS TOPIC
  */
@@ -18,7 +18,7 @@ public final class JavaConsumes {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("java_consumers");
         consumer.setNamesrvAddr(arguments[0]);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
-        // The first route is asked for while this program is still being compiled.
+        // The first route query runs while the JVM is still warming up.
         consumer.setMqClientApiTimeout(15_000);
         consumer.setConsumeThreadMin(1);
         consumer.setConsumeThreadMax(1);

@@ -14,8 +14,8 @@ import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 import org.apache.rocketmq.remoting.protocol.RequestCode;
 
 /**
- * Sends with the Java client until its input ends, and prints one line for each request, as it went to a broker, with the
- * reply. A send is several requests when the client tries again by itself.
+ * Sends with the Java client until standard input closes, and prints each request and its response
+ * on one line. One send causes several requests when the client retries.
  *
  * <p>Usage: JavaSends NAME_SERVERS TOPIC
  */
@@ -28,7 +28,7 @@ public final class JavaSends {
     private static final ThreadLocal<Integer> SEND = new ThreadLocal<>();
     private static volatile boolean stopped;
 
-    /** Notes the requests. Every second body gets the request's number, which makes it the only one of its kind. */
+    /** Records the requests. Every second body gets the request's number, which makes that body unique. */
     private static final class Recorder implements RPCHook {
         private final AtomicInteger requests = new AtomicInteger();
         private final Map<Integer, JSONObject> open = new ConcurrentHashMap<>();
@@ -61,7 +61,7 @@ public final class JavaSends {
         }
     }
 
-    /** Gives one {@link Message} object out several times before it makes the next. */
+    /** Returns the same {@link Message} object several times before it creates the next. */
     private static final class Messages {
         private final String topic;
         private final String name;
@@ -122,7 +122,8 @@ public final class JavaSends {
         producer.start();
         List<Thread> threads = new ArrayList<>();
         for (String kind : List.of("plain", "numbered")) {
-            // An object for each send; one that is sent again and again; one that is sent side by side, too.
+            // Three patterns: a new object per send, a reused object, and an object shared by
+            // threads.
             for (int[] way : new int[][] {{1, 1}, {1, 20}, {3, 20}}) {
                 String name = kind + " " + way[0] + " " + way[1];
                 Messages messages = new Messages(arguments[1], name, way[1]);

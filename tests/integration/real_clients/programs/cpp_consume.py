@@ -49,8 +49,8 @@ def main():
         return _CConsumeStatus.CONSUME_SUCCESS.value
 
     def on_message(_consumer, handle):
-        # The binding's own subscribe() raises out of the callback when a delivery fails, and what the library
-        # then takes for the result is whatever happens to be there. So the result is returned here.
+        # The binding's subscribe() raises an exception from the callback when a delivery fails, and the
+        # library then reads an undefined result. This callback returns the result explicitly.
         return deliver(RecvMessage(handle))
 
     consumer = PushConsumer(args.group, orderly=args.orderly)

@@ -3,9 +3,9 @@
 One JSON object a line on standard output, in the order of the sends:
   {"key", "group_key", "seq", "tag", "began", "ended", "ok": true, "msg_id", "offset"}
   {"key", ..., "ok": false, "error"}
-Times are seconds of the monotonic clock. A failed send is reported and not sent again: what became of it
-is unknown, unless the text says that it was refused. Stops after --count sends, or at end of input on
-standard input, whichever comes first.
+Times are seconds on the monotonic clock. A failed send is reported and not retried. Its outcome is
+unknown, unless the error marks it as refused. The program stops after --count sends or when
+standard input closes.
 """
 
 import argparse

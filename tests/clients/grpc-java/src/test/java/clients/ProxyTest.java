@@ -45,7 +45,7 @@ class ProxyTest {
     private static final Duration INVISIBLE = Duration.ofSeconds(10);
     private static final Duration PATIENCE = Duration.ofSeconds(90);
 
-    /** Of the topic, and of the group. */
+    /** Name of the topic and of the group. */
     private final String name = "grpc-" + UUID.randomUUID();
     private final Deque<AutoCloseable> clients = new ArrayDeque<>();
 
@@ -155,7 +155,7 @@ class ProxyTest {
         return transaction;
     }
 
-    /** Makes the topic for that type of message, and a producer. */
+    /** Creates a topic for this message type, and returns a producer. */
     private Producer producer(String type) throws Exception {
         var admin = new ProcessBuilder("python3", "../admin.py", name, type).redirectErrorStream(true).start();
         assertEquals(0, admin.waitFor(), new String(admin.getInputStream().readAllBytes(), UTF_8));
@@ -181,7 +181,7 @@ class ProxyTest {
         return consumer;
     }
 
-    /** So many sends in turn reach every queue and every write front. */
+    /** Returns enough bodies for round-robin sends to reach every queue and every write front. */
     private static List<String> round(String prefix) {
         return IntStream.range(0, 7).mapToObj(n -> prefix + "-" + n).toList();
     }

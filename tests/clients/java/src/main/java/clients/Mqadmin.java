@@ -28,7 +28,7 @@ import org.apache.rocketmq.common.message.MessageQueue;
 import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
 import org.apache.rocketmq.tools.command.MQAdminStartup;
 
-/** Runs the commands of mqadmin.txt in this JVM, and holds what they print against what that file says. */
+/** Runs the commands of mqadmin.txt in this JVM, and checks their output against that file. */
 public class Mqadmin {
     static final PrintStream OUT = System.out;
     static final String VERSION = MQVersion.getVersionDesc(MQVersion.CURRENT_VERSION);
@@ -46,7 +46,7 @@ public class Mqadmin {
         }
     }
 
-    /** Makes true what the head of mqadmin.txt says. */
+    /** Creates the initial state that the header of mqadmin.txt describes. */
     static void prepare() throws Exception {
         Path home = Files.createDirectories(Path.of(System.getProperty("user.home"), "conf")).getParent();
         Files.writeString(home.resolve("conf/logback_tools.xml"), "<configuration/>");
@@ -140,7 +140,7 @@ public class Mqadmin {
         return mark.length() == 1 || mark.charAt(1) == VERSION.charAt(1);
     }
 
-    /** What is wrong with a command's output, and that output; or nothing. */
+    /** Checks a command's output against the rules, and describes the mismatch if there is one. */
     static String fault(String command, List<String> rules, boolean repeats) throws Exception {
         long until = System.currentTimeMillis() + (repeats ? PATIENCE_MS : 0);
         while (true) {
@@ -178,9 +178,9 @@ public class Mqadmin {
         return broken;
     }
 
-    /** What a command prints and exports, without stack traces and with single blanks. */
+    /** Returns the output and exported files of a command, without stack traces and repeated spaces. */
     static String mqadmin(String command) throws Exception {
-        // Some commands can be run only once: mqadmin makes them anew when its list is empty.
+        // Some command objects can run only once. mqadmin recreates them when its list is empty.
         var commands = MQAdminStartup.class.getDeclaredField(VERSION.startsWith("V4") ? "subCommandList" : "SUB_COMMANDS");
         commands.setAccessible(true);
         ((List<?>) commands.get(null)).clear();
@@ -190,7 +190,7 @@ public class Mqadmin {
         var words = Arrays.stream(filled(command).split(" ")).map(word -> word.replace("''", "")).toArray(String[]::new);
         var running = new Thread(() -> MQAdminStartup.main(words));
         running.start();
-        // clusterRT never ends: its first round counts.
+        // clusterRT never exits, so only its first round is checked.
         long until = System.currentTimeMillis() + 2 * PATIENCE_MS;
         while (running.isAlive() && !(words[0].equals("clusterRT") && bytes.toString(UTF_8).matches("(.*\n){2,}"))) {
             if (System.currentTimeMillis() > until) {
@@ -207,7 +207,7 @@ public class Mqadmin {
         return printed.replaceAll("(?m)^\tat .*\n", "").replaceAll("[ \t]+", " ").replaceAll("(?m)^ | $", "");
     }
 
-    /** At its end a command of 5.5.0 waits for up to 3 s for an idle thread of its client. */
+    /** Shortens the shutdown of a 5.5.0 command, which waits up to 3 s for an idle client thread. */
     static void hurry(Thread command) {
         if (Arrays.toString(command.getStackTrace()).matches(".*ServiceThread.shutdown.*NettyRemotingClient.shutdown.*")) {
             command.interrupt();

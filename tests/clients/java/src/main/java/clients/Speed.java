@@ -22,7 +22,7 @@ import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.remoting.exception.RemotingException;
 
 /**
- * Measures what a producer and a push consumer with default settings get of the cluster that NAMESRV_ADDR names.
+ * Measures throughput and latency of a producer and a push consumer with default settings, on the cluster at NAMESRV_ADDR.
  *
  * <p>Usage: Speed EMPTY_TOPIC
  */
@@ -30,7 +30,7 @@ public final class Speed {
     private static final byte[] BODY = new byte[1024];
     private static final long SECOND = 1_000_000_000;
     private static final int IN_FLIGHT = 256;
-    /** Each phase runs so long before it is measured. */
+    /** Warm-up time of each phase, in seconds. */
     private static final int WARM_UP = Integer.getInteger("warmUpSeconds", 3);
     private static final int SECONDS = 5;
 
@@ -80,7 +80,7 @@ public final class Speed {
         print("timer of 2 s, late by", spread(timed.arrived, 2 * SECOND, timed.failed));
     }
 
-    /** A message for a topic that nobody consumes. */
+    /** Returns a message for a topic without consumers. */
     private Message bulk() {
         return new Message(topic + "-bulk", BODY);
     }
@@ -91,7 +91,7 @@ public final class Speed {
             try {
                 stored += producer.send(bulk()).getSendStatus() == SendStatus.SEND_OK ? 1 : 0;
             } catch (MQClientException | MQBrokerException | RemotingException failure) {
-                // It counts as failed.
+                // The send counts as failed.
             }
         }
         return new Rate(stored * SECOND / (System.nanoTime() - begun), sent - stored);
@@ -137,7 +137,7 @@ public final class Speed {
         consumer.start();
     }
 
-    /** Sends at a fixed rate, however slow the replies are, and waits for all that was stored to arrive. */
+    /** Sends at a fixed rate regardless of response times, and waits until all stored messages are consumed. */
     private Times paced(int perSecond, int seconds, Consumer<Message> change) throws Exception {
         int count = perSecond * seconds;
         var replies = new ConcurrentHashMap<Long, Long>();

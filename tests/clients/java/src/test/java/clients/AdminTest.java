@@ -11,7 +11,7 @@ import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.trace.TraceDataEncoder;
 import org.junit.jupiter.api.Test;
 
-/** What an operator asks about messages and of running consumers. */
+/** Admin queries about messages and running consumers. */
 @SuppressWarnings("deprecation")
 class AdminTest extends Fixture {
     @Test

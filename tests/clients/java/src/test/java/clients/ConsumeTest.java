@@ -22,7 +22,7 @@ import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.junit.jupiter.api.Test;
 
-/** The kinds of consumers, their filters, and what becomes of messages that they fail on. */
+/** Consumer types, filters, retries and dead letters. */
 @SuppressWarnings("deprecation")
 class ConsumeTest extends Fixture {
     @Test
@@ -166,7 +166,7 @@ class ConsumeTest extends Fixture {
         eventually(() -> assertEquals(List.of("bad"), texts(stored("%DLQ%" + group))));
     }
 
-    /** Starts the consumer. The list grows by what it has succeeded with. */
+    /** Starts the consumer, and returns a list that collects the successfully consumed messages. */
     private static List<String> listenInOrder(DefaultMQPushConsumer consumer, Predicate<MessageExt> succeeds)
             throws Exception {
         var done = new CopyOnWriteArrayList<String>();

@@ -42,11 +42,11 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.TestInfo;
 import org.junit.jupiter.api.function.Executable;
 
-/** A topic and a group for each test, and clients that end with it. */
+/** Creates a topic and a group for each test, and shuts down the test's clients afterwards. */
 @SuppressWarnings("deprecation")
 public abstract class Fixture {
     protected static final int QUEUES = 4;
-    /** So many sends in turn reach every queue and every write front. */
+    /** Number of round-robin sends that reaches every queue and every write front. */
     protected static final int ROUND = 14;
     /** The longest wait for a reply, in milliseconds. */
     protected static final int TIMEOUT = 30_000;
@@ -70,7 +70,7 @@ public abstract class Fixture {
         reader = configured(new DefaultMQPullConsumer(unique("reader")));
         reader.setConsumerPullTimeoutMillis(TIMEOUT);
         reader.start();
-        // A JVM that still loads its classes may miss the time limit of its first connection.
+        // The first connection may time out while the JVM is still loading classes.
         eventually(() -> {
             var brokers = new TreeMap<>(admin.examineBrokerClusterInfo().getBrokerAddrTable());
             master = brokers.firstEntry().getValue().getBrokerAddrs().get(0L);
@@ -135,7 +135,7 @@ public abstract class Fixture {
         return configured(consumer);
     }
 
-    /** Starts the consumer. The list grows by what it is given. */
+    /** Starts the consumer, and returns a list that collects the delivered messages. */
     protected static List<MessageExt> listen(DefaultMQPushConsumer consumer) throws Exception {
         return listen(consumer, message -> true);
     }
@@ -180,7 +180,7 @@ public abstract class Fixture {
         return results;
     }
 
-    /** All that the topic's queues hold now. */
+    /** Returns all messages that are currently in the topic. */
     protected static List<MessageExt> stored(String topic) throws Exception {
         var all = new ArrayList<MessageExt>();
         for (var queue : reader.fetchSubscribeMessageQueues(topic)) {
@@ -210,12 +210,12 @@ public abstract class Fixture {
         eventually(() -> assertEquals(rounds(prefixes), texts(stored(topic))));
     }
 
-    /** Waits until a consumer was given these rounds, each message at least once, and nothing else. */
+    /** Waits until a consumer has received these rounds, each message at least once, and nothing else. */
     protected static void awaitGiven(List<MessageExt> given, String... prefixes) throws Exception {
         eventually(() -> assertEquals(rounds(prefixes), texts(given).stream().distinct().toList()));
     }
 
-    /** Has a consumer commit its offsets until the broker says that the group is through one round. */
+    /** Commits a consumer's offsets until the broker reports that the group has consumed one round. */
     protected void awaitCommitted(OffsetStore offsets) throws Exception {
         var queues = reader.fetchSubscribeMessageQueues(topic);
         var client = MQClientManager.getInstance().getOrCreateMQClientInstance(reader);
@@ -227,7 +227,7 @@ public abstract class Fixture {
         });
     }
 
-    /** Sends a round that `delay` makes wait so long, and checks that all of it comes and nothing early. */
+    /** Sends a round that `delay` delays by `millis`, and checks that every message arrives and none is early. */
     protected void assertDelayed(long millis, Consumer<Message> delay) throws Exception {
         var sent = new ConcurrentHashMap<String, Long>();
         var waited = new ConcurrentLinkedQueue<Long>();
@@ -241,7 +241,7 @@ public abstract class Fixture {
             delay.accept(message);
         });
         awaitGiven(given, "now", "later");
-        // The broker's clock is not the client's.
+        // Allow for a difference between the clocks of the broker and the client.
         assertTrue(Collections.min(waited) >= millis - 50, "milliseconds waited: " + waited);
     }
 

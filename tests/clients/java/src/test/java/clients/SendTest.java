@@ -34,7 +34,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
 
-/** The ways to send, and the kinds of bodies. */
+/** Send modes and message types. */
 class SendTest extends Fixture {
     @Test
     void sync() throws Exception {
@@ -114,7 +114,7 @@ class SendTest extends Fixture {
         Object owner = v4 ? producer.getDefaultMQProducerImpl() : producer;
         owner.getClass().getMethod("setCompressType", CompressionType.class).invoke(owner, type);
         if (v4) {
-            // There it changes the flag alone.
+            // In 4.9 the setter changes only the flag, not the compressor.
             var compressor = owner.getClass().getDeclaredField("compressor");
             compressor.setAccessible(true);
             compressor.set(owner, CompressorFactory.getCompressor(type));
@@ -138,7 +138,7 @@ class SendTest extends Fixture {
         for (var queue : producer.fetchPublishMessageQueues(topic)) {
             if (brokers.add(queue.getBrokerName())) {
                 var message = new Message(topic, body);
-                // On a busy machine so much may miss the broker's time limit.
+                // On a busy machine a send of this size may time out.
                 eventually(() -> assertEquals(SendStatus.SEND_OK, producer.send(message, queue).getSendStatus()));
             }
         }

@@ -25,7 +25,7 @@ import org.apache.rocketmq.remoting.protocol.header.ExtraInfoUtil;
 import org.apache.rocketmq.remoting.protocol.header.PopMessageRequestHeader;
 import org.junit.jupiter.api.Test;
 
-/** Consumers for which the broker keeps track of each message. */
+/** POP consumers, for which the broker tracks each message. */
 @SuppressWarnings("deprecation")
 class PopTest extends Fixture {
     private static final long INVISIBLE = 8000;
@@ -65,7 +65,7 @@ class PopTest extends Fixture {
         });
     }
 
-    /** By the client's own requests: its push consumer never hands popped messages to an orderly listener. */
+    /** Uses the client's low-level requests, because its push consumer never passes popped messages to an orderly listener. */
     @Test
     void orderly() throws Exception {
         var producer = producer();
@@ -91,7 +91,7 @@ class PopTest extends Fixture {
         header.setQueueId(-1);
         header.setMaxMsgNums(most);
         header.setInvisibleTime(invisible);
-        // The broker drops a request that is half a second older than its wait.
+        // RocketMQ drops a request whose age exceeds its poll time by half a second.
         header.setBornTime(System.currentTimeMillis() + TIMEOUT);
         header.setInitMode(ConsumeInitMode.MIN);
         header.setOrder(orderly);

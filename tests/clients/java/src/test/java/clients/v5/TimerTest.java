@@ -5,7 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import clients.Fixture;
 import org.junit.jupiter.api.Test;
 
-/** Messages for a time of the sender's choice. */
+/** Timer messages, which are delivered at a time that the sender chooses. */
 class TimerTest extends Fixture {
     @Test
     void afterMilliseconds() throws Exception {

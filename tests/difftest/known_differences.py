@@ -1,14 +1,18 @@
-"""Differences that are meant, beside those that difftest.py knows. docs/protocol.md gives each reason under the same name."""
+"""Intended differences from RocketMQ, in addition to those that difftest.py allows.
+
+docs/protocol.md gives the reason for each difference under the same name.
+"""
 from types import SimpleNamespace
 
 from difftest import X, deleted
 
-# Excuses of difftest.py whose reason is gone.
-GONE = ("heartbeats v2 are not asked for", "SQL92 is not supported", "+ attributes are not checked as far",
-        "! 0x01 in a property's value is left out")
+# Differences that difftest.py allows, but that no longer exist.
+OBSOLETE = ("heartbeats v2 are not asked for", "SQL92 is not supported", "+ attributes are not checked as far",
+            "! 0x01 in a property's value is left out")
 
-# `d` is one difference: what differs (`key`), both values (RocketMQ's first), the request, and our reply's code and remark.
-MEANT = {
+# `d` is one difference: the differing field (`key`), both values (RocketMQ's first), the request,
+# and the code and remark of quorumlog's response.
+INTENDED = {
     "fields of a refusal": lambda d: d.key.startswith("x.") and None in d.values and d.request not in (11, 361) and d.code not in (0, 19, 210),
     "malformed body": lambda d: d.key == "code" and "bad" in d.op and "the body cannot be read" in d.remark,
     "malformed expression": lambda d: d.request == 11 and d.values == (0, 23) and d.op.get("malformed"),
@@ -46,9 +50,9 @@ def ended_locks(ops):
     return 41 in codes and bool({35, 215} & set(codes[codes.index(41):]))
 
 
-def excuse(is_meant):
-    return lambda op, key, theirs, ours, _, reply, run: is_meant(SimpleNamespace(
+def matcher(is_intended):
+    return lambda op, key, theirs, ours, _, reply, run: is_intended(SimpleNamespace(
         op=op, request=op["c"], key=key, values=(theirs, ours), code=reply["code"], remark=run.rb.get("remark") or "", run=run))
 
 
-EXCUSES = [(name, excuse(is_meant)) for name, is_meant in MEANT.items()]
+MATCHERS = [(name, matcher(is_intended)) for name, is_intended in INTENDED.items()]
