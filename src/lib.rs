@@ -1,18 +1,20 @@
-//! quorumlog: a message broker whose commit log is a Raft log, speaking the RocketMQ remoting protocol.
+//! A message broker that speaks RocketMQ's remoting protocol and uses a Raft log as its commit log.
 //!
-//! Each module may import those below it in this list, and no others:
+//! A module may import only the modules below it in this list. The architecture tests enforce this.
 //!
 //! ```text
 //! node        assembles and runs a node: startup, role, registration, shutdown
-//! server      the listeners: sockets, limits, the name server's port
-//! broker      what each request does: one file a family, each with its routes
-//! cluster     which node serves a request, and how a write gets its outcome
-//! store       what committed entries mean: topics, groups, queues, offsets, checkpoints
+//! server      transports and listeners: remoting, the web page, connection limits
+//! broker      request handlers and background tasks
+//! cluster     request routing, forwarding, proposing and the acknowledgement policy
+//! store       the replicated state machine: topics, groups, queues, offsets, checkpoints
 //! client      the remoting client that nodes and the CLI use
-//! config      the operator's keys, checked, as one typed value
-//! protocol    RocketMQ's bytes and codes, no I/O
-//! (raft)      the replicated log, a crate of its own
+//! config      configuration keys and their validation
+//! api         transport-independent requests, responses and errors
+//! protocol    RocketMQ's wire formats, without I/O
 //! ```
+//!
+//! The replicated log is the crate `quorumlog-raft`. The CLI is part of the binary.
 
 pub mod api;
 pub mod broker;
