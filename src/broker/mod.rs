@@ -1,7 +1,8 @@
-//! What each request does: one file a family, each with its routes, over the node that handlers get.
+//! Request handlers and background tasks of the broker.
 //!
-//! A handler decides and answers. Which node it runs on, and how a write gets its outcome, is `cluster`'s; sockets are the
-//! server's.
+//! Each file holds a family of related handlers and their rows of the endpoint table. A handler
+//! validates a request and returns a response or a write. The `cluster` module chooses the node
+//! that runs the handler and replicates the write. The `server` module owns the sockets.
 
 mod admin;
 mod consume;
@@ -24,7 +25,7 @@ use crate::cluster::{Cluster, joining};
 use crate::config::Config;
 use crate::store::Store;
 
-/// All requests that are answered.
+/// Returns the table of all endpoints that a node serves.
 pub fn endpoints() -> Endpoints<Node> {
     let broker = [
         produce::send::ENDPOINTS,
@@ -58,8 +59,8 @@ pub fn endpoints() -> Endpoints<Node> {
     Endpoints::new(&broker, &name_server)
 }
 
-/// Makes the broker over a running group and starts its background tasks, on the current runtime. Set it in the group's
-/// peer slot next, then open the listeners.
+/// Creates the broker on a running Raft group and spawns its background tasks on the current
+/// runtime. The caller must then put the router into the group's peer slot and open the listeners.
 pub fn start(
     config: Config,
     group: Group,

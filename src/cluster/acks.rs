@@ -1,6 +1,20 @@
-//! The acknowledgement policy: on how many replicas a message must be before its sender hears that it is stored.
+//! The acknowledgement policy: the replicas that must store a message before its send succeeds.
 //!
-//! The log gives every message a majority first. Whatever a policy asks for comes on top of that.
+//! Raft commits every entry on a majority of the voters. The policy (`inSyncReplicas`,
+//! `minInSyncReplicas`, `allAckInSyncStateSet` and related keys) can only add to that requirement.
+//! The leader applies it to writes that wait for replicas (the `WAIT` property):
+//!
+//! 1. Before proposing, [`Acks::check`] refuses the write if too few replicas are in sync.
+//! 2. Raft commits the entry, and the leader applies it.
+//! 3. [`Acks::confirm`] waits until the required replicas have the entry. It reports
+//!    `SLAVE_NOT_AVAILABLE` if too few replicas remain in sync, and `FLUSH_SLAVE_TIMEOUT` if the
+//!    time runs out.
+//!
+//! A refusal is definite, because it happens only before the proposal. No uncommitted write is
+//! acknowledged, because step 3 follows the commit. Its two failure statuses therefore mean
+//! "stored, but on fewer replicas than requested". The in-sync set is the leader's local estimate.
+//! It determines how many copies are required, but a copy counts only when its replica has
+//! confirmed it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,24 +29,27 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::api::{AckStatus, Refusal};
 use crate::config::{AckPolicy, Copies};
 
-/// For how long the replicas in sync count as they were last seen.
+/// The time for which the in-sync set is cached.
 const LOOK_AGAIN: Duration = Duration::from_millis(1);
-/// How often changes are looked for that come without a message: a replica that falls silent.
+/// The polling interval for in-sync changes that cause no event, such as an unresponsive replica.
 const WATCH_EVERY: Duration = Duration::from_millis(100);
-/// Changes of the replicas in sync that are remembered.
+/// The number of in-sync changes that are kept for status reports.
 const CHANGES_MAX: usize = 8;
 
-/// What the policy asks for now.
+/// The replicas that the policy currently requires for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequiredAcks {
-    /// So many replicas, the leader included.
+    /// This number of replicas, including the leader.
     Copies(usize),
     AllInSync,
-    /// Too few are in sync: nothing is written.
+    /// Too few replicas are in sync, so the write must be refused.
     Refuse,
 }
 
-/// What must have a message that waits for replicas (`WAIT`), while so many are in sync, the leader included.
+/// Returns the replicas that must store a message, as RocketMQ's `CommitLog.calcNeedAckNums` does.
+///
+/// `in_sync` is the number of in-sync replicas including the leader. `waits` is the message's
+/// `WAIT` property. The result does not account for the Raft majority, which always applies.
 pub fn required_acks(
     copies: Copies,
     in_sync_min: usize,
@@ -48,20 +65,20 @@ pub fn required_acks(
     }
 }
 
-/// Keeps the policy of this node's group.
+/// Enforces the acknowledgement policy on the leader.
 pub struct Acks {
     group: Group,
     policy: AckPolicy,
     seen: Mutex<Seen>,
 }
 
-/// The replicas in sync when they were last looked at.
+/// The cached in-sync set and its history.
 struct Seen {
     at: Instant,
     in_sync: BTreeSet<NodeId>,
-    /// Since when there have been too few.
+    /// The time at which the in-sync set became too small, if it still is.
     too_few_since: Option<Instant>,
-    /// In words, the oldest first.
+    /// Descriptions of the latest changes, oldest first.
     changes: VecDeque<String>,
 }
 
@@ -80,7 +97,7 @@ impl Acks {
         }
     }
 
-    /// Of the group's members. Every committed message is on so many, and without them nothing is written.
+    /// Returns the size of a majority of the voters. Every committed entry has this many copies.
     fn majority(&self) -> usize {
         self.group.view().borrow().voters.len() / 2 + 1
     }
@@ -99,7 +116,7 @@ impl Acks {
         }
     }
 
-    /// The leader's replicas in sync, itself included; none on other nodes.
+    /// Returns the in-sync replicas including the leader. The set is empty on other nodes.
     pub fn in_sync(&self) -> BTreeSet<NodeId> {
         self.look(|seen| seen.in_sync.clone())
     }
@@ -113,7 +130,7 @@ impl Acks {
                 behind_max: self.policy.behind_max,
                 unreachable_after: self.policy.silent_max,
             });
-            // A leader is in sync with itself; on other nodes there is nothing to look at.
+            // The leader is always in its own in-sync set, so an empty set means another role.
             let leads = !seen.in_sync.is_empty();
             let too_few = leads && self.required(seen.in_sync.len()) == RequiredAcks::Refuse;
             seen.too_few_since = if too_few {
@@ -125,7 +142,11 @@ impl Acks {
         then(&seen)
     }
 
-    /// Whether a message may be written that waits for replicas. The refusal says since when not.
+    /// Checks that enough replicas are in sync to propose a write that waits for replicas.
+    ///
+    /// # Errors
+    ///
+    /// Returns the refusal, and for how long too few replicas have been in sync.
     pub fn check(&self) -> Result<(), (Refusal, Duration)> {
         if !self.policy.is_asked_for {
             return Ok(());
@@ -145,18 +166,18 @@ impl Acks {
         })
     }
 
-    /// How long a committed message waits for more replicas at most.
+    /// Returns the longest time that a committed write waits for more replicas (`slaveTimeout`).
     pub fn wait(&self) -> Duration {
         self.policy.wait
     }
 
-    /// Waits until as many replicas have an entry as the policy asks for, at most until `deadline`.
+    /// Waits until the required replicas have a committed entry, or until `deadline`.
     pub async fn confirm(&self, entry: EntryId, deadline: Instant) -> AckStatus {
         let mut copies = self.group.copies(entry);
         let mut have = BTreeSet::new();
         loop {
             let in_sync = self.in_sync();
-            // Whoever has it counts, also when this node leads no more and knows nothing of the others.
+            // Confirmed copies count even if this node has lost leadership and its in-sync set.
             match self.required(in_sync.len().max(have.len())) {
                 RequiredAcks::Copies(copies) if copies <= have.len().max(self.majority()) => {
                     return AckStatus::Replicated;
@@ -181,12 +202,12 @@ impl Acks {
         }
     }
 
-    /// Tells the operator of every change of the replicas in sync. Runs until the process ends.
+    /// Logs and records each change of the in-sync set. Runs until the Raft group stops.
     pub async fn watch(self: Arc<Self>) {
         let mut view = self.group.view();
         let mut last = BTreeSet::new();
         loop {
-            // Other nodes have nothing to look at.
+            // Only the leader has an in-sync set.
             if view.borrow().role != Role::Leader {
                 last.clear();
             }
@@ -203,7 +224,7 @@ impl Acks {
         }
     }
 
-    /// The last changes of the replicas in sync while this process led, the oldest first.
+    /// Returns the latest in-sync changes that this process saw as the leader, oldest first.
     pub fn changes(&self) -> Vec<String> {
         self.look(|seen| seen.changes.iter().cloned().collect())
     }

@@ -1,16 +1,18 @@
-//! Work that many wait for and that one does for all of them.
+//! Coalesces concurrent read barriers into one log write.
 
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::api::Refusal;
 
-/// When the newest work was begun that has been done.
+/// Holds the start time of the latest barrier write that succeeded.
 #[derive(Default)]
 pub(super) struct Barrier(Mutex<Option<Instant>>);
 
 impl Barrier {
-    /// Returns when work is done that was begun after the call: this, or that of another one who waited.
+    /// Returns once a barrier write that started after this call has succeeded. Runs `work` unless
+    /// the write of a concurrent caller qualifies. If `work` fails or is cancelled, the next caller
+    /// runs its own.
     pub async fn pass(
         &self,
         work: impl Future<Output = Result<(), Refusal>>,

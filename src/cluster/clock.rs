@@ -1,7 +1,21 @@
-//! The state's time between entries, as this node estimates it.
+//! This node's estimate of log time, the replicated clock of the group.
 //!
-//! Only entries move the state's clock; each bears the time that its leader had here. No wall clock is trusted while somebody
-//! in the group knows better.
+//! The leader stamps each entry with its estimate, and only applied entries advance the time of the
+//! replicated state. Between entries, a node adds a fixed offset to its monotonic clock. A node
+//! establishes and maintains that offset as follows (see `joining`):
+//!
+//! 1. After its start, the node asks its peers for their time. If a peer knows log time, the node
+//!    adopts that value.
+//! 2. If no peer knows it, because a majority has restarted, the leader takes the median system
+//!    time of a majority. It then renews all queue locks, because log time may have jumped.
+//! 3. Until then the node proposes no client write.
+//! 4. Afterwards the node slews its estimate toward its system clock by 1 ms per second.
+//!
+//! The estimate is never earlier than the last applied entry, and a new leader applies all
+//! committed entries before it serves. Log time therefore never goes backward across a leader
+//! change. While any node of a majority keeps running, a wrong system clock cannot make log time
+//! jump, so it cannot fire timers early or expire locks. The scheme assumes that monotonic clocks
+//! run at about the same rate.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -13,29 +27,29 @@ use tokio::sync::SetOnce;
 
 use crate::store::Store;
 
-/// Estimates the state's time.
+/// An estimator of log time.
 pub struct Clock {
     system: Arc<dyn env::Clock>,
     store: Store,
-    /// What the state's time is ahead of the machine's `boot_ms`.
+    /// Log time minus the machine's monotonic time (`boot_ms`), in ms.
     ahead_ms: AtomicI64,
     known: SetOnce<()>,
 }
 
-/// What a node answers when another one asks for the time.
+/// A node's response to a peer's request for the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerTime {
-    /// The state's time, where the node knows it.
+    /// Log time in ms since the Unix epoch, if the node knows it.
     state_ms: Option<i64>,
     wall_ms: i64,
 }
 
-/// How a node that has started comes to the time.
+/// The source from which a starting node takes log time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Beginning {
-    /// Another node knows it.
+    /// A peer knows log time.
     Told(i64),
-    /// Nobody does, since a majority has restarted: their wall clocks must do.
+    /// No node of a majority knows log time. Holds the median of their system clocks.
     Anew(i64),
     AskAgain,
 }
@@ -50,22 +64,23 @@ impl Clock {
         }
     }
 
-    /// Milliseconds since the epoch: never before the last entry that was applied here.
+    /// Returns log time in ms since the Unix epoch. It is never before the last applied entry.
     pub fn now_ms(&self) -> i64 {
         if sabotage::on(Sabotage::ClockFollows) {
-            return self.system.wall_ms(); // I-14: another leader's may be anywhere.
+            // Fault injection: breaks the invariant that log time ignores system clock steps.
+            return self.system.wall_ms();
         }
         let boot_ms = self.system.boot_ms();
         let told = self.store.now_ms() - boot_ms;
         boot_ms + self.ahead_ms.fetch_max(told, Ordering::Relaxed).max(told)
     }
 
-    /// Whether entries may bear this node's estimate.
+    /// Returns whether the estimate is initialized, so that entries may be stamped with it.
     pub fn is_known(&self) -> bool {
         self.known.initialized()
     }
 
-    /// Waits until entries may bear this node's estimate.
+    /// Waits until the estimate is initialized.
     pub async fn becomes_known(&self) {
         self.known.wait().await;
     }
@@ -82,17 +97,18 @@ impl Clock {
         self.ahead_ms.fetch_max(ahead_ms, Ordering::Relaxed);
     }
 
-    /// Entries may bear this node's estimate from now on.
+    /// Marks the estimate as initialized. Panics if it is called twice.
     pub(super) fn set_known(&self) {
         self.known.set(()).expect("a node learns the time once");
     }
 
-    /// How to begin after these answers of other nodes.
+    /// Chooses the initial log time from the peers' responses so far.
     pub(super) fn begin(&self, leads: bool, voters: usize, others: &[PeerTime]) -> Beginning {
         begin(leads, voters, self.system.wall_ms(), others)
     }
 
-    /// Brings the state's time 1 ms nearer to the wall clock; by how much it was behind.
+    /// Slews the estimate by 1 ms toward the system clock. Returns system time minus log time, in
+    /// ms.
     pub(super) fn adjust(&self) -> i64 {
         let wrong_ms = self.system.wall_ms() - self.now_ms();
         self.ahead_ms
@@ -101,7 +117,8 @@ impl Clock {
     }
 }
 
-/// `others`: the answers so far. `leads`: only a leader begins anew, so that there is one beginning.
+/// Chooses the initial log time. Only the leader falls back to system clocks, so the group gets a
+/// single new time.
 fn begin(leads: bool, voters: usize, wall_ms: i64, others: &[PeerTime]) -> Beginning {
     if let Some(told) = others.iter().filter_map(|other| other.state_ms).max() {
         return Beginning::Told(told);
@@ -130,7 +147,7 @@ mod tests {
             wall_ms,
         };
         let table: [(_, _, &[PeerTime], _); 9] = [
-            // leads, voters, answers; the node's own wall clock says 500
+            // Is leader, voters, peer responses, expected. The local system time is 500.
             (true, 1, &[], Beginning::Anew(500)),
             (true, 3, &[], Beginning::AskAgain),
             (true, 3, &[restarted(900)], Beginning::Anew(500)),

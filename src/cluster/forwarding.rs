@@ -1,5 +1,7 @@
-//! Asking other nodes: a client's request passed on as it came, and commands for whoever leads. Bounds how much is under way,
-//! and remembers how new a state this node's clients were shown that way.
+//! Calls to other nodes: forwarded client requests, commands for the leader, and time queries.
+//!
+//! This module bounds the number and size of requests that are forwarded or wait for a leader. It
+//! also holds the monotonic read index, which `router::reads` explains.
 
 pub(super) mod wire;
 
@@ -18,18 +20,18 @@ use super::request::Request;
 use crate::api::{Cause, Outcome, Principal, Refusal};
 use crate::store::Command;
 
-/// Requests that one node has passed on at a time, or holds until there is a leader, and their bytes.
+/// The maximum number and total bytes of requests that are forwarded or wait for a leader.
 const FORWARDED_MAX: usize = 10_000;
 const FORWARDED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Requests of this node's clients that are held at the leader, and the longest frame of one: half of what a link carries
-/// at a time, and a quarter of its bytes, so that writes always find room.
+/// The maximum number of forwarded long polls, and the maximum size of each. Together they use at
+/// most half of a peer link's calls and a quarter of its bytes, which leaves capacity for writes.
 const HELD_MAX: usize = CALLS_PER_LINK / 2;
 const HELD_FRAME_BYTES_MAX: usize = 16 * 1024;
-/// How long a node that leads no more has for its last answers.
+/// The grace period in which a former leader may still respond to forwarded requests.
 const LAST_ANSWERS: Duration = Duration::from_millis(200);
-/// A node without a connection for this long is not asked for its part of an answer.
+/// A peer that has been disconnected for this long is skipped when all nodes are queried.
 const SILENT_AFTER: Duration = Duration::from_millis(300);
-/// Kept for the way back: the other node must have answered this long before the one who asks gives up.
+/// The part of a call's timeout that is reserved for the response to travel back.
 pub(super) const WAY_BACK: Duration = Duration::from_millis(100);
 
 pub(super) struct Forwarding {
@@ -37,12 +39,12 @@ pub(super) struct Forwarding {
     requests: AtomicUsize,
     bytes: AtomicUsize,
     held: Arc<Semaphore>,
-    /// The highest applied index behind a read that another node answered for a client of this one. What is read here
-    /// afterwards must include it.
+    /// The highest applied index that a peer reported with a read response for a client of this
+    /// node. Later local reads must reflect at least this index.
     monotonic_read_index: AtomicU64,
 }
 
-/// A place among the forwarded requests, given back when dropped.
+/// One request's share of the forwarding limits. Dropping the permit releases the share.
 pub(super) struct Permit {
     forwarding: Arc<Forwarding>,
     bytes: usize,
@@ -68,12 +70,13 @@ impl Forwarding {
         }
     }
 
-    /// Makes room for one request more, or says why there is none.
+    /// Counts a request against the forwarding limits, or returns [`Refusal::Busy`] if they are
+    /// reached.
     pub fn admit(self: &Arc<Self>, request: &Request) -> Result<Permit, Refusal> {
         let bytes = request.wire_bytes;
         let requests = self.requests.fetch_add(1, Ordering::Relaxed);
         let waiting = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        // Made first, so that a refusal gives back what was just counted.
+        // Create the permit first, so that a refusal drops it and undoes the counting.
         let permit = Permit {
             forwarding: self.clone(),
             bytes,
@@ -85,15 +88,21 @@ impl Forwarding {
         Err(Refusal::Busy(why.to_string()))
     }
 
-    /// A place for a request to be held at the leader, if one is free.
+    /// Returns a permit for a long poll at the leader, unless the request is too large or the limit
+    /// is reached.
     pub fn hold(&self, request: &Request) -> Option<OwnedSemaphorePermit> {
         let fits = request.wire_bytes <= HELD_FRAME_BYTES_MAX;
         fits.then(|| self.held.clone().try_acquire_owned().ok())
             .flatten()
     }
 
-    /// Passes the request to another node. The encoded reply, and the index that the node had applied when it replied;
-    /// `Ok(None)`: it could not serve the request and has done nothing.
+    /// Forwards a request to `node`. Returns the outcome and the node's applied index, or `None` if
+    /// the node cannot serve the request and has changed nothing.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`CallError::NotSent`] if the request did not leave this node, and
+    /// [`CallError::NoAnswer`] if its effect is unknown.
     pub async fn ask(
         &self,
         node: NodeId,
@@ -126,8 +135,8 @@ impl Forwarding {
         }
     }
 
-    /// As [`Forwarding::ask`], but no longer than that node leads. A machine that is off does not say so: its link is given
-    /// up seconds after the others have elected somebody else.
+    /// Like [`Forwarding::ask`], but fails soon after another node becomes the leader. The
+    /// connection to a powered-off leader times out only seconds after the election.
     pub async fn ask_leader(
         &self,
         leader: NodeId,
@@ -148,7 +157,8 @@ impl Forwarding {
             if view.wait_for(other).await.is_err() {
                 std::future::pending::<()>().await;
             }
-            // One that handed over still answers what it has taken; and the view may have been late.
+            // After a leadership transfer, the old leader still completes the requests that it
+            // accepted. This node's view may also have been stale.
             sleep(LAST_ANSWERS).await;
             if other(&view.borrow()) {
                 return;
@@ -156,14 +166,16 @@ impl Forwarding {
         }
     }
 
-    /// What the other nodes reply to the same request, each by itself; nothing of those that do not until `give_up`.
+    /// Sends a request to all reachable peers in parallel, and returns the outcomes that arrive
+    /// before `give_up`.
     pub async fn ask_others(self: &Arc<Self>, request: &Request, give_up: Instant) -> Vec<Outcome> {
-        // A node that clients overload must not take the others for gone.
+        // The node's own requests bypass the limits, so client overload cannot make peers look
+        // down.
         let permit = (request.caller.principal != Principal::Node).then(|| self.admit(request));
         let Ok(_ticket) = permit.transpose() else {
             return Vec::new();
         };
-        // Whoever is waited for in vain would hold up every list.
+        // Skip unreachable peers, or every query would wait for the full timeout.
         let silent = self.group.unreachable_peers(SILENT_AFTER);
         let asked = self.group.others().into_iter();
         let asked = asked.filter(|node| !silent.contains(node));
@@ -172,7 +184,8 @@ impl Forwarding {
         replies.filter_map(|reply| Some(reply.ok()??.0)).collect()
     }
 
-    /// The reply of the first other node that serves the request. One at a time, so that it is carried out once.
+    /// Offers a request to one reachable peer at a time, so that it is executed at most once.
+    /// Returns the outcome from the first peer that serves it.
     pub async fn ask_in_turn(
         self: &Arc<Self>,
         request: &Request,
@@ -197,7 +210,7 @@ impl Forwarding {
         Ok(None)
     }
 
-    /// What time it is for another node.
+    /// Queries the clocks of a peer. Returns `None` if there is no valid response within `within`.
     pub async fn ask_time(&self, node: NodeId, within: Duration) -> Option<PeerTime> {
         let asked = PeerRequest::Time.encode();
         let answer = self.group.call(node, asked, within).await.ok()?;
@@ -207,7 +220,7 @@ impl Forwarding {
         }
     }
 
-    /// Has another node write a command into the log. The index of the last entry that it had applied then.
+    /// Asks the leader to propose a command. Returns a log index at or after the command's entry.
     pub async fn write(
         &self,
         leader: NodeId,
@@ -233,14 +246,14 @@ impl Forwarding {
         }
     }
 
-    /// A client of this node gets a reply that shows the state up to `applied`.
+    /// Raises the monotonic read index. Must be called before a client receives a peer's response
+    /// that reflects the log up to `applied`.
     pub fn showed(&self, applied: u64) {
         self.monotonic_read_index
             .fetch_max(applied, Ordering::AcqRel);
     }
 
-    /// What a read served here must include: a client that was shown the leader's state through this node is not shown an
-    /// older one by it afterwards.
+    /// Returns the log index that this node must have applied before it serves a local read.
     pub fn monotonic_read_index(&self) -> u64 {
         self.monotonic_read_index.load(Ordering::Acquire)
     }

@@ -1,4 +1,7 @@
-//! What a node does after its start to take part in the group's state: it learns the time, and opens its session.
+//! The steps by which a started node becomes able to write.
+//!
+//! The node learns log time, begins a new offset epoch if it was promoted to master, and opens its
+//! send session. Each step is retried until it succeeds.
 
 use std::time::Duration;
 
@@ -13,14 +16,14 @@ use super::{Cluster, wait_for_change};
 use crate::store::Command;
 
 const TRY_AGAIN: Duration = Duration::from_millis(50);
-/// How long the others have to say what time it is.
+/// The timeout of a time query to a peer.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
-/// The state's time comes nearer to the wall clock by 1 ms in this time.
+/// The interval at which log time is slewed by 1 ms toward the system clock.
 const ADJUST_EVERY: Duration = Duration::from_secs(1);
-/// An operator is told when the two differ by more.
+/// The difference between log time and the system clock above which a warning is logged.
 const APART_MS: i64 = 5_000;
 
-/// Runs until the process ends.
+/// Performs the startup steps, and then keeps slewing the clock. Never returns.
 pub async fn run(cluster: Cluster) {
     let mut view = cluster.group.view();
     while !learn_time(&cluster).await {
@@ -45,7 +48,8 @@ pub async fn run(cluster: Cluster) {
     }
 }
 
-/// With a master that took another one's place an epoch begins, before anything else is written.
+/// Begins a new offset epoch on a promoted master, before any other write. Returns `false` if the
+/// step must be retried.
 async fn begin_epoch(cluster: &Cluster) -> bool {
     let epoch = {
         let view = cluster.group.view();
@@ -55,7 +59,7 @@ async fn begin_epoch(cluster: &Cluster) -> bool {
                 epoch_of(view.term)
             }
             Some(_) => return true,
-            // With the only vote it leads soon.
+            // A sole voter is about to become the leader, so it must retry this step.
             None => return view.voters.len() > 1,
         }
     };
@@ -76,7 +80,7 @@ async fn learn_time(cluster: &Cluster) -> bool {
     };
     let forwarding = &cluster.forwarding;
     let others = cluster.group.others().into_iter();
-    // Learners are no part of a majority.
+    // Learners do not count toward a majority.
     let others = others.filter(|node| voters.len() <= 1 || voters.contains(node));
     let asked = others.map(|node| forwarding.ask_time(node, ANSWER_WITHIN));
     let mut asked: FuturesUnordered<_> = asked.collect();
@@ -89,7 +93,7 @@ async fn learn_time(cluster: &Cluster) -> bool {
             }
             Beginning::Anew(now_ms) => {
                 cluster.clock.set(now_ms);
-                // The first entry of this time: how long locks were not renewed is not known.
+                // Log time may have jumped, so renew all locks before any of them can expire.
                 let deadline = Instant::now() + REPLY_WITHIN;
                 let renewed = cluster.proposer.command(deadline, &Command::RenewLocks);
                 return renewed.await.is_ok();
@@ -102,7 +106,7 @@ async fn learn_time(cluster: &Cluster) -> bool {
     }
 }
 
-/// Opens this process's session in place of the one before.
+/// Opens this process's send session, which replaces the node's previous session.
 async fn open_session(cluster: Cluster) {
     let node = cluster.node();
     let id = cluster.group.incarnation();
@@ -118,7 +122,7 @@ async fn open_session(cluster: Cluster) {
         if let Ok(applied) = written {
             cluster.group.wait_applied(applied, REPLY_WITHIN).await;
         }
-        // This node's state may lag, and the command may have named an older session than the open one.
+        // If the local state lagged, `replaces` named an outdated session and had no effect.
         if written.is_err() || !is_open() {
             sleep(TRY_AGAIN).await;
         }

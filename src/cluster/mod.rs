@@ -1,7 +1,11 @@
-//! Which node serves a request, and how a write gets its outcome.
+//! Request routing and write replication within one Raft group.
 //!
-//! The router finds the route of each request and the node that can serve it; the proposer gathers writes into entries of the
-//! log. What a request does is decided by the handlers in `broker`.
+//! The router looks up the endpoint of each request and runs its handler on a node that may serve
+//! it, forwarding the request if necessary. The proposer batches writes into log entries. The
+//! handlers themselves are in `broker`.
+//!
+//! Two invariants hold throughout: no write is acknowledged before it is committed, and a write
+//! whose outcome is unknown is never reported as refused.
 
 pub mod acks;
 mod barrier;
@@ -37,53 +41,57 @@ use crate::api::{Caller, ClientRequest, ClientResponse, Refusal};
 use crate::config::Config;
 use crate::store::{Command, Store};
 
-/// How often a node asks whether it may still answer reads, and while it may not be sure.
+/// The polling intervals for this node's [`Freshness`]: normally, and while it is uncertain.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const CHECK_AGAIN: Duration = Duration::from_millis(20);
-/// A majority that is out of reach for this long is not waited for.
+/// Requests stop waiting for a leader once a majority has been unreachable for this long.
 const LOST_AFTER: Duration = Duration::from_secs(1);
-/// How long the other nodes are waited for when each has a part of the answer, or may know more.
+/// The timeout of a query to all peers.
 const OTHERS_WITHIN: Duration = Duration::from_millis(500);
-/// How soon a command that no leader took is tried again.
+/// The delay before a refused command is retried.
 const WRITE_AGAIN: Duration = Duration::from_millis(50);
-/// How long a stale read waits for this node to catch up with what it has shown, and for how long none waits after one has
-/// waited in vain.
+/// The time that a local read waits for this node to reach the monotonic read index, and the time
+/// for which reads skip that wait after it has timed out.
 const CATCH_UP_WITHIN: Duration = Duration::from_millis(500);
 const LAG_FOR: Duration = Duration::from_secs(2);
 
-/// This node's part in its group, for handlers and background work.
+/// A handle to this node's Raft group and peers, for handlers and background tasks.
 #[derive(Clone)]
 pub struct Cluster {
+    /// The Raft group.
     pub group: Group,
     pub proposer: Proposer,
     pub acks: Arc<Acks>,
+    /// The send and availability statistics of this node.
     pub stats: Arc<Stats>,
     forwarding: Arc<Forwarding>,
     pub store: Store,
     pub clock: Arc<Clock>,
     session: Arc<Session>,
     slave_read: bool,
-    /// With name servers apart (`namesrvAddr`).
+    /// Whether this node registers with external name servers (`namesrvAddr`).
     registers: bool,
     lag: Arc<Lag>,
     barrier: Arc<Barrier>,
-    /// True when held requests must be answered: this node may no longer know what is new.
+    /// Whether long polls must end because this node's state may no longer be current.
     outdated: watch::Receiver<bool>,
 }
 
-/// Whether a node can tell a client that there is nothing new.
+/// Whether this node's state is current enough to report that a queue has no new message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
+    /// This node is the leader with a valid lease, or a follower that serves reads and has reached
+    /// the monotonic read index.
     Current,
-    /// It leads, but has not heard from a majority lately, or has just taken over; or it follows, and is behind
-    /// what it has shown.
+    /// This node is a leader that is new or whose lease has lapsed, or a follower that serves reads
+    /// but is behind the monotonic read index.
     Uncertain,
-    /// Others lead now.
+    /// This node is not the leader and does not serve follower reads.
     NotServing,
 }
 
 impl Cluster {
-    /// Starts its background work on the current runtime.
+    /// Creates the handle and spawns its background tasks on the current runtime.
     pub fn new(config: &Config, group: Group, store: Store) -> Cluster {
         let (outdated, receiver) = watch::channel(false);
         let clock = Arc::new(Clock::new(group.env().clock.clone(), store.clone()));
@@ -118,22 +126,29 @@ impl Cluster {
         cluster
     }
 
+    /// Returns this node's id.
     pub fn node(&self) -> NodeId {
         self.group.node()
     }
 
-    /// Whether this node leads and may propose such a write now.
+    /// Returns whether this node is the leader and may propose a write of this kind now.
     pub fn accepts(&self, write_kind: WriteKind) -> bool {
         self.gate(write_kind).is_ok()
     }
 
-    /// Why this node takes no ordinary send now.
+    /// Checks that this node can accept an ordinary send now.
+    ///
+    /// # Errors
+    ///
+    /// Returns the refusal that a send would receive from the Raft group or the acknowledgement
+    /// policy.
     pub fn takes_sends(&self) -> Result<(), Refusal> {
         self.gate(WriteKind::Messages)?;
         self.acks.check().map_err(|(refusal, _)| refusal)
     }
 
-    /// Whether somebody takes messages now, as far as this node knows.
+    /// Returns whether the group appears to accept sends: this node accepts them as the leader, or
+    /// it is connected to the leader.
     pub fn can_write(&self) -> bool {
         let leader = self.group.view().borrow().leader;
         match leader {
@@ -146,7 +161,7 @@ impl Cluster {
         }
     }
 
-    /// Why this node may not propose such a write now.
+    /// Checks that this node may propose a write of this kind now.
     fn gate(&self, write_kind: WriteKind) -> Result<(), LogRefusal> {
         self.group.gate(write_kind)?;
         if self.clock.is_known() {
@@ -156,8 +171,14 @@ impl Cluster {
         }
     }
 
-    /// Writes a command, through whichever node leads, and waits for a leader until `deadline`. It may be written twice.
-    /// The index of an entry that the leader had applied then, no earlier one than the command's.
+    /// Replicates a command through the current leader, retrying until `deadline`. Returns a log
+    /// index at or after the command's entry.
+    ///
+    /// The command must be idempotent, because a retry can apply it twice.
+    ///
+    /// # Errors
+    ///
+    /// Returns the last refusal at the deadline, or the first refusal that is not retryable.
     pub async fn write(&self, command: &Command, deadline: Instant) -> Result<u64, Refusal> {
         let mut view = self.group.view();
         loop {
@@ -183,14 +204,21 @@ impl Cluster {
         }
     }
 
-    /// Writes an entry that changes nothing, and waits until this node has applied it: what was answered `[UNKNOWN]`
-    /// before the call is in the state then, or never will be. Waits for a majority until `deadline`.
+    /// Commits a no-op entry and waits until this node has applied it.
+    ///
+    /// Afterwards the local state reflects every write that was acknowledged before the call. A
+    /// write whose outcome was reported as unknown before the call is either applied or never will
+    /// be.
+    ///
+    /// # Errors
+    ///
+    /// Returns a refusal if the entry is not committed and applied locally by `deadline`.
     pub async fn read_barrier(&self, deadline: Instant) -> Result<(), Refusal> {
         let write = async {
             loop {
                 let left = || deadline.saturating_duration_since(Instant::now());
                 match self.write(&Command::Noop, deadline).await {
-                    // To write it twice does no harm.
+                    // A no-op is safe to repeat.
                     Err(Refusal::Unknown(_)) if !left().is_zero() => {}
                     Err(refusal) => return Err(refusal),
                     Ok(applied) if self.group.wait_applied(applied, left()).await => return Ok(()),
@@ -220,13 +248,13 @@ impl Cluster {
             .await
     }
 
-    /// Numbers a send that has just arrived and must be answered within `time_limit`.
+    /// Assigns a sequence number to a send whose response is due within `time_limit`.
     fn number_send(&self, time_limit: Duration) -> Option<OpenNumber> {
         self.session.number(self.clock.now_ms(), time_limit)
     }
 
-    /// Whether a follower answers reads from its own state: `slaveReadEnable`, and all that it had shown before it started
-    /// is there again.
+    /// Returns whether this node may serve pulls as a follower: `slaveReadEnable` is set, and the
+    /// node has replayed its log since it started.
     pub fn follower_serves(&self) -> bool {
         self.slave_read && self.has_replayed()
     }
@@ -237,26 +265,30 @@ impl Cluster {
         view.replayed && view.role != Role::Stopped
     }
 
-    /// Whether so many nodes have been out of reach for a while that nobody can lead whom this node could ask.
+    /// Returns whether this node has been unable to reach a majority of the voters for a second.
     pub fn has_lost_majority(&self) -> bool {
         let silent = self.group.unreachable_peers(LOST_AFTER);
         leave_no_majority(&silent, &self.group.view().borrow().voters)
     }
 
-    /// Whether so many nodes certainly do not run that nobody can lead. One that is only cut off from the others cannot say so.
+    /// Returns whether so many voters are known to be stopped that no leader can exist. A
+    /// partitioned node cannot know this, so it returns `false`.
     pub fn is_without_majority(&self) -> bool {
         let stopped = self.group.stopped(LOST_AFTER);
         leave_no_majority(&stopped, &self.group.view().borrow().voters)
     }
 
-    /// Whether a tool that asks this node can find no leader. A name server apart would have sent it to one beyond a partition.
+    /// Returns whether admin tools may be given the last known state because they can reach no
+    /// leader. An external name server would have directed them to a leader beyond a partition.
     fn may_serve_last_known(&self) -> bool {
         self.has_replayed()
             && (self.is_without_majority() || (self.registers && self.has_lost_majority()))
     }
 
-    /// Waits until this node has applied all that it has shown. After waiting in vain nobody waits for a while: a follower with
-    /// a full disk is behind for as long as it has no space.
+    /// Waits briefly for this node to reach the monotonic read index, and returns whether it did.
+    ///
+    /// After a timeout, calls fail immediately for [`LAG_FOR`], because a follower can lag for a
+    /// long time, for example with a full disk.
     async fn catches_up(&self) -> bool {
         if self.lag.is_recent() {
             return false;
@@ -269,6 +301,7 @@ impl Cluster {
         level
     }
 
+    /// Returns whether this node's state is current.
     pub fn freshness(&self) -> Freshness {
         match self.group.lease_read() {
             Ok(()) => Freshness::Current,
@@ -284,7 +317,7 @@ impl Cluster {
         }
     }
 
-    /// Waits at most `limit` until this node can say that there is nothing new.
+    /// Waits at most `limit` for this node's state to be current, and returns whether it is.
     pub async fn becomes_current(&self, limit: Duration) -> bool {
         let until = Instant::now() + limit;
         loop {
@@ -296,7 +329,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until this node may no longer answer held requests.
+    /// Resolves when this node must end its long polls because its state may be stale.
     pub async fn becomes_outdated(&self) {
         let mut outdated = self.outdated.clone();
         if outdated.wait_for(|outdated| *outdated).await.is_err() {
@@ -305,7 +338,7 @@ impl Cluster {
     }
 }
 
-/// When a read last waited in vain for this node to catch up.
+/// The time at which a read last timed out waiting for this node to catch up.
 #[derive(Default)]
 struct Lag(Mutex<Option<Instant>>);
 
@@ -320,8 +353,9 @@ impl Lag {
     }
 }
 
-/// Tells the held requests when their time here is over: at once when another node leads, and after a second of
-/// uncertainty, since a lease that is missed for a moment comes back and clients that are refused wait for 3 s.
+/// Signals when long polls must end: immediately if this node stops serving reads, and after one
+/// second of uncertainty. The delay covers brief lease lapses, because an error pauses a client for
+/// 3 s.
 async fn watch_freshness(cluster: Cluster, outdated: watch::Sender<bool>) {
     let mut view = cluster.group.view();
     let mut uncertain_since: Option<Instant> = None;
@@ -345,11 +379,11 @@ async fn watch_freshness(cluster: Cluster, outdated: watch::Sender<bool>) {
     }
 }
 
-/// Waits for a change of view, at most `limit`: much that matters (a lease, a peer's connection, the disk)
-/// changes without one.
+/// Waits for the Raft view to change, for at most `limit`. The limit lets callers poll conditions
+/// that are not part of the view, such as the lease, peer connections and disk space.
 pub async fn wait_for_change(view: &mut watch::Receiver<View>, limit: Duration) {
     if let Ok(Err(_)) = timeout(limit, view.changed()).await {
-        // The group has ended: no change will come, and asking again at once would spin.
+        // The group has stopped. Sleep, or the caller's retry loop would spin.
         sleep(limit).await;
     }
 }
@@ -365,7 +399,7 @@ mod tests {
 
     #[test]
     fn the_majority_is_lost_with_half_of_the_voters() {
-        // How many vote, and who is gone. Node 9 is a learner.
+        // Number of voters, unreachable nodes, expected. Node 9 is a learner.
         for (count, gone, expected) in [
             (0, vec![], false),
             (1, vec![9], false),

@@ -1,7 +1,8 @@
-//! The proposer: gathers the writes of many requests into one entry, and gives each its outcome.
+//! Group commit: batches the writes of many requests into log entries and delivers their outcomes.
 //!
-//! It adds no delay when idle: the first write goes out at once. While entries are in flight the next batch
-//! gathers, bounded in bytes, writes and entries in flight.
+//! An idle proposer proposes a write immediately. While entries are in flight, further writes
+//! accumulate in the next batch. Writes enter the log in submission order, and each write receives
+//! exactly one outcome. Batch size, queued bytes and entries in flight are all bounded.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -22,27 +23,28 @@ use crate::api::{AckStatus, Refusal};
 use crate::store::format::entry::decode_outcomes;
 use crate::store::{Command, CommandOutcome, EntryBuilder, SendId, WriteOutcome};
 
-/// Entries handed to the log whose outcome is not known yet.
+/// A partly filled batch is proposed only while fewer entries than this are in flight.
 const IN_FLIGHT_MAX: usize = 2;
-/// As above, for batches that take no more writes: they gain nothing by waiting. Small ones do: what gathers
-/// while two are under way shares one sync and one round of messages.
+/// The limit on entries in flight for full batches, which gain nothing by waiting. A partly filled
+/// batch gains writes that share its fsync and its replication round trip.
 const FULL_IN_FLIGHT_MAX: usize = 8;
-/// A batch that has reached one of these takes no more writes. A single write may be larger.
+/// A batch is full when it reaches either limit. A single write may exceed the byte limit.
 const BATCH_BYTES: usize = 256 * 1024;
 const BATCH_WRITES: usize = 1024;
-/// What a write finds free in an entry at least. A larger one is refused by itself: in an entry it would take the
-/// rest of its batch down with it.
+/// The maximum encoded size of one write, which fits into any batch that is not full. A larger
+/// write is refused individually, because the log would reject its whole batch.
 const WRITE_ROOM: usize = MAX_PAYLOAD_BYTES - BATCH_BYTES;
-/// Bytes of records that a send may have. Checked before it is submitted, in words that name the messages.
+/// The maximum size of the records of one send, in bytes. The send handler checks this limit so
+/// that it can return a specific error.
 pub const WRITE_BYTES_MAX: usize = 17 * 1024 * 1024;
 const _: () = assert!(WRITE_BYTES_MAX < WRITE_ROOM);
-/// Bytes that may wait to be proposed, all batches together. Beyond it writes are refused as busy.
+/// The maximum number of bytes that wait to be proposed. Further writes are refused as busy.
 const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// What the proposer needs of the replicated log.
+/// The part of the Raft group that the proposer uses. Tests provide their own implementation.
 trait Log: Send + Sync + 'static {
-    /// Hands one entry over, in the order of the calls; the inner future waits for its result. Dropped before
-    /// it resolves, nothing was proposed.
+    /// Proposes one entry. Entries are appended in call order, and the inner future resolves to the
+    /// result. If the outer future is dropped before it resolves, nothing was proposed.
     fn propose(
         &self,
         payload: Bytes,
@@ -50,12 +52,12 @@ trait Log: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Outcome, ProposeError>>;
 }
 
-/// Tells the state's time.
+/// Returns log time, in ms since the Unix epoch.
 pub type NowMs = Box<dyn Fn() -> i64 + Send + Sync>;
 type Outcome = BoxFuture<'static, Result<Done, ProposeError>>;
 type Tell = Box<dyn FnOnce(Result<Written, Refusal>) + Send>;
 
-/// What became of a write, and how it is acknowledged.
+/// The outcome of an applied write, with its replication status.
 pub struct Written {
     pub outcome: WriteOutcome,
     pub acknowledged: AckStatus,
@@ -74,7 +76,7 @@ impl Log for Group {
     }
 }
 
-/// Hands writes to the log. Shared by all connections.
+/// A handle for submitting writes to the log. All connections share one proposer.
 #[derive(Clone)]
 pub struct Proposer {
     shared: Arc<Shared>,
@@ -85,25 +87,25 @@ struct Shared {
     now_ms: NowMs,
     acks: Option<Arc<Acks>>,
     queue: Mutex<Queue>,
-    /// Wakes the driver: a batch began, or a place in flight is free.
+    /// Wakes the driver task when a batch can be proposed or an earlier deadline is queued.
     driver: Notify,
     commits: OnceLock<Histogram>,
-    /// The next entry finds that another node leads.
+    /// Makes the next batch fail as if this node had lost leadership.
     #[cfg(test)]
     loses_lead: std::sync::atomic::AtomicBool,
 }
 
-/// What waits to be proposed. Units are appended to the last batch; the driver takes the first.
+/// The writes that wait to be proposed. New writes join the last batch; the driver takes the first.
 #[derive(Default)]
 struct Queue {
-    /// Batches that take no more writes.
+    /// The sealed batches, oldest first.
     full: VecDeque<Batch>,
-    /// The batch that gathers.
+    /// The payload of the open batch, whose writes are in `writes`.
     builder: EntryBuilder,
     writes: Vec<Queued>,
     waiting_bytes: usize,
     in_flight: usize,
-    /// The deadline that the waiting driver watches.
+    /// The deadline for which the driver has set its timer.
     watched: Option<Instant>,
 }
 
@@ -115,13 +117,13 @@ struct Batch {
 struct Queued {
     write_kind: WriteKind,
     deadline: Instant,
-    /// Its sender waits for replicas.
+    /// Whether the acknowledgement policy applies to the write.
     waits: bool,
     done: Tell,
 }
 
 impl Queue {
-    /// Ends the gathering batch.
+    /// Seals the open batch, unless it is empty.
     fn seal(&mut self) {
         if !self.writes.is_empty() {
             let payload = self.builder.take();
@@ -130,7 +132,7 @@ impl Queue {
         }
     }
 
-    /// Is there a place in flight for the batch to propose next?
+    /// Returns whether the limit on entries in flight permits proposing the next batch.
     fn may_propose(&self) -> bool {
         let places = if self.full.is_empty() {
             IN_FLIGHT_MAX
@@ -150,7 +152,7 @@ impl Queue {
         Some(batch)
     }
 
-    /// The earliest deadline of what is to be proposed next.
+    /// Returns the earliest deadline in the next batch.
     fn first_deadline(&self) -> Option<Instant> {
         let writes = self
             .full
@@ -173,7 +175,7 @@ impl Batch {
 }
 
 impl Proposer {
-    /// Starts the driver on the current runtime.
+    /// Creates a proposer and spawns its driver task on the current runtime.
     pub fn new(group: Group, now_ms: NowMs, acks: Option<Arc<Acks>>) -> Proposer {
         Proposer::over(Arc::new(group), now_ms, acks)
     }
@@ -193,16 +195,17 @@ impl Proposer {
         Proposer { shared }
     }
 
-    /// From now on the seconds from each entry's proposal to its result go there.
+    /// Sets the histogram that records the seconds from each entry's proposal to its result.
     pub fn time_commits(&self, seconds: &Histogram) {
         self.shared.commits.get_or_init(|| seconds.clone());
     }
 
-    /// Puts a write into the gathering entry, and calls `done` exactly once: with the outcome, or with why there is none. A
-    /// write whose deadline passes while it gathers is refused, together with the batch it is in; one already proposed is
-    /// unknown. `done` is called from the caller or from a runtime task and must not block.
+    /// Queues a write, preceded by the commands in [`Write::first`], and calls `done` exactly once
+    /// with the result.
     ///
-    /// What must exist first is submitted before it, and nobody waits: writes keep their order.
+    /// If a deadline passes before its batch is proposed, the whole batch is refused. If it passes
+    /// afterwards, the outcome of that write is unknown. `done` runs on the calling thread or on a
+    /// runtime task, and must not block.
     pub fn submit(
         &self,
         write: Write,
@@ -212,7 +215,8 @@ impl Proposer {
     ) {
         for command in &write.first {
             let encode = |(): &(), entry: &mut EntryBuilder| entry.push_command(command);
-            // The write behind it has the same fate, or finds its topic missing: its reply says so.
+            // The result can be ignored. If the command fails, the main write also fails or
+            // reports the missing topic.
             self.put(WriteKind::State, deadline, (), encode, |(), _| {});
         }
         let encode = |write: &Write, entry: &mut EntryBuilder| {
@@ -222,8 +226,8 @@ impl Proposer {
         self.enqueue(write_kind, waits, deadline, write, encode, done);
     }
 
-    /// As [`Proposer::submit`], for whatever `encode` puts into the entry; nobody waits for more replicas than a majority.
-    /// `kept` is given back with the outcome.
+    /// Like [`Proposer::submit`], for the single write that `encode` appends. The acknowledgement
+    /// policy does not apply. `kept` is passed to `encode` and then to `done`.
     pub fn put<K: Send + 'static>(
         &self,
         write_kind: WriteKind,
@@ -298,7 +302,7 @@ impl Proposer {
         }
     }
 
-    /// As if leadership moved between the gate and the log, once.
+    /// Simulates one loss of leadership between the leader check and the proposal.
     #[cfg(test)]
     pub(crate) fn lose_lead(&self) {
         let shared = &self.shared;
@@ -313,8 +317,8 @@ impl Proposer {
         !shared.loses_lead.load(std::sync::atomic::Ordering::SeqCst)
     }
 
-    /// Submits one command, before it returns: handlers call this themselves and spawn only the waiting for its
-    /// outcome, so that commands enter the log in the order in which they came.
+    /// Queues a command and returns a future for its outcome. The command is queued before this
+    /// method returns, so commands enter the log in call order even if their futures are spawned.
     pub fn command(
         &self,
         deadline: Instant,
@@ -328,7 +332,7 @@ impl Proposer {
             (),
             encode,
             move |(), outcome| {
-                // Whoever asked may have stopped waiting.
+                // The caller may have dropped the future.
                 let _ = tell.send(outcome);
             },
         );
@@ -351,7 +355,7 @@ impl Shared {
     }
 }
 
-/// Proposes batch after batch, in order, as long as there are places in flight.
+/// The driver task: proposes batches in order, within the limit on entries in flight.
 async fn drive(shared: Arc<Shared>) {
     loop {
         let (batch, deadline) = {
@@ -409,8 +413,9 @@ async fn drive(shared: Arc<Shared>) {
     }
 }
 
-/// Refuses the next batch if a deadline in it has passed without its being proposed. The whole batch: its
-/// writes stand in one payload, and a log that takes no entry for so long would not take the others in time.
+/// Refuses the next batch if one of its deadlines has passed. The whole batch is refused, because
+/// its writes share one payload and a log that is stalled for so long would miss their deadlines
+/// too.
 fn refuse_late(shared: &Shared) {
     let batch = {
         let mut queue = shared.lock();
@@ -435,8 +440,11 @@ fn fail(writes: Vec<Queued>, error: &Refusal) {
     }
 }
 
-/// Waits for the result of one entry and hands out the outcomes of its writes. A write whose deadline passes
-/// before is told that its outcome is unknown; the entry keeps its place in flight until it is settled.
+/// Waits for the result of one entry, applies the acknowledgement policy, and delivers the
+/// outcomes.
+///
+/// A write whose deadline passes first receives an unknown outcome. The entry counts as in flight
+/// until its result is known.
 async fn settle(shared: Arc<Shared>, mut outcome: Outcome, writes: Vec<Queued>, begun: Instant) {
     let mut writes: Vec<Option<Queued>> = writes.into_iter().map(Some).collect();
     let result = loop {
@@ -452,7 +460,7 @@ async fn settle(shared: Arc<Shared>, mut outcome: Outcome, writes: Vec<Queued>, 
                             if let Some(write) = write.take_if(|write| write.deadline <= now) {
                                 let why = "no majority confirmed it in time".to_string();
                                 (write.done)(Err(if sabotage::on(Sabotage::LateRefused) {
-        // I-3: it may appear yet.
+        // Fault injection: refuses a write that may still be committed.
         Refusal::NoQuorum(why)
         } else {
         Refusal::Unknown(why)

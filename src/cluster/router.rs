@@ -1,5 +1,8 @@
-//! The way of every request: its route is looked up, the node that can serve it is found, its handler runs there, and the
-//! reply goes back. Generic over the node that handlers get. What only reads or only writes need is in the files below.
+//! Routes each request to a node that may serve it, runs its handler, and returns the outcome.
+//!
+//! A request is forwarded at most one hop. A node that cannot serve a forwarded request returns it
+//! to the sender, which looks for the leader again. `reads` and `writes` describe the two paths.
+//! The router is generic over the handlers' node type, so it does not depend on the broker.
 
 pub(super) mod decision;
 pub mod peer_slot;
@@ -25,58 +28,61 @@ use super::session::OpenNumber;
 use super::stats::Stats;
 use crate::api::{ClientResponse, Outcome, Refusal};
 
-/// How long a client waits to hear that nothing is there, when its request could not be held.
+/// The delay of an empty response to a forwarded poll that was not allowed to wait at the leader.
 const POLL_PAUSE: Duration = Duration::from_secs(1);
 
+/// The entry point for all requests to one node.
 pub struct Router<N: 'static> {
+    /// The context that is passed to handlers.
     pub node: Arc<N>,
     cluster: Cluster,
     endpoints: Endpoints<N>,
-    /// How long a write waits for a leader, or for a majority that is silent (`writeHoldTimeout`).
+    /// The longest time that a write waits for a leader or a lease (`writeHoldTimeout`).
     write_hold: Duration,
     held_writes: Mutex<HeldWrites<N>>,
 }
 
-/// Writes that wait for a leader, in the order in which they came: what a client said last must be what counts.
+/// The writes that wait for a leader. They stay in arrival order, so a client's latest write wins.
 struct HeldWrites<N: 'static> {
     waiting: VecDeque<Box<Pending<N>>>,
-    /// A task looks after them.
+    /// Whether a task is draining the queue.
     attended: bool,
 }
 
-/// One request on its way. Boxed: it is handed on several times before its outcome is known.
+/// A request in progress. It is boxed because it moves between queues and tasks.
 struct Pending<N: 'static> {
     router: Arc<Router<N>>,
     endpoint: &'static Endpoint<N>,
     request: Request,
     reply_to: ReplyTo,
-    /// Its place among the requests that wait for a leader or for its answer.
+    /// The request's share of the forwarding limits, once it waits or is forwarded.
     permit: Option<Permit>,
-    /// Of a send of this node's clients, until it is answered.
+    /// Keeps the sequence number of a local client's send open until the request ends.
     _number: Option<OpenNumber>,
 }
 
-/// What became of a request that may have been passed on.
+/// The way in which a request ended.
 enum Served {
     Here(Outcome),
     /// The outcome that another node returned. It is final, and that node has counted it.
     Elsewhere(Outcome),
-    /// Another node passed it to this one, which cannot serve it.
+    /// A peer forwarded the request, and this node cannot serve it.
     HandedBack,
-    /// The client is gone.
+    /// The client disconnected.
     Nobody,
 }
 
-/// What came of an attempt to pass a request on.
+/// The result of one attempt to forward a request.
 enum Forwarded {
-    /// This node can serve it.
+    /// This node can serve the request itself.
     NotNeeded,
     Served(Served),
-    /// Nobody could serve it, and nothing was done: why.
+    /// No node can serve the request yet. Holds the refusal to return if the request times out.
     NotYet(Refusal),
 }
 
 impl<N: Send + Sync> Router<N> {
+    /// Creates a router. `write_hold` is `writeHoldTimeout`.
     pub fn new(
         node: Arc<N>,
         cluster: Cluster,
@@ -95,15 +101,18 @@ impl<N: Send + Sync> Router<N> {
         })
     }
 
+    /// Returns the send and availability statistics of this node.
     pub fn stats(&self) -> &Arc<Stats> {
         &self.cluster.stats
     }
 
+    /// Returns the endpoint table.
     pub fn endpoints(&self) -> &Endpoints<N> {
         &self.endpoints
     }
 
-    /// Takes care of one request. Does not wait: what one connection sends is begun in its order.
+    /// Starts processing a request, without blocking. Requests start in call order, which preserves
+    /// the order of a connection's writes. The outcome goes to `reply_to`.
     pub fn handle(self: &Arc<Self>, mut request: Request, reply_to: ReplyTo) {
         let endpoint = match self.endpoints.admit(&request) {
             Ok(endpoint) => endpoint,
@@ -122,7 +131,7 @@ impl<N: Send + Sync> Router<N> {
         });
         pending.take_number(endpoint.time_limit);
         match (&endpoint.handler, endpoint.placement) {
-            // Behind those that came before it.
+            // Queue behind the held writes, so that this write cannot overtake them.
             (_, Placement::Write(_)) if self.held_writes().attended => {
                 pending.detached().hold(no_leader());
             }
@@ -142,7 +151,7 @@ impl<N: Send + Sync> Router<N> {
         let (access, gate) = match placement {
             Placement::Write(write_kind) => (Access::Write, self.cluster.gate(write_kind)),
             Placement::Leader => (Access::Read, self.cluster.gate(WriteKind::State)),
-            // I-8: a follower does not know what is newest.
+            // Fault injection: serves reads that require the lease from possibly stale state.
             _ if sabotage::on(Sabotage::FollowerReads) => (Access::Read, Ok(())),
             _ => (Access::Read, group.lease_read()),
         };
@@ -151,13 +160,12 @@ impl<N: Send + Sync> Router<N> {
     }
 
     fn held_writes(&self) -> MutexGuard<'_, HeldWrites<N>> {
-        // No code panics while it holds this lock: a poisoned one is whole.
         self.held_writes.lock()
     }
 }
 
-/// Goes on up to where the work first has to wait, and leaves the rest to a task of its own. The runtime runs the newest task
-/// first: what is only spawned is overtaken by what came later.
+/// Runs `work` until it first waits, and spawns the rest. Spawning alone would reorder requests,
+/// because Tokio runs the most recently spawned task first.
 fn begin(work: impl Future<Output = ()> + Send + 'static) {
     let mut work = Box::pin(work);
     if poll_once(&mut work).is_pending() {
@@ -166,13 +174,14 @@ fn begin(work: impl Future<Output = ()> + Send + 'static) {
 }
 
 impl<N: Send + Sync> Pending<N> {
-    /// For a request that may wait for long: a small frame would keep the whole receive buffer that it came in.
+    /// Copies the request out of the receive buffer, so a long wait does not keep the whole buffer
+    /// alive.
     fn detached(mut self: Box<Self>) -> Box<Self> {
         self.request.body.detach();
         self
     }
 
-    /// Whether it is a send of this node's clients that has no number yet.
+    /// Returns whether this is a local client's send that has no sequence number yet.
     fn lacks_number(&self) -> bool {
         matches!(
             self.endpoint.placement,
@@ -190,14 +199,15 @@ impl<N: Send + Sync> Pending<N> {
         }
     }
 
-    /// Without a number nobody could settle a send whose leader is lost, so it waits a little for a session that is about to open.
+    /// Returns whether a send should wait for this node's session, which is about to open. A send
+    /// without a sequence number cannot be retried if the leader fails.
     fn waits_for_session(&self) -> bool {
         self.lacks_number()
             && self.router.cluster.session.opens_soon()
             && self.request.arrived.elapsed() < self.router.write_hold / 2
     }
 
-    /// Takes a place among the requests that wait for a leader or for its answer.
+    /// Counts the request against the forwarding limits, unless it is already counted.
     fn admit(&mut self) -> Result<(), Refusal> {
         if self.permit.is_none() {
             let forwarding = &self.router.cluster.forwarding;
@@ -206,14 +216,14 @@ impl<N: Send + Sync> Pending<N> {
         Ok(())
     }
 
-    /// Whether the write may be handed to the next leader although one that was lost may have taken it: a numbered send is
-    /// stored once, and what changes the state comes to the same when it is repeated.
+    /// Returns whether the write may be retried after an unknown outcome. Apply deduplicates a send
+    /// that has a sequence number, and state commands are idempotent.
     fn may_repeat(&self) -> bool {
         self.request.id.is_some()
             || matches!(self.endpoint.placement, Placement::Write(WriteKind::State))
     }
 
-    /// One attempt to have the request served by the node that can serve it.
+    /// Decides which node serves the request, and makes one forwarding attempt if that is a peer.
     async fn try_to_pass(&mut self) -> Forwarded {
         let served = match self.router.decide(self.endpoint.placement, &self.request) {
             Decision::Local => return Forwarded::NotNeeded,
@@ -237,7 +247,8 @@ impl<N: Send + Sync> Pending<N> {
         Forwarded::Served(served)
     }
 
-    /// One attempt to have the leader serve the request. `NoQuorum`: nothing was done, and another one may help.
+    /// Forwards the request to `leader` once. [`Refusal::NoQuorum`] means that nothing was changed,
+    /// so the attempt may be repeated.
     async fn forward(&mut self, leader: NodeId) -> Result<Outcome, Refusal> {
         self.admit()?;
         let forwarding = &self.router.cluster.forwarding;
@@ -253,13 +264,13 @@ impl<N: Send + Sync> Pending<N> {
         let shown = forwarding.monotonic_read_index();
         let asked = forwarding.ask_leader(leader, &self.request, give_up);
         let why = match asked.await {
-            // It led for a moment, or leads no more.
+            // The response would violate monotonic reads. It comes from a deposed leader.
             Ok(Some((_, applied))) if !is_write && applied < shown => {
                 format!("{} is behind what this node has shown", NodeName(leader))
             }
             Ok(Some((outcome, applied))) => {
                 if !is_write {
-                    // Before the reply leaves: its client's next read may be served here.
+                    // Raise the index before responding: the client's next read may be local.
                     forwarding.showed(applied);
                 }
                 if hold < wanted {
@@ -275,7 +286,7 @@ impl<N: Send + Sync> Pending<N> {
             Ok(None) => format!("{} is not ready to lead", NodeName(leader)),
             Err(CallError::NotSent(why)) => format!("{}: {why}", NodeName(leader)),
             Err(CallError::NoAnswer(why)) if is_write => return Err(unanswered(leader, &why)),
-            // A read that was not answered has changed nothing.
+            // A read changes nothing, so it is safe to retry without a response.
             Err(CallError::NoAnswer(why)) => format!("{}: {why}", NodeName(leader)),
         };
         Err(Refusal::NoQuorum(why))
@@ -328,10 +339,10 @@ fn no_leader() -> Refusal {
     Refusal::NoQuorum("no leader was elected in time".to_string())
 }
 
-/// What a write is told that went to the leader and got no answer.
+/// Returns the outcome of a forwarded write to which the leader did not respond.
 fn unanswered(leader: NodeId, why: &str) -> Refusal {
     let why = format!("node {} did not answer: {why}", NodeName(leader));
-    // I-3: the leader may have taken it.
+    // Fault injection: refuses a write that the leader may have committed.
     if sabotage::on(Sabotage::UnansweredRefused) {
         Refusal::NotLeader { leader: None }
     } else {

@@ -1,5 +1,17 @@
-//! Numbers the sends of this node's clients. When a leader is lost, one can be handed to the next leader by its number, and is
-//! still stored once.
+//! Sequence numbers for the sends of this node's clients, which make forwarding exactly-once.
+//!
+//! 1. At startup the process opens a session through the log. This ends the node's previous
+//!    session.
+//! 2. Each send gets a [`SendId`] with the next sequence number, the lowest number that is still
+//!    open, and a deadline in log time. The number stays open until the request ends.
+//! 3. If the leader fails, the router submits the send to the next leader with the same id.
+//! 4. Apply stores the first copy and records its outcome. Later copies receive that outcome.
+//!
+//! Apply discards a recorded outcome only when a later send reports a higher lowest open number, or
+//! when the session ends. From then on it rejects all copies of that send, so no send is stored
+//! twice. Apply also rejects copies after the deadline, so a send cannot be stored with a log time
+//! later than its response. A retry by the client is a new send with a new number, and is not
+//! covered. The store's `sessions` module implements the apply side.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,11 +22,12 @@ use tokio::time::Instant;
 
 use crate::store::{OPEN_NUMBERS_MAX, SendId};
 
-/// A send may be stored until this long before its deadline: its client hears that the outcome is not known only when no
-/// copy can be stored any more, whichever node's estimate of the time counts.
+/// The time by which a send's deadline in log time precedes its response deadline. The margin
+/// covers differences between the nodes' estimates of log time.
 const MARGIN: Duration = Duration::from_millis(100);
 
-/// A node that has no session so long after its start is far behind, or alone.
+/// The time after startup in which sends wait for the session to open. A node that takes longer is
+/// lagging or isolated.
 const OPENS_WITHIN: Duration = Duration::from_secs(3);
 
 pub struct Session {
@@ -33,14 +46,14 @@ impl Default for Session {
 
 #[derive(Default)]
 struct Numbers {
-    /// `None` until the group knows of it.
+    /// The session id, or `None` until the session is open.
     session: Option<u64>,
     lowest: u64,
-    /// From `lowest` on: which still wait for their outcome.
+    /// Whether each sequence number from `lowest` onward is still open.
     open: VecDeque<bool>,
 }
 
-/// A number that waits for its outcome, until it is dropped.
+/// The sequence number of a send in progress. Dropping the value closes the number.
 pub struct OpenNumber {
     session: Arc<Session>,
     pub send: SendId,
@@ -58,11 +71,10 @@ impl Numbers {
 
 impl Session {
     fn lock(&self) -> MutexGuard<'_, Numbers> {
-        // No code panics while it changes the numbers: a poisoned lock is whole.
         self.numbers.lock()
     }
 
-    /// The group knows of this process's session.
+    /// Records that the command which opens this process's session has been applied.
     pub(super) fn opened(&self, session: u64) {
         self.lock().session = Some(session);
     }
@@ -71,7 +83,8 @@ impl Session {
         self.started.elapsed() < OPENS_WITHIN
     }
 
-    /// The next number; `None` while there is no session, or when too many wait.
+    /// Assigns the next sequence number. Returns `None` if the session is not open yet, or if the
+    /// oldest open number is [`OPEN_NUMBERS_MAX`] behind.
     pub fn number(self: &Arc<Self>, now_ms: i64, time_limit: Duration) -> Option<OpenNumber> {
         let latest_ms = now_ms + time_limit.saturating_sub(MARGIN).as_millis() as i64;
         let mut numbers = self.lock();
@@ -113,7 +126,7 @@ mod tests {
             .map(|_| session.number(0, limit).unwrap())
             .collect();
         assert!(session.number(0, limit).is_none());
-        // Later ones that have ended make no room.
+        // Closing later numbers does not advance the window.
         open.truncate(3);
         assert!(session.number(0, limit).is_none());
         open.remove(0);

@@ -1,4 +1,4 @@
-//! What a handler wants written into the log.
+//! The writes that handlers prepare and the proposer appends to the log.
 
 use bytes::Bytes;
 use compact_str::CompactString;
@@ -10,10 +10,11 @@ use crate::protocol::message::{NewRecord, Record};
 use crate::protocol::names;
 use crate::store::{Command, EntryBuilder, PendingMessage, SendId};
 
-/// A write as a handler makes it. Kept until its outcome is known: the reply is made from both.
+/// A prepared write. It is kept until its outcome is known, because the response depends on both.
 pub struct Write {
-    /// What must exist first. Each is a write of its own, and may be repeated.
+    /// Idempotent commands that create missing topics and groups. Each is proposed before `change`.
     pub first: Vec<Command>,
+    /// The change to the replicated state.
     pub change: Change,
     /// A value whose destructor runs when the outcome of the write is known.
     pub guard: Option<Box<dyn Send>>,
@@ -31,32 +32,41 @@ pub struct TransactionEnd {
     pub age_ms: i64,
 }
 
+/// A change to the replicated state.
 pub enum Change {
+    /// The messages of a send.
     Messages(Messages),
     /// A pending message, its record length, and the copy that replaces it.
     Delivery(PendingMessage, u32, Messages),
+    /// A state command.
     Command(Command),
 }
 
-/// Messages of one request, all of one queue.
+/// The messages of one request. They all go to the same queue.
 pub struct Messages {
+    /// The topic that stores the messages. For a pending message this is a system topic.
     pub topic: CompactString,
-    /// What they have in common; its texts and body are each message's own.
+    /// The record fields that all messages share. Its topic, flag, properties and body are unused.
     pub common: NewRecord<'static>,
+    /// The individual messages.
     pub each: SmallVec<[Message; 1]>,
-    /// A repeated `UNIQ_KEY` means a retry.
+    /// Whether apply treats a repeated `UNIQ_KEY` as a retry and skips the duplicate.
     pub deduplicate: bool,
-    /// The sender waits until as many replicas have them as the policy asks for.
+    /// Whether the acknowledgement policy applies (the `WAIT` property).
     pub waits: bool,
-    /// The queue that the client is told of: a delayed message's place in its level is none of its business.
+    /// The queue id to report to the client. For a pending message this is its target queue.
     pub queue: i32,
+    /// The unique key that the response returns as `transactionId`.
     pub transaction_id: Option<String>,
 }
 
-/// What each message has for itself.
+/// The fields that differ between the messages of a batch.
 pub struct Message {
+    /// The application-defined flag.
     pub flag: i32,
+    /// The encoded properties, as they will be stored.
     pub properties: Bytes,
+    /// The message body.
     pub body: Bytes,
 }
 
@@ -80,24 +90,25 @@ impl From<Command> for Write {
 impl Change {
     pub fn write_kind(&self) -> WriteKind {
         match self {
-            // It is moved so that a segment can go: a full disk needs that most.
+            // Retention moves a pending message to free its segment, which must work on a full
+            // disk.
             Change::Delivery(.., copy) if names::is_waiting_topic(&copy.topic) => WriteKind::State,
             Change::Messages(_) | Change::Delivery(..) => WriteKind::Messages,
             Change::Command(_) => WriteKind::State,
         }
     }
 
-    /// Whether it waits for more replicas than a majority.
+    /// Returns whether the acknowledgement policy applies to the change.
     pub fn waits(&self) -> bool {
         match self {
             Change::Messages(messages) => messages.waits,
-            // A slave that has the message and not its recall would deliver it.
+            // A promoted slave that has the message but not its recall would deliver the message.
             Change::Command(Command::Recall(..)) => true,
             _ => false,
         }
     }
 
-    /// `id`: of the request, if it has one.
+    /// Appends the change to an entry. `id` is the idempotency key of a send.
     pub fn encode(&self, id: Option<&SendId>, entry: &mut EntryBuilder) {
         match self {
             Change::Messages(messages) => {
@@ -117,7 +128,7 @@ impl Change {
 }
 
 impl Messages {
-    /// A stored message once more, elsewhere and with other properties.
+    /// Copies a stored message to another topic and queue, with new properties and store time.
     pub fn copy_of(
         message: &Bytes,
         topic: &str,

@@ -1,4 +1,4 @@
-//! Request and response codes that this server knows, by RocketMQ's names.
+//! The remoting request and response codes that the broker uses, with RocketMQ's names.
 
 /// Request codes.
 pub mod request {
@@ -19,7 +19,7 @@ pub mod request {
     codes! {
         SEND_MESSAGE = 10,
         PULL_MESSAGE = 11,
-        /// As 11, of the Java client's `DefaultLitePullConsumer` from 5.0 on.
+        /// The pull of the Java client's `DefaultLitePullConsumer` since 5.0.
         LITE_PULL_MESSAGE = 361,
         QUERY_MESSAGE = 12,
         QUERY_CONSUMER_OFFSET = 14,
@@ -107,45 +107,73 @@ pub mod request {
         CHANGE_MESSAGE_INVISIBLETIME = 200053,
         NOTIFICATION = 200054,
         BATCH_ACK_MESSAGE = 200151,
-        /// quorumlog's own.
+        /// A quorumlog extension that makes a node a voter or a learner.
         SET_VOTER = 30001,
     }
 }
 
 /// Response codes.
 pub mod response {
-    /// Clients use it for themselves; no broker of RocketMQ answers it.
+    /// The outcome of a write is unknown. RocketMQ uses this code only inside its clients.
     pub const RPC_TIME_OUT: i32 = -1006;
+    /// The request succeeded.
     pub const SUCCESS: i32 = 0;
+    /// A general failure. Producers retry at another broker.
     pub const SYSTEM_ERROR: i32 = 1;
+    /// The broker is overloaded.
     pub const SYSTEM_BUSY: i32 = 2;
+    /// The broker does not implement the request code.
     pub const REQUEST_CODE_NOT_SUPPORTED: i32 = 3;
+    /// The message is stored, but its fsync timed out.
     pub const FLUSH_DISK_TIMEOUT: i32 = 10;
+    /// The message is stored, but too few replicas are in sync to confirm it.
     pub const SLAVE_NOT_AVAILABLE: i32 = 11;
+    /// The message is stored, but the required replicas did not confirm it in time.
     pub const FLUSH_SLAVE_TIMEOUT: i32 = 12;
+    /// The body or the properties of the message are invalid.
     pub const MESSAGE_ILLEGAL: i32 = 13;
+    /// The broker cannot store messages, for example because its disk is full.
     pub const SERVICE_NOT_AVAILABLE: i32 = 14;
+    /// The caller, the topic or the group lacks a permission.
     pub const NO_PERMISSION: i32 = 16;
+    /// The topic does not exist.
     pub const TOPIC_NOT_EXIST: i32 = 17;
+    /// The pull found no new message.
     pub const PULL_NOT_FOUND: i32 = 19;
+    /// The pull found no matching message, and the client should pull again immediately.
     pub const PULL_RETRY_IMMEDIATELY: i32 = 20;
+    /// The pull's offset is outside the queue, or was reset.
     pub const PULL_OFFSET_MOVED: i32 = 21;
+    /// The requested offset, message or key does not exist.
     pub const QUERY_NOT_FOUND: i32 = 22;
+    /// The filter expression cannot be parsed.
     pub const SUBSCRIPTION_PARSE_FAILED: i32 = 23;
+    /// No heartbeat has registered the subscription.
     pub const SUBSCRIPTION_NOT_EXIST: i32 = 24;
+    /// The registered subscription is older than the pull's version.
     pub const SUBSCRIPTION_NOT_LATEST: i32 = 25;
+    /// The consumer group does not exist.
     pub const SUBSCRIPTION_GROUP_NOT_EXIST: i32 = 26;
+    /// A field of the request has an invalid value.
     pub const INVALID_PARAMETER: i32 = 29;
+    /// The consumer is not connected.
     pub const CONSUMER_NOT_ONLINE: i32 = 206;
+    /// The message or the receipt does not exist.
     pub const NO_MESSAGE: i32 = 208;
+    /// The limit on long polls is reached.
     pub const POLLING_FULL: i32 = 209;
+    /// The pop found no message before its long poll ended.
     pub const POLLING_TIMEOUT: i32 = 210;
+    /// The operation is not possible in the current state of the transaction or timer message.
     pub const ILLEGAL_OPERATION: i32 = 604;
+    /// The consumer did not respond to a request from the broker in time.
     pub const CONSUME_MSG_TIMEOUT: i32 = 207;
+    /// The request to remove a broker's metadata is invalid.
     pub const CONTROLLER_INVALID_CLEAN_BROKER_METADATA: i32 = 2009;
+    /// The requested master could not be elected.
     pub const CONTROLLER_ELECT_MASTER_FAILED: i32 = 2012;
 
-    /// RocketMQ's name of a code that producers and consumers get.
+    /// Returns RocketMQ's name of a response code that producers and consumers can receive.
     pub fn name(code: i32) -> Option<&'static str> {
         macro_rules! among {
             ($($name:ident)*) => { match code { $($name => Some(stringify!($name)),)* _ => None } };

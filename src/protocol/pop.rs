@@ -1,4 +1,4 @@
-//! Fields and bodies of POP, and of the assignment of queues by the broker.
+//! The JSON bodies of POP acknowledgements and of broker-side queue assignment.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -6,13 +6,14 @@ use serde::{Deserialize, Serialize};
 
 use super::body::{MessageModel, MessageQueue};
 
-/// BATCH_ACK_MESSAGE 200151.
+/// The body of `BATCH_ACK_MESSAGE`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct BatchAcks {
     pub acks: Option<Vec<BatchAck>>,
 }
 
+/// The acknowledged messages of one pop from one queue.
 #[derive(Debug, Deserialize)]
 pub struct BatchAck {
     #[serde(rename = "c", alias = "consumerGroup")]
@@ -25,13 +26,13 @@ pub struct BatchAck {
     pub pop_ms: i64,
     #[serde(rename = "so", alias = "startOffset")]
     start: i64,
-    /// A Java `BitSet`: bit n is the offset `start` + n.
+    /// A Java `BitSet` in Base64. Bit n denotes the offset `start + n`.
     #[serde(rename = "b", alias = "bitSet")]
     bits: String,
 }
 
 impl BatchAck {
-    /// `None`: the bits are no Base64.
+    /// Returns the acknowledged offsets, or `None` if the bit set is not valid Base64.
     pub fn offsets(&self) -> Option<impl Iterator<Item = i64>> {
         let bytes = (0i64..).zip(STANDARD.decode(&self.bits).ok()?);
         Some(
@@ -45,23 +46,28 @@ impl BatchAck {
     }
 }
 
+/// The consumption mode of an assigned queue (RocketMQ's `MessageRequestMode`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Mode {
+    /// The consumer pulls and manages its offsets.
     #[default]
     Pull,
+    /// The consumer pops and acknowledges individual messages.
     Pop,
 }
 
-/// How a group consumes a topic whose queues the broker assigns.
+/// The consumption settings of a group for a topic whose queues the broker assigns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestMode {
+    /// Whether the group pulls or pops.
     pub mode: Mode,
-    /// A member pops the queues of so many others, too; 0 and less: of all.
+    /// The number of other members whose queues each member also pops (`popShareQueueNum`). A value
+    /// of 0 or less means all queues.
     pub share: i32,
 }
 
-/// SET_MESSAGE_REQUEST_MODE 401.
+/// The body of `SET_MESSAGE_REQUEST_MODE`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SetRequestMode {
@@ -71,19 +77,24 @@ pub struct SetRequestMode {
     pub pop_share_queue_num: Option<i32>,
 }
 
-/// QUERY_ASSIGNMENT 400.
+/// The body of `QUERY_ASSIGNMENT`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct QueryAssignment {
+    /// The topic whose queues are assigned.
     pub topic: String,
+    /// The consumer group.
     pub consumer_group: String,
+    /// The client id of the requesting member.
     pub client_id: String,
+    /// Whether the group consumes in clustering or in broadcasting mode.
     pub message_model: MessageModel,
+    /// The allocation strategy: `AVG` or `AVG_BY_CIRCLE`.
     #[serde(default)]
     pub strategy_name: String,
 }
 
-/// The answer to 400. Without a list the client keeps the queues that it has.
+/// The response to `QUERY_ASSIGNMENT`. If the list is absent, the client keeps its current queues.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Assignments {

@@ -1,21 +1,27 @@
-//! The handle that the sender of a timer message gets, and recalls it with.
+//! The handle with which a producer recalls a timer message.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
 use serde::{Deserialize, Serialize};
 
-/// RocketMQ's five words, which clients read, and a sixth that they pass over.
+/// A recall handle. Its encoding is RocketMQ's five space-separated fields in URL-safe Base64, plus
+/// a sixth field that clients ignore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecallHandle {
+    /// The real topic of the message.
     pub topic: String,
+    /// The `brokerName` of the group that stores the message.
     pub broker_name: String,
+    /// The delivery time, in ms since the Unix epoch.
     pub due_ms: i64,
+    /// The message's `UNIQ_KEY`.
     pub unique_key: String,
-    /// In the queue of timers. It tells apart two sends of one `Message` object.
+    /// The offset in the timer queue. It distinguishes two sends of the same `Message` object.
     pub offset: i64,
 }
 
 impl RecallHandle {
+    /// Returns the handle as it is sent to the client.
     pub fn encode(&self) -> String {
         let RecallHandle {
             topic,
@@ -29,6 +35,7 @@ impl RecallHandle {
         ))
     }
 
+    /// Parses a handle. Returns `None` if it is malformed.
     pub fn decode(handle: &str) -> Option<RecallHandle> {
         let text = String::from_utf8(URL_SAFE.decode(handle).ok()?).ok()?;
         let (words, offset) = text.strip_prefix("v1 ")?.rsplit_once(' ')?;

@@ -1,53 +1,52 @@
-//! The fields of each request, read from a header's ext fields.
+//! The header fields of admin requests.
 //!
-//! A field is an error when it is unreadable, or when it is missing and RocketMQ 5.5 fails without it;
-//! otherwise a missing one takes RocketMQ's default. Fields that nobody here uses are not looked at.
+//! A field is an error if it cannot be parsed, or if it is missing and RocketMQ 5.5 fails without
+//! it. Any other missing field takes RocketMQ's default. Fields that no handler uses are ignored.
 
 use super::header::{Ext, FieldError};
 
-/// QUERY_MESSAGE 12.
+/// The fields of `QUERY_MESSAGE`.
 #[derive(Clone, Debug)]
 pub struct QueryMessage<'a> {
-    /// Empty: of any topic, which RocketMQ does not have.
+    /// The topic to search. An empty name searches all topics, which is a quorumlog extension.
     pub topic: &'a str,
     pub key: &'a str,
     pub max_num: i32,
-    /// Ms since the epoch.
+    /// The start of the store time range, in ms since the Unix epoch.
     pub begin_ms: i64,
     pub end_ms: i64,
-    /// The key is a unique id.
+    /// Whether `key` is a `UNIQ_KEY`.
     pub unique: bool,
-    /// The key is a tag.
+    /// Whether `key` is a tag.
     pub tag: bool,
 }
 
-/// UPDATE_AND_CREATE_TOPIC 17.
+/// The fields of `UPDATE_AND_CREATE_TOPIC`.
 #[derive(Clone, Debug)]
 pub struct CreateTopic<'a> {
-    /// Empty when missing: answered as a blank topic.
+    /// The topic name. A missing field is read as empty, and the handler rejects it as blank.
     pub topic: &'a str,
     pub read_queue_nums: i32,
     pub write_queue_nums: i32,
     pub perm: i32,
     pub topic_sys_flag: i32,
     pub order: bool,
-    /// `topicFilterType` MULTI_TAG: messages of the topic carry [`SYS_FLAG_MULTI_TAGS`].
-    ///
-    /// [`SYS_FLAG_MULTI_TAGS`]: super::message::SYS_FLAG_MULTI_TAGS
+    /// Whether `topicFilterType` is `MULTI_TAG`.
     pub multi_tag: bool,
     pub attributes: &'a str,
 }
 
-/// INVOKE_BROKER_TO_RESET_OFFSET 222.
+/// The fields of `INVOKE_BROKER_TO_RESET_OFFSET`.
 #[derive(Clone, Debug)]
 pub struct ResetOffset<'a> {
     pub group: &'a str,
     pub topic: &'a str,
-    /// Ms since the epoch; negative: the end of each queue.
+    /// The store time to reset to, in ms since the Unix epoch. A negative value means the end of
+    /// each queue.
     pub timestamp: i64,
-    /// Messages that were not consumed may be skipped.
+    /// Whether the reset may skip messages that have not been consumed.
     pub force: bool,
-    /// One queue instead of all, and for it an offset instead of the time.
+    /// Restricts the reset to one queue. `offset`, if present, then replaces `timestamp`.
     pub queue_id: Option<i32>,
     pub offset: Option<i64>,
 }

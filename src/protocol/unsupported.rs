@@ -1,9 +1,9 @@
-//! What a request is told that is not answered here.
+//! The reply to request codes that the broker does not implement.
 
 use super::codes::response;
 use super::frame::Reply;
 
-/// RocketMQ's own remark, and behind it the reason where an operator may ask for one.
+/// Returns RocketMQ's "not supported" reply. For known admin requests, the remark adds the reason.
 pub fn reply(code: i32) -> Reply {
     let reason = reason(code)
         .map(|reason| format!(": {reason}"))

@@ -1,4 +1,4 @@
-//! Listeners: binding ports, what each allows, and their accept loops.
+//! TCP listeners for the remoting protocol: binding, connection limits and the accept loop.
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,20 +27,20 @@ use crate::cluster::router::Router;
 use crate::config::Access;
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame};
 
-/// What one port allows.
+/// The resource limits of one listener.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    /// Connections kept open at a time; more are closed at once.
+    /// The maximum number of open connections. Further connections are closed immediately.
     pub connections_max: usize,
-    /// A connection without reads and writes is closed after this long, and so is one whose frame is not
-    /// complete this long after it began: bytes that trickle in keep no connection open.
+    /// The idle timeout of a connection. It also limits the time to receive one frame, so a trickle
+    /// of bytes cannot keep a connection open.
     pub idle_max: Duration,
-    /// Bytes of frames that are not complete yet, all connections together. A connection that would exceed it
-    /// is closed: many half-sent frames must not take the memory of everybody else.
+    /// The maximum total size of the incomplete frames of all connections, in bytes. A connection
+    /// that would exceed the limit is closed.
     pub partial_bytes_max: usize,
 }
 
-/// 10,000 connections; RocketMQ's channel idle time; 16 of the longest frames.
+/// The production limits. The idle timeout is RocketMQ's `serverChannelMaxIdleTimeSeconds`.
 pub(super) const LIMITS: Limits = Limits {
     connections_max: 10_000,
     idle_max: Duration::from_secs(120),
@@ -49,13 +49,13 @@ pub(super) const LIMITS: Limits = Limits {
 
 const BACKLOG: u32 = 1024;
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Of the files that this process may have open, clients leave a quarter, or this many, to the node itself: a
-/// log that cannot open its next segment ends the node.
+/// The maximum number of file descriptors that clients may not use. A quarter of the process limit
+/// is reserved up to this number, because the node stops if the log cannot open a segment.
 const RESERVED_DESCRIPTORS_MAX: u64 = 256;
 
 static ACCEPT_LINES: LogRateLimit = LogRateLimit::new();
 
-/// Hands the requests of one port to the router.
+/// Dispatches the requests of one listener to the router.
 struct Routed {
     listener: Listener,
     router: Arc<Router<Node>>,
@@ -82,12 +82,13 @@ impl Handler for Routed {
     }
 }
 
-/// Accepts connections until the process ends. Returns only when the socket is beyond repair.
+/// Serves a listener until the node stops or the socket fails permanently.
 pub async fn serve(socket: TcpListener, listener: Listener, router: Arc<Router<Node>>) {
     serve_with(socket, Arc::new(Routed { listener, router }), LIMITS).await;
 }
 
-/// A port that is bound, and closed until the node can answer: a client that comes goes on to the next node at once.
+/// A port that is bound but not yet listening. Connections are refused until the node is ready, so
+/// clients fail over to another node immediately.
 #[derive(Debug)]
 pub struct BoundPort {
     socket: TcpSocket,
@@ -95,7 +96,11 @@ pub struct BoundPort {
     key: &'static str,
 }
 
-/// Binds a port, with an error that names the key to change.
+/// Binds a port without listening on it. `key` is the configuration key that sets the port.
+///
+/// # Errors
+///
+/// Returns a message for the operator that names `key` if the address cannot be bound.
 pub fn bind(address: SocketAddr, key: &'static str) -> Result<BoundPort, String> {
     match bound_socket(address) {
         Ok(socket) => Ok(BoundPort {
@@ -108,7 +113,11 @@ pub fn bind(address: SocketAddr, key: &'static str) -> Result<BoundPort, String>
 }
 
 impl BoundPort {
-    /// Opens the port. Must be called within a runtime.
+    /// Starts listening. Must be called within a Tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message for the operator if the socket cannot listen.
     pub fn listen(self) -> Result<TcpListener, String> {
         let listener = self.socket.listen(BACKLOG);
         listener.map_err(|error| cannot_listen(self.address, self.key, &error))
@@ -125,7 +134,7 @@ fn cannot_listen(address: SocketAddr, key: &str, error: &io::Error) -> String {
     format!("cannot listen on {address} ({key}): {error}. Here {fix}; set {key} to another one")
 }
 
-/// Accepts connections until the node stops, and then waits for their end.
+/// Accepts connections until the node stops, and then waits for all connections to close.
 pub(super) async fn serve_with(listener: TcpListener, handler: Arc<dyn Handler>, limits: Limits) {
     let places = Arc::new(Semaphore::new(limits.connections_max));
     let partial = Arc::new(PartialFrames {
@@ -167,7 +176,7 @@ pub(super) async fn serve_with(listener: TcpListener, handler: Arc<dyn Handler>,
             }
             continue;
         };
-        // Replies are written whole; waiting to fill a segment would only delay them.
+        // Replies are written in one piece, so Nagle's algorithm would only delay them.
         if stream.set_nodelay(true).is_err() {
             continue;
         }
@@ -186,18 +195,18 @@ pub(super) async fn serve_with(listener: TcpListener, handler: Arc<dyn Handler>,
     let _ = places.acquire_many(all).await;
 }
 
-/// Whether the node has enough descriptors for itself although this connection stays.
+/// Returns whether keeping this connection leaves the node its reserved file descriptors.
 pub(super) fn leaves_descriptors(stream: &impl AsFd) -> bool {
     may_keep(stream.as_fd().as_raw_fd(), descriptor_limit())
 }
 
-/// How many files this process may have open; `None`: any number.
+/// Returns the process's limit on open files, or `None` if it is unlimited.
 fn descriptor_limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// Whether a client may keep the descriptor that its connection got. The lowest free number is given out, so all
-/// below it are taken.
+/// Returns whether a client may keep `descriptor`. The kernel allocates the lowest free number, so
+/// all lower descriptors are in use.
 fn may_keep(descriptor: RawFd, limit: Option<u64>) -> bool {
     let Some(limit) = limit else { return true };
     let for_clients = limit - (limit / 4).min(RESERVED_DESCRIPTORS_MAX);

@@ -1,11 +1,11 @@
-//! Log lines that clients can cause: one per second, however many there would be.
+//! Rate limiting for log messages that clients can trigger.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Lets one line through per second and counts the others.
+/// Allows one log message per second and counts the suppressed messages.
 pub(super) struct LogRateLimit(Mutex<Option<(Instant, u64)>>);
 
 impl LogRateLimit {
@@ -13,7 +13,8 @@ impl LogRateLimit {
         LogRateLimit(Mutex::new(None))
     }
 
-    /// `Some(n)`: log now, and say that n were left out since the last line.
+    /// Returns `Some(n)` if the caller may log now, where `n` messages were suppressed since the
+    /// last.
     pub(super) fn line(&self) -> Option<u64> {
         let mut state = self.0.lock();
         let now = Instant::now();

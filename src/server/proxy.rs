@@ -1,4 +1,4 @@
-//! The PROXY protocol, v1 and v2: a balancer names its client before the first frame.
+//! The PROXY protocol (v1 and v2), with which a load balancer passes on the client's address.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,14 +9,15 @@ use tokio::net::TcpStream;
 
 const V1_PREFIX: &[u8] = b"PROXY ";
 const V1_BYTES_MAX: usize = 107;
-/// A client whose address the balancer does not know.
+/// The address of a client for which the load balancer reports no IP address.
 const UNKNOWN: (Ipv4Addr, u16) = (Ipv4Addr::UNSPECIFIED, 0);
 
-/// Waits for the first bytes, and takes a header off. `None`: there is none, or the balancer speaks for itself.
+/// Waits for the first bytes of a connection, consumes a PROXY header and returns its client
+/// address. Returns `None` if there is no header, or for the `LOCAL` command of v2.
 pub(super) async fn read_header(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
     let mut first = [0; V1_PREFIX.len()];
     let count = stream.peek(&mut first).await?;
-    // A frame begins with 0 or 1.
+    // A remoting frame begins with the byte 0 or 1, so it cannot match either prefix.
     match &first[..count] {
         [] => Ok(None),
         first if V1_PREFIX.starts_with(first) => read_v1(stream).await.map(Some),

@@ -1,4 +1,4 @@
-//! Queues that the broker shares out among a group's members, and whether they are pulled or popped.
+//! Broker-side rebalancing: assigns queues to the members of a consumer group, in pull or POP mode.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +35,7 @@ async fn query(node: &Node, request: &Request, asked: &QueryAssignment) -> Outco
     }))
 }
 
-/// The error says why the client is to keep what it has.
+/// Returns the queues of the requesting member. On an error the client keeps its current queues.
 async fn queues_of(
     node: &Node,
     request: &Request,
@@ -84,13 +84,13 @@ async fn queues_of(
 
 #[derive(Clone, Copy, Debug)]
 enum Strategy {
-    /// Neighbouring queues for each member; the first members get one more.
+    /// `AVG`: each member gets consecutive queues, and the first members get the remainder.
     Ranges,
-    /// One for each, round after round.
+    /// `AVG_BY_CIRCLE`: queues are assigned round-robin.
     Circle,
 }
 
-/// Queues and members go by their places in sorted order.
+/// The inputs of an assignment. Queues and members are identified by their index in sorted order.
 #[derive(Debug)]
 struct Sharing {
     strategy: Strategy,

@@ -1,4 +1,6 @@
-//! Heartbeats, leaving, and telling the members of a group that it changed. Who is in one is asked in `consumer_list`.
+//! Client heartbeats, unregistration, and rebalance notifications to consumer groups.
+//!
+//! Membership is local to each node. `consumer_list` merges the members of all nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,12 +41,12 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     ),
 ];
 
-/// How often silent clients are looked for (RocketMQ's scan).
+/// The interval between scans for expired clients. RocketMQ uses the same value.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// By then a client has opened its connections.
+/// The delay of the second notification to a new C++ consumer. See [`notify_again`].
 const NOTIFY_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// Registers the client, tells the groups that changed, and makes the groups that are new.
+/// Registers the client, notifies the consumer groups that changed, and creates missing groups.
 async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Outcome {
     let mut heartbeat = heartbeat.clone();
     heartbeat
@@ -60,14 +62,14 @@ async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Out
             ClientsError::Full => Refusal::Busy(error.to_string()),
             _ => Cause::Malformed.refusal(error.to_string()),
         })?;
-        // Before the reply, as RocketMQ does.
+        // RocketMQ also notifies the members before it responds to the heartbeat.
         notify_members_changed(node, &changed);
         notify_again(node, client, version, changed);
     }
     let groups = heartbeat.consumers.into_iter().map(|data| data.group);
     let missing: Vec<String> = groups.filter(|group| is_incomplete(node, group)).collect();
     if let Err(error) = node.create_groups(&missing, request.deadline).await {
-        // The client is registered, and its next heartbeat tries again.
+        // The client is registered anyway. Its next heartbeat retries the creation.
         tracing::debug!(%error, ?missing, "consumer groups not made yet");
     }
     Ok(ClientResponse::Heartbeat(HeartbeatResponse {
@@ -75,7 +77,7 @@ async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Out
     }))
 }
 
-/// A consumer group is known, or will be.
+/// Returns whether the consumer group exists or may be created automatically.
 fn may_consume(node: &Node, group: &str) -> bool {
     node.may_create_group(group) || node.store.group(group).is_some()
 }
@@ -84,7 +86,7 @@ fn is_incomplete(node: &Node, group: &str) -> bool {
     node.store.group(group).is_none() || node.store.topic(&names::retry_topic(group)).is_none()
 }
 
-/// Tells each member of each group that it changed; of a large group, several changes together.
+/// Asks the members of each group to rebalance. Notifications to a large group are coalesced.
 fn notify_members_changed(node: &Node, groups: &[String]) {
     for group in groups {
         let due = node.clients.plan_notification(group);
@@ -108,9 +110,11 @@ fn notify_members_changed(node: &Node, groups: &[String]) {
     }
 }
 
-/// Tells a C++ consumer that has just joined once more, a little later. It shares out the queues while its
-/// heartbeats open connections to all brokers and write fronts; where both want the same one it gives up, and
-/// would consume nothing for 10 s.
+/// Sends a second, delayed rebalance notification to a C++ consumer that has just joined.
+///
+/// The client's first rebalance races with its heartbeats, which open connections to all brokers
+/// and write fronts. If both need the same connection, the rebalance fails and the client consumes
+/// nothing for 10 s.
 fn notify_again(
     node: &Node,
     joined: &Arc<dyn ClientChannel>,
@@ -128,7 +132,7 @@ fn notify_again(
     });
 }
 
-/// Are the members of this group told of changes?
+/// Returns whether the group consumes in clustering mode and has rebalance notifications enabled.
 fn wants_notifications(node: &Node, group: &str) -> bool {
     let consumer = node.clients.consumer(group);
     let shares = consumer.is_some_and(|data| data.message_model != MessageModel::Broadcasting);
@@ -160,7 +164,8 @@ fn unregister(node: &Node, request: &Request, leaving: &UnregisterRequest) -> Ou
     Ok(ClientResponse::Done)
 }
 
-/// The queues that a consumer has locked are free for the others as soon as it has said goodbye.
+/// Releases the queue locks of a consumer that unregistered, so other members need not wait for the
+/// locks to expire. The write runs in the background.
 fn unlock_all(node: &Node, group: &str, client: &str) {
     let queues = node.store.locked_by(group, client);
     if queues.is_empty() {
@@ -180,7 +185,7 @@ fn unlock_all(node: &Node, group: &str, client: &str) {
     });
 }
 
-/// A client's connection is gone, and with it its groups.
+/// Removes the registrations of a closed connection and notifies the affected consumer groups.
 pub fn connection_closed(node: &Node, connection_id: u64) {
     let changed = node.clients.closed(connection_id);
     notify_members_changed(node, &changed);
@@ -196,7 +201,7 @@ fn check_client_config(node: &Node, asked: &CheckClientConfig) -> Outcome {
     Ok(ClientResponse::Done)
 }
 
-/// Drops clients without heartbeats, until the process ends.
+/// Periodically removes the clients whose heartbeats have stopped. Never returns.
 pub async fn expire_clients(node: Arc<Node>) {
     let mut scan = interval(SCAN_INTERVAL);
     scan.set_missed_tick_behavior(MissedTickBehavior::Delay);

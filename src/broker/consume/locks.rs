@@ -1,4 +1,4 @@
-//! Queue locks of orderly consumers: granted by a command of the log, so that a lock holds whoever leads.
+//! Queue locks for orderly consumers. Locks are replicated, so they survive a leader change.
 
 use std::collections::BTreeSet;
 
@@ -75,8 +75,10 @@ fn check_client_id(batch: &LockBatch) -> Result<(), Refusal> {
     check_name(&batch.client_id).map_err(|error| Cause::Malformed.refusal(error.to_string()))
 }
 
-/// The queues that there are, for a group that there is: locks of others would fill the state with what a
-/// client makes up. A consumer's heartbeat makes its group before the first lock.
+/// Returns the requested queues that exist, or no queue if the consumer group does not exist.
+///
+/// Without this filter a client could fill the replicated state with locks on invented names. A
+/// consumer's heartbeat creates its group before the first lock request.
 fn lockable(node: &Node, batch: &LockBatch) -> BTreeSet<QueueId> {
     let mut known = BTreeSet::new();
     if node.store.group(&batch.consumer_group).is_none() {
@@ -95,7 +97,7 @@ fn lockable(node: &Node, batch: &LockBatch) -> BTreeSet<QueueId> {
     known
 }
 
-/// The client's names of the queues that were granted.
+/// Returns the granted queues with the broker names that the client used in its request.
 fn granted_of(asked: Vec<MessageQueue>, granted: &BTreeSet<QueueId>) -> Vec<MessageQueue> {
     let is_granted = |queue: &MessageQueue| {
         granted.contains(&QueueId {

@@ -1,4 +1,4 @@
-//! Queue ends, offsets by time, and how far a consumer group has come.
+//! Consumer offsets (query and commit), queue bounds, and offset lookup by time.
 
 use quorumlog_raft::WriteKind;
 #[cfg(feature = "sabotage")]
@@ -39,21 +39,24 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     ),
 ];
 
-/// What 14 answers.
+/// The result of a consumer offset query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum KnownOffset {
     Offset(i64),
-    /// 22: the client starts by its own rule.
+    /// The group has no offset. The client applies its own `consumeFromWhere` setting.
     Unknown,
-    /// 22 too: the client asked not to be given 0.
+    /// The group has no offset, and the request has `setZeroIfNotFound=false`.
     UnknownNotZero,
 }
 
-/// RocketMQ's rule for a group without progress: on a young queue (never trimmed, first message recent) it
-/// starts at the first message, whatever its own rule says; else by that.
+/// Returns the stored offset, or applies RocketMQ's rule for a group that has none.
 ///
-/// `first`: the queue's first offset, if it was never trimmed. `first_behind`: bytes between the queue's first message and the newest; `None` for an empty queue.
-/// `recent`: a queue whose first message is no further behind is young.
+/// Such a group starts at the first message of a young queue, regardless of `consumeFromWhere`. A
+/// queue is young if it was never trimmed and its first message is at most `recent` bytes behind
+/// the end of the log.
+///
+/// `first` is the queue's first offset, or `None` if the queue was trimmed. `first_behind` is the
+/// distance of the first message from the end of the log in bytes, or `None` for an empty queue.
 fn known_offset(
     stored: Option<i64>,
     may_start_at_first: bool,
@@ -73,25 +76,26 @@ fn known_offset(
     }
 }
 
-/// What a client takes an error in reply to 14 for.
+/// The way a client library interprets a failed consumer offset query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ErrorMeaning {
-    /// It asks again later.
+    /// The client retries the query later.
     RetryLater,
-    /// "This group has never consumed": it starts at the beginning, or skips what it has not read. Without any
-    /// answer it asks again later.
+    /// The client treats an error as "the group has never consumed", so it restarts from the
+    /// beginning or skips unread messages. After a timeout it retries the query.
     NoOffset,
-    /// As `NoOffset`, and no answer is taken for the same.
+    /// The client treats both an error and a timeout as "the group has never consumed".
     NoOffsetEvenOnTimeout,
 }
 
-/// V5_0_0: from then on the Java client tells errors from 22 (`RemoteBrokerOffsetStore`).
+/// V5_0_0, the first Java client that distinguishes `QUERY_NOT_FOUND` from other errors
+/// (`RemoteBrokerOffsetStore`).
 const VERSION_THAT_TELLS_ERRORS: i32 = 413;
 
 fn error_meaning(language: Language, version: i32) -> ErrorMeaning {
     match language {
         Language::JAVA if version < VERSION_THAT_TELLS_ERRORS => ErrorMeaning::NoOffset,
-        // Go's client before 2.1.1, which says of itself what the newer ones say.
+        // Go clients before 2.1.1 have this defect, and report the same version as newer ones.
         Language::CPP | Language::GO => ErrorMeaning::NoOffsetEvenOnTimeout,
         _ => ErrorMeaning::RetryLater,
     }
@@ -115,8 +119,12 @@ fn consumer_offset(node: &Node, asked: &QueryOffsetRequest) -> Outcome {
     Err(Cause::OffsetNotFound.refusal(remark))
 }
 
-/// Ends a 14 that cannot be answered now without making a client believe that its group has never consumed. An offset that is
-/// too old only gives it messages again: better than none for who asks no more, and for all while nobody can commit a newer one.
+/// Handles an offset query that no leader can serve, so that the client does not conclude that its
+/// group has never consumed.
+///
+/// A stale offset causes only redelivery. This node therefore returns its local offset to clients
+/// that would not retry, and to all clients while no majority is running. A client that misreads
+/// errors but retries after a timeout gets no response.
 fn refuse_consumer_offset(node: &Node, request: &Request, refusal: Refusal) -> Option<Outcome> {
     if refusal.cause().is_some() {
         return Some(Err(refusal));
@@ -141,7 +149,7 @@ fn offset_response(offset: i64, confirmed: bool) -> ClientResponse {
 
 fn commit(node: &Node, asked: &CommitOffsetRequest) -> Result<Prepared, Refusal> {
     let (key, offset) = commit_of(node, asked)?;
-    // I-9: a group's progress survives the node that it was told.
+    // Fault injection: breaks the invariant that a committed offset survives a node failure.
     #[cfg(feature = "sabotage")]
     if sabotage::on(Sabotage::OffsetLocal) {
         node.store.keep_here(key.command(offset));
@@ -160,7 +168,7 @@ fn commit(node: &Node, asked: &CommitOffsetRequest) -> Result<Prepared, Refusal>
     }))
 }
 
-/// What a 15 commits, if it may.
+/// Validates an offset commit, and returns its queue and offset.
 fn commit_of(node: &Node, asked: &CommitOffsetRequest) -> Result<(OffsetKey, i64), Refusal> {
     let (group, topic) = (
         truncate_for_remark(&asked.group),
@@ -229,7 +237,7 @@ mod tests {
     fn a_group_without_progress_starts_at_the_first_message_of_young_queues_only() {
         use KnownOffset::{Offset, Unknown, UnknownNotZero};
         const RECENT: u64 = 400;
-        // stored, setZeroIfNotFound, first offset if never trimmed, bytes behind the first message, answer
+        // Stored offset, setZeroIfNotFound, first offset if untrimmed, its distance, expected.
         let cases = [
             (Some(7), None, Some(0), Some(0), Offset(7)),
             (Some(7), Some(false), None, None, Offset(7)),
@@ -240,7 +248,7 @@ mod tests {
             (None, None, Some(0), Some(401), Unknown),
             (None, Some(true), Some(0), Some(400), Offset(0)),
             (None, Some(false), Some(0), Some(0), UnknownNotZero),
-            // A topic of that name was deleted before.
+            // The topic was deleted and recreated, so its offsets do not start at 0.
             (None, None, Some(30), Some(0), Offset(30)),
             (None, None, None, Some(0), Unknown),
             (None, None, Some(0), None, Unknown),
@@ -253,7 +261,7 @@ mod tests {
 
     #[test]
     fn clients_take_an_error_for_different_things() {
-        // V4_9_7, V5_1_2, and what every Go client says.
+        // The versions are V4_9_7, V5_1_2, and the constants that the other clients report.
         let table = [
             (Language::JAVA, 407, ErrorMeaning::NoOffset),
             (Language::JAVA, 437, ErrorMeaning::RetryLater),

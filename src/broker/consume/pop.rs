@@ -1,7 +1,10 @@
-//! POP: any member of a group takes the next messages of any queue, which are invisible to the others for a time.
+//! POP consumption: any member of a group receives messages from any queue, and the messages stay
+//! invisible to the other members for a time.
 //!
-//! A pop waits for messages, reads them, and gets them once the log says so: the next leader knows what is invisible. What it may
-//! get is decided in `store::popped`; acknowledgements are `pop_acks`.
+//! A pop runs on the leader. It waits for available messages, claims their queues, reads the
+//! messages and proposes a `Pop` command. The client receives only the messages that the applied
+//! command grants, so the next leader knows which messages are invisible. `pop_acks` handles
+//! acknowledgements.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -54,13 +57,13 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     .within(TIME_LIMIT),
 ];
 
-/// A request whose group, topic and queue passed their checks.
+/// A pop, peek or notification request whose group, topic and queue are valid.
 struct Plan<'a> {
     node: &'a Node,
     request: &'a Request,
     asked: &'a PopSource,
     queues: Range<i32>,
-    /// The end of the time that it may be held.
+    /// The end of the long poll.
     until: Instant,
 }
 
@@ -75,7 +78,7 @@ async fn pop(node: &Node, request: &Request, asked: &PopRequest) -> Outcome {
     };
     let mut turn = node.pop_claims.enter(&node.long_polls, plan.asked);
     while let Some(claims) = plan.claim(&mut turn, &held, limits.messages_max).await {
-        // Others wait for the queues that it has claimed.
+        // The read has a timeout because other pops wait for the claimed queues.
         let Ok(read) = timeout(REPLY_WITHIN, plan.read(claims, limits, &filter)).await else {
             break;
         };
@@ -83,7 +86,8 @@ async fn pop(node: &Node, request: &Request, asked: &PopRequest) -> Outcome {
         let pop = plan.pop_now(invisible_ms);
         let given = match take(node, &pop, takes, messages).await {
             Ok(given) => given,
-            // After an error the client would wait for 3 s. What was taken becomes visible again.
+            // Return an empty response, because an error pauses the client for 3 s. If the command
+            // was applied, its messages become visible again after the invisible time.
             Err(Refusal::NotLeader { .. } | Refusal::Unknown(_)) => break,
             Err(refusal) => return Err(refusal),
         };
@@ -115,7 +119,7 @@ fn filter_of(node: &Node, asked: &PopRequest) -> Result<Filter, Refusal> {
     )
 }
 
-/// Writes the pop into the log; the messages that it has got.
+/// Proposes the `Pop` command and returns the messages that it granted.
 async fn take(
     node: &Node,
     pop: &Pop,
@@ -147,7 +151,7 @@ async fn take(
         .collect())
 }
 
-/// The messages that no pop has taken yet. Changes nothing.
+/// Returns messages that the group has not popped yet, without making them invisible.
 async fn peek(node: &Node, request: &Request, asked: &PeekRequest) -> Outcome {
     let limits = rules::limits(asked.max_messages)?;
     let plan = Plan::check(node, request, &asked.source).await?;
@@ -169,7 +173,7 @@ async fn peek(node: &Node, request: &Request, asked: &PeekRequest) -> Outcome {
     }))
 }
 
-/// Waits until a pop would get something.
+/// Waits until a pop would return a message, or until the long poll ends.
 async fn notification(node: &Node, request: &Request, asked: &NotificationRequest) -> Outcome {
     let plan = Plan::check(node, request, &asked.0).await?;
     let PopSource { group, topic, .. } = plan.asked;
@@ -204,7 +208,7 @@ async fn notification(node: &Node, request: &Request, asked: &NotificationReques
     }))
 }
 
-/// The queues that a request means, if its group may consume them.
+/// Returns the queue ids that a request covers, after checking that its group may consume them.
 fn queues_of(node: &Node, request: &Request, asked: &PopSource) -> Result<Range<i32>, Refusal> {
     let (group, topic) = (
         node.store.group(&asked.group),
@@ -261,7 +265,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Each millisecond another queue comes first, so that none is left behind.
+    /// Returns the availability of each queue. The order rotates every ms, so no queue starves.
     fn available(&self) -> Vec<(i32, Available)> {
         let pop = self.pop_now(0);
         let mut available = self.node.store.available(&pop, self.queues.clone());
@@ -270,14 +274,14 @@ impl<'a> Plan<'a> {
         available
     }
 
-    /// The first message of a queue that no pop of the group has taken.
+    /// Returns the offset of the first message in `queue` that the group has not popped.
     fn offset(&self, queue: i32) -> i64 {
         let (store, PopSource { group, topic, .. }) = (&self.node.store, self.asked);
         let first = || store.queue_bounds(topic, queue).map_or(0, |(min, _)| min);
         store.pop_offset(group, topic, queue).unwrap_or_else(first)
     }
 
-    /// How many such messages there are.
+    /// Returns the number of messages in the requested queues that the group has not popped.
     fn rest(&self) -> i64 {
         let of = |queue| {
             self.node
@@ -287,7 +291,8 @@ impl<'a> Plan<'a> {
         self.queues.clone().map(of).sum()
     }
 
-    /// A new group begins at the first message, if it asks for that or the queue is young; else at the last (RocketMQ).
+    /// Initializes missing consumer offsets as RocketMQ does. A new group starts at the first
+    /// message if `start_at_first` is set or the queue is young, and otherwise at the last message.
     async fn ensure_offsets(&self, start_at_first: bool) -> Result<(), Refusal> {
         let (store, PopSource { group, topic, .. }) = (&self.node.store, self.asked);
         let new = self.queues.clone().filter(|&queue| {
@@ -325,7 +330,8 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Waits for queues that have something for this pop.
+    /// Waits for queues with available messages and claims them. Returns `None` if the pop must end
+    /// without messages.
     async fn claim(
         &self,
         turn: &mut Claim<'_>,
@@ -334,7 +340,7 @@ impl<'a> Plan<'a> {
     ) -> Option<Vec<(i32, Available)>> {
         let line = turn.line.clone();
         self.wait_for(&line, held, || {
-            // Its offsets are gone where the topic was deleted and made again.
+            // The group has no offsets if the topic was deleted and recreated during the wait.
             let has_offset = self.queues.clone().take(1).all(|queue| {
                 self.node
                     .store
@@ -350,13 +356,18 @@ impl<'a> Plan<'a> {
         .await?
     }
 
-    /// Whether the checks would come to the same now, and the client reads: what it does not would be invisible to the others.
+    /// Returns whether the request is still valid and its client is reading responses. Messages
+    /// granted to a backlogged client would be invisible to the other members but not consumed.
     fn is_current(&self) -> bool {
         queues_of(self.node, self.request, self.asked).is_ok_and(|queues| queues == self.queues)
             && !self.request.is_backlogged()
     }
 
-    /// Looks once. As the first in its line it looks again whenever a queue has changed, and at the time that `look` has named.
+    /// Calls `look` until it succeeds or the long poll ends.
+    ///
+    /// After the first attempt, only the request at the head of the wait queue retries. It retries
+    /// when a queue changes, and at the time that `look` returned as its error, in ms since the
+    /// Unix epoch.
     async fn wait_for<T>(
         &self,
         line: &WaitQueue,
@@ -385,9 +396,11 @@ impl<'a> Plan<'a> {
         self.while_held(waiting).await?
     }
 
-    /// `None`: its time is up, or the client should ask another node.
+    /// Runs `work` during the long poll. Returns `None` if the poll expires, or if this node stops
+    /// or loses leadership first.
     async fn while_held<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        // One that comes so late is held as long as its connection is open.
+        // A request that arrives during shutdown waits until its connection closes. An immediate
+        // empty response would make the client poll in a tight loop.
         let stopping = self.node.stopping().now_or_never().is_some();
         let mut view = self.node.cluster.group.view();
         let deposed = async { drop(view.wait_for(|view| view.leader != Some(view.node)).await) };
@@ -401,7 +414,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Reads queue after queue, as far as the limits go.
+    /// Reads the claimed queues in order until the message or byte limit is reached.
     async fn read(
         &self,
         claims: Vec<(i32, Available)>,
@@ -425,7 +438,7 @@ impl<'a> Plan<'a> {
             };
             let take = rules::take(queue, &mut messages, new);
             let bytes: usize = messages.iter().map(Bytes::len).sum();
-            // A message beyond the limit travels alone.
+            // A message that exceeds the byte limit is returned only in a response of its own.
             if bytes > left.bytes_max && !all.is_empty() {
                 break;
             }
@@ -458,7 +471,7 @@ impl<'a> Plan<'a> {
             .map_err(unreadable)
     }
 
-    /// The messages, and the offset to go on from.
+    /// Reads messages that were never popped. Returns them with the next offset to read.
     async fn read_new(
         &self,
         queue: i32,

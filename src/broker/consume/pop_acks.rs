@@ -1,4 +1,5 @@
-//! What consumers say about popped messages: done, or not yet. Each is a command of the log, so that it holds whoever leads.
+//! Acknowledgements of popped messages and changes of their invisible time. Both are replicated
+//! commands, so they survive a leader change.
 
 use quorumlog_raft::WriteKind;
 
@@ -125,7 +126,7 @@ fn finish(node: &Node, request: &Request, write: &Write, outcome: WriteOutcome) 
         }
         _ => unreachable!("these requests name receipts"),
     };
-    // The queue may be free now, or a message visible sooner.
+    // Wake waiting pops: an orderly queue may be unblocked, or a message visible earlier.
     for receipt in receipts {
         node.long_polls.wake(&receipt.topic, receipt.queue);
     }

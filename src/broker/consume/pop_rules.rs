@@ -1,4 +1,4 @@
-//! What a pop may ask for, and how its messages become a reply. No state, no I/O.
+//! Limits of a pop and the construction of its response. Pure functions without state or I/O.
 
 use bytes::{Bytes, BytesMut};
 
@@ -8,16 +8,17 @@ use crate::store::ReadLimits;
 use crate::store::format::pop::{Pop, PopSelection};
 use crate::store::state::popped::POP_MESSAGES_MAX;
 
-/// Bytes of messages in a reply. A single message may be larger.
+/// The maximum size of the messages in one response, in bytes. A single message may exceed it.
 const REPLY_BYTES_MAX: usize = 256 * 1024;
 const INVISIBLE_MAX_MS: i64 = 7 * 86_400_000;
-/// Clients acknowledge a batch with a bit for each offset from the first one on.
+/// The maximum span of the offsets that one pop returns from a queue. A batch acknowledgement needs
+/// one bit for each offset in the span.
 const OFFSET_SPAN_MAX: i64 = 1 << 16;
 
-/// A message that a pop has got.
+/// A message that was granted to a pop.
 pub struct PoppedMessage {
     pub message: Bytes,
-    /// How often the group has tried it before.
+    /// The number of earlier deliveries of the message to the group.
     pub retries: i32,
 }
 
@@ -42,7 +43,9 @@ pub fn invisible_ms(requested: i64) -> Result<i64, Refusal> {
     }
 }
 
-/// What is taken of the messages that were read of a queue. Those too far behind the first are left for the next pop.
+/// Builds the selection of one queue for the `Pop` command. Messages beyond [`OFFSET_SPAN_MAX`] are
+/// removed from `messages` and left for the next pop. `new` is the scanned offset range if the
+/// messages were never popped.
 pub fn take(queue: i32, messages: &mut Vec<Bytes>, new: Option<(i64, i64)>) -> PopSelection {
     let mut offsets: Vec<i64> = messages
         .iter()

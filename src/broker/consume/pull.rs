@@ -1,5 +1,8 @@
-//! Pulls: reading a queue for a consumer, and waiting for what is not there yet. Whose subscription counts is
-//! `subscription`'s; the decisions are `pull_rules`.
+//! Pull consumption with long polling.
+//!
+//! Any node that serves reads may return committed messages. Only a node with current state may
+//! report that there is no new message. `subscription` selects the filter, and `pull_rules` holds
+//! the checks and limits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,12 +24,12 @@ use crate::protocol::filter::Filter;
 use crate::store::format::command::QueueId;
 use crate::store::{Command, ReadLimits, ReadOutcome, SubscriptionGroupConfig};
 
-/// What a pull may take, beside the time that it waits for a message.
+/// The time limit of a pull, not counting its long poll.
 pub const TIME_LIMIT: Duration = Duration::from_secs(5);
-/// Longest frame of a pull that is held: it is kept meanwhile.
+/// The size of the largest request that may long-poll, in bytes. A waiting request stays in memory.
 pub const HELD_FRAME_BYTES_MAX: usize = 128 * 1024;
-/// How much longer a pull waits for a node that cannot tell whether there is nothing new: most often the next answer of a
-/// majority is on its way.
+/// The extra time that an empty pull waits for the node's state to become current. A lapsed lease
+/// is usually renewed within this time.
 const CERTAIN_WITHIN: Duration = Duration::from_millis(300);
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
@@ -37,7 +40,7 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
 )
 .within(TIME_LIMIT)];
 
-/// A pull that passed its checks.
+/// A validated pull.
 struct Plan {
     group: SubscriptionGroupConfig,
     topic: Arc<str>,
@@ -90,7 +93,8 @@ fn redirect(node: &Node, plan: &Plan, found: PullResponse) -> ClientResponse {
     })
 }
 
-/// All checks in RocketMQ's order, then the filter; stores the offset that the pull commits.
+/// Validates a pull in RocketMQ's order of checks and selects its filter. Also commits the consumer
+/// offset that the pull carries.
 fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refusal> {
     let group = node.store.group(&pull.group);
     let topic = node.store.topic(&pull.topic);
@@ -124,8 +128,10 @@ fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refu
     })
 }
 
-/// After a reset of the group's offset, sends its consumer there: once in any case, so that it drops what it holds, and again
-/// until it comes, since a reply may be lost.
+/// Redirects the consumer to the new offset while an offset reset is pending.
+///
+/// The redirect is sent at least once, so the client drops its cached messages. It is repeated
+/// until the client pulls from the new offset, because a response can be lost.
 async fn follow_reset(
     node: &Node,
     pull: &PullRequest,
@@ -135,7 +141,8 @@ async fn follow_reset(
     if node.store.pending_reset(group, topic, queue).is_none() {
         return Ok(None);
     }
-    // This node may lag behind the end of the reset. Boxed: every pull would carry the room for it.
+    // This node may not have applied the end of the reset yet. The futures are boxed to keep the
+    // future of an ordinary pull small.
     let deadline = Instant::now() + REPLY_WITHIN;
     Box::pin(node.cluster.read_barrier(deadline)).await?;
     let Some((offset, told)) = node.store.pending_reset(group, topic, queue) else {
@@ -189,8 +196,8 @@ async fn read(
     Ok(to_response(outcome, from))
 }
 
-/// Waits for a message, as long as the client lets it: for its queue to grow, for its time to be up, or for this node to
-/// lose the right to say that there is nothing.
+/// Waits until a matching message arrives, the long poll expires, or this node's state stops being
+/// current.
 async fn long_poll(
     node: &Node,
     request: &Request,
@@ -208,12 +215,13 @@ async fn long_poll(
         return nothing_new(node, request, plan, from).await;
     };
 
-    // One that comes so late is held as long as its connection is open.
+    // A pull that arrives during shutdown waits until its connection closes. An immediate empty
+    // response would make the client poll in a tight loop.
     let stopping = node.stopping().now_or_never().is_some();
     while Instant::now() < until {
         let grown = held.grown();
-        // A client may hold thousands of pulls: one large message would be copied for each of them at once, whether it
-        // reads its replies or not.
+        // Apply backpressure first. A client may have thousands of long polls, and one large
+        // message would be copied for each of them even if the client reads no responses.
         request.wait_drained().await;
         if let Some(moved) = follow_reset(node, pull, plan).await? {
             return Ok(moved);
@@ -234,7 +242,7 @@ async fn long_poll(
             () = node.stopping(), if !stopping => return Ok(ask_again(node, plan, from)),
             () = node.cluster.becomes_outdated() => {
                 return match node.cluster.freshness() {
-                    // The next pull is passed on.
+                    // The client's next pull is forwarded to the leader.
                     Freshness::NotServing if request.channel.is_some() => Ok(ask_again(node, plan, from)),
                     _ => Err(outdated()),
                 };
@@ -244,7 +252,8 @@ async fn long_poll(
     nothing_new(node, request, plan, from).await
 }
 
-/// Committed messages are right whoever serves them; that there is nothing new can only be said by a node that would know.
+/// Ends a pull with a final read. Messages are always returned, but an empty result is returned
+/// only if this node's state is current.
 async fn nothing_new(node: &Node, request: &Request, plan: &Plan, from: i64) -> Outcome {
     let certain = node.cluster.becomes_current(CERTAIN_WITHIN).await;
     let found = read(node, request, plan, from).await?;
@@ -255,7 +264,8 @@ async fn nothing_new(node: &Node, request: &Request, plan: &Plan, from: i64) -> 
     }
 }
 
-/// Has the client pull again at once, maybe elsewhere; after an error it would wait for 3 s.
+/// Returns a response that makes the client pull again immediately, possibly from another node. An
+/// error would pause the client for 3 s.
 fn ask_again(node: &Node, plan: &Plan, from: i64) -> ClientResponse {
     let (min, max) = node
         .store

@@ -1,5 +1,4 @@
-//! What a pull must be, what it gets, and what a read becomes as an answer. Decisions only, and RocketMQ's
-//! words for them.
+//! Validation, limits and response status of a pull. Pure functions; the remarks match RocketMQ's.
 
 use std::net::SocketAddr;
 
@@ -10,10 +9,10 @@ use crate::broker::context::errors::truncate_for_remark;
 use crate::protocol::permission::PERM_READ;
 use crate::store::{ReadLimits, ReadOutcome, SubscriptionGroupConfig, TopicConfig};
 
-/// Messages that one pull may ask for.
+/// The maximum number of messages in one pull response.
 const MESSAGES_MAX: i32 = 1024;
-/// Bytes of messages in a reply: what the pull asks for within these bounds, the lower one when it asks for
-/// nothing. A single message may be larger.
+/// The bounds of a pull's `maxMsgBytes`. The minimum is also the default. A single message may
+/// exceed the limit.
 const REPLY_BYTES_MIN: i64 = 256 * 1024;
 const REPLY_BYTES_MAX: i64 = 4 * 1024 * 1024;
 
@@ -53,7 +52,7 @@ pub fn response(outcome: ReadOutcome, from: i64) -> PullResponse {
     }
 }
 
-/// The checks before the filter, in RocketMQ's order.
+/// Validates the group, the topic and the queue of a pull, in RocketMQ's order.
 pub fn check(
     pull: &PullRequest,
     group: Option<SubscriptionGroupConfig>,
@@ -65,7 +64,7 @@ pub fn check(
     Ok((group, topic))
 }
 
-/// Whether a group may consume a topic.
+/// Checks that the group and the topic exist and that both permit consumption.
 pub fn check_access(
     group_name: &str,
     topic_name: &str,
@@ -107,8 +106,11 @@ pub fn check_queue(queue: i32, topic: &TopicConfig, peer: SocketAddr) -> Result<
     Err(Cause::IllegalQueue.refusal(remark))
 }
 
-/// How much a pull gets. 0 and less messages are one (the Go pull consumer). `passed`: another node passed it on. It may
-/// pass on a thousand at a time, and all their replies wait for one link.
+/// Returns the read limits of a pull.
+///
+/// A message count below 1 counts as 1, because the Go pull consumer sends such values. A forwarded
+/// pull gets the minimum byte limit, because the responses to thousands of forwarded pulls share
+/// one peer connection.
 pub fn limits(pull: &PullRequest, passed: bool) -> ReadLimits {
     let asked = pull.max_bytes.filter(|_| !passed);
     let bytes = asked.unwrap_or(REPLY_BYTES_MIN);

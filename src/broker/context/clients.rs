@@ -1,7 +1,8 @@
-//! Who is connected: producers and consumers by group, their subscriptions, and telling the members of a
-//! group that it changed. Each node keeps its own view: clients send heartbeats to every node.
+//! The registry of connected producers and consumers, with their groups and subscriptions.
 //!
-//! Here is what can be asked and said. What is kept is in `state`, how much of it a client may cause in `bounds`.
+//! The registry is local to each node and is not replicated, because clients send heartbeats to
+//! every node. A client is a member of a group while at least one of its connections is registered.
+//! `bounds` limits the memory that clients can occupy.
 
 mod bounds;
 mod group;
@@ -26,10 +27,11 @@ use super::subscription::Registered;
 use crate::api::{ClientChannel, Outcome, Sdk, ServerCommand};
 use crate::protocol::body::{ConsumerData, Heartbeat, MessageModel, Subscription};
 
-/// A client that sent no heartbeat for this long is forgotten (RocketMQ: `CHANNEL_EXPIRED_TIMEOUT`).
+/// The time without a heartbeat after which a registration is removed (RocketMQ's
+/// `CHANNEL_EXPIRED_TIMEOUT`).
 pub const EXPIRE_AFTER: Duration = Duration::from_secs(120);
 
-/// A member of a group, on the connection that it renewed last.
+/// A group member with the open connection that carried its latest heartbeat.
 pub struct Connected<C = Arc<dyn ClientChannel>> {
     pub id: String,
     pub channel: C,
@@ -71,7 +73,6 @@ impl<C> Default for Clients<C> {
 
 impl<C: Channel> Clients<C> {
     fn read(&self) -> RwLockReadGuard<'_, State<C>> {
-        // No code panics while it holds the lock for writing: a poisoned one is whole.
         self.state.read()
     }
 
@@ -79,8 +80,10 @@ impl<C: Channel> Clients<C> {
         self.state.write()
     }
 
-    /// Registers what a heartbeat says. Returns the groups whose members or topics changed, sorted; a new
-    /// version or expression alone is no change.
+    /// Registers the groups and subscriptions of a heartbeat.
+    ///
+    /// Returns the sorted names of the consumer groups whose members or topics changed. A new
+    /// subscription version or expression does not count as a change.
     pub fn heartbeat(
         &self,
         channel: &C,
@@ -119,7 +122,8 @@ impl<C: Channel> Clients<C> {
         Ok(changed.into_iter().collect())
     }
 
-    /// Whether the heartbeat after this one, which is not registered yet, must carry the subscriptions (`IS_SUB_CHANGE`).
+    /// Returns whether the client's next heartbeat must include its subscriptions
+    /// (`IS_SUB_CHANGE`). Must be called before `heartbeat` is registered.
     pub fn needs_subscriptions(&self, heartbeat: &Heartbeat) -> bool {
         let state = self.read();
         let is_outdated = |data: &ConsumerData| {
@@ -136,7 +140,8 @@ impl<C: Channel> Clients<C> {
             || groups.any(|data| is_outdated(data).unwrap_or(heartbeat.without_subscriptions))
     }
 
-    /// When a group is to be told that it has just changed; `None` if it is about to be told anyway.
+    /// Schedules a rebalance notification for a group and returns its due time. Returns `None` if a
+    /// notification is already scheduled or the group has no members.
     pub fn plan_notification(&self, group: &str) -> Option<Instant> {
         self.write()
             .consumers
@@ -144,8 +149,8 @@ impl<C: Channel> Clients<C> {
             .plan_notification(Instant::now())
     }
 
-    /// A client leaves a group on one of its connections; `consumer` says in which role. Returns whether
-    /// a consumer group changed.
+    /// Removes a client's consumer or producer registration on one connection. Returns whether a
+    /// consumer group lost a member.
     pub fn unregister(
         &self,
         connection_id: u64,
@@ -165,8 +170,8 @@ impl<C: Channel> Clients<C> {
         self.write().leave(connection_id, &registration)
     }
 
-    /// A connection is gone: removes everything that was only reachable through it. Returns the consumer
-    /// groups that changed, sorted.
+    /// Removes all registrations of a closed connection. Returns the sorted names of the consumer
+    /// groups that lost a member.
     pub fn closed(&self, connection_id: u64) -> Vec<String> {
         let mut state = self.write();
         let registrations = state.registrations.get(&connection_id).cloned();
@@ -176,8 +181,8 @@ impl<C: Channel> Clients<C> {
         )
     }
 
-    /// Forgets the clients that have been silent for [`EXPIRE_AFTER`]. Returns the consumer groups that
-    /// changed, sorted.
+    /// Removes the registrations that no heartbeat has renewed for [`EXPIRE_AFTER`]. Returns the
+    /// sorted names of the consumer groups that lost a member.
     pub fn expire_clients(&self, now: Instant) -> Vec<String> {
         let mut state = self.write();
         let mut silent = Vec::new();
@@ -200,14 +205,14 @@ impl<C: Channel> Clients<C> {
         changed.into_iter().collect()
     }
 
-    /// Client ids of a consumer group, sorted.
+    /// Returns the sorted client ids of a consumer group.
     pub fn members(&self, group: &str) -> Vec<String> {
         let state = self.read();
         let group = state.consumers.get(group);
         group.map_or_else(Vec::new, |group| group.members.keys().cloned().collect())
     }
 
-    /// What is known here of a group's subscription to a topic.
+    /// Returns this node's registration of a group's subscription to a topic.
     pub fn registered(&self, group: &str, topic: &str) -> Registered {
         let state = self.read();
         let Some(group) = state.consumers.get(group) else {
@@ -221,13 +226,13 @@ impl<C: Channel> Clients<C> {
         }
     }
 
-    /// A group's subscription for a topic, as its consumers announced it; newest version wins.
+    /// Returns the newest version of a group's subscription to a topic.
     pub fn subscription(&self, group: &str, topic: &str) -> Option<Subscription> {
         let known = self.registered(group, topic).subscription;
         known.map(|known| known.data.clone())
     }
 
-    /// A connected consumer group as its members announced it.
+    /// Returns the settings and subscriptions of a consumer group, or `None` if it has no members.
     pub fn consumer(&self, group: &str) -> Option<ConsumerData> {
         let state = self.read();
         let known = state.consumers.get(group)?;
@@ -244,7 +249,7 @@ impl<C: Channel> Clients<C> {
         })
     }
 
-    /// One connection per member of the group, to tell it something: the open one that was renewed last.
+    /// Returns the most recently renewed open connection of each member of a consumer group.
     pub fn connections(&self, group: &str) -> Vec<C> {
         let state = self.read();
         let members = state
@@ -255,7 +260,7 @@ impl<C: Channel> Clients<C> {
         members.filter_map(Member::connection).collect()
     }
 
-    /// One connection per member of a producer group, sorted by client id.
+    /// Returns one open connection for each member of a producer group, sorted by client id.
     pub fn producers(&self, group: &str) -> Vec<C> {
         let state = self.read();
         let members = state.producers.get(group).into_iter().flatten();
@@ -276,7 +281,7 @@ impl<C: Channel> Clients<C> {
         self.read().producers.keys().cloned().collect()
     }
 
-    /// The groups that subscribe to a topic.
+    /// Returns the consumer groups that subscribe to a topic.
     pub fn subscribers(&self, topic: &str) -> Vec<String> {
         let state = self.read();
         let groups = state
@@ -286,14 +291,14 @@ impl<C: Channel> Clients<C> {
         groups.map(|(name, _)| name.clone()).collect()
     }
 
-    /// The connection of a producer, in whichever group.
+    /// Returns an open connection of the producer with this client id, in any producer group.
     pub fn producer(&self, client_id: &str) -> Option<C> {
         let state = self.read();
         let mut groups = state.producer_groups.get(client_id)?.iter();
         groups.find_map(|group| state.producers.get(group)?.get(client_id)?.connection())
     }
 
-    /// The connection of one member of a consumer group, with its language.
+    /// Returns an open connection and the client library of one member of a consumer group.
     pub fn member(&self, group: &str, client_id: &str) -> Option<(C, Sdk)> {
         let state = self.read();
         let connection = state

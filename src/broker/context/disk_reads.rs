@@ -1,6 +1,8 @@
-//! Reads that must wait for the disk: a few at a time, and no more than a share of them for one client, so that one that
-//! reads an old backlog holds up neither the others nor the connections' tasks. Who takes its replies more slowly than the
-//! disk gives them waits, so that they do not pile up.
+//! Admission control for reads that block on the disk.
+//!
+//! The number of concurrent reads is limited in total and for each requester, so a client that
+//! reads an old backlog cannot starve other clients or block the runtime. The reads of a backlogged
+//! connection wait until the client has read its earlier responses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,22 +16,22 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::api::Refusal;
 use crate::cluster::request::Request;
 
-/// Reads that wait for the disk at one time, and those of one requester. First come, first served among requesters: nobody
-/// waits behind more than a share of each other one.
+/// The maximum number of concurrent disk reads in total, and for one requester. Requesters are
+/// served first come, first served.
 const RUNNING_MAX: usize = 8;
 const SHARE: usize = 2;
-/// Reads that wait for their turn; further ones are refused.
+/// The maximum number of reads that wait for a thread. Further reads are refused as busy.
 const WAITING_MAX: usize = 10_000;
 
-/// On whose behalf a read is.
+/// The unit of fairness: a client connection or a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Requester {
     Client(u64),
-    /// Another node, for the clients whose requests it passed on.
+    /// A peer. All requests that the peer forwards use one share.
     Node(NodeId),
 }
 
-/// The queue in front of the disk.
+/// The scheduler of blocking disk reads.
 pub struct DiskReads {
     mode: WriterMode,
     running: Arc<Semaphore>,
@@ -37,7 +39,7 @@ pub struct DiskReads {
     shares: Mutex<BTreeMap<Requester, Arc<Semaphore>>>,
 }
 
-/// A requester's share of the reads. The table forgets it with the last read.
+/// A handle to a requester's semaphore. Dropping the last handle removes the table entry.
 struct Share<'a> {
     reads: &'a DiskReads,
     requester: Requester,
@@ -54,7 +56,12 @@ impl DiskReads {
         }
     }
 
-    /// Runs `read` on a thread that may block, when it is the requester's turn.
+    /// Runs `read` on a blocking thread as soon as the limits permit.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Refusal::Busy`] if too many reads are waiting, the client has disconnected, or the
+    /// blocking task fails.
     pub async fn run<T: Send + 'static>(
         &self,
         request: &Request,
@@ -62,7 +69,7 @@ impl DiskReads {
     ) -> Result<T, Refusal> {
         let share = self.share_of(request);
         let place = share.places.clone().acquire_owned().await;
-        // With its turn: what was read before has been queued by now.
+        // Check for a backlog only now, after the requester's earlier responses have been queued.
         request.wait_drained().await;
         let running = self.wait_for_thread().await?;
         if request
@@ -74,7 +81,7 @@ impl DiskReads {
         }
         let work = move || {
             let done = read();
-            // A thread still reads when nobody waits any more.
+            // The thread owns the permits, because it keeps reading if the request is cancelled.
             drop((place, running));
             done
         };
@@ -110,12 +117,11 @@ impl DiskReads {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Requester, Arc<Semaphore>>> {
-        // No code panics while it holds this lock: a poisoned one is whole.
         self.shares.lock()
     }
 }
 
-/// Counts as waiting until it is dropped.
+/// Decrements the number of waiting reads when it is dropped.
 struct Waits<'a>(&'a AtomicUsize);
 
 impl Drop for Waits<'_> {
@@ -127,7 +133,8 @@ impl Drop for Waits<'_> {
 impl Drop for Share<'_> {
     fn drop(&mut self) {
         let mut shares = self.reads.lock();
-        // The table's and this one; a read that still runs holds one more, and its requester is given a new share then.
+        // The last two references are the table's and this handle's. Queued and running reads hold
+        // further references.
         if Arc::strong_count(&self.places) <= 2 {
             shares.remove(&self.requester);
         }
@@ -182,7 +189,7 @@ mod tests {
         drop(gates);
     }
 
-    /// As the router ends a read: it drops it as soon as it sees that the client is gone, and polls it before.
+    /// Cancels reads as the router does: it polls the read first and the closed connection second.
     #[tokio::test]
     async fn who_has_gone_has_nothing_read_for_it() {
         let reads = Arc::new(DiskReads::new(WriterMode::Thread));

@@ -1,14 +1,15 @@
-//! How far a consumer group is behind: its offsets in the state, and what this node knows of its consumers.
+//! Consumer lag, computed from the committed offsets and the pulls that this node has served.
 
 use super::node::Node;
 use crate::protocol::body::MessageModel;
 pub use crate::store::QueueLag;
 
 impl Node {
-    /// In each topic in which the group has an offset, or that it subscribes to; sorted.
+    /// Returns a group's lag in every queue of the topics in which it has an offset or a
+    /// subscription, sorted by topic and queue.
     pub fn lag_of(&self, group: &str) -> Vec<QueueLag> {
         let mut topics = self.store.topics_of(group);
-        // Consumers that broadcast keep their offsets to themselves.
+        // Broadcasting consumers store their offsets locally, so their lag is unknown.
         let connected = self.clients.consumer(group);
         if let Some(connected) =
             connected.filter(|data| data.message_model != MessageModel::Broadcasting)
@@ -21,9 +22,12 @@ impl Node {
             .collect()
     }
 
+    /// Returns a group's lag in each queue of a topic. Messages that were pulled from this node but
+    /// not committed count as in flight.
     pub fn lag_in(&self, group: &str, topic: &str) -> Vec<QueueLag> {
         let mut queues = self.store.lag(group, topic);
-        // What a consumer had that is gone will be pulled again.
+        // Without a connected consumer, pulled messages are not in flight: they will be
+        // redelivered.
         if !self.clients.registered(group, topic).group {
             return queues;
         }

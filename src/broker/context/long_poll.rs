@@ -1,4 +1,4 @@
-//! Pulls in long polling: which queues are waited for, and waking those who wait when one grows.
+//! The registry of long polls. It wakes waiting pulls and pops when their queue grows.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use tokio::sync::futures::Notified;
 
 use crate::store::MessageArrivingListener;
 
-/// Pulls held by one node at most; beyond, a pull that finds nothing is answered at once.
+/// The maximum number of long polls on one node. Further requests do not wait for messages.
 pub const HELD_MAX: usize = 100_000;
-/// Stands for all queues of a topic.
+/// The queue id that denotes all queues of a topic.
 pub const ANY_QUEUE: i32 = -1;
 
-/// The queues that pulls of this node wait for.
+/// The long polls of this node, by topic and queue.
 #[derive(Default)]
 pub struct LongPolls {
     state: Mutex<State>,
@@ -45,7 +45,7 @@ impl Hash for QueueKey {
     }
 }
 
-/// A key to look a queue up by, without owning its name.
+/// A borrowed [`QueueKey`], for lookups without an allocation.
 #[derive(Hash)]
 struct QueueRef<'a>(&'a str, i32);
 
@@ -61,7 +61,7 @@ impl MessageArrivingListener for LongPolls {
     }
 }
 
-/// One pull that waits for a queue. It leaves when dropped.
+/// One registered long poll. Dropping the value unregisters it.
 pub struct LongPoll {
     pulls: Arc<LongPolls>,
     key: QueueKey,
@@ -70,11 +70,10 @@ pub struct LongPoll {
 
 impl LongPolls {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // No code panics while it holds this lock: a poisoned one is whole.
         self.state.lock()
     }
 
-    /// Has those who wait for a queue look at it again.
+    /// Wakes the long polls on a queue, including the polls on all queues of its topic.
     pub fn wake(&self, topic: &str, queue: i32) {
         let state = self.lock();
         for queue in [queue, ANY_QUEUE] {
@@ -84,16 +83,17 @@ impl LongPolls {
         }
     }
 
-    /// Number of pulls held.
+    /// Returns the number of registered long polls.
     pub fn len(&self) -> usize {
         self.lock().held
     }
 
+    /// Returns whether no long poll is registered.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Holds a pull, unless there are [`HELD_MAX`] already.
+    /// Registers a long poll. Returns `None` if [`HELD_MAX`] polls are already registered.
     pub fn hold(self: &Arc<Self>, topic: &Arc<str>, queue: i32) -> Option<LongPoll> {
         let key = QueueKey {
             topic: topic.clone(),
@@ -118,7 +118,8 @@ impl LongPolls {
 }
 
 impl LongPoll {
-    /// Resolves when the queue has grown since this call: look at its end after it.
+    /// Resolves when the queue is woken after this call. To miss no message, call this method
+    /// before reading the queue's end.
     pub fn grown(&self) -> Notified<'_> {
         self.grown.notified()
     }
@@ -154,7 +155,7 @@ mod tests {
         let woken = waiting
             .iter_mut()
             .map(|grown| grown.now_or_never().is_some());
-        // Though nobody had polled them before.
+        // The futures are woken although they had not been polled before.
         assert_eq!(woken.collect::<Vec<_>>(), [true, true, false]);
     }
 

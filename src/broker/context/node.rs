@@ -1,4 +1,4 @@
-//! The node as handlers get it: its configuration and state, its part in the group, its clients.
+//! The context of all handlers: configuration, replicated state, cluster access and clients.
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
@@ -29,20 +29,23 @@ use crate::store::{
     Command, ReadOutcome, Store, StoreError, SubscriptionGroupConfig, TopicConfig, Wait,
 };
 
-/// By then each client has sent its heartbeat to a node that has just started, or was cut off: they do so every 30 s, to
-/// the addresses of a route that they ask for every 30 s. Before, the node knows a part of the members only.
+/// The time after a start or a partition until every client has sent this node a heartbeat. Clients
+/// refresh routes every 30 s and send heartbeats every 30 s.
 const CLIENTS_KNOWN_AFTER: Duration = Duration::from_secs(65);
-/// By then each client has asked for routes again: they do so every 30 s.
+/// The time until every client has refreshed its routes, which clients do every 30 s.
 const ROUTES_KNOWN_AFTER: Duration = Duration::from_secs(35);
-/// Commands of one request that are written at a time.
+/// The maximum number of commands that one request proposes concurrently.
 const COMMANDS_AT_ONCE: usize = 64;
 
+/// The state of one broker node, shared by all handlers and background tasks.
 pub struct Node {
-    /// As its file says; see [`Node::live`].
+    /// The configuration from the file, without run-time changes. See [`Node::live`].
     pub config: Config,
-    /// The changes that were last seen, and the configuration with them.
+    /// A cache of the run-time changes and the configuration that results from them.
     live: RwLock<(Values, Arc<Config>)>,
+    /// Access to the Raft group and to the other nodes.
     pub cluster: Cluster,
+    /// The replicated state.
     pub store: Store,
     pub clients: Arc<Clients>,
     pub long_polls: Arc<LongPolls>,
@@ -50,15 +53,16 @@ pub struct Node {
     pub disk_reads: DiskReads,
     pub offset_commits: Arc<OffsetCommits>,
     pub traffic: Arc<Traffic>,
-    /// Held while runtime info reads messages: a disk that hangs takes one thread.
+    /// Locked while a runtime info request reads message ages, so a hung disk blocks at most one
+    /// thread.
     pub reading_ages: Arc<tokio::sync::Mutex<()>>,
-    /// Retention must delete, and cannot: most of the log is messages that wait.
+    /// Whether retention cannot free space because most of the log consists of pending messages.
     pub too_much_waits: AtomicBool,
-    /// When this node started, ms since the epoch.
+    /// The start time of this node, in ms since the Unix epoch.
     pub boot_ms: i64,
-    /// True once it lets its clients go.
+    /// Becomes `true` when shutdown begins.
     stops: watch::Sender<bool>,
-    /// Counts the sends that leave the choice of the queue to the broker.
+    /// The round-robin counter for sends that let the broker choose the queue.
     turns: AtomicU32,
 }
 
@@ -84,7 +88,7 @@ impl Node {
         }
     }
 
-    /// The configuration with what requests have changed.
+    /// Returns the configuration including the changes made with `updateBrokerConfig`.
     pub fn live(&self) -> Arc<Config> {
         let known = self.live.read();
         let news = self
@@ -102,19 +106,22 @@ impl Node {
         config
     }
 
-    /// Has held pulls answered and connections closed, and takes no new ones.
+    /// Begins shutdown: long polls end, connections close and the listeners stop accepting.
     pub fn stop_serving(&self) {
         self.stops.send_replace(true);
     }
 
-    /// Resolves when this node lets its clients go.
+    /// Resolves when shutdown has begun.
     pub async fn stopping(&self) {
-        // The sender is this node's own.
+        // The wait cannot fail, because `self` owns the sender.
         let _ = self.stops.subscribe().wait_for(|stops| *stops).await;
     }
 
-    /// The broker id that a consumer's next pull is to go to: the leader's. While clients may have routes from before the
-    /// leader changed, they find this node by its own id only, and when it stops the leader by its own.
+    /// Returns the `suggestWhichBrokerId` that directs a consumer's next pull to the leader.
+    ///
+    /// The id is normally 0. Shortly after a leader change, clients may have stale routes in which
+    /// 0 is the old leader. With `slaveReadEnable`, the result is then this node's own broker id,
+    /// or the new leader's id if this node is stopping.
     pub fn suggested_broker(&self) -> u64 {
         let view = self.cluster.group.view();
         let view = view.borrow();
@@ -131,32 +138,34 @@ impl Node {
         }
     }
 
-    /// The address that clients reach this node at; it stands in messages and their ids.
+    /// Returns the advertised broker address, which is the store host in messages and message ids.
     pub fn address(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.config.broker_ip, self.config.listen_port)
     }
 
+    /// Returns this node's id in the Raft group.
     pub fn id(&self) -> NodeId {
         self.config.group.node
     }
 
-    /// Milliseconds since the epoch by the state's clock: messages bear it, and what is due is due by it.
+    /// Returns log time in ms since the Unix epoch. Store times and due times use this clock.
     pub fn now_ms(&self) -> i64 {
         self.cluster.clock.now_ms()
     }
 
-    /// Milliseconds since the epoch by this machine's clock: only to be shown.
+    /// Returns this machine's system time in ms since the Unix epoch, for display only.
     pub fn wall_ms(&self) -> i64 {
         self.cluster.group.env().clock.wall_ms()
     }
 
-    /// The next of `queues` queues, in turn.
+    /// Returns the next queue id below `queues`, in round-robin order.
     pub fn next_queue(&self, queues: u32) -> i32 {
         let turn = self.turns.fetch_add(1, Ordering::Relaxed);
         (turn % queues.max(1)) as i32
     }
 
-    /// Runs what may wait for the disk on a thread that may block.
+    /// Runs `work` on a blocking thread. Returns [`Refusal::Busy`] if the task panics or is
+    /// cancelled.
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Store) -> T + Send + 'static,
@@ -167,13 +176,15 @@ impl Node {
         done.map_err(|error| Refusal::Busy(error.to_string()))
     }
 
-    /// Has every client had the time to tell this node of itself? A single broker knows what there is to know.
+    /// Returns whether every client has had time to send this node a heartbeat. This is always true
+    /// for a single broker.
     pub fn knows_all_clients(&self) -> bool {
         let group = &self.cluster.group;
         self.config.group.peers.len() == 1 || !group.changed_within(CLIENTS_KNOWN_AFTER)
     }
 
-    /// A consumer group's settings; the defaults for a new one, where groups may be made.
+    /// Returns a consumer group's settings, or the defaults if the group may be created
+    /// automatically. Does not create the group.
     pub fn group_or_new(&self, name: &str) -> Result<SubscriptionGroupConfig, Refusal> {
         if let Some(group) = self.store.group(name) {
             return Ok(group);
@@ -193,7 +204,7 @@ impl Node {
         allowed && names::check_group(group).is_ok()
     }
 
-    /// Makes the group that a consumer names, if it is new and may be made.
+    /// Creates a consumer group if it is missing and may be created automatically.
     pub async fn ensure_group(&self, group: &str, request: &Request) -> Result<(), Refusal> {
         if self.store.group(group).is_some() || !self.may_create_group(group) {
             return Ok(());
@@ -204,7 +215,7 @@ impl Node {
         created.map_err(|refusal| Refusal::Busy(refusal.to_string()))
     }
 
-    /// Makes groups and their retry topics, where they are missing.
+    /// Creates the missing consumer groups and their missing retry topics.
     pub async fn create_groups(&self, groups: &[String], deadline: Instant) -> Result<(), Refusal> {
         let mut commands = Vec::new();
         for group in groups {
@@ -226,15 +237,15 @@ impl Node {
         Ok(())
     }
 
-    /// How many delay levels there are. Those that the configuration no longer has count as well: messages may
-    /// wait there.
+    /// Returns the number of delay queues. This includes levels that were removed from the
+    /// configuration, because they may still hold pending messages.
     pub fn delay_queues(&self) -> u32 {
         let topic = self.store.topic(names::SCHEDULE_TOPIC);
         topic.map_or(0, |topic| topic.write_queues)
     }
 }
 
-/// Reads what is in memory on this task, and what is not on a thread that may wait for the disk.
+/// Runs a queue read on the current task if the data is cached, and otherwise on a blocking thread.
 pub async fn read_queue(
     node: &Node,
     request: &Request,

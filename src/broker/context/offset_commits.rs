@@ -1,7 +1,8 @@
-//! Offset commits on their way through the log: those that clients send, and those that their pulls carry along.
+//! Orders and coalesces consumer offset commits, both explicit ones and those carried by pulls.
 //!
-//! What a client said last counts. So commits of one queue enter the log in the order in which they came; pulls come
-//! often, and of theirs only the newest waits until the way is free.
+//! The client's latest commit must win, so the commits of a queue enter the log in arrival order.
+//! Pulls are frequent. While a commit of a queue is in flight, only the newest offset from a pull
+//! is kept, and it is proposed afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::cluster::request::REPLY_WITHIN;
 use crate::store::{Command, EntryBuilder};
 
-/// One queue of a group.
+/// The consumer group and the queue that an offset belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OffsetKey {
     pub group: String,
@@ -36,7 +37,7 @@ impl OffsetKey {
 
 pub struct OffsetCommits {
     cluster: Cluster,
-    /// Who proposes a pull's offset holds the lock meanwhile: that is their order.
+    /// Offsets from pulls are proposed under this lock, which fixes their order in the log.
     table: Mutex<Table>,
 }
 
@@ -46,25 +47,27 @@ struct Table(BTreeMap<OffsetKey, InFlight>);
 #[derive(Default)]
 struct InFlight {
     proposed: usize,
-    /// What a pull committed meanwhile.
+    /// The newest offset from a pull that arrived while a commit was in flight.
     waiting: Option<i64>,
 }
 
-/// A commit that is under way, until it is dropped.
+/// Marks a commit as in flight until the value is dropped.
 pub struct InFlightCommit {
     commits: Arc<OffsetCommits>,
     key: OffsetKey,
 }
 
 impl Table {
-    /// A commit is proposed now. An older one that waits must not come after it.
+    /// Records a proposed commit, and discards the older waiting offset so that it cannot overwrite
+    /// the commit.
     fn begin(&mut self, key: &OffsetKey) {
         let in_flight = self.0.entry(key.clone()).or_default();
         in_flight.proposed += 1;
         in_flight.waiting = None;
     }
 
-    /// Lets a pull's offset wait, if there is something to wait for.
+    /// Defers a pull's offset if a commit of the queue is in flight. Returns whether it was
+    /// deferred.
     fn wait(&mut self, key: &OffsetKey, offset: i64) -> bool {
         let in_flight = self.0.get_mut(key);
         in_flight.is_some_and(|in_flight| {
@@ -73,7 +76,7 @@ impl Table {
         })
     }
 
-    /// A proposal has ended. The offset that waited for it, if it was the last.
+    /// Records the end of a commit. Returns the deferred offset if no other commit is in flight.
     fn end(&mut self, key: &OffsetKey) -> Option<i64> {
         let in_flight = self.0.get_mut(key)?;
         in_flight.proposed -= 1;
@@ -93,15 +96,15 @@ impl OffsetCommits {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        // No code panics while it changes the table: a poisoned one is whole.
         self.table.lock()
     }
 
-    /// Begins a commit that its client waits for. `None`: nothing would change.
+    /// Begins an explicit commit. Returns `None` if the offset is already stored and needs no
+    /// write.
     pub fn begin(self: &Arc<Self>, key: &OffsetKey, offset: i64) -> Option<InFlightCommit> {
         let mut table = self.lock();
-        // I-9: told without asking the log, so only by a leader that knows what is newest, and only if nothing
-        // else is about to become that.
+        // An acknowledged offset must never be lost. The write may be skipped only if the lease
+        // proves that the stored offset is current and no other commit is about to replace it.
         if !table.0.contains_key(key)
             && self.is_stored(key, offset)
             && self.cluster.group.lease_read().is_ok()
@@ -112,7 +115,8 @@ impl OffsetCommits {
         Some(self.in_flight(key))
     }
 
-    /// Stores what a pull commits, if it is news. Nobody waits for it: clients commit by requests of their own as well.
+    /// Commits the offset that a pull carries, if it differs from the stored offset. This is best
+    /// effort, because clients also send explicit commits.
     pub fn commit_by_pull(self: &Arc<Self>, key: &OffsetKey, offset: i64) {
         if offset < 0 || !self.cluster.accepts(WriteKind::State) {
             return;
@@ -162,12 +166,12 @@ impl OffsetCommits {
 
 impl Drop for InFlightCommit {
     fn drop(&mut self) {
-        // When the process ends, nobody is left to go on.
+        // Without a runtime the process is exiting, and the deferred offset is dropped.
         let Ok(runtime) = Handle::try_current() else {
             return;
         };
         let (commits, key) = (self.commits.clone(), self.key.clone());
-        // In a task: a refusal comes at once, while the table is locked.
+        // Use a task, because an immediate refusal drops this value while the table is locked.
         runtime.spawn(async move {
             let mut table = commits.lock();
             if let Some(offset) = table.end(&key) {

@@ -1,5 +1,7 @@
-//! Keeps the pops of one group and topic out of each other's way on the leader. It saves work only: who gets a message is
-//! decided when a pop is applied.
+//! Keeps concurrent pops of one group and topic from reading the same queue on the leader.
+//!
+//! Claims only avoid wasted work. Apply decides which pop receives a message, so correctness does
+//! not depend on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use crate::store::state::popped::Available;
 
 /// Group and topic.
 type Key = (String, String);
-/// Of those that wait for the same, only the first one looks.
+/// A FIFO queue of equivalent long polls. Only the poll that holds the lock checks for messages.
 pub type WaitQueue = Arc<tokio::sync::Mutex<()>>;
 
 #[derive(Default)]
@@ -21,13 +23,13 @@ pub struct PopClaims(Mutex<BTreeMap<Key, Pops>>);
 #[derive(Default)]
 struct Pops {
     count: usize,
-    /// Queues that a pop is reading, or waits for the log with.
+    /// The claimed queues. A queue is claimed while a pop reads it or waits for its `Pop` command.
     busy: BTreeSet<i32>,
-    /// By queue, and whether they are orderly.
+    /// The wait queues by queue id and by whether the pop is orderly.
     lines: BTreeMap<(i32, bool), WaitQueue>,
 }
 
-/// One pop under way.
+/// The queues that one pop has claimed. Dropping the value releases them.
 pub struct Claim<'a> {
     turns: &'a PopClaims,
     held: &'a LongPolls,
@@ -62,8 +64,12 @@ impl PopClaims {
 }
 
 impl Claim<'_> {
-    /// Claims queues that no other pop is busy with, until they have `wanted` messages. The error is the time at which one may
-    /// become visible.
+    /// Claims unclaimed queues until they provide `wanted` messages.
+    ///
+    /// # Errors
+    ///
+    /// If no queue can be claimed, returns the earliest time at which an invisible message becomes
+    /// visible, in ms since the Unix epoch, or `i64::MAX`.
     pub fn claim(
         &mut self,
         mut wanted: usize,
@@ -72,7 +78,8 @@ impl Claim<'_> {
         let mut all = self.turns.lock();
         let busy = &mut all.get_mut(&self.key).expect("it has entered").busy;
         let (mut claims, mut visible_ms) = (Vec::new(), i64::MAX);
-        // Under the lock: what a pop has taken is in the state before its queue is free.
+        // Read the availability under the lock. A pop releases its queues only after its command is
+        // applied, so the state of an unclaimed queue is up to date.
         for (queue, available) in available() {
             let count = match &available {
                 Available::Again(offsets) => offsets.len(),
@@ -95,7 +102,7 @@ impl Claim<'_> {
         }
     }
 
-    /// Frees the queues that were claimed, and lets other pops look at them.
+    /// Releases the claimed queues and wakes the pops that wait for them.
     pub fn release(&mut self) {
         if self.claimed.is_empty() {
             return;

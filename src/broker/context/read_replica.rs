@@ -1,4 +1,5 @@
-//! How much of the log counts as being in memory (`accessMessageInMemoryMaxRatio`): who reads further back reads from the disk.
+//! Chooses the replica for a consumer's next pull. As in RocketMQ, a consumer that lags by more
+//! than `accessMessageInMemoryMaxRatio` of the memory is sent to a follower.
 
 use std::sync::LazyLock;
 
@@ -10,18 +11,19 @@ use super::node::Node;
 use crate::cluster::Freshness;
 use crate::store::SubscriptionGroupConfig;
 
-/// The machine's memory, bytes; 0 when it cannot be told.
+/// The machine's total memory in bytes, or 0 if it is unknown.
 static MEMORY_BYTES: LazyLock<u64> =
     LazyLock::new(|| Meminfo::current().map_or(0, |info| info.mem_total));
 
 impl Node {
-    /// Bytes at the end of the log that count as being in memory.
+    /// Returns the number of bytes at the end of the log that are assumed to be in the page cache.
     pub fn recent_bytes(&self) -> u64 {
         *MEMORY_BYTES / 100 * self.config.in_memory_percent
     }
 
-    /// Where a consumer is to pull next that is at `offset` of a queue: from the broker that its group names, which is another
-    /// one while it is so far back that the disk is read for it.
+    /// Returns the broker id for the next pull of a consumer at `offset`: the group's `brokerId`,
+    /// or its `whichBrokerWhenConsumeSlowly` if the pull would read from the disk. Falls back to
+    /// the leader if no suitable follower serves reads.
     pub fn broker_for(
         &self,
         group: &SubscriptionGroupConfig,
@@ -50,7 +52,8 @@ impl Node {
         other.unwrap_or_else(|| self.suggested_broker())
     }
 
-    /// The broker ids of followers that serve reads and keep up. A follower knows that only of itself.
+    /// Returns the broker ids of the in-sync followers that serve reads. A follower can report only
+    /// itself.
     fn serving_followers(&self) -> Vec<u64> {
         if self.cluster.group.view().borrow().role != Role::Leader {
             let stays = self.stopping().now_or_never().is_none();

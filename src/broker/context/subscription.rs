@@ -1,5 +1,5 @@
-//! Which messages of a queue a pull wants: whether the expression comes from the pull or from what the
-//! group's consumers announced. Leaves the expressions themselves to `protocol::filter`.
+//! Selects the filter of a pull: the pull's own expression, or the subscription from the group's
+//! heartbeats. `protocol::filter` evaluates the expressions.
 
 use std::sync::{Arc, OnceLock};
 
@@ -8,28 +8,30 @@ use crate::protocol::body::Subscription;
 use crate::protocol::filter::Filter;
 use crate::protocol::sql::Sql;
 
-/// Longest expression, bytes: it is kept as long as a group is connected or a pull is held.
+/// The maximum length of a filter expression, in bytes. Expressions stay in memory while their
+/// group is connected or their pull waits.
 pub const EXPRESSION_BYTES_MAX: usize = 64 * 1024;
 
-/// What this node knows of a group's subscription to a topic.
+/// This node's registration of a group's subscription to a topic.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Registered {
-    /// At least one consumer of the group is connected.
+    /// Whether at least one consumer of the group is connected.
     pub group: bool,
-    /// The group consumes by broadcasting.
+    /// Whether the group consumes in broadcasting mode.
     pub broadcasting: bool,
-    /// A member has come with a heartbeat that left its subscriptions out.
+    /// Whether a new member's heartbeat omitted the subscriptions, and none have arrived since.
     pub awaits_subscriptions: bool,
     pub subscription: Option<Arc<SubscriptionData>>,
 }
 
-/// A subscription as a consumer announced it.
+/// A subscription from a heartbeat, with its cached filter.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SubscriptionData {
     pub data: Subscription,
-    /// Compiled at the first pull that needs it; the pulls share it, however many wait.
+    /// Compiled by the first pull that needs the filter, and shared by all later pulls.
     filter: OnceLock<Result<Filter, Refusal>>,
-    /// Set by a pull with a newer version, which a heartbeat without subscriptions would never tell.
+    /// Set when a pull has a newer subscription version. The next heartbeat response then requests
+    /// the full subscriptions.
     outdated: OnceLock<()>,
 }
 
@@ -52,7 +54,7 @@ impl SubscriptionData {
     }
 }
 
-/// The filter that an expression stands for. An empty type is TAG; `sql` is `enablePropertyFilter`.
+/// Compiles a filter expression. An empty type means `TAG`. `sql` is `enablePropertyFilter`.
 pub fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, Refusal> {
     let compiled = match expression_type {
         _ if text.len() > EXPRESSION_BYTES_MAX => Err(format!(
@@ -80,12 +82,14 @@ pub fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, R
     })
 }
 
-/// The filter of a pull. `broadcast_enable` is the group's setting, `sql` the broker's.
+/// Returns the filter of a pull. `broadcast_enable` is the group's setting, and `sql` is
+/// `enablePropertyFilter`.
 ///
-/// With the subscription bit the pull's own text counts. Without it, what the consumers announced counts,
-/// and it must not be older than the pull's version, unless the pull carries the newer text: a Java client
-/// raises its version at a rebalance and may skip the heartbeat that would have told us. A text that is
-/// empty says nothing (the Go client sends one with every pull).
+/// If the pull has the subscription flag, its own expression applies. Otherwise the registered
+/// subscription applies, provided that it is not older than the pull's version. A newer pull is
+/// served with its own expression if it has one, because a Java client raises the version at a
+/// rebalance and may skip the heartbeat. An empty expression counts as absent, because the Go
+/// client sends one with every pull.
 pub fn filter_of(
     pull: &PullRequest,
     registered: &Registered,
@@ -101,7 +105,7 @@ pub fn filter_of(
         return match (text, &registered.subscription) {
             (Some(text), _) => own_filter(text),
             (None, Some(known)) => known.filter(sql),
-            // RocketMQ reads a missing text as everything: pull consumers are not announced.
+            // RocketMQ treats a missing expression as "*". Pull consumers register no subscription.
             (None, None) => own_filter("*"),
         };
     }
@@ -128,8 +132,10 @@ pub fn filter_of(
     }
 }
 
-/// May a pull be refused only because its client's heartbeat has not come yet? A new leader that was restarted shortly
-/// before would refuse whole groups until then. Java's clients look at the tags again themselves, the others not always.
+/// Returns whether a pull may be served unfiltered while its client's heartbeat is outstanding.
+///
+/// A recently restarted leader would otherwise reject whole groups until their next heartbeat. This
+/// is safe only for tag filters of Java clients, which check the tags again on their side.
 pub fn is_late(refusal: &Refusal, pull: &PullRequest, language: Language) -> bool {
     let is_unknown = matches!(
         refusal.cause(),

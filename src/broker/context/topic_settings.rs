@@ -8,7 +8,7 @@ use crate::protocol::names;
 use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
 use crate::store::TopicConfig;
 
-/// More queues than this in one topic are refused: each costs memory on every node.
+/// The maximum number of queues in one topic. Each queue uses memory on every node.
 pub(crate) const QUEUES_MAX: i32 = 16 * 1024;
 
 pub(crate) fn settings(topic: &TopicConfig) -> TopicSettings {
@@ -27,7 +27,8 @@ pub(crate) fn settings(topic: &TopicConfig) -> TopicSettings {
     }
 }
 
-/// The template of new topics by its name, as the configuration says it is.
+/// Returns the configured template topic (`TBW102`) if `name` denotes it and
+/// `autoCreateTopicEnable` is set.
 pub fn template(name: &str, config: &Config) -> Option<TopicConfig> {
     let perm = PERM_READ_WRITE | PERM_INHERIT;
     (name == names::AUTO_CREATE_TOPIC && config.auto_create_topic)

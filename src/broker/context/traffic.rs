@@ -1,4 +1,4 @@
-//! What this node has served to which consumer group, and samples of that and of what it has stored, for rates.
+//! Counts the messages that this node delivers, and samples the counters to compute rates.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,15 +14,16 @@ use crate::store::Store;
 use crate::store::state::counts::Count;
 
 pub const SAMPLE_EVERY: Duration = Duration::from_secs(10);
-/// Every how many samples one is kept, and how many of those: for a minute, an hour and a day.
+/// The resolutions of the history, as (stride in samples, samples kept). The rows cover a minute,
+/// an hour and a day.
 const KEPT: [(u64, usize); 3] = [(1, 7), (60, 7), (360, 25)];
-/// Threads that count without meeting each other.
+/// The number of counter shards. Threads use different shards to avoid lock contention.
 const SHARDS: usize = 64;
 
 /// Group and topic.
 pub type Consumed = (Arc<str>, Arc<str>);
 
-/// What a rate is asked of.
+/// The counter for which a rate is computed.
 #[derive(Clone, Copy, Debug)]
 pub enum RateKey<'a> {
     Stored,
@@ -39,11 +40,11 @@ pub enum RateKey<'a> {
 #[derive(Default)]
 struct Served {
     count: Count,
-    /// By queue: when it was pulled last, and up to where.
+    /// The time and the next offset of the latest pull, by queue id.
     pulled: BTreeMap<i32, (Instant, i64)>,
 }
 
-/// What one thread has counted since it was last collected, by group and topic.
+/// The counts of one shard since the last collection, by group and topic.
 #[derive(Default)]
 #[repr(align(128))]
 struct Shard(Mutex<HashMap<String, HashMap<String, Served, FixedState>, FixedState>>);
@@ -54,7 +55,7 @@ struct Collected {
     total: Count,
 }
 
-/// All counts at one time. The lists are sorted.
+/// A snapshot of all counters. The lists are sorted by key.
 #[derive(Default)]
 struct Sample {
     stored: Count,
@@ -69,7 +70,7 @@ struct Sample {
 #[derive(Default)]
 struct History([VecDeque<(Instant, Arc<Sample>)>; KEPT.len()]);
 
-/// The messages that were counted when a day began.
+/// The message totals at the start of a local calendar day.
 #[derive(Clone, Copy, Default)]
 pub struct Morning {
     /// The number of the local day; 0 before the first sample.
@@ -81,7 +82,7 @@ pub struct Morning {
 pub struct Traffic {
     missed: AtomicU64,
     longest_read_ms: AtomicU64,
-    /// Yesterday's and today's.
+    /// The totals at the start of yesterday and of today.
     mornings: Mutex<[Morning; 2]>,
     shards: Vec<Shard>,
     collected: Mutex<Collected>,
@@ -108,7 +109,7 @@ impl Default for Traffic {
 }
 
 impl Traffic {
-    /// Counts one reply. `pulled`: the queue of a pull, and where its next one begins.
+    /// Counts one response with messages. For a pull, `pulled` is its queue id and next offset.
     pub fn count(
         &self,
         group: &str,
@@ -147,7 +148,7 @@ impl Traffic {
         }
     }
 
-    /// Takes note of a read that had to wait for the disk.
+    /// Records the latency of a read that blocked on the disk.
     pub fn read_took(&self, time: Duration) {
         self.longest_read_ms
             .fetch_max(time.as_millis() as u64, Ordering::Relaxed);
@@ -182,7 +183,7 @@ impl Traffic {
         all
     }
 
-    /// Since this node started, sorted.
+    /// Returns the deliveries since this node started, sorted by group and topic.
     pub fn served(&self) -> Vec<(Consumed, Count)> {
         let all = self.collect();
         all.groups
@@ -191,12 +192,12 @@ impl Traffic {
             .collect()
     }
 
-    /// To all groups, deleted ones too.
+    /// Returns the total deliveries to all groups, including deleted groups.
     pub fn served_total(&self) -> Count {
         self.collect().total
     }
 
-    /// Up to where a group has pulled each queue from this node.
+    /// Returns the next offset of a group's latest pull from this node, by queue id.
     pub fn pulled(&self, group: &str, topic: &str) -> BTreeMap<i32, i64> {
         let all = self.collect();
         let served = all.groups.get(&(group.into(), topic.into()));
@@ -204,7 +205,8 @@ impl Traffic {
         pulled.map(|(queue, (_, next))| (*queue, *next)).collect()
     }
 
-    /// What was counted since the sample that is nearest to `window` ago, and how long ago that was.
+    /// Returns the increase of a counter over approximately `window`, and the exact duration that
+    /// the increase covers.
     pub fn during(&self, store: &Store, window: Duration, of: RateKey<'_>) -> (Count, Duration) {
         let (age, before) = lock(&self.history).nearest(Instant::now(), window);
         let count = match of {
@@ -225,7 +227,7 @@ impl Traffic {
         (count, age)
     }
 
-    /// Takes a sample, and forgets deleted groups and topics.
+    /// Takes a sample, and drops the counters of deleted groups and topics.
     pub(crate) fn sample(&self, store: &Store, number: u64, day: i32) {
         let exists = |(group, topic): &Consumed| {
             store.group(group).is_some() && store.topic(topic).is_some()
@@ -275,7 +277,7 @@ impl History {
         }
     }
 
-    /// The sample whose age is nearest to `window`, with that age.
+    /// Returns the sample whose age is closest to `window`, together with that age.
     fn nearest(&self, now: Instant, window: Duration) -> (Duration, Arc<Sample>) {
         let aged = self
             .0

@@ -1,7 +1,7 @@
 //! Request-reply: passes a consumer's reply message to the producer that waits for it.
 //!
-//! The reply is not stored, because nobody else can use it. Success means that the producer has
-//! received the reply.
+//! The reply is not stored, because only that producer can use it. Success means that the producer
+//! has received the reply.
 
 use super::send_rules as rules;
 use crate::api::{

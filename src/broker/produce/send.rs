@@ -1,6 +1,7 @@
-//! Sends: one message, a batch, and what a message must be to be stored.
+//! The handler for single and batch sends.
 //!
-//! The decisions are in `send_rules`; here they are put in RocketMQ's order.
+//! It applies the checks of `send_rules` in RocketMQ's order, so an invalid send gets the same
+//! error as from RocketMQ.
 
 use std::borrow::Cow;
 
@@ -39,17 +40,19 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::write(
     finish,
 )];
 
-/// Where the messages of a send go.
+/// The topic and queue that a send resolves to.
 struct Target<'a> {
     topic: Cow<'a, str>,
     queue: i32,
-    /// It was tried too often and is not to be delayed again.
+    /// Whether the message has exhausted its retries and goes to the dead-letter topic without
+    /// delay.
     given_up: bool,
-    /// What must exist first.
+    /// Commands that create missing topics and groups before the messages are stored.
     ensure: Vec<Command>,
 }
 
-/// The topics where messages wait are made for the first one.
+/// Adds a command that creates the system topic for delayed, timer or half messages if `messages`
+/// needs that topic and it is missing.
 pub fn ensure_waiting_topic(node: &Node, messages: &Messages, ensure: &mut Vec<Command>) {
     if names::is_waiting_topic(&messages.topic) && node.store.topic(&messages.topic).is_none() {
         ensure.push(Command::EnsureTopic(match messages.topic.as_str() {
@@ -73,7 +76,7 @@ fn prepare(node: &Node, request: &Request, send: &SendRequest) -> Result<Prepare
     }))
 }
 
-/// Finds topic and queue, in RocketMQ's order of checks.
+/// Resolves the topic and the queue of a send, in RocketMQ's order of checks.
 fn target<'a>(
     node: &Node,
     send: &'a SendRequest,
@@ -89,7 +92,7 @@ fn target<'a>(
             let template = node
                 .store
                 .topic(&send.default_topic)
-                // The first send may be earlier than the new leader's housekeeping.
+                // The send may arrive before a new leader has created the template topic.
                 .or_else(|| template(&send.default_topic, &node.live()));
             let made = rules::topic_to_make(send, template.as_ref(), group.as_ref(), auto)?;
             ensure.push(Command::EnsureTopic(made.clone()));
@@ -99,7 +102,7 @@ fn target<'a>(
     let queue = match rules::choose_queue(send.queue_id, front(node, send, request), &topic) {
         QueueChoice::Queue(queue) => queue,
         QueueChoice::Any => match request.id {
-            // The same for each copy.
+            // Derive the queue from the sequence number, so every retry chooses the same queue.
             Some(id) => (id.number % u64::from(topic.write_queues.max(1))) as i32,
             None => node.next_queue(topic.write_queues),
         },
@@ -113,7 +116,7 @@ fn target<'a>(
         QueueChoice::Illegal => return Err(illegal_queue(send.queue_id, &topic, request)),
     };
     if let Some(group) = group
-        // An orderly consumer sends only what it has given up.
+        // An orderly consumer sends to its retry topic only after its last local retry.
 && (node.store.holds_locks(&group.name, node.now_ms()) || rules::is_exhausted(send, request.caller.sdk.version, &group))
     {
         return Ok(Target {
@@ -131,14 +134,16 @@ fn target<'a>(
     })
 }
 
-/// The node whose write front the client means: this one may stand in for it. Not every client names it.
+/// Returns the node whose write front the client addressed, or `None` for the broker port. If the
+/// request has no broker name, this is the node that received the request.
 fn front(node: &Node, send: &SendRequest, request: &Request) -> Option<NodeId> {
     let named = || front_node(&node.config, send.broker_name.as_deref()?);
     let here = || request.forwarded_by.unwrap_or(node.id());
     (request.caller.listener == Listener::WriteFront).then(|| named().unwrap_or_else(here))
 }
 
-/// The consumer group whose retry topic is sent to; made when it is new.
+/// Returns the consumer group if the send targets its retry topic. Adds a command to `ensure` if
+/// the group is missing.
 fn group_of_retry(
     node: &Node,
     send: &SendRequest,
@@ -155,7 +160,8 @@ fn group_of_retry(
     Ok(Some(group))
 }
 
-/// A group's dead-letter topic; made when it is new.
+/// Returns the name of a group's dead-letter topic. Adds a command to `ensure` if the topic is
+/// missing.
 pub fn ensure_dlq(
     node: &Node,
     group: &SubscriptionGroupConfig,
@@ -192,7 +198,7 @@ fn one(
     let mut common = common(node, send, request);
     let unique_key = match (found.unique_key, request.id) {
         (Some(key), _) => key.to_string(),
-        // The same for each copy.
+        // Derive the key from the send id, so every retry gets the same key.
         (None, Some(id)) => unique_key_of(
             request.caller.born_host(),
             send.born_ms,
@@ -210,7 +216,8 @@ fn one(
     } else {
         rules::hold(send, &found, &node.config, came_ms, now_ms)?
     };
-    // One that may be in a log already is found there by its number.
+    // Skip this check on a retry: the first attempt may be committed, and apply deduplicates by
+    // `SendId`.
     if matches!(hold, Some(Hold::Level(_) | Hold::Timer { .. })) && !request.is_retry {
         check_room_to_wait(node)?;
     }
@@ -273,7 +280,7 @@ fn batch(
     };
     let each = items.iter().map(|item| Message {
         flag: item.flag,
-        // An item's own, as it came: nothing is added to the messages of a batch.
+        // The broker adds no properties to the messages of a batch.
         properties: rules::without_receipt(body.slice_ref(item.properties)),
         body: body.slice_ref(item.body),
     });
@@ -293,7 +300,7 @@ fn batch(
     Ok(messages)
 }
 
-/// What all messages of a send share.
+/// Returns the record fields that all messages of a send share.
 fn common(node: &Node, send: &SendRequest, request: &Request) -> NewRecord<'static> {
     NewRecord {
         topic: "",
@@ -322,8 +329,8 @@ fn finish(node: &Node, _: &Request, write: &Write, outcome: WriteOutcome) -> Out
             position,
             duplicate: _,
         } => {
-            // A retry that is recognised may have asked for another queue than the send that landed; a delayed message's
-            // place in its level is none of the client's business.
+            // A deduplicated retry reports the queue of the stored copy. A pending message reports
+            // its target queue, because its queue in the system topic is internal.
             let queue = if names::is_waiting_topic(&messages.topic) {
                 messages.queue
             } else {
@@ -354,7 +361,8 @@ fn finish(node: &Node, _: &Request, write: &Write, outcome: WriteOutcome) -> Out
     }
 }
 
-/// Of a timer message that was stored at `offset`.
+/// Returns the recall handle if the send is a timer message. `offset` is its offset in the timer
+/// queue.
 fn recall_handle(node: &Node, messages: &Messages, offset: i64) -> Option<RecallHandle> {
     let timer = messages
         .each

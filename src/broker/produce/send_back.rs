@@ -1,4 +1,5 @@
-//! Consumers that give a message back: the retry topic, and the dead-letter topic after too many tries.
+//! Send-back: a consumer returns a message that it failed to process. The message goes to the
+//! group's retry topic, or to the dead-letter topic once its retries are exhausted.
 
 use bytes::Bytes;
 use quorumlog_raft::WriteKind;
@@ -23,17 +24,18 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     finish,
 )];
 
-/// The level of a first retry when the client leaves it to the broker; each further one is a level higher.
+/// The default delay level of the first retry. Each further retry uses the next level.
 const FIRST_RETRY_LEVEL: i32 = 3;
 
-/// What becomes of a message that is given back.
+/// The destination of a message that a consumer sent back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RetryDecision {
     Retry { level: u32 },
     DeadLetter,
 }
 
-/// Decides by the tries so far and what the client asks for. `>=`, as RocketMQ here.
+/// Chooses between a retry and the dead-letter topic. A requested level of 0 selects the default,
+/// and a negative level selects the dead-letter topic. The `>=` comparison matches RocketMQ.
 fn decide(tried: i32, max: i32, asked_level: i32, levels: usize) -> RetryDecision {
     if tried >= max || asked_level < 0 {
         return RetryDecision::DeadLetter;
@@ -54,7 +56,7 @@ async fn prepare(
 ) -> Result<Prepared, Refusal> {
     let group = node.group_or_new(&back.group)?;
     if group.retry_queues == 0 {
-        // A group without retries: the message counts as consumed.
+        // The group has no retry queues, so the message counts as consumed.
         return Ok(ClientResponse::Done.into());
     }
     let message = look_up(node, back.position).await?;
@@ -133,7 +135,8 @@ fn finish(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
     }
 }
 
-/// The properties of a message that is given back: its own, where it came from, and where it goes.
+/// Returns the properties of a sent-back message: the original ones, its origin and its
+/// destination.
 fn given_back_properties(
     record: &Record<'_>,
     origin_id: &str,

@@ -1,4 +1,5 @@
-//! What a message must be to be stored, and what it is stored as. Decisions only: no state, no I/O.
+//! Validation of sends and construction of the stored properties. Pure functions without state or
+//! I/O.
 
 use std::time::Duration;
 
@@ -18,17 +19,17 @@ use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
 use crate::store::{SubscriptionGroupConfig, TopicConfig};
 
-/// Bytes of properties that a half message leaves free for the number of its checks.
+/// The property bytes that a half message must leave free for its transaction check counter.
 const CHECKS_BYTES: usize = 64;
-/// Transactions without an outcome: of one producer group, and of all.
+/// The maximum number of open transactions for one producer group, and in total.
 const OPEN_OF_GROUP_MAX: usize = 50_000;
 const OPEN_MAX: usize = 200_000;
-/// The first client version whose `maxReconsumeTimes` counts (RocketMQ 3.4.9).
+/// V3_4_9, the first client version whose `maxReconsumeTimes` is honoured.
 const VERSION_WITH_MAX_RECONSUME: i32 = 121;
-/// Topics made by a send have no more queues than this, whatever the request says.
+/// The maximum number of queues in an automatically created topic.
 const QUEUES_MAX: u32 = 1024;
 
-/// Checks the topic's name and kind.
+/// Checks that the topic name is valid and that clients may send to the topic.
 pub fn check_topic(topic: &str) -> Result<(), Refusal> {
     if let Err(problem) = names::check_topic(topic) {
         return Err(Cause::InvalidParameter.refusal(problem.to_string()));
@@ -39,8 +40,15 @@ pub fn check_topic(topic: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The topic that a first send makes (remoting-protocol 6.1), or why it does not. `template` is the request's
-/// default topic, as it is here; `group` the consumer group that a retry topic belongs to.
+/// Returns the settings of the topic that a send creates automatically.
+///
+/// `template` is the request's default topic, if it exists. `group` is the consumer group if the
+/// send targets a retry topic, which needs no template.
+///
+/// # Errors
+///
+/// Returns [`Cause::TopicNotFound`] if `auto_create` is off or no template has the inherit
+/// permission.
 pub fn topic_to_make(
     send: &SendRequest,
     template: Option<&TopicConfig>,
@@ -69,19 +77,19 @@ pub fn topic_to_make(
     ))
 }
 
-/// Which queue a send means.
+/// The result of resolving the queue id of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QueueChoice {
     Queue(i32),
-    /// The client leaves it to the broker.
+    /// The broker chooses the queue.
     Any,
     Illegal,
-    /// The topic has no write queues: it is to run dry.
+    /// The topic has no write queues, for example because an operator is draining it.
     Closed,
 }
 
-/// Resolves the queue id of a request. A write front shows one queue, 0, which stands for a queue of the
-/// topic that depends on the node the front belongs to, so that the fronts of a group spread over the queues.
+/// Resolves the queue id of a send. A write front advertises only queue 0, which maps to a queue
+/// that depends on the front's node. The fronts of a group therefore write to different queues.
 pub fn choose_queue(asked: i32, front: Option<NodeId>, topic: &TopicConfig) -> QueueChoice {
     if topic.write_queues == 0 {
         return QueueChoice::Closed;
@@ -99,8 +107,8 @@ pub fn choose_queue(asked: i32, front: Option<NodeId>, topic: &TopicConfig) -> Q
     QueueChoice::Queue(asked)
 }
 
-/// Whether a message sent to a retry topic has been tried too often and goes to the dead-letter topic.
-/// Strictly more than the limit: RocketMQ compares so here, and with `>=` when a consumer sends back.
+/// Returns whether a message for a retry topic has exhausted its retries and must go to the
+/// dead-letter topic. RocketMQ compares with `>` for a send and with `>=` for a send-back.
 pub fn is_exhausted(
     send: &SendRequest,
     client_version: i32,
@@ -109,24 +117,24 @@ pub fn is_exhausted(
     send.reconsume_times > tries_max(send.max_reconsume_times, client_version, group)
 }
 
-/// How often a message of the group is tried again: as its client says, or the group.
+/// Returns the retry limit: the client's `maxReconsumeTimes` if it applies, otherwise the group's.
 pub fn tries_max(asked: Option<i32>, client_version: i32, group: &SubscriptionGroupConfig) -> i32 {
     asked
         .filter(|_| client_version >= VERSION_WITH_MAX_RECONSUME)
         .unwrap_or(group.retry_max_times)
 }
 
-/// What a scan of the client's properties finds.
+/// The client-supplied properties that affect how a message is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scanned<'a> {
     pub unique_key: Option<&'a str>,
     pub delay: Option<&'a str>,
-    /// It has a property that asks for a time.
+    /// Whether a `TIMER_*` property requests a delivery time.
     pub timer: bool,
     pub transaction: bool,
-    /// A consumer got it from a broker.
+    /// Whether the message was pulled from a broker before, as its `MAX_OFFSET` property shows.
     pub pulled: bool,
-    /// The sender waits for replicas; it does unless it says otherwise.
+    /// Whether the send waits for the acknowledgement policy (`WAIT`). The default is `true`.
     pub waits: bool,
 }
 
@@ -155,7 +163,8 @@ pub fn scan(properties: &[u8]) -> Scanned<'_> {
     found
 }
 
-/// The delay level that a DELAY property asks for: `None` for none, else 1 to the highest there is.
+/// Parses the `DELAY` property. Returns a level from 1 to the highest configured level, or `None`
+/// if the message is not delayed.
 pub fn delay_level(delay: Option<&str>, levels: &[Duration]) -> Result<Option<u32>, Refusal> {
     let Some(text) = delay else { return Ok(None) };
     let level: i64 = text.trim().parse().map_err(|_| {
@@ -166,20 +175,23 @@ pub fn delay_level(delay: Option<&str>, levels: &[Duration]) -> Result<Option<u3
     Ok((level > 0 && highest > 0).then(|| level.min(highest) as u32))
 }
 
-/// What a message waits for before consumers get it.
+/// The condition that a pending message waits for before it is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hold<'a> {
     Level(u32),
     Timer {
         due_ms: i64,
     },
-    /// The outcome of its transaction, which this producer group knows.
+    /// The end of a transaction of this producer group.
     Half {
         group: &'a str,
     },
 }
 
-/// What a single message is to wait for. `came_ms`: a time before which it cannot have come, the same for each copy of the send.
+/// Returns the condition that a single message must wait for, or `None` for immediate delivery.
+///
+/// `came_ms` is a lower bound of the arrival time. It is the same on every retry of the send, so
+/// all copies agree on whether a delivery time has already passed.
 pub fn hold<'a>(
     send: &'a SendRequest,
     found: &Scanned<'_>,
@@ -197,7 +209,7 @@ pub fn hold<'a>(
         None if found.timer => timer(properties, &config.timers, came_ms, now_ms)?,
         None => None,
     };
-    // A committed message keeps its property when a consumer sends it again.
+    // A committed message still has `TRAN_MSG` when a consumer resends it for a retry.
     let is_given_back =
         names::is_retry_topic(&send.topic) || (send.reconsume_times > 0 && delay.is_some());
     if is_given_back || !is_half(found, send.sys_flag) {
@@ -230,7 +242,8 @@ fn is_half(found: &Scanned<'_>, sys_flag: i32) -> bool {
     found.transaction || sys_flag & SYS_FLAG_TRANSACTION_MASK == SYS_FLAG_PREPARED
 }
 
-/// `None`: its time is past, or it has waited for it before (RocketMQ).
+/// Computes the due time of a timer message. As in RocketMQ, returns `None` if the time has passed
+/// or the message was already delivered by a timer.
 fn timer(
     properties: Properties<'_>,
     keys: &TimerConfig,
@@ -274,7 +287,8 @@ fn timer(
     Ok((!is_past).then_some(Hold::Timer { due_ms }))
 }
 
-/// Checks that there is room for one more half message with these stored properties. Open transactions are kept in memory.
+/// Checks the size of a half message's stored properties and the limits on open transactions, which
+/// occupy memory. The pair holds the open transactions of the group and of all groups.
 pub fn check_half(properties: &[u8], (of_group, of_all): (usize, usize)) -> Result<(), Refusal> {
     let limit = PROPERTIES_BYTES_MAX - CHECKS_BYTES;
     if properties.len() > limit {
@@ -292,7 +306,7 @@ pub fn check_half(properties: &[u8], (of_group, of_all): (usize, usize)) -> Resu
     Ok(())
 }
 
-/// A batch is stored at once: to take what is meant to wait would show it too early.
+/// Rejects transactional and timer messages in a batch, which would deliver them immediately.
 pub fn check_not_held(found: &Scanned<'_>, sys_flag: i32) -> Result<(), Refusal> {
     if !is_half(found, sys_flag) && !found.timer {
         return Ok(());
@@ -313,7 +327,7 @@ pub fn check_body(body: &[u8], max: usize) -> Result<(), Refusal> {
     Err(Cause::IllegalMessage.refusal(remark))
 }
 
-/// Checks a properties text, of a client or as it would be stored.
+/// Checks the length of a properties string, either as received or as it will be stored.
 pub fn check_properties(properties: &[u8]) -> Result<(), Refusal> {
     if properties.len() <= PROPERTIES_BYTES_MAX {
         return Ok(());
@@ -325,8 +339,8 @@ pub fn check_properties(properties: &[u8]) -> Result<(), Refusal> {
     Err(Cause::IllegalMessage.refusal(remark))
 }
 
-/// Checks the messages of a batch, which is split already. Each is stored where the batch was sent, at once: one
-/// that asks for anything else is refused. Tells whether a consumer got one of them from a broker.
+/// Checks the messages of a batch, and rejects delayed, timer and transactional messages. Returns
+/// whether any message was pulled from a broker before.
 pub fn check_batch(
     topic: &str,
     items: &[BatchItem<'_>],
@@ -356,7 +370,7 @@ pub fn check_batch(
     Ok(pulled)
 }
 
-/// For a batch, and for each of its messages.
+/// Rejects a delay level on a batch or on one of its messages.
 pub fn check_not_delayed(found: &Scanned<'_>, levels: &[Duration]) -> Result<(), Refusal> {
     if delay_level(found.delay, levels)?.is_none() {
         return Ok(());
@@ -365,7 +379,7 @@ pub fn check_not_delayed(found: &Scanned<'_>, levels: &[Duration]) -> Result<(),
     Err(Cause::IllegalMessage.refusal(remark))
 }
 
-/// Checks what the messages of a batch take in the log: many small ones take far more than their bodies.
+/// Checks the size of a batch in the log. Record headers can make it much larger than the request.
 pub fn check_stored_bytes<'a>(
     records: impl ExactSizeIterator<Item = NewRecord<'a>>,
 ) -> Result<(), Refusal> {
@@ -381,15 +395,15 @@ pub fn check_stored_bytes<'a>(
     Err(Cause::IllegalMessage.refusal(remark))
 }
 
-/// Where a message is stored, if that is not where it was sent.
+/// The real topic and queue of a message, and the condition that delays its delivery there.
 pub struct Destination<'a> {
     pub topic: &'a str,
     pub queue: i32,
     pub hold: Option<Hold<'a>>,
 }
 
-/// The properties that are stored: the client's, what the broker adds, and the real destination of a delayed
-/// message. `clear_delay`: it is not delayed, whatever its property says.
+/// Returns the properties to store: the client's, the broker's, and the real destination of a
+/// pending message. `clear_delay` removes the `DELAY` property.
 pub fn stored_properties(
     properties: &str,
     unique_key: &str,
@@ -432,7 +446,8 @@ pub fn stored_properties(
     out
 }
 
-/// A client that pops a message with an old `POP_CK` would acknowledge another one with it.
+/// Removes the `POP_CK` property. With a stale receipt, a POP consumer would acknowledge the wrong
+/// message.
 pub fn without_receipt(properties: Bytes) -> Bytes {
     if Properties(&properties).value(property::POP_CK).is_none() {
         return properties;
@@ -447,7 +462,7 @@ pub fn without_receipt(properties: Bytes) -> Bytes {
     out.into()
 }
 
-/// Appends what a message that waits needs to find its way.
+/// Appends the delivery condition and the real topic and queue of a pending message.
 pub fn push_hold(out: &mut Vec<u8>, destination: &Destination<'_>) {
     match destination.hold {
         None => return,
@@ -462,7 +477,7 @@ pub fn push_hold(out: &mut Vec<u8>, destination: &Destination<'_>) {
 }
 
 impl<'a> Destination<'a> {
-    /// Topic and queue of the record: the real ones, or those where it waits.
+    /// Returns the topic and queue that store the record. A pending message is in a system topic.
     pub fn stored_at(&self) -> (&'a str, i32) {
         match self.hold {
             Some(Hold::Level(level)) => (names::SCHEDULE_TOPIC, level as i32 - 1),
@@ -473,9 +488,11 @@ impl<'a> Destination<'a> {
     }
 }
 
-/// Whether a retry of the same send is to be recognised. Retry, dead-letter and delayed messages keep the
-/// key of the message they came from, so for them an equal key does not mean an equal send. `pulled`: nor for what a
-/// consumer got and sends to its topic again, to have it later.
+/// Returns whether the send is deduplicated by its `UNIQ_KEY`.
+///
+/// Retry, dead-letter and pending messages are exempt, and so are `pulled` messages that a consumer
+/// resends. They may keep the key of an earlier message, so an equal key does not imply a
+/// duplicate.
 pub fn deduplicates(destination: &Destination<'_>, pulled: bool, config: &Config) -> bool {
     config.deduplicate
         && !pulled

@@ -54,8 +54,9 @@ fn read(text: &str) -> ReplicaConfig {
     keys
 }
 
-/// What RocketMQ 5.5.0 does with these keys; the table and `docs/modes.md` name the rows in which this decision differs.
-/// `tests/integration/replication/truth_table.rs` has the same rows with real brokers.
+/// The table records the behaviour of RocketMQ 5.5.0 and marks the rows in which this broker
+/// differs. `tests/integration/replication/truth_table.rs` checks the same rows against real
+/// brokers.
 #[test]
 fn the_keys_mean_what_they_mean_to_rocketmq() {
     let table = include_str!("../../../tests/conf/truth-table.txt");
@@ -76,7 +77,7 @@ fn the_keys_mean_what_they_mean_to_rocketmq() {
         checked += 1;
     }
     assert!(checked > 20);
-    // `minInSyncReplicas` counts only where it is adaptive. `config::tests` has the error that says so.
+    // `minInSyncReplicas` applies only in adaptive modes. `config::tests` checks the related error.
     assert_eq!(required(keys(1, 2), 1, true), RequiredAcks::Copies(1));
 }
 

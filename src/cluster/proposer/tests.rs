@@ -7,10 +7,10 @@ use tokio::sync::mpsc;
 use super::*;
 use crate::store::format::entry::encode_outcomes;
 
-/// A log whose entries are settled by the test.
+/// A log whose entries are completed by the test.
 struct FakeLog {
     refuse: Mutex<Option<LogRefusal>>,
-    /// Takes no entry, and does not refuse it either.
+    /// Makes proposals hang without being accepted or refused.
     stuck: Mutex<bool>,
     proposed: mpsc::UnboundedSender<Proposed>,
 }
@@ -72,7 +72,7 @@ impl Rig {
             name: name.to_string(),
         };
         let (tell, told) = oneshot::channel();
-        // A test may not look at every outcome.
+        // A test may drop the receiver.
         let done = move |_, written: Result<Written, _>| {
             drop(tell.send(written.map(|written| written.outcome)));
         };
@@ -90,7 +90,7 @@ impl Rig {
     }
 }
 
-/// Outcomes that can be told apart.
+/// Encodes one outcome for each queue offset.
 fn stored(offsets: impl IntoIterator<Item = i64>) -> Bytes {
     let outcomes: Vec<WriteOutcome> = offsets
         .into_iter()
@@ -149,7 +149,7 @@ async fn a_batch_ends_at_its_bound_of_units() {
     }
     let told: Vec<PendingOutcome> = (0..BATCH_WRITES + 1).map(|_| rig.submit("t")).collect();
     for entry in first {
-        // Settled as unknown: only their places matter here.
+        // Dropping an entry fails it as unknown and frees its slot in flight.
         drop(entry);
     }
     let entry = rig.next().await;

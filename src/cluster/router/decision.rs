@@ -1,33 +1,35 @@
-//! Who serves a request: this node, another one, or nobody yet. Decisions only.
+//! The routing decision: serve locally, forward, wait or refuse. A pure function without I/O.
 
 use std::time::Duration;
 
 use quorumlog_raft::{NodeId, Refusal};
 
-/// What a request needs of the node that serves it.
+/// Whether a request reads or writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cluster) enum Access {
     Read,
     Write,
 }
 
-/// What to do with a request.
+/// The next step for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::cluster) enum Decision {
     Local,
     Forward(NodeId),
-    /// Nobody can serve it now, but somebody may in a moment.
+    /// No leader is known or ready, but an election may finish soon.
     WaitForLeader,
-    /// This node leads, and may serve it as soon as a majority has answered it again.
+    /// This node is the leader, and can serve the request once a majority renews its lease.
     WaitForLease(Refusal),
-    /// Waiting would not help within the time a client gives.
+    /// The condition is unlikely to clear before the client times out.
     Refuse(Refusal),
-    /// It was passed on to this node, which cannot serve it: the node that it came to must look again.
+    /// A peer forwarded the request, and this node cannot serve it. The peer must find the leader.
     NotServed,
 }
 
-/// Decides by what the gate (for reads the lease) of this node says. `forwarded`: another node passed the request to this
-/// one; it is never passed on again. `write_hold`: how long a majority may be silent before writes are refused.
+/// Chooses the next step from `gate`, the result of this node's write admission or lease check.
+///
+/// A `forwarded` request is never forwarded again. Writes are refused once no majority has
+/// responded for `write_hold`.
 pub(in crate::cluster) fn decide(
     node: NodeId,
     access: Access,
@@ -44,15 +46,15 @@ pub(in crate::cluster) fn decide(
             leader: Some(leader),
         }) if leader != node => Decision::Forward(leader),
         Err(Refusal::NotLeader { .. } | Refusal::NotReady) => Decision::WaitForLeader,
-        // Some time without an answer is often no more than a busy machine, and reads are always worth waiting for: a
-        // C++ client takes any error of 14 for "never consumed".
+        // A short lease lapse often means only a busy machine. Reads always wait, because the C++
+        // client treats any error of an offset query as "the group has never consumed".
         Err(refusal @ Refusal::NoLease { since_ms, .. })
             if access == Access::Read || u128::from(since_ms) < write_hold.as_millis() =>
         {
             Decision::WaitForLease(refusal)
         }
-        // A majority that has been silent for so long comes back later than a client waits; and a full disk does not
-        // empty itself.
+        // A majority that has been unreachable this long, or a full disk, will not recover before
+        // the client times out.
         Err(
             refusal @ (Refusal::NoLease { .. }
             | Refusal::DiskFull { .. }
@@ -82,7 +84,7 @@ mod tests {
         let refuse = |refusal: &Refusal| Decision::Refuse(refusal.clone());
         let stopping = Refusal::Stopping;
         let (wait, not_served) = (Decision::WaitForLeader, Decision::NotServed);
-        // What the gate says, and what becomes of a client's request and of one that a peer passed on.
+        // The gate's result, then the decisions for a local and for a forwarded request.
         let table = [
             (Ok(()), Decision::Local, Decision::Local),
             (

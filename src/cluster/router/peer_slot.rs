@@ -1,4 +1,4 @@
-//! How the group reaches the router, which is made after it.
+//! A late-bound reference from the Raft group to the router, which is created after the group.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -9,11 +9,11 @@ use quorumlog_raft::{NodeId, PeerService};
 use super::Router;
 use crate::cluster::forwarding::wire::PeerAnswer;
 
-/// Stands for the router towards the group until there is one: a group starts before its broker.
+/// The Raft group's handler for peer calls. It rejects calls as not served until a router is set.
 pub struct PeerSlot<N: 'static>(Arc<OnceLock<Weak<Router<N>>>>);
 
 impl<N> PeerSlot<N> {
-    /// From now on the router answers. Only the first one counts.
+    /// Directs peer calls to `router`. Only the first call has an effect.
     pub fn set(&self, router: &Arc<Router<N>>) {
         let _ = self.0.set(Arc::downgrade(router));
     }

@@ -1,4 +1,24 @@
-//! The way of a read: served here, by the leader, by all nodes, or by whoever knows.
+//! The read path: serves a request locally, on the leader or on all nodes, as its placement
+//! requires.
+//!
+//! # Monotonic reads
+//!
+//! A node serves some reads from its own state and forwards others to the leader. A client of that
+//! node must not see older state after it has seen newer state:
+//!
+//! 1. A peer returns its applied index with each forwarded response. It reads the index after
+//!    producing the response, so the response reflects no later entry.
+//! 2. Before this node relays a response from the leader, it raises its monotonic read index to
+//!    that applied index.
+//! 3. This node serves a possibly stale read only if it has applied the monotonic read index.
+//!    Otherwise it waits briefly to catch up, and then forwards the read.
+//! 4. A response from the leader with a lower index than the monotonic read index at the time of
+//!    forwarding is discarded, and the read is retried.
+//!
+//! Each of these reads therefore reflects every entry that an earlier read through this node
+//! reflected. The index is kept in memory for each node, so the guarantee does not extend to a
+//! client that switches nodes. A read that requires the lease checks it both before and after the
+//! handler runs.
 
 use std::time::Duration;
 
@@ -11,7 +31,8 @@ use crate::cluster::endpoint::{Handler, Merge, Placement};
 use crate::cluster::request::Request;
 use crate::cluster::{OTHERS_WITHIN, wait_for_change};
 
-/// How long a request that waits for a leader waits before it looks again, if it is not told of a change before.
+/// The interval at which a read that waits for a leader is retried if the Raft view does not
+/// change.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 impl<N: Send + Sync> Pending<N> {
@@ -50,7 +71,8 @@ impl<N: Send + Sync> Pending<N> {
                 reply = read(&router.node, &self.request) => reply,
                 () = client_gone(&self.request) => return Served::Nobody,
             };
-            // Looked at again: the read may have waited, and others have acknowledged more since.
+            // Check the lease again: a new leader may have acknowledged writes while the read
+            // waited.
             let fresh = || {
                 fresh && router.decide(self.endpoint.placement, &self.request) == Decision::Local
             };
@@ -80,7 +102,7 @@ impl<N: Send + Sync> Pending<N> {
                         return served;
                     }
                 }
-                // A follower may lag: only the leader can say that something is not there.
+                // A follower may lag, so only the leader can confirm that something does not exist.
                 (_, Err(Refusal::NotHere(_))) if !fresh() => stale_will_do = false,
                 (_, reply) => return Served::Here(reply),
             }
@@ -94,8 +116,11 @@ impl<N: Send + Sync> Pending<N> {
             && self.router.cluster.may_serve_last_known()
     }
 
-    /// Whether this node may answer from what it has applied. One that is behind what it has shown catches up first: passing
-    /// the request on at once would show still more, and never let a follower serve again.
+    /// Returns whether this node may serve the read from its own state.
+    ///
+    /// A node that is behind the monotonic read index first tries to catch up. Forwarding
+    /// immediately would raise the index further, and a busy follower would never serve reads
+    /// again.
     async fn may_serve_stale(&mut self) -> bool {
         let cluster = &self.router.cluster;
         let serves = match self.endpoint.placement {
@@ -121,8 +146,9 @@ impl<N: Send + Sync> Pending<N> {
         Served::Here(Ok(merge(responses)))
     }
 
-    /// What this node does not know, any other may. That it is nowhere can only be said by the leader. `None`: this
-    /// node can say it now.
+    /// Asks the leader and then all peers for something that this node's state lacks. Any node can
+    /// return it, but only the leader can confirm its absence. Returns `None` if this node has
+    /// become the leader.
     async fn ask_who_knows(&self) -> Option<Served> {
         let cluster = &self.router.cluster;
         let mut view = cluster.group.view();
@@ -149,7 +175,8 @@ impl<N: Send + Sync> Pending<N> {
         }
     }
 
-    /// Passes a read to the node that can serve it, and waits for one if need be. `None`: that is this node.
+    /// Forwards a read to the leader, waiting for an election if necessary. Returns `None` if this
+    /// node can serve the read itself.
     async fn try_forward(&mut self) -> Option<Served> {
         let router = self.router.clone();
         let mut view = router.cluster.group.view();

@@ -1,4 +1,17 @@
-//! The way of a write: held in its order until there is a leader, proposed, and held again when that leader is lost.
+//! The write path, including retries across a leader change.
+//!
+//! 1. The receiving node gives a send a sequence number (see `session`).
+//! 2. The leader runs the handler and proposes the write. Any other node forwards the request.
+//! 3. If no leader can accept the write, the receiving node holds it for up to `writeHoldTimeout`.
+//!    Held writes are retried in arrival order, and new writes queue behind them.
+//! 4. If the leader fails after it may have proposed the write, the outcome is unknown. A send with
+//!    a sequence number or a state command is then marked as a retry, held until its deadline, and
+//!    submitted to the next leader. Any other write is reported as unknown.
+//!
+//! A retry is safe because apply stores only the first copy of a send and returns the recorded
+//! outcome for later copies, and because state commands are idempotent. A refusal is definite only
+//! if no attempt can have reached a log. Once a write is marked as a retry, every refusal is
+//! therefore reported as unknown, until an attempt is applied and reveals the real outcome.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,11 +29,11 @@ use crate::cluster::wait_for_change;
 use crate::cluster::write::Write;
 use crate::store::WriteOutcome;
 
-/// How often one task looks whether the held writes can be served, if it is not told of a change before.
+/// The interval at which held writes are retried if the Raft view does not change.
 const WRITES_LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 impl<N: Send + Sync> Router<N> {
-    /// Serves the held writes in their order as soon as there is a leader, until none is left.
+    /// Retries the held writes in arrival order until none is left.
     async fn attend_held_writes(self: Arc<Self>) {
         let mut view = self.cluster.group.view();
         view.borrow_and_update();
@@ -30,7 +43,8 @@ impl<N: Send + Sync> Router<N> {
                 write.request.was_delayed = true;
                 begin(write.serve_write());
             }
-            // One that is back already would be back again at once: without a leader, or when nothing can be sent to it.
+            // If a retried write is already held again, pause. The loop would otherwise spin while
+            // there is no reachable leader.
             let is_back = {
                 let held = self.held_writes();
                 held.waiting.iter().any(|write| write.request.was_delayed)
@@ -69,7 +83,8 @@ impl<N: Send + Sync> Pending<N> {
         self.propose(prepared);
     }
 
-    /// Lets a write wait for a leader, or refuses it for `refusal` when it has waited long enough.
+    /// Queues a write until a leader can accept it, or fails it with `refusal` if it has waited too
+    /// long. A forwarded write returns to its sender unless this node is the leader.
     pub(super) fn hold(mut self: Box<Self>, refusal: Refusal) {
         let decision = self.router.decide(self.endpoint.placement, &self.request);
         let leads = matches!(decision, Decision::Local | Decision::WaitForLease(_));
@@ -82,7 +97,7 @@ impl<N: Send + Sync> Pending<N> {
             });
         }
         let until = if self.request.is_retry {
-            // Only the next leader can tell what became of it.
+            // Only the next leader can resolve the outcome, so wait for as long as possible.
             self.request.deadline
         } else {
             (self.request.arrived + self.router.write_hold).min(self.request.deadline)
@@ -101,7 +116,8 @@ impl<N: Send + Sync> Pending<N> {
         }
     }
 
-    /// Hands the write to the log, with all that is needed to answer the request.
+    /// Submits a prepared write to the proposer, or responds immediately if there is nothing to
+    /// write.
     pub(super) fn propose(self: Box<Self>, prepared: Result<Prepared, Refusal>) {
         let write = match prepared {
             Ok(Prepared::Write(write)) => write,
@@ -109,7 +125,8 @@ impl<N: Send + Sync> Pending<N> {
             Err(refusal) => return self.answer(Err(refusal)),
         };
         let cluster = &self.router.cluster;
-        // One that may be in a log already is found there by its number.
+        // Skip this check on a retry: the first attempt may be committed, and apply deduplicates by
+        // `SendId`.
         if write.change.waits()
             && !self.request.is_retry
             && let Err((refusal, since)) = cluster.acks.check()
@@ -138,7 +155,7 @@ impl<N: Send + Sync> Pending<N> {
                 outcome,
                 acknowledged,
             }) => {
-                // What was applied is certain, whoever took the write before.
+                // The applied outcome is definite and covers all earlier attempts.
                 self.request.is_retry = false;
                 if let Some(metrics) = self.router.cluster.stats.metrics.get() {
                     metrics.written(write, &outcome);
@@ -154,8 +171,9 @@ impl<N: Send + Sync> Pending<N> {
                 self.request.is_retry = true;
                 self.detached().hold(refusal);
             }
-            // The gate closed between the handler and the log: nothing was proposed, so the request waits as if it had come
-            // a moment later.
+            // This node stopped accepting writes after the handler ran. Nothing was proposed, so
+            // the
+            // request can wait like a new one.
             Err(refusal @ (Refusal::NotLeader { .. } | Refusal::NoQuorum(_))) => {
                 self.detached().hold(refusal);
             }

@@ -1,4 +1,5 @@
-//! What is counted only for `/metrics`: how long requests take, and rare events by topic. Counting takes no lock.
+//! Histograms that only `/metrics` uses: request latencies, and rare events by topic. Recording a
+//! value takes no lock.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hash};
@@ -17,26 +18,26 @@ use crate::protocol::message::{Properties, property};
 use crate::protocol::names;
 use crate::store::{CommandOutcome, WriteOutcome};
 
-/// Stands for the topics and groups that have no series of their own. No name can be like it.
+/// The label for topics and groups beyond the series limit. It is not a valid topic or group name.
 pub const OTHER: &str = "(other)";
 
-/// RocketMQ's buckets.
+/// The histogram buckets of RocketMQ's metrics.
 const CALL_MS: &[f64] = &[1., 3., 5., 7., 10., 100., 1000., 2000., 3000.];
 const CREATE_MS: &[f64] = &[10., 100., 1000., 3000., 5000.];
 const TIMER_SECONDS: &[f64] = &[60., 600., 3600., 43_200., 86_400., 259_200.];
 const TRANSACTION_SECONDS: &[f64] = &[5., 60., 600., 3600., 43_200., 86_400.];
-/// Of syncs and commits.
+/// The buckets for fsync and commit latency.
 const DISK_SECONDS: &[f64] = &[
     0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1., 2.5,
 ];
 
-/// More than the routes have different replies.
+/// The capacity for request labels. It exceeds the combinations that the endpoints can produce.
 const CALLS_MAX: usize = 2048;
-/// Slots that a key may take, from the one of its hash on.
+/// The maximum number of slots that linear probing tries for one key.
 const PROBES: usize = 32;
 const ENDS_MAX: usize = 1024;
 
-/// A request and its reply.
+/// The labels of a request latency: the remoting codes and the type of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Call {
     pub request: i32,
@@ -47,32 +48,35 @@ pub struct Call {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
-    /// With the seconds until it is due.
+    /// A timer message was stored. The value is the time until it is due.
     TimerSet,
-    /// With the seconds since its half message.
+    /// A transaction was committed. The value is the age of its half message, as for a rollback.
     Commit,
     Rollback,
     DeadLetter,
 }
 
-/// Event, topic, and the group if it has one.
+/// The labels of an event: its type, its topic, and its consumer group or an empty string.
 pub type Happened = (Event, String, String);
 
+/// The histograms that the metrics endpoint exports.
 pub struct Metrics {
-    /// Where they are shown.
+    /// The address of the metrics listener.
     pub address: SocketAddr,
+    /// The latency of log fsyncs, in seconds.
     pub syncs: Histogram,
+    /// The latency from the proposal of an entry to its result, in seconds.
     pub commits: Histogram,
     pub calls: Histograms<Call>,
-    /// By request code and success.
+    /// The latency of topic and group creation, by request code and success.
     pub creations: Histograms<(i32, bool)>,
     events: Histograms<Happened>,
     other_events: Histograms<Happened>,
-    /// Ends that the log had, and when each was first seen.
+    /// Past end positions of the log in ascending order, each with the time it was first observed.
     ends: Mutex<VecDeque<(u64, Instant)>>,
 }
 
-/// Histograms by key, in a table that never grows and never forgets, and so needs no lock.
+/// A fixed-size, insert-only hash table of histograms, which needs no lock.
 pub struct Histograms<K>(Box<[OnceLock<(K, Histogram)>]>);
 
 fn histogram(bounds: &[f64]) -> Histogram {
@@ -85,7 +89,7 @@ impl<K: Clone + Eq + Hash> Histograms<K> {
         Histograms((0..keys_max).map(|_| OnceLock::new()).collect())
     }
 
-    /// `false`: there is no room for this key.
+    /// Records a value. Returns `false` if the table has no free slot for the key.
     fn observe(&self, key: &K, bounds: &[f64], value: f64) -> bool {
         let first = FixedState::default().hash_one(key) as u32 as usize;
         let found = (first..first + PROBES.min(self.0.len()))
@@ -102,6 +106,7 @@ impl<K: Clone + Eq + Hash> Histograms<K> {
 }
 
 impl Metrics {
+    /// Creates empty histograms. Events get at most `topics_max` separate series.
     pub fn new(address: SocketAddr, topics_max: usize) -> Metrics {
         Metrics {
             address,
@@ -115,7 +120,7 @@ impl Metrics {
         }
     }
 
-    /// Not inlined, so that a profile shows what it costs.
+    /// Records the latency of a request. It is never inlined, so profiles show its cost.
     #[inline(never)]
     pub fn answered(&self, call: Call, took: Duration) {
         let ms = took.as_secs_f64() * 1000.0;
@@ -164,7 +169,7 @@ impl Metrics {
             let ahead_ms = due_ms.saturating_sub(messages.common.store_ms);
             self.count(Event::TimerSet, topic(property::REAL_TOPIC), "", ahead_ms);
         } else if names::is_dlq_topic(&messages.topic) {
-            // A client may write anything there.
+            // The client controls this property, so validate it before using it as a label.
             let origin = Some(topic(property::RETRY_TOPIC))
                 .filter(|topic| names::check_topic(topic).is_ok());
             let group = names::group_of(&messages.topic).unwrap_or_default();
@@ -191,13 +196,13 @@ impl Metrics {
         self.events.iter().chain(self.other_events.iter())
     }
 
-    /// Takes note of where the log ends now.
+    /// Records the current end position of the log.
     pub fn log_ends_at(&self, end: u64) {
         let mut ends = self.ends.lock();
-        // A follower's log may have been cut.
+        // A follower's log may have been truncated.
         while ends.pop_back_if(|(before, _)| *before > end).is_some() {}
         if ends.len() == ENDS_MAX {
-            // The older, the coarser.
+            // Thin out the older half, so old samples become coarser.
             let kept = ends
                 .iter()
                 .enumerate()
@@ -209,7 +214,8 @@ impl Metrics {
         }
     }
 
-    /// For how long the log has been longer than this, at least.
+    /// Returns a lower bound of the time since the log grew beyond `position`. This is the lag of a
+    /// replica at that position.
     pub fn longer_since(&self, position: u64) -> Duration {
         let ends = self.ends.lock();
         let first = ends.get(ends.partition_point(|(end, _)| *end <= position));

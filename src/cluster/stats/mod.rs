@@ -1,4 +1,4 @@
-//! What operators watch all the time: how long nobody could write, and what senders were told.
+//! Per-node statistics for operators: send results, write unavailability and leader changes.
 
 pub mod metrics;
 pub(super) mod send_times;
@@ -30,7 +30,7 @@ const RESULTS: [&str; 6] = [
     "OTHER",
 ];
 
-/// The one reason that is no refusal: such a send may appear.
+/// The failure reason for sends with an unknown outcome. Unlike refused sends, they may be stored.
 pub const UNKNOWN: &str = "unknown";
 const REASONS: [&str; 5] = [
     "in_sync_replicas_not_enough",
@@ -41,17 +41,20 @@ const REASONS: [&str; 5] = [
 ];
 const WHY_CHARS_MAX: usize = 300;
 
-/// The sends that failed for one reason.
+/// The number of sends that failed for one reason, with the latest example.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Refused {
+    /// The category of the failure, such as `disk_full` or `unknown`.
     pub reason: String,
+    /// The number of failed sends since the process started.
     pub count: u64,
-    /// Of the last one: what its sender was told, and how long ago.
+    /// The error message of the latest failure.
     pub why: Option<String>,
+    /// The time since the latest failure, in ms.
     pub age_ms: Option<u64>,
 }
 
-/// Since this process began.
+/// The statistics of one node since its process started.
 #[derive(Default)]
 pub struct Stats {
     pub send_times: SendTimes,
@@ -60,7 +63,7 @@ pub struct Stats {
     refused: [AtomicU64; REASONS.len()],
     last_refused: [Mutex<Option<(Instant, String)>>; REASONS.len()],
     leader_changes: AtomicU64,
-    /// Set where somebody can ask for them.
+    /// The histograms for `/metrics`. They are set only if the metrics listener is enabled.
     pub metrics: OnceLock<Metrics>,
 }
 
@@ -79,7 +82,7 @@ impl Stats {
         self.send_times.add(took);
     }
 
-    /// A send has failed at this node.
+    /// Counts a failed send by its reason.
     fn refused(&self, refusal: &Refusal) {
         let at = match refusal {
             Refusal::NoQuorum(_) | Refusal::NotLeader { .. } => 0,
@@ -89,7 +92,7 @@ impl Stats {
             Refusal::Unknown(_) => 4,
         };
         self.refused[at].fetch_add(1, Ordering::Relaxed);
-        // Nobody waits for it: one example is as good as another.
+        // Skip the update under contention, because any recent example will do.
         if let Some(mut last) = self.last_refused[at].try_lock() {
             *last = Some((
                 Instant::now(),
@@ -116,12 +119,12 @@ impl Stats {
         self.leader_changes.load(Ordering::Relaxed)
     }
 
-    /// For how long the group took no messages, as far as this node could tell.
+    /// Returns the total time in which the group accepted no sends, as observed by this node.
     pub fn unwritable(&self) -> Duration {
         Duration::from_millis(self.unwritable_ms.load(Ordering::Relaxed))
     }
 
-    /// How many sends got which status.
+    /// Returns the number of sends by result.
     pub fn results(&self) -> BTreeMap<&'static str, u64> {
         let counts = self
             .results
@@ -131,7 +134,7 @@ impl Stats {
     }
 }
 
-/// Counts the time without writes, and the changes of the leader. Runs until the process ends.
+/// Samples write availability and counts leader changes. Never returns.
 pub(super) async fn watch(stats: Arc<Stats>, view: Receiver<View>, can_write: impl Fn() -> bool) {
     let mut last = Instant::now();
     let mut led = None;

@@ -1,11 +1,11 @@
-//! How long this node's senders waited for their replies, by the millisecond.
+//! The distribution of send latencies on this node, per minute and with a resolution of 1 ms.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// Longer times count as this.
+/// The highest bucket, in ms. Longer latencies are counted in it.
 const MS_MAX: usize = 10_000;
 
 pub struct SendTimes {
@@ -42,12 +42,12 @@ impl SendTimes {
         *self.last_minute.lock() = counted;
     }
 
-    /// Milliseconds, rising, and how many sends of the last whole minute took them.
+    /// Returns the last complete minute as (latency in ms, number of sends), in ascending order.
     pub fn last_minute(&self) -> Vec<(u64, u32)> {
         self.last_minute.lock().clone()
     }
 
-    /// Since this process began.
+    /// Returns the highest latency since the process started.
     pub fn longest_ms(&self) -> u64 {
         self.longest_ms.load(Ordering::Relaxed)
     }

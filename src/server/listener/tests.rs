@@ -11,7 +11,8 @@ use super::*;
 use crate::protocol::frame::{Reply, encode_request};
 use crate::protocol::header::SentExt;
 
-/// Answers every request with its own body; code 777 is kept waiting until the next request, 778 gets 4 MiB.
+/// Echoes the body of each request. The reply to code 777 waits for the next request, and code 778
+/// gets a 4 MiB reply.
 #[derive(Default)]
 struct Echo {
     access: Access,
@@ -88,7 +89,7 @@ async fn wait_until(condition: impl Fn() -> bool) {
 async fn assert_closed(stream: &mut TcpStream) {
     let mut byte = [0];
     let read = timeout(Duration::from_secs(20), stream.read(&mut byte)).await;
-    // A close with unread bytes on the way is a reset.
+    // Closing a socket with unread data causes a connection reset.
     assert!(matches!(read.expect("closed in time"), Ok(0) | Err(_)));
 }
 
@@ -217,7 +218,7 @@ async fn a_door_keeps_no_more_connections_than_its_limit() {
     assert_closed(&mut second).await;
     drop(first);
     wait_until(|| echo.closed.load(Ordering::SeqCst) == 1).await;
-    // The place is free again a moment after the close was told.
+    // The permit is released shortly after the handler is notified of the close.
     let mut answered = false;
     while !answered {
         let mut third = TcpStream::connect(address).await.unwrap();
@@ -241,7 +242,7 @@ async fn an_idle_connection_is_closed_also_in_the_middle_of_a_frame() {
     assert_closed(&mut silent).await;
     assert_closed(&mut half).await;
     assert_eq!(echo.seen.load(Ordering::SeqCst), 0);
-    // Who has sent nothing never was a client.
+    // The handler never sees a connection that sent no bytes.
     wait_until(|| echo.closed.load(Ordering::SeqCst) == 1).await;
 }
 
@@ -251,7 +252,7 @@ async fn a_frame_that_trickles_in_is_given_up_though_its_bytes_keep_coming() {
     let (address, echo) = open_port(Limits { idle_max, ..LIMITS }).await;
     let stream = TcpStream::connect(address).await.unwrap();
     let (mut read, mut write) = stream.into_split();
-    // Two whole frames first, whose time is their own.
+    // Two complete frames come first. Each frame has its own timeout.
     for opaque in 0..2 {
         write.write_all(&request(10, opaque, 0, b"")).await.unwrap();
         sleep(idle_max / 2).await;
@@ -306,7 +307,7 @@ async fn half_sent_frames_do_not_take_more_than_their_share_of_memory() {
     first.write_all(half).await.unwrap();
     let mut second = TcpStream::connect(address).await.unwrap();
     second.write_all(half).await.unwrap();
-    // Whichever came second is closed; the other one can finish.
+    // The connection that is read second is closed, and the other can finish its frame.
     let (mut lives, _) = tokio::select! {
         () = assert_closed(&mut first) => (second, first),
         () = assert_closed(&mut second) => (first, second),
@@ -321,7 +322,7 @@ async fn a_client_that_does_not_read_stops_being_read() {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let body = vec![1_u8; 64 * 1024];
     let mut written = 0;
-    // Far more than the sockets' buffers and the queue hold: writing must come to a stand.
+    // This exceeds the socket buffers and the send buffer, so writing must block.
     let stuck = async {
         for opaque in 0..4096 {
             let bytes = request(10, opaque, 0, &body);
@@ -338,7 +339,7 @@ async fn a_client_that_does_not_read_stops_being_read() {
         queued < 64 * 1024 * 1024,
         "{queued} bytes after {written} requests"
     );
-    // Once it reads, everything goes on.
+    // The server resumes once the client reads.
     let mut drained = 0;
     let mut sink = vec![0; 1024 * 1024];
     while drained < queued {
@@ -358,7 +359,7 @@ async fn a_taken_port_is_named_with_its_key() {
     );
 }
 
-/// A node that has a long log to read first must not keep clients waiting.
+/// A node that is replaying a long log must not keep clients waiting.
 #[tokio::test]
 async fn a_port_that_is_taken_is_closed_until_it_is_opened() {
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -371,7 +372,7 @@ async fn a_port_that_is_taken_is_closed_until_it_is_opened() {
     TcpStream::connect(address).await.unwrap();
 }
 
-/// Keeps the worker for 2 ms a request.
+/// Blocks the worker thread for 2 ms per request.
 struct Costly(AtomicUsize);
 
 impl Handler for Costly {
@@ -406,7 +407,7 @@ async fn costly_requests_of_one_connection_let_other_tasks_in() {
         .flat_map(|opaque| request(10, opaque as i32, 0, b""))
         .collect();
     stream.write_all(&all).await.unwrap();
-    // On the one thread of this test every look is a turn that the connection gave up.
+    // The test has one thread, so this loop runs only when the connection's task yields.
     let mut longest = 0;
     let mut before = 0;
     while before < REQUESTS {

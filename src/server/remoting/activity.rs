@@ -1,11 +1,11 @@
-//! When a connection last moved bytes, and when it has been idle for too long.
+//! Idle tracking for a connection.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// When a connection last moved bytes, in ms since it was opened.
+/// The time of a connection's last read or write, shared by its reader and writer tasks.
 pub(in crate::server) struct Activity {
     pub idle_max: Duration,
     opened: Instant,
@@ -26,7 +26,7 @@ impl Activity {
         self.last_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// When the connection is to be closed if nothing moves until then.
+    /// Returns the time at which the connection expires unless it transfers more data.
     pub fn idle_at(&self) -> Instant {
         self.opened + Duration::from_millis(self.last_ms.load(Ordering::Relaxed)) + self.idle_max
     }

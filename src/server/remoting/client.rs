@@ -22,45 +22,46 @@ use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::FLAG_ONEWAY;
 
-/// Reading pauses while more bytes of replies than this wait to be written.
+/// Reading pauses while the send buffer holds more bytes than this.
 pub const QUEUED_BYTES_PAUSE: usize = 1024 * 1024;
-/// A connection whose waiting replies exceed this is closed: its client does not read.
+/// A connection is closed if its send buffer exceeds this size, because its client is not reading.
 pub const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Reading pauses while more requests than this wait for their reply.
+/// Reading pauses while this many requests are waiting for their replies.
 pub const IN_FLIGHT_MAX: usize = 4096;
-/// Bodies up to this are copied behind their header; larger ones are written from where they are.
+/// Bodies up to this size are copied into the send buffer. Larger bodies are written without a
+/// copy.
 const COPIED_BODY_BYTES_MAX: usize = 8 * 1024;
-/// Replies to what a client sent together mostly come together: there is room at once for so many, of so many bytes each.
+/// The send buffer preallocates `REPLY_BYTES` for each request in flight, up to this many requests.
 const REPLIES_TOGETHER: usize = 16;
 const REPLY_BYTES: usize = 512;
 
 const _: () = assert!(QUEUED_BYTES_PAUSE < QUEUED_BYTES_MAX);
 
-/// One connection of a client, shared by everything that may send on it.
+/// One client connection, shared by all tasks that send on it.
 pub(crate) struct Client {
-    /// Unique in this process.
+    /// An identifier that is unique within this process.
     pub id: u64,
     pub peer: SocketAddr,
     pub principal: Principal,
     buffer: Mutex<SendBuffer>,
     closed: AtomicBool,
-    /// Wakes the writer: something is queued, or the connection is closed.
+    /// Wakes the writer task when data is queued or the connection closes.
     writer: Notify,
-    /// Wakes the reader: it may read on, or the connection is closed.
+    /// Wakes the reader task when it may resume or the connection closes.
     reader: Notify,
-    /// Wakes those who hold replies back: few enough wait again, or the connection is closed.
+    /// Wakes waiting handlers when the backlog clears or the connection closes.
     drained: Notify,
     calls: Calls,
 }
 
-/// Requests of this node that the client has yet to answer.
+/// The broker's requests to the client that await a response, by `opaque`.
 #[derive(Default)]
 struct Calls {
     last_opaque: AtomicI32,
     waiting: Mutex<BTreeMap<i32, oneshot::Sender<Frame>>>,
 }
 
-/// Forgets a call when its caller stops waiting.
+/// Removes a call from [`Calls`] when its future completes or is dropped.
 struct OpenCall<'a>(&'a Client, i32);
 
 impl Drop for OpenCall<'_> {
@@ -69,20 +70,20 @@ impl Drop for OpenCall<'_> {
     }
 }
 
-/// What waits to be written, and who waits for it.
+/// The unwritten data and the flow control state of a connection.
 #[derive(Default)]
 struct SendBuffer {
     chunks: VecDeque<Bytes>,
-    /// Small pieces, gathered until the writer takes them or a large body follows.
+    /// Small frames, coalesced until the writer takes them or a large body follows.
     tail: BytesMut,
-    /// Bytes queued and not yet written, those that the writer holds included.
+    /// The number of unwritten bytes, including the bytes that the writer has taken.
     bytes: usize,
     in_flight: usize,
     writer_waits: bool,
     reader_waits: bool,
 }
 
-/// What the writer finds.
+/// The result of polling the send buffer.
 pub(crate) enum Outgoing {
     Chunks(VecDeque<Bytes>),
     Nothing,
@@ -104,7 +105,7 @@ impl Client {
         }
     }
 
-    /// The client answered a request of this node. An answer that nobody waits for is dropped.
+    /// Delivers the client's response to the call that waits for it. Other responses are dropped.
     pub(crate) fn answered(&self, answer: Frame) {
         let waiting = self.calls().remove(&answer.header.opaque);
         if let Some(waiting) = waiting {
@@ -117,7 +118,7 @@ impl Client {
         waiting.lock()
     }
 
-    /// Queues the reply to one request. Never blocks; a connection whose queue is beyond its bound is closed.
+    /// Queues a reply without blocking. Closes the connection if the send buffer exceeds its limit.
     fn send(&self, reply: Reply) {
         let mut buffer = self.lock();
         if buffer.tail.is_empty() {
@@ -132,7 +133,7 @@ impl Client {
         self.queued(buffer);
     }
 
-    /// Queues a whole frame that answers nothing (a server-initiated request).
+    /// Queues an encoded request from the broker to the client.
     pub fn send_frame(&self, frame: Bytes) {
         let mut buffer = self.lock();
         push(&mut buffer, frame);
@@ -150,13 +151,13 @@ impl Client {
         self.calls.last_opaque.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Whether all requests were answered, and all replies written.
+    /// Returns whether no request is in flight and all replies are written.
     pub fn has_nothing_under_way(&self) -> bool {
         let buffer = self.lock();
         buffer.bytes == 0 && buffer.in_flight == 0
     }
 
-    /// Waits until the reader may go on: few enough replies and requests wait. Returns at once when closed.
+    /// Waits until flow control allows reading, or until the connection is closed.
     pub(crate) async fn may_read(&self) {
         loop {
             {
@@ -171,19 +172,20 @@ impl Client {
         }
     }
 
-    /// Whether the reader waits for replies to be taken.
+    /// Returns whether flow control has paused the reader task.
     pub(crate) fn reading_pauses(&self) -> bool {
         self.lock().reader_waits
     }
 
-    /// Resolves when the connection was closed from this side.
+    /// Resolves when this side has closed the connection. Only the reader task may call this
+    /// method.
     pub(crate) async fn closing(&self) {
         while !self.is_closed() {
             self.reader.notified().await;
         }
     }
 
-    /// Takes everything that is queued.
+    /// Removes and returns all queued data.
     pub(crate) fn take(&self) -> Outgoing {
         if self.is_closed() {
             return Outgoing::Closed;
@@ -200,12 +202,12 @@ impl Client {
         Outgoing::Chunks(std::mem::take(&mut buffer.chunks))
     }
 
-    /// Waits until something is queued or the connection is closed.
+    /// Waits until data is queued or the connection is closed.
     pub(crate) async fn something_queued(&self) {
         self.writer.notified().await;
     }
 
-    /// `bytes` of what was taken have reached the socket.
+    /// Records that the writer task has written `bytes` bytes to the socket.
     pub(crate) fn written(&self, bytes: usize) {
         let mut buffer = self.lock();
         let was_backlogged = buffer.bytes > QUEUED_BYTES_PAUSE;
@@ -382,7 +384,7 @@ fn push(buffer: &mut SendBuffer, bytes: Bytes) {
 }
 
 fn request_ended(buffer: &mut SendBuffer) {
-    // A reply beyond those that were asked for would be a bug of a handler, not of this client.
+    // Only a bug in the broker can cause a reply without a request. No client input can.
     debug_assert!(buffer.in_flight > 0, "a reply without a request");
     buffer.in_flight = buffer.in_flight.saturating_sub(1);
 }

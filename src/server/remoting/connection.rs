@@ -1,4 +1,4 @@
-//! One connection: its two tasks, from the first byte to the end.
+//! The lifecycle of one remoting connection: identification, serving and cleanup.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -19,7 +19,8 @@ use crate::config::Access;
 use crate::server::log_rate_limit::LogRateLimit;
 use crate::server::proxy::read_header;
 
-/// Serves one connection until it ends, with two tasks: one that reads and one that writes.
+/// Serves one connection until it closes. This task reads requests, and a second task writes
+/// replies.
 pub(in crate::server) async fn run_connection(
     mut stream: TcpStream,
     peer: SocketAddr,
@@ -39,21 +40,22 @@ pub(in crate::server) async fn run_connection(
     let writer = tokio::spawn(write_replies(write, connection.clone(), activity.clone()));
     read_requests(read, &connection, handler.as_ref(), &activity, part).await;
     connection.close();
-    // First, so that who sees the socket's end finds the client gone from its groups.
+    // Unregister first, so a client that sees the socket close has already left its groups.
     handler.closed(&connection);
-    // The writer ends by itself now; its end of the socket must be gone before the place is free.
+    // Wait for the writer to drop its half of the socket before the connection permit is released.
     let _ = writer.await;
 }
 
-/// Who is at the other end, once the first bytes have come.
+/// Waits for the first bytes and identifies the client. Returns `None` if reading the PROXY header
+/// fails.
 async fn identify(stream: &mut TcpStream, peer: SocketAddr, access: &Access) -> Option<Client> {
     static NEXT_ID: AtomicU64 = AtomicU64::new(1);
     static LINES: LogRateLimit = LogRateLimit::new();
     let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-    // IPv4 comes to a socket of IPv6 under a mapped address.
+    // An IPv6 socket reports IPv4 peers with IPv4-mapped addresses.
     let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
     match read_header(stream).await {
-        // A balancer that does not say for whom it speaks lends nobody its own rights.
+        // Without a PROXY header, the unknown client must not inherit the load balancer's rights.
         Ok(None) if access.is_proxy(peer.ip()) && !peer.ip().is_loopback() => {
             Some(identified(id, peer, Some(([0, 0, 0, 0], 0).into()), access))
         }

@@ -1,22 +1,23 @@
-//! How much of frames that are not complete yet a door holds.
+//! Memory accounting for the incomplete frames of one listener.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The bytes of unfinished frames of all connections of a door.
+/// The total size of the incomplete frames on all connections of a listener, and its limit.
 pub(in crate::server) struct PartialFrames {
     pub bytes: AtomicUsize,
     pub max: usize,
 }
 
-/// One connection's part in [`PartialFrames`], given back when dropped.
+/// One connection's share of [`PartialFrames`]. Dropping the value releases the share.
 pub(in crate::server) struct PartialFramesShare {
     pub of: Arc<PartialFrames>,
     pub bytes: usize,
 }
 
 impl PartialFramesShare {
-    /// Sets this connection's part. `false`: there is no room for it.
+    /// Sets this connection's share. Returns `false` if the share grew and the total exceeds the
+    /// limit.
     pub fn set(&mut self, bytes: usize) -> bool {
         let others = if bytes >= self.bytes {
             let more = bytes - self.bytes;

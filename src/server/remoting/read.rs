@@ -1,5 +1,7 @@
-//! Reading a connection: cuts frames and hands them on, until the client is gone, idle, or sends what is no frame.
-//! What becomes of a frame is the handler's.
+//! The reader task of a connection: splits the byte stream into frames and dispatches them.
+//!
+//! The task ends when the client disconnects, is idle for too long or sends an invalid frame, and
+//! when the node stops. The receive buffer grows only with the bytes that have arrived.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,32 +23,32 @@ use crate::config::Access;
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
 use crate::server::log_rate_limit::LogRateLimit;
 
-/// A read asks for this much at first; a connection that fills it is given more.
+/// The bounds of the read size. The size doubles after a full read and halves after a short read.
 const READ_BYTES_MIN: usize = 8 * 1024;
 const READ_BYTES_MAX: usize = 256 * 1024;
-/// For how long a busy client is served on when the node stops, and how long its last replies may take then. One that has
-/// nothing under way is let go at once.
+/// During shutdown, a busy connection is served for `SERVED_ON`, and its remaining replies get
+/// `LAST_REPLIES` to be written. An idle connection is closed immediately.
 const SERVED_ON: Duration = Duration::from_millis(200);
 const LAST_REPLIES: Duration = Duration::from_secs(1);
-/// How long one connection's requests may be handled before other tasks are let in.
+/// The longest time that the reader task dispatches requests without yielding to other tasks.
 const TURN_MAX: Duration = Duration::from_millis(1);
 
 static FRAME_LINES: LogRateLimit = LogRateLimit::new();
 
-/// What becomes of the frames of a port.
+/// The receiver of a listener's requests and connection events.
 pub(in crate::server) trait Handler: Send + Sync + 'static {
-    /// One request. `reply` must be used exactly once.
+    /// Starts processing one request. Must not block.
     fn request(&self, client: &Arc<Client>, frame: Frame, arrived: Instant, reply: ReplySlot);
-    /// The connection is gone; nothing more comes from it.
+    /// Called once after the connection has closed. No further request follows.
     fn closed(&self, client: &Arc<Client>);
     fn access(&self) -> &Access;
-    /// Resolves when the node lets its clients go.
+    /// Resolves when shutdown has begun.
     fn stopping(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::pending())
     }
 }
 
-/// Reads and dispatches frames until the connection ends, from whichever side.
+/// Reads and dispatches frames until either side closes the connection.
 pub(in crate::server) async fn read_requests(
     read: OwnedReadHalf,
     connection: &Arc<Client>,
@@ -54,10 +56,10 @@ pub(in crate::server) async fn read_requests(
     activity: &Activity,
     mut part: PartialFramesShare,
 ) {
-    // Empty while idle: an open connection without traffic holds no buffer.
+    // An idle connection holds no buffer memory.
     let mut buffer = BytesMut::new();
     let mut ask = READ_BYTES_MIN;
-    // When the frame began that is not complete yet.
+    // The arrival time of the first bytes of the incomplete frame.
     let mut begun: Option<Instant> = None;
     let mut announced: Vec<u8> = Vec::new();
     let idle = sleep_until(activity.idle_at());
@@ -81,7 +83,7 @@ pub(in crate::server) async fn read_requests(
             () = &mut idle => {
                 let now = Instant::now();
                 if connection.reading_pauses() {
-                    // The rest of the frame may have come and waits for this side.
+                    // Restart the frame timeout, because this side has paused reading.
                     begun = begun.map(|_| now);
                 }
                 let due = begun.map(|begun| begun + activity.idle_max);
@@ -93,7 +95,7 @@ pub(in crate::server) async fn read_requests(
                 continue;
             }
         }
-        // Grows with what has arrived, never with what was announced.
+        // Reserve by the bytes that have arrived, never by the length that the frame announces.
         buffer.reserve(ask.max(buffer.len().min(READ_BYTES_MAX)));
         match read.try_read_buf(&mut buffer) {
             Ok(0) => return,
@@ -126,11 +128,11 @@ pub(in crate::server) async fn read_requests(
         } else {
             begun.get_or_insert_with(Instant::now);
         }
-        // R3: memory grows with what has arrived.
+        // Fault injection: allocates by the announced length.
         if sabotage::on(Sabotage::AnnouncedLength)
             && let Some(length) = buffer.first_chunk()
         {
-            // At most an eighth of the longest frame: the machine has to survive this.
+            // The cap keeps the test machine from running out of memory.
             let length = u32::from_be_bytes(*length) as usize;
             announced.resize(length.min(FRAME_BYTES_MAX / 8), 0);
         }
@@ -144,10 +146,11 @@ pub(in crate::server) async fn read_requests(
     }
 }
 
-/// Hands on every whole frame of the buffer; returns how many. On an error also gives the first bytes of what was no frame.
+/// Dispatches all complete frames in the buffer and returns their number. An error includes the
+/// first bytes of the invalid frame.
 ///
-/// A connection that sends costly requests without a pause always finds the next one in its socket, and would
-/// keep the worker from everything else, the group's heartbeats included: past [`TURN_MAX`] the others get theirs.
+/// The function yields after [`TURN_MAX`]. A client that pipelines expensive requests would
+/// otherwise starve the other tasks of the worker thread, including Raft heartbeats.
 async fn dispatch_frames(
     buffer: &mut BytesMut,
     connection: &Arc<Client>,
@@ -159,7 +162,7 @@ async fn dispatch_frames(
         let mut first = [0_u8; 16];
         let shown = buffer.len().min(first.len());
         first[..shown].copy_from_slice(&buffer[..shown]);
-        // Between two frames, too: many small requests come with one read, and each may ask for much.
+        // Apply flow control between frames too: one read can hold many requests for large replies.
         connection.may_read().await;
         let mut now = Instant::now();
         if now - turn >= TURN_MAX {
@@ -180,7 +183,7 @@ async fn dispatch_frames(
     }
 }
 
-/// Waits until the client has an answer to all that was read, at most `limit`.
+/// Waits at most `limit` until all received requests have been answered and the replies written.
 async fn wait_answered(connection: &Client, limit: Duration) {
     let until = Instant::now() + limit;
     while !connection.has_nothing_under_way() && Instant::now() < until {

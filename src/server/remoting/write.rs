@@ -1,4 +1,4 @@
-//! Writing a connection's replies. How much may wait is `connection`'s to say.
+//! The writer task of a connection: drains the send buffer into the socket.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -13,10 +13,11 @@ use super::activity::Activity;
 use super::client::{Client, Outgoing};
 use crate::api::ClientChannel;
 
-/// Pieces handed to one vectored write.
+/// The maximum number of slices in one vectored write.
 const SLICES_MAX: usize = 64;
 
-/// Writes what is queued, everything at once, until the connection ends.
+/// Writes queued data until the connection closes. A failed or timed-out write closes the
+/// connection.
 pub(in crate::server) async fn write_replies(
     mut write: OwnedWriteHalf,
     connection: Arc<Client>,

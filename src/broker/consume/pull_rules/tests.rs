@@ -1,4 +1,4 @@
-//! What a read becomes as a reply, and the checks before it.
+//! Tests of pull validation and of the conversion of read results into responses.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -40,7 +40,7 @@ fn found(next: i64) -> ReadOutcome {
 #[test]
 fn each_outcome_of_a_read_has_its_reply() {
     use ReadOutcome::{AtEnd, Empty, NoneMatched, OutOfRange};
-    // outcome, asked from, status, next, min, max
+    // Read outcome, requested offset, then the expected status, next, min and max.
     let cases = [
         (found(5), 4, (PullStatus::Found, 5, 2, 9)),
         (

@@ -1,22 +1,22 @@
-//! How much a client may make this node keep of it. Counting the registrations that are taken is `state`'s.
+//! Limits on the memory that heartbeats can occupy in the client registry.
 
 use crate::broker::context::subscription::EXPRESSION_BYTES_MAX;
 use crate::protocol::body::Heartbeat;
 
-/// Groups that one heartbeat may name, producers and consumers together.
+/// The maximum number of producer and consumer groups in one heartbeat.
 pub const GROUPS_PER_CLIENT_MAX: usize = 1_000;
-/// Topics that a consumer may subscribe to in one group.
+/// The maximum number of topics that a consumer may subscribe to in one group.
 pub const TOPICS_PER_GROUP_MAX: usize = 10_000;
-/// Places (client, group, connection) that a node keeps. Subscriptions take room, too: each
-/// [`BYTES_PER_REGISTRATION`] of them count as one registration more.
+/// The maximum number of registrations on one node. A registration is a combination of client,
+/// group and connection. Every [`BYTES_PER_REGISTRATION`] bytes of subscriptions count as one more.
 pub const REGISTRATIONS_MAX: usize = 200_000;
 pub(super) const BYTES_PER_REGISTRATION: usize = 1_024;
-/// What a subscription takes beside its texts, about.
+/// The approximate memory overhead of a subscription, not counting its strings.
 pub(super) const SUBSCRIPTION_BYTES: usize = 128;
-/// Longest name in a heartbeat, bytes: client id, group, topic, expression type.
+/// The maximum length of a client id, group name, topic name or expression type, in bytes.
 pub const NAME_BYTES_MAX: usize = 1_024;
 
-/// Why a heartbeat was not registered. A retry helps once others have left (`Full`), else never.
+/// The reason why a heartbeat was rejected. Only `Full` can succeed on a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientsError {
     #[error("a client may be in {GROUPS_PER_CLIENT_MAX} groups at most")]
@@ -31,7 +31,7 @@ pub enum ClientsError {
     Full,
 }
 
-/// Checks a name that a client gives and that is kept.
+/// Checks the length of a client-supplied name that the broker will store.
 pub fn check_name(name: &str) -> Result<(), ClientsError> {
     if name.len() <= NAME_BYTES_MAX {
         Ok(())

@@ -1,4 +1,4 @@
-//! One group: its members, the connections that each has, and the topics that they want.
+//! One group in the client registry: its members, their connections and their subscriptions.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,11 +11,12 @@ use crate::api::{ClientChannel, Sdk};
 use crate::broker::context::subscription::SubscriptionData;
 use crate::protocol::body::{ConsumeType, MessageModel, Subscription};
 
-/// A group of so many members is told of each change at once, a larger one once in [`NOTIFY_INTERVAL`] at most.
+/// The size of the largest group that is notified of every change immediately. A larger group is
+/// notified at most once per [`NOTIFY_INTERVAL`].
 const SMALL_GROUP: usize = 4;
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A connection as this registry needs it.
+/// The part of a client connection that the registry uses. Tests provide their own implementation.
 pub trait Channel: Clone {
     fn id(&self) -> u64;
     fn is_closed(&self) -> bool;
@@ -39,24 +40,25 @@ pub(super) struct Consumers<C> {
     /// The topics that at least one member subscribes to.
     pub topics: BTreeMap<String, Topic>,
     pub members: BTreeMap<String, Member<C>>,
-    /// When its members were last told of a change, or will be.
+    /// The time of the last or the next scheduled rebalance notification.
     pub notified: Instant,
-    /// A new member has left its subscriptions out, and nobody has told any since.
+    /// Whether a new member omitted its subscriptions and no heartbeat has supplied any since.
     pub awaits_subscriptions: bool,
 }
 
 pub(super) struct Topic {
     pub subscription: Arc<SubscriptionData>,
-    /// Members that subscribe to it. Counted, so that what one member says costs no look at the others.
+    /// The number of members that subscribe to the topic. With this count, a heartbeat need not
+    /// scan the other members.
     members: usize,
 }
 
-/// A client in a group. It may be here through several connections (the broker's door and the write
-/// front's): one member, gone with the last of them.
+/// A client in a group. The client may have several connections, for example to the broker port and
+/// to the write front. It leaves the group when its last connection is removed.
 pub(super) struct Member<C> {
     pub connections: BTreeMap<u64, MemberConnection<C>>,
     pub topics: BTreeSet<String>,
-    /// Of the heartbeat that told its topics.
+    /// The fingerprint of the heartbeat that supplied `topics`.
     pub fingerprint: Option<i64>,
 }
 
@@ -76,11 +78,12 @@ impl<C> Default for Member<C> {
     }
 }
 
-/// RocketMQ takes the last heartbeat's topics for the whole group, so that members with different topics undo
-/// each other's at every heartbeat; here a topic stays as long as one member wants it.
+/// A topic stays subscribed while at least one member subscribes to it. RocketMQ instead applies
+/// the last heartbeat's topics to the whole group, so members with different topics overwrite each
+/// other.
 impl<C> Consumers<C> {
-    /// Takes over what a member that subscribed to `before` says now; returns whether the group has a topic
-    /// more.
+    /// Adds the subscriptions of a member whose previous topics were `before`. Returns whether the
+    /// group gained a topic.
     pub fn subscribe(&mut self, subscriptions: &[Subscription], before: &BTreeSet<String>) -> bool {
         let announced = |data: &Subscription| Arc::new(SubscriptionData::new(data.clone()));
         let count = self.topics.len();
@@ -102,7 +105,8 @@ impl<C> Consumers<C> {
         self.topics.len() > count
     }
 
-    /// When the members are to be told of a change that happens now; `None` if they are about to be told anyway.
+    /// Schedules a rebalance notification and returns its due time, or `None` if a notification is
+    /// already scheduled.
     pub fn plan_notification(&mut self, now: Instant) -> Option<Instant> {
         if self.notified > now {
             return None;
@@ -115,7 +119,7 @@ impl<C> Consumers<C> {
         Some(self.notified)
     }
 
-    /// A member wants these topics no more: drops those that nobody wants now; returns whether there were any.
+    /// Removes one member's subscriptions to `topics`. Returns whether the group lost a topic.
     pub fn unsubscribe(&mut self, topics: &BTreeSet<String>) -> bool {
         let count = self.topics.len();
         for topic in topics {
@@ -144,7 +148,7 @@ impl<C: Channel> Member<C> {
     }
 }
 
-/// Removes a member's connection on a connection; returns the member if it went with it.
+/// Removes one connection of a member. If it was the last, removes and returns the member.
 pub(super) fn remove_connection<C>(
     members: &mut BTreeMap<String, Member<C>>,
     client: &str,

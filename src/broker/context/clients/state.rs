@@ -1,4 +1,4 @@
-//! The groups of this node, and where each connection is registered in them. What one group knows is `group`'s.
+//! The tables of the client registry: groups by name, and registrations by connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,8 @@ pub(super) struct State<C> {
     pub producers: BTreeMap<String, BTreeMap<String, Member<C>>>,
     /// The groups of each producer, by its client id.
     pub producer_groups: BTreeMap<String, BTreeSet<String>>,
-    /// Where each connection is registered, so that its end costs no search, and what each registration costs.
+    /// The registrations of each connection id, with their costs. `registrations_count` is the sum
+    /// of all costs.
     pub registrations: BTreeMap<u64, BTreeMap<Registration, usize>>,
     pub registrations_count: usize,
 }
@@ -29,7 +30,7 @@ pub(super) enum Kind {
     Consumer,
 }
 
-/// The registrations that a heartbeat asks for, and what each costs.
+/// Returns the registrations of a heartbeat, each with its cost against [`REGISTRATIONS_MAX`].
 pub(super) fn registrations_of(heartbeat: &Heartbeat) -> BTreeMap<Registration, usize> {
     let registration = |kind, group: &String| Registration {
         kind,
@@ -42,7 +43,7 @@ pub(super) fn registrations_of(heartbeat: &Heartbeat) -> BTreeMap<Registration, 
         let bytes = |data: &Subscription| {
             SUBSCRIPTION_BYTES
                 + data.topic.len()
-                // As text, and compiled.
+                // The expression is stored twice: as text and as a compiled filter.
                 + 2 * data.expression.len()
                 + data.expression_type.len()
         };
@@ -54,7 +55,7 @@ pub(super) fn registrations_of(heartbeat: &Heartbeat) -> BTreeMap<Registration, 
 }
 
 impl<C: Channel> State<C> {
-    /// Notes where a connection is registered, unless that would be too much for this node.
+    /// Records the registrations of a connection, unless they would exceed [`REGISTRATIONS_MAX`].
     pub fn register(
         &mut self,
         connection_id: u64,
@@ -69,7 +70,7 @@ impl<C: Channel> State<C> {
             (sum.0 + registration.0, sum.1 + registration.1)
         });
         let taken = self.registrations_count - before + cost;
-        // Who asks for no more than it has stays, however full the node is.
+        // A renewal that adds no cost succeeds even if the registry is full.
         if cost > before && taken > REGISTRATIONS_MAX {
             return Err(ClientsError::Full);
         }
@@ -83,7 +84,7 @@ impl<C: Channel> State<C> {
         Ok(())
     }
 
-    /// What a member's registration costs so far.
+    /// Returns the current cost of a registration on the member's newest connection.
     pub fn cost(&self, registration: &Registration) -> Option<usize> {
         let connection = self.member(registration)?.newest()?.channel.id();
         self.registrations
@@ -100,7 +101,8 @@ impl<C: Channel> State<C> {
         members.get(&registration.client)
     }
 
-    /// Takes over what one consumer says of its group; returns whether members or topics changed.
+    /// Applies one consumer entry of a heartbeat. Returns whether the group's members or topics
+    /// changed.
     pub fn consume(
         &mut self,
         data: &ConsumerData,

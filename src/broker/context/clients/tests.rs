@@ -1,4 +1,4 @@
-//! Who is a member when: heartbeats, several connections of one client, leaving, silence.
+//! Tests of group membership: heartbeats, multiple connections, unregistration and expiry.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -64,7 +64,7 @@ const JAVA: Sdk = Sdk {
     version: 479,
 };
 
-/// One heartbeat of `client` for group `g`; the groups that changed.
+/// Registers a heartbeat of `client` for group `g`, and returns the groups that changed.
 fn beat(
     clients: &Clients<Line>,
     line: &Line,
@@ -142,7 +142,7 @@ fn members_with_different_topics_do_not_undo_each_other() {
     );
 }
 
-/// What a client does on one of its connections: a heartbeat with these topics, or leaving.
+/// An action of a client on one of its connections.
 #[derive(Clone, Debug)]
 enum Act {
     Beat(BTreeSet<u8>),
@@ -164,7 +164,7 @@ proptest! {
         acts in prop::collection::vec((0..3u64, 0..2u64, act()), 1..60)
     ) {
         let clients = Clients::default();
-        // By client: its connections, and the topics that it named last.
+        // The model: the connections and the latest topics of each client.
         let mut members: BTreeMap<u64, (BTreeSet<u64>, BTreeSet<u8>)> = BTreeMap::new();
         for (client, connection, act) in acts {
             let name = format!("c{client}");
@@ -195,13 +195,13 @@ proptest! {
     }
 }
 
-/// Else a few thousand small heartbeats keep a node busy for minutes.
+/// With a scan, a few thousand small heartbeats would keep a node busy for minutes.
 #[test]
 fn a_heartbeat_costs_no_look_at_the_topics_of_others() {
     let clients = Clients::default();
     let topics = (0..TOPICS_PER_GROUP_MAX).map(|n| subscription(&format!("t{n}"), "*", 1));
     beat(&clients, &line(0), "wide", topics.collect());
-    // Milliseconds; minutes if each compared all topics with all members.
+    // This takes milliseconds, or minutes if each heartbeat compares all topics with all members.
     let started = std::time::Instant::now();
     let in_time = || assert!(started.elapsed() < Duration::from_secs(10));
     for n in 1..=1_000 {

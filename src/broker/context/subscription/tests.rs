@@ -1,4 +1,4 @@
-//! Where the filter of a pull comes from: the rules of 24 and 25.
+//! Tests of filter selection, including the response codes for missing and outdated subscriptions.
 
 use super::*;
 use crate::server::remoting::response_code;

@@ -6,7 +6,7 @@ use crate::protocol::message::NewRecord;
 #[test]
 fn the_fate_of_a_message_follows_its_tries_and_the_asked_level() {
     let table = [
-        // tried, max, asked level, fate
+        // Retries so far, retry limit, requested level, expected decision.
         (0, 16, 0, RetryDecision::Retry { level: 3 }),
         (1, 16, 0, RetryDecision::Retry { level: 4 }),
         (15, 16, 0, RetryDecision::Retry { level: 18 }),

@@ -93,7 +93,7 @@ fn queue_ids_are_resolved_by_the_table() {
         (i32::MAX, None, QueueChoice::Illegal),
         (-1, None, QueueChoice::Any),
         (i32::MIN, None, QueueChoice::Any),
-        // Fronts: node n stands for queue n - 1, around.
+        // The write front of node n maps to queue n - 1, modulo the number of write queues.
         (0, Some(1), QueueChoice::Queue(0)),
         (0, Some(3), QueueChoice::Queue(2)),
         (0, Some(5), QueueChoice::Queue(0)),
@@ -121,7 +121,7 @@ fn queue_ids_are_resolved_by_the_table() {
 fn a_message_is_given_up_after_more_tries_than_its_limit() {
     let group = SubscriptionGroupConfig::new("g");
     let table = [
-        // tries, limit of the request, client version, given up
+        // Retries so far, the request's limit, client version, expected.
         (16, None, 477, false),
         (17, None, 477, true),
         (2, Some(1), 477, true),
@@ -164,7 +164,7 @@ fn a_message_waits_for_what_the_table_says() {
     let timer = |due_ms| Ok(Some(Hold::Timer { due_ms }));
     let half = Ok(Some(Hold::Half { group: "pg" }));
     let table = [
-        // configuration, properties, sysFlag, tries; it is 1,000 ms
+        // Configuration, properties, sysFlag, retries so far, expected. The time is 1,000 ms.
         ("", "TAGS=a", 0, 0, Ok(None)),
         ("", "TRAN_MSG=true PGROUP=pg", 0, 0, half),
         ("", "PGROUP=p=g", 4, 0, Err(13)),
@@ -317,7 +317,7 @@ fn a_batch_of_very_many_small_messages_is_too_large_for_the_log() {
     assert_eq!(code(check_stored_bytes(records.into_iter())), 13);
 }
 
-/// A properties text in readable form.
+/// Formats a properties string with printable separators.
 fn readable(properties: &[u8]) -> String {
     String::from_utf8_lossy(properties)
         .replace('\u{1}', "=")
@@ -331,7 +331,7 @@ fn stored_properties_are_the_clients_and_the_brokers() {
         queue: 3,
         hold: None,
     };
-    // No last separator, a mark of POP and a region from elsewhere: as some clients send.
+    // Some clients omit the last separator, or send a stale receipt and another broker's region.
     let client =
         "TAGS\u{1}a\u{2}POP_CK\u{1}x\u{2}MSG_REGION\u{1}far\u{2}UNIQ_KEY\u{1}K\u{2}k\u{1}v";
     assert_eq!(
