@@ -36,7 +36,7 @@ pub enum Refusal {
     },
     /// The leader's disk is nearly full. An operator must free space.
     #[error(
-        "the disk has only {free} bytes left, {reserve} are kept in reserve (diskReserveBytes, diskSpaceWarningLevelRatio)"
+        "the leader's disk is nearly full: {free} bytes are free and {reserve} bytes are reserved (diskReserveBytes, diskSpaceWarningLevelRatio)"
     )]
     DiskFull {
         /// The free space, in bytes.
@@ -46,11 +46,11 @@ pub enum Refusal {
     },
     /// So many replicas have a nearly full disk that no majority can store the write.
     #[error(
-        "the disks of other nodes are nearly full (diskReserveBytes, diskSpaceWarningLevelRatio): no majority can take it"
+        "no majority can store the write, because the disks of other nodes are nearly full (diskReserveBytes, diskSpaceWarningLevelRatio)"
     )]
     ReplicasFull,
     /// The write is larger than a log entry may be.
-    #[error("it takes {bytes} bytes in the log, of at most {limit}")]
+    #[error("the write needs {bytes} bytes in the log, but the limit is {limit}")]
     TooLarge {
         /// The encoded size of the write, in bytes.
         bytes: u64,

@@ -77,7 +77,7 @@ impl ClientResponse {
 
     /// Marks a successful admin response as possibly stale. Returns `None` for other responses.
     pub fn unconfirmed(self) -> Option<ClientResponse> {
-        const REMARK: &str = "no majority confirmed these figures: they may be old";
+        const REMARK: &str = "no majority confirmed these values, so they may be stale";
         let reply = self.into_reply()?;
         (reply.code == response::SUCCESS).then(|| reply.with_remark(REMARK).into())
     }

@@ -30,9 +30,9 @@ use crate::api::{AckStatus, Refusal};
 use crate::config::{AckPolicy, Copies};
 
 /// The time for which the in-sync set is cached.
-const LOOK_AGAIN: Duration = Duration::from_millis(1);
+const CACHE_TTL: Duration = Duration::from_millis(1);
 /// The polling interval for in-sync changes that cause no event, such as an unresponsive replica.
-const WATCH_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of in-sync changes that are kept for status reports.
 const CHANGES_MAX: usize = 8;
 
@@ -69,11 +69,11 @@ pub fn required_acks(
 pub struct Acks {
     group: Group,
     policy: AckPolicy,
-    seen: Mutex<Seen>,
+    cache: Mutex<InSyncCache>,
 }
 
 /// The cached in-sync set and its history.
-struct Seen {
+struct InSyncCache {
     at: Instant,
     in_sync: BTreeSet<NodeId>,
     /// The time at which the in-sync set became too small, if it still is.
@@ -84,8 +84,8 @@ struct Seen {
 
 impl Acks {
     pub fn new(group: Group, policy: AckPolicy) -> Acks {
-        let seen = Seen {
-            at: Instant::now() - LOOK_AGAIN,
+        let cache = InSyncCache {
+            at: Instant::now() - CACHE_TTL,
             in_sync: BTreeSet::new(),
             too_few_since: None,
             changes: VecDeque::new(),
@@ -93,7 +93,7 @@ impl Acks {
         Acks {
             group,
             policy,
-            seen: Mutex::new(seen),
+            cache: Mutex::new(cache),
         }
     }
 
@@ -118,28 +118,28 @@ impl Acks {
 
     /// Returns the in-sync replicas including the leader. The set is empty on other nodes.
     pub fn in_sync(&self) -> BTreeSet<NodeId> {
-        self.look(|seen| seen.in_sync.clone())
+        self.with_cache(|cache| cache.in_sync.clone())
     }
 
-    fn look<T>(&self, then: impl FnOnce(&Seen) -> T) -> T {
-        let mut seen = self.seen.lock();
+    fn with_cache<T>(&self, then: impl FnOnce(&InSyncCache) -> T) -> T {
+        let mut cache = self.cache.lock();
         let now = Instant::now();
-        if now >= seen.at + LOOK_AGAIN {
-            seen.at = now;
-            seen.in_sync = self.group.in_sync(&InSync {
+        if now >= cache.at + CACHE_TTL {
+            cache.at = now;
+            cache.in_sync = self.group.in_sync(&InSync {
                 behind_max: self.policy.behind_max,
                 unreachable_after: self.policy.silent_max,
             });
             // The leader is always in its own in-sync set, so an empty set means another role.
-            let leads = !seen.in_sync.is_empty();
-            let too_few = leads && self.required(seen.in_sync.len()) == RequiredAcks::Refuse;
-            seen.too_few_since = if too_few {
-                seen.too_few_since.or(Some(now))
+            let leads = !cache.in_sync.is_empty();
+            let too_few = leads && self.required(cache.in_sync.len()) == RequiredAcks::Refuse;
+            cache.too_few_since = if too_few {
+                cache.too_few_since.or(Some(now))
             } else {
                 None
             };
         }
-        then(&seen)
+        then(&cache)
     }
 
     /// Checks that enough replicas are in sync to propose a write that waits for replicas.
@@ -151,15 +151,15 @@ impl Acks {
         if !self.policy.is_asked_for {
             return Ok(());
         }
-        let least = self.policy.in_sync_min;
-        self.look(|seen| match seen.too_few_since {
+        let required_min = self.policy.in_sync_min;
+        self.with_cache(|cache| match cache.too_few_since {
             None => Ok(()),
             Some(since) => {
-                let there: Vec<String> = names(&seen.in_sync);
+                let present: Vec<String> = names(&cache.in_sync);
                 let why = format!(
-                    "{} of {least} replicas are in sync ({})",
-                    there.len(),
-                    there.join(", ")
+                    "{} of {required_min} replicas are in sync ({})",
+                    present.len(),
+                    present.join(", ")
                 );
                 Err((Refusal::NoQuorum(why), since.elapsed()))
             }
@@ -197,7 +197,7 @@ impl Acks {
             }
             tokio::select! {
                 Some(node) = copies.next() => { have.insert(node); }
-                () = sleep_until(deadline.min(now + WATCH_EVERY)) => {}
+                () = sleep_until(deadline.min(now + POLL_INTERVAL)) => {}
             }
         }
     }
@@ -215,10 +215,10 @@ impl Acks {
             if leads.await.is_err() {
                 return;
             }
-            sleep(WATCH_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             let now = self.in_sync();
             if now != last && !now.is_empty() {
-                self.tell(&now);
+                self.report_change(&now);
             }
             last = now;
         }
@@ -226,26 +226,28 @@ impl Acks {
 
     /// Returns the latest in-sync changes that this process saw as the leader, oldest first.
     pub fn changes(&self) -> Vec<String> {
-        self.look(|seen| seen.changes.iter().cloned().collect())
+        self.with_cache(|cache| cache.changes.iter().cloned().collect())
     }
 
-    fn tell(&self, now: &BTreeSet<NodeId>) {
+    fn report_change(&self, now: &BTreeSet<NodeId>) {
         let majority = self.majority();
         let writes = match self.required(now.len()) {
             _ if now.len() < majority => "refused".to_string(),
             RequiredAcks::Refuse => "refused".to_string(),
-            RequiredAcks::AllInSync => format!("acknowledged by {}", now.len()),
+            RequiredAcks::AllInSync => format!("acknowledged by {} replica(s)", now.len()),
             RequiredAcks::Copies(copies) if copies.max(majority) > now.len() => {
-                "stored, and answered with SLAVE_NOT_AVAILABLE".to_string()
+                "stored, with status SLAVE_NOT_AVAILABLE".to_string()
             }
-            RequiredAcks::Copies(copies) => format!("acknowledged by {}", copies.max(majority)),
+            RequiredAcks::Copies(copies) => {
+                format!("acknowledged by {} replica(s)", copies.max(majority))
+            }
         };
         let members = self.group.view().borrow().members.clone();
         let gone = members.into_iter().filter(|node| !now.contains(node));
         let gone: Vec<String> = gone
-            .map(|node| format!("{} ({})", NodeName(node), self.why_gone(node)))
+            .map(|node| format!("{} ({})", NodeName(node), self.out_of_sync_reason(node)))
             .collect();
-        let (there, gone) = (
+        let (present, gone) = (
             names(now).join(" "),
             if gone.is_empty() {
                 "none".to_string()
@@ -253,20 +255,20 @@ impl Acks {
                 gone.join(" ")
             },
         );
-        tracing::info!(in_sync = %there, %gone, %writes, "replicas in sync");
+        tracing::info!(in_sync = %present, out_of_sync = %gone, %writes, "replicas in sync");
         let at =
             DateTime::from_timestamp_millis(self.group.env().clock.wall_ms()).unwrap_or_default();
-        let mut seen = self.seen.lock();
-        if seen.changes.len() == CHANGES_MAX {
-            seen.changes.pop_front();
+        let mut cache = self.cache.lock();
+        if cache.changes.len() == CHANGES_MAX {
+            cache.changes.pop_front();
         }
-        seen.changes.push_back(format!(
-            "{} in sync: {there}, gone: {gone}, writes: {writes}",
+        cache.changes.push_back(format!(
+            "{} in sync: {present}, out of sync: {gone}, writes: {writes}",
             at.format("%F %TZ")
         ));
     }
 
-    fn why_gone(&self, node: NodeId) -> String {
+    fn out_of_sync_reason(&self, node: NodeId) -> String {
         match self.group.lag(node) {
             _ if self
                 .group
@@ -276,7 +278,7 @@ impl Acks {
                 "not connected".to_string()
             }
             lag if lag >= self.policy.behind_max => format!("{lag} bytes behind"),
-            _ => "does not answer".to_string(),
+            _ => "not responding".to_string(),
         }
     }
 }

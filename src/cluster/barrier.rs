@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn those_who_wait_share_the_next_work_but_never_one_that_had_begun() {
+    async fn callers_share_the_next_write_but_not_one_that_has_started() {
         let (barrier, done) = (Barrier::default(), AtomicUsize::new(0));
         let pass = |after| {
             let (barrier, done) = (&barrier, &done);
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_gives_up_leaves_the_work_to_the_next() {
+    async fn a_failed_or_cancelled_write_does_not_block_the_next_caller() {
         let barrier = Barrier::default();
         let failed = barrier.pass(async { Err(Refusal::Busy(String::new())) });
         assert!(failed.await.is_err());

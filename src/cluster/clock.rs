@@ -46,12 +46,12 @@ pub struct PeerTime {
 
 /// The source from which a starting node takes log time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Beginning {
+pub(super) enum InitialTime {
     /// A peer knows log time.
-    Told(i64),
+    FromPeer(i64),
     /// No node of a majority knows log time. Holds the median of their system clocks.
-    Anew(i64),
-    AskAgain,
+    FromSystemClocks(i64),
+    Undecided,
 }
 
 impl Clock {
@@ -71,8 +71,12 @@ impl Clock {
             return self.system.wall_ms();
         }
         let boot_ms = self.system.boot_ms();
-        let told = self.store.now_ms() - boot_ms;
-        boot_ms + self.ahead_ms.fetch_max(told, Ordering::Relaxed).max(told)
+        let applied_ahead_ms = self.store.now_ms() - boot_ms;
+        boot_ms
+            + self
+                .ahead_ms
+                .fetch_max(applied_ahead_ms, Ordering::Relaxed)
+                .max(applied_ahead_ms)
     }
 
     /// Returns whether the estimate is initialized, so that entries may be stamped with it.
@@ -99,37 +103,43 @@ impl Clock {
 
     /// Marks the estimate as initialized. Panics if it is called twice.
     pub(super) fn set_known(&self) {
-        self.known.set(()).expect("a node learns the time once");
+        self.known
+            .set(())
+            .expect("the clock is initialized only once");
     }
 
     /// Chooses the initial log time from the peers' responses so far.
-    pub(super) fn begin(&self, leads: bool, voters: usize, others: &[PeerTime]) -> Beginning {
-        begin(leads, voters, self.system.wall_ms(), others)
+    pub(super) fn initial_time(
+        &self,
+        leads: bool,
+        voters: usize,
+        others: &[PeerTime],
+    ) -> InitialTime {
+        initial_time(leads, voters, self.system.wall_ms(), others)
     }
 
     /// Slews the estimate by 1 ms toward the system clock. Returns system time minus log time, in
     /// ms.
     pub(super) fn adjust(&self) -> i64 {
-        let wrong_ms = self.system.wall_ms() - self.now_ms();
-        self.ahead_ms
-            .fetch_add(wrong_ms.signum(), Ordering::Relaxed);
-        wrong_ms
+        let skew_ms = self.system.wall_ms() - self.now_ms();
+        self.ahead_ms.fetch_add(skew_ms.signum(), Ordering::Relaxed);
+        skew_ms
     }
 }
 
 /// Chooses the initial log time. Only the leader falls back to system clocks, so the group gets a
 /// single new time.
-fn begin(leads: bool, voters: usize, wall_ms: i64, others: &[PeerTime]) -> Beginning {
-    if let Some(told) = others.iter().filter_map(|other| other.state_ms).max() {
-        return Beginning::Told(told);
+fn initial_time(leads: bool, voters: usize, wall_ms: i64, others: &[PeerTime]) -> InitialTime {
+    if let Some(known_ms) = others.iter().filter_map(|other| other.state_ms).max() {
+        return InitialTime::FromPeer(known_ms);
     }
     let mut walls: Vec<i64> = others.iter().map(|other| other.wall_ms).collect();
     walls.push(wall_ms);
     if !leads || walls.len() <= voters / 2 {
-        return Beginning::AskAgain;
+        return InitialTime::Undecided;
     }
     walls.sort_unstable();
-    Beginning::Anew(walls[(walls.len() - 1) / 2])
+    InitialTime::FromSystemClocks(walls[(walls.len() - 1) / 2])
 }
 
 #[cfg(test)]
@@ -137,8 +147,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_begins_with_what_the_group_knows() {
-        let told = |state_ms| PeerTime {
+    fn a_starting_node_prefers_a_peers_log_time_to_system_clocks() {
+        let running = |state_ms| PeerTime {
             state_ms: Some(state_ms),
             wall_ms: 9_000,
         };
@@ -148,30 +158,50 @@ mod tests {
         };
         let table: [(_, _, &[PeerTime], _); 9] = [
             // Is leader, voters, peer responses, expected. The local system time is 500.
-            (true, 1, &[], Beginning::Anew(500)),
-            (true, 3, &[], Beginning::AskAgain),
-            (true, 3, &[restarted(900)], Beginning::Anew(500)),
-            (true, 3, &[restarted(100)], Beginning::Anew(100)),
+            (true, 1, &[], InitialTime::FromSystemClocks(500)),
+            (true, 3, &[], InitialTime::Undecided),
+            (
+                true,
+                3,
+                &[restarted(900)],
+                InitialTime::FromSystemClocks(500),
+            ),
+            (
+                true,
+                3,
+                &[restarted(100)],
+                InitialTime::FromSystemClocks(100),
+            ),
             (
                 true,
                 3,
                 &[restarted(900), restarted(700)],
-                Beginning::Anew(700),
+                InitialTime::FromSystemClocks(700),
             ),
-            (true, 3, &[told(50)], Beginning::Told(50)),
+            (true, 3, &[running(50)], InitialTime::FromPeer(50)),
             (
                 false,
                 3,
                 &[restarted(900), restarted(700)],
-                Beginning::AskAgain,
+                InitialTime::Undecided,
             ),
-            (false, 3, &[restarted(900), told(50)], Beginning::Told(50)),
-            (false, 3, &[told(60), told(50)], Beginning::Told(60)),
+            (
+                false,
+                3,
+                &[restarted(900), running(50)],
+                InitialTime::FromPeer(50),
+            ),
+            (
+                false,
+                3,
+                &[running(60), running(50)],
+                InitialTime::FromPeer(60),
+            ),
         ];
-        for (leads, voters, others, beginning) in table {
+        for (leads, voters, others, expected) in table {
             assert_eq!(
-                begin(leads, voters, 500, others),
-                beginning,
+                initial_time(leads, voters, 500, others),
+                expected,
                 "{leads} {voters} {others:?}"
             );
         }

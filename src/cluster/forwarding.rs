@@ -25,20 +25,20 @@ const FORWARDED_MAX: usize = 10_000;
 const FORWARDED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The maximum number of forwarded long polls, and the maximum size of each. Together they use at
 /// most half of a peer link's calls and a quarter of its bytes, which leaves capacity for writes.
-const HELD_MAX: usize = CALLS_PER_LINK / 2;
-const HELD_FRAME_BYTES_MAX: usize = 16 * 1024;
+const LONG_POLLS_MAX: usize = CALLS_PER_LINK / 2;
+const LONG_POLL_REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// The grace period in which a former leader may still respond to forwarded requests.
-const LAST_ANSWERS: Duration = Duration::from_millis(200);
+const FORMER_LEADER_GRACE: Duration = Duration::from_millis(200);
 /// A peer that has been disconnected for this long is skipped when all nodes are queried.
-const SILENT_AFTER: Duration = Duration::from_millis(300);
+const UNREACHABLE_AFTER: Duration = Duration::from_millis(300);
 /// The part of a call's timeout that is reserved for the response to travel back.
-pub(super) const WAY_BACK: Duration = Duration::from_millis(100);
+pub(super) const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
 pub(super) struct Forwarding {
     group: Group,
     requests: AtomicUsize,
     bytes: AtomicUsize,
-    held: Arc<Semaphore>,
+    long_polls: Arc<Semaphore>,
     /// The highest applied index that a peer reported with a read response for a client of this
     /// node. Later local reads must reflect at least this index.
     monotonic_read_index: AtomicU64,
@@ -65,7 +65,7 @@ impl Forwarding {
             group,
             requests: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
-            held: Arc::new(Semaphore::new(HELD_MAX)),
+            long_polls: Arc::new(Semaphore::new(LONG_POLLS_MAX)),
             monotonic_read_index: AtomicU64::new(0),
         }
     }
@@ -84,15 +84,15 @@ impl Forwarding {
         if requests < FORWARDED_MAX && waiting < FORWARDED_BYTES_MAX {
             return Ok(permit);
         }
-        let why = "too many requests wait for the leader";
+        let why = "too many requests are waiting for the leader";
         Err(Refusal::Busy(why.to_string()))
     }
 
     /// Returns a permit for a long poll at the leader, unless the request is too large or the limit
     /// is reached.
-    pub fn hold(&self, request: &Request) -> Option<OwnedSemaphorePermit> {
-        let fits = request.wire_bytes <= HELD_FRAME_BYTES_MAX;
-        fits.then(|| self.held.clone().try_acquire_owned().ok())
+    pub fn admit_long_poll(&self, request: &Request) -> Option<OwnedSemaphorePermit> {
+        let fits = request.wire_bytes <= LONG_POLL_REQUEST_BYTES_MAX;
+        fits.then(|| self.long_polls.clone().try_acquire_owned().ok())
             .flatten()
     }
 
@@ -110,24 +110,26 @@ impl Forwarding {
         give_up: Instant,
     ) -> Result<Option<(Outcome, u64)>, CallError> {
         let left = give_up.saturating_duration_since(Instant::now());
-        if left <= WAY_BACK {
-            return Err(CallError::NotSent("no time was left".to_string()));
+        if left <= RESPONSE_MARGIN {
+            return Err(CallError::NotSent(
+                "the request timed out before it was forwarded".to_string(),
+            ));
         }
         let forwarded = Forwarded {
             caller: request.caller,
             id: request.id,
             is_retry: request.is_retry,
             was_delayed: request.was_delayed,
-            budget_ms: (left - WAY_BACK).as_millis() as u32,
+            budget_ms: (left - RESPONSE_MARGIN).as_millis() as u32,
         };
-        let asked = PeerRequest::Forward(&request.body, forwarded).encode();
-        if let Err(too_large) = check_size(&asked) {
+        let call = PeerRequest::Forward(&request.body, forwarded).encode();
+        if let Err(too_large) = check_size(&call) {
             return Ok(Some((Err(too_large), self.monotonic_read_index())));
         }
-        match PeerAnswer::decode(self.group.call(node, asked, left).await?) {
+        match PeerAnswer::decode(self.group.call(node, call, left).await?) {
             Ok(PeerAnswer::Served { applied, outcome }) => Ok(Some((outcome, applied))),
             Ok(PeerAnswer::Lost) => {
-                let why = "it lost the leadership before the outcome was known";
+                let why = "the node lost leadership before the outcome was known";
                 Err(CallError::NoAnswer(why.to_string()))
             }
             Ok(_) => Ok(None),
@@ -159,7 +161,7 @@ impl Forwarding {
             }
             // After a leadership transfer, the old leader still completes the requests that it
             // accepted. This node's view may also have been stale.
-            sleep(LAST_ANSWERS).await;
+            sleep(FORMER_LEADER_GRACE).await;
             if other(&view.borrow()) {
                 return;
             }
@@ -172,31 +174,31 @@ impl Forwarding {
         // The node's own requests bypass the limits, so client overload cannot make peers look
         // down.
         let permit = (request.caller.principal != Principal::Node).then(|| self.admit(request));
-        let Ok(_ticket) = permit.transpose() else {
+        let Ok(_permit) = permit.transpose() else {
             return Vec::new();
         };
         // Skip unreachable peers, or every query would wait for the full timeout.
-        let silent = self.group.unreachable_peers(SILENT_AFTER);
-        let asked = self.group.others().into_iter();
-        let asked = asked.filter(|node| !silent.contains(node));
-        let asked = asked.map(|node| self.ask(node, request, give_up));
-        let replies = join_all(asked).await.into_iter();
+        let unreachable = self.group.unreachable_peers(UNREACHABLE_AFTER);
+        let peers = self.group.others().into_iter();
+        let peers = peers.filter(|node| !unreachable.contains(node));
+        let calls = peers.map(|node| self.ask(node, request, give_up));
+        let replies = join_all(calls).await.into_iter();
         replies.filter_map(|reply| Some(reply.ok()??.0)).collect()
     }
 
     /// Offers a request to one reachable peer at a time, so that it is executed at most once.
     /// Returns the outcome from the first peer that serves it.
-    pub async fn ask_in_turn(
+    pub async fn ask_sequentially(
         self: &Arc<Self>,
         request: &Request,
     ) -> Result<Option<Outcome>, Refusal> {
-        let _ticket = self.admit(request)?;
-        let silent = self.group.unreachable_peers(SILENT_AFTER);
+        let _permit = self.admit(request)?;
+        let unreachable = self.group.unreachable_peers(UNREACHABLE_AFTER);
         for node in self
             .group
             .others()
             .into_iter()
-            .filter(|node| !silent.contains(node))
+            .filter(|node| !unreachable.contains(node))
         {
             match self.ask(node, request, request.deadline).await {
                 Ok(Some((outcome, _))) => return Ok(Some(outcome)),
@@ -212,8 +214,8 @@ impl Forwarding {
 
     /// Queries the clocks of a peer. Returns `None` if there is no valid response within `within`.
     pub async fn ask_time(&self, node: NodeId, within: Duration) -> Option<PeerTime> {
-        let asked = PeerRequest::Time.encode();
-        let answer = self.group.call(node, asked, within).await.ok()?;
+        let call = PeerRequest::Time.encode();
+        let answer = self.group.call(node, call, within).await.ok()?;
         match PeerAnswer::decode(answer) {
             Ok(PeerAnswer::Time(time)) => Some(time),
             _ => None,
@@ -227,12 +229,12 @@ impl Forwarding {
         command: &Command,
         deadline: Instant,
     ) -> Result<u64, Refusal> {
-        let asked = PeerRequest::Write(command).encode();
-        check_size(&asked)?;
+        let call = PeerRequest::Write(command).encode();
+        check_size(&call)?;
         let left = deadline.saturating_duration_since(Instant::now());
         let answer = tokio::select! {
             biased;
-            answer = self.group.call(leader, asked, left) => answer,
+            answer = self.group.call(leader, call, left) => answer,
             () = self.replaced(leader) => Err(replaced()),
         };
         match answer.map(PeerAnswer::decode) {
@@ -248,7 +250,7 @@ impl Forwarding {
 
     /// Raises the monotonic read index. Must be called before a client receives a peer's response
     /// that reflects the log up to `applied`.
-    pub fn showed(&self, applied: u64) {
+    pub fn raise_monotonic_read_index(&self, applied: u64) {
         self.monotonic_read_index
             .fetch_max(applied, Ordering::AcqRel);
     }
@@ -264,7 +266,7 @@ impl Forwarding {
 }
 
 fn replaced() -> CallError {
-    CallError::NoAnswer("another node leads now".to_string())
+    CallError::NoAnswer("another node has become the leader".to_string())
 }
 
 /// Refuses a request that is larger than the peer link accepts.

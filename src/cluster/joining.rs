@@ -10,39 +10,39 @@ use futures_util::stream::FuturesUnordered;
 use quorumlog_raft::{Role, epoch_of};
 use tokio::time::{Instant, sleep};
 
-use super::clock::Beginning;
+use super::clock::InitialTime;
 use super::request::REPLY_WITHIN;
 use super::{Cluster, wait_for_change};
 use crate::store::Command;
 
-const TRY_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The timeout of a time query to a peer.
-const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval at which log time is slewed by 1 ms toward the system clock.
-const ADJUST_EVERY: Duration = Duration::from_secs(1);
+const SLEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The difference between log time and the system clock above which a warning is logged.
-const APART_MS: i64 = 5_000;
+const SKEW_WARNING_MS: i64 = 5_000;
 
 /// Performs the startup steps, and then keeps slewing the clock. Never returns.
 pub async fn run(cluster: Cluster) {
     let mut view = cluster.group.view();
     while !learn_time(&cluster).await {
-        wait_for_change(&mut view, TRY_AGAIN).await;
+        wait_for_change(&mut view, RETRY_DELAY).await;
     }
     while !begin_epoch(&cluster).await {
-        wait_for_change(&mut view, TRY_AGAIN).await;
+        wait_for_change(&mut view, RETRY_DELAY).await;
     }
     cluster.clock.set_known();
     tokio::spawn(open_session(cluster.clone()));
-    let mut was_apart = false;
+    let mut was_skewed = false;
     loop {
-        sleep(ADJUST_EVERY).await;
+        sleep(SLEW_INTERVAL).await;
         let behind_ms = cluster.clock.adjust();
-        let is_apart = behind_ms.abs() > APART_MS;
-        if !std::mem::replace(&mut was_apart, is_apart) && is_apart {
+        let is_skewed = behind_ms.abs() > SKEW_WARNING_MS;
+        if !std::mem::replace(&mut was_skewed, is_skewed) && is_skewed {
             tracing::warn!(
                 behind_ms,
-                "the group's clock and this machine's differ: timers and invisible times go by the group's (docs/protocol.md, Clocks)"
+                "the group's replicated clock differs from this machine's system clock; timers and invisible times follow the group's clock (docs/durability.md#clocks)"
             );
         }
     }
@@ -82,23 +82,23 @@ async fn learn_time(cluster: &Cluster) -> bool {
     let others = cluster.group.others().into_iter();
     // Learners do not count toward a majority.
     let others = others.filter(|node| voters.len() <= 1 || voters.contains(node));
-    let asked = others.map(|node| forwarding.ask_time(node, ANSWER_WITHIN));
-    let mut asked: FuturesUnordered<_> = asked.collect();
+    let queries = others.map(|node| forwarding.ask_time(node, QUERY_TIMEOUT));
+    let mut queries: FuturesUnordered<_> = queries.collect();
     let mut others = Vec::new();
     loop {
-        match cluster.clock.begin(leads, voters.len(), &others) {
-            Beginning::Told(now_ms) => {
+        match cluster.clock.initial_time(leads, voters.len(), &others) {
+            InitialTime::FromPeer(now_ms) => {
                 cluster.clock.set(now_ms);
                 return true;
             }
-            Beginning::Anew(now_ms) => {
+            InitialTime::FromSystemClocks(now_ms) => {
                 cluster.clock.set(now_ms);
                 // Log time may have jumped, so renew all locks before any of them can expire.
                 let deadline = Instant::now() + REPLY_WITHIN;
                 let renewed = cluster.proposer.command(deadline, &Command::RenewLocks);
                 return renewed.await.is_ok();
             }
-            Beginning::AskAgain => match asked.next().await {
+            InitialTime::Undecided => match queries.next().await {
                 Some(answer) => others.extend(answer),
                 None => return false,
             },
@@ -124,7 +124,7 @@ async fn open_session(cluster: Cluster) {
         }
         // If the local state lagged, `replaces` named an outdated session and had no effect.
         if written.is_err() || !is_open() {
-            sleep(TRY_AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
     cluster.session.opened(id);

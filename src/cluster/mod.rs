@@ -35,25 +35,25 @@ use self::clock::Clock;
 use self::forwarding::Forwarding;
 use self::proposer::Proposer;
 use self::request::Request;
-use self::session::{OpenNumber, Session};
+use self::session::{OpenSequenceNumber, Session};
 use self::stats::Stats;
 use crate::api::{Caller, ClientRequest, ClientResponse, Refusal};
 use crate::config::Config;
 use crate::store::{Command, Store};
 
 /// The polling intervals for this node's [`Freshness`]: normally, and while it is uncertain.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
-const CHECK_AGAIN: Duration = Duration::from_millis(20);
+const FRESHNESS_INTERVAL: Duration = Duration::from_secs(1);
+const UNCERTAIN_INTERVAL: Duration = Duration::from_millis(20);
 /// Requests stop waiting for a leader once a majority has been unreachable for this long.
 const LOST_AFTER: Duration = Duration::from_secs(1);
 /// The timeout of a query to all peers.
-const OTHERS_WITHIN: Duration = Duration::from_millis(500);
+const PEER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 /// The delay before a refused command is retried.
-const WRITE_AGAIN: Duration = Duration::from_millis(50);
+const WRITE_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The time that a local read waits for this node to reach the monotonic read index, and the time
 /// for which reads skip that wait after it has timed out.
-const CATCH_UP_WITHIN: Duration = Duration::from_millis(500);
-const LAG_FOR: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+const CATCH_UP_BACKOFF: Duration = Duration::from_secs(2);
 
 /// A handle to this node's Raft group and peers, for handlers and background tasks.
 #[derive(Clone)]
@@ -98,10 +98,10 @@ impl Cluster {
         let time = clock.clone();
         let acks = Arc::new(Acks::new(group.clone(), config.acks));
         tokio::spawn(acks.clone().watch());
-        let asked = config.acks.is_asked_for.then(|| acks.clone());
+        let policy = config.acks.is_asked_for.then(|| acks.clone());
         let now_ms = Box::new(move || time.now_ms());
         let cluster = Cluster {
-            proposer: Proposer::new(group.clone(), now_ms, asked),
+            proposer: Proposer::new(group.clone(), now_ms, policy),
             acks,
             stats: Arc::default(),
             clock,
@@ -142,7 +142,7 @@ impl Cluster {
     ///
     /// Returns the refusal that a send would receive from the Raft group or the acknowledgement
     /// policy.
-    pub fn takes_sends(&self) -> Result<(), Refusal> {
+    pub fn check_accepts_sends(&self) -> Result<(), Refusal> {
         self.gate(WriteKind::Messages)?;
         self.acks.check().map_err(|(refusal, _)| refusal)
     }
@@ -152,7 +152,7 @@ impl Cluster {
     pub fn can_write(&self) -> bool {
         let leader = self.group.view().borrow().leader;
         match leader {
-            Some(leader) if leader == self.node() => self.takes_sends().is_ok(),
+            Some(leader) if leader == self.node() => self.check_accepts_sends().is_ok(),
             Some(leader) => !self
                 .group
                 .unreachable_peers(Duration::from_nanos(1))
@@ -197,7 +197,8 @@ impl Cluster {
             };
             match written {
                 Err(refusal) if refusal.is_retryable() && Instant::now() < deadline => {
-                    wait_for_change(&mut view, WRITE_AGAIN.min(deadline - Instant::now())).await;
+                    wait_for_change(&mut view, WRITE_RETRY_DELAY.min(deadline - Instant::now()))
+                        .await;
                 }
                 written => return written,
             }
@@ -222,7 +223,11 @@ impl Cluster {
                     Err(Refusal::Unknown(_)) if !left().is_zero() => {}
                     Err(refusal) => return Err(refusal),
                     Ok(applied) if self.group.wait_applied(applied, left()).await => return Ok(()),
-                    Ok(_) => return Err(Refusal::Busy("this node is behind".to_string())),
+                    Ok(_) => {
+                        return Err(Refusal::Busy(
+                            "this node has not caught up with the leader".to_string(),
+                        ));
+                    }
                 }
             }
         };
@@ -231,14 +236,14 @@ impl Cluster {
                 "no majority answered in time".to_string(),
             ))
         };
-        let settled = timeout_at(deadline, self.barrier.pass(write)).await;
-        settled.unwrap_or_else(late)
+        let result = timeout_at(deadline, self.barrier.pass(write)).await;
+        result.unwrap_or_else(late)
     }
 
     /// Sends a request to all reachable peers, and returns the responses that arrive within 500 ms.
     /// Refusals are omitted.
     pub async fn ask_others(&self, request: &Request) -> Vec<ClientResponse> {
-        let outcomes = (self.forwarding).ask_others(request, Instant::now() + OTHERS_WITHIN);
+        let outcomes = (self.forwarding).ask_others(request, Instant::now() + PEER_QUERY_TIMEOUT);
         outcomes.await.into_iter().flatten().collect()
     }
 
@@ -249,7 +254,7 @@ impl Cluster {
     }
 
     /// Assigns a sequence number to a send whose response is due within `time_limit`.
-    fn number_send(&self, time_limit: Duration) -> Option<OpenNumber> {
+    fn next_sequence_number(&self, time_limit: Duration) -> Option<OpenSequenceNumber> {
         self.session.number(self.clock.now_ms(), time_limit)
     }
 
@@ -267,8 +272,8 @@ impl Cluster {
 
     /// Returns whether this node has been unable to reach a majority of the voters for a second.
     pub fn has_lost_majority(&self) -> bool {
-        let silent = self.group.unreachable_peers(LOST_AFTER);
-        leave_no_majority(&silent, &self.group.view().borrow().voters)
+        let unreachable = self.group.unreachable_peers(LOST_AFTER);
+        leave_no_majority(&unreachable, &self.group.view().borrow().voters)
     }
 
     /// Returns whether so many voters are known to be stopped that no leader can exist. A
@@ -287,18 +292,18 @@ impl Cluster {
 
     /// Waits briefly for this node to reach the monotonic read index, and returns whether it did.
     ///
-    /// After a timeout, calls fail immediately for [`LAG_FOR`], because a follower can lag for a
+    /// After a timeout, calls fail immediately for [`CATCH_UP_BACKOFF`], because a follower can lag for a
     /// long time, for example with a full disk.
     async fn catches_up(&self) -> bool {
         if self.lag.is_recent() {
             return false;
         }
         let index = self.forwarding.monotonic_read_index();
-        let level = self.group.wait_applied(index, CATCH_UP_WITHIN).await;
-        if !level {
+        let caught_up = self.group.wait_applied(index, CATCH_UP_TIMEOUT).await;
+        if !caught_up {
             self.lag.begin();
         }
-        level
+        caught_up
     }
 
     /// Returns whether this node's state is current.
@@ -323,7 +328,7 @@ impl Cluster {
         loop {
             match self.freshness() {
                 Freshness::Current => return true,
-                Freshness::Uncertain if Instant::now() < until => sleep(CHECK_AGAIN).await,
+                Freshness::Uncertain if Instant::now() < until => sleep(UNCERTAIN_INTERVAL).await,
                 Freshness::Uncertain | Freshness::NotServing => return false,
             }
         }
@@ -345,7 +350,7 @@ struct Lag(Mutex<Option<Instant>>);
 impl Lag {
     fn is_recent(&self) -> bool {
         let seen = *self.0.lock();
-        seen.is_some_and(|at| at.elapsed() < LAG_FOR)
+        seen.is_some_and(|at| at.elapsed() < CATCH_UP_BACKOFF)
     }
 
     fn begin(&self) {
@@ -367,13 +372,13 @@ async fn watch_freshness(cluster: Cluster, outdated: watch::Sender<bool>) {
         }
         let over = match freshness {
             Freshness::Current => false,
-            Freshness::Uncertain => now - *uncertain_since.get_or_insert(now) >= CHECK_EVERY,
+            Freshness::Uncertain => now - *uncertain_since.get_or_insert(now) >= FRESHNESS_INTERVAL,
             Freshness::NotServing => true,
         };
         outdated.send_if_modified(|before| std::mem::replace(before, over) != over);
         let pause = match freshness {
-            Freshness::Uncertain => CHECK_AGAIN,
-            Freshness::Current | Freshness::NotServing => CHECK_EVERY,
+            Freshness::Uncertain => UNCERTAIN_INTERVAL,
+            Freshness::Current | Freshness::NotServing => FRESHNESS_INTERVAL,
         };
         wait_for_change(&mut view, pause).await;
     }

@@ -33,11 +33,11 @@ const BATCH_BYTES: usize = 256 * 1024;
 const BATCH_WRITES: usize = 1024;
 /// The maximum encoded size of one write, which fits into any batch that is not full. A larger
 /// write is refused individually, because the log would reject its whole batch.
-const WRITE_ROOM: usize = MAX_PAYLOAD_BYTES - BATCH_BYTES;
+const ENCODED_WRITE_BYTES_MAX: usize = MAX_PAYLOAD_BYTES - BATCH_BYTES;
 /// The maximum size of the records of one send, in bytes. The send handler checks this limit so
 /// that it can return a specific error.
 pub const WRITE_BYTES_MAX: usize = 17 * 1024 * 1024;
-const _: () = assert!(WRITE_BYTES_MAX < WRITE_ROOM);
+const _: () = assert!(WRITE_BYTES_MAX < ENCODED_WRITE_BYTES_MAX);
 /// The maximum number of bytes that wait to be proposed. Further writes are refused as busy.
 const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
@@ -55,7 +55,7 @@ trait Log: Send + Sync + 'static {
 /// Returns log time, in ms since the Unix epoch.
 pub type NowMs = Box<dyn Fn() -> i64 + Send + Sync>;
 type Outcome = BoxFuture<'static, Result<Done, ProposeError>>;
-type Tell = Box<dyn FnOnce(Result<Written, Refusal>) + Send>;
+type Callback = Box<dyn FnOnce(Result<Written, Refusal>) + Send>;
 
 /// The outcome of an applied write, with its replication status.
 pub struct Written {
@@ -92,7 +92,7 @@ struct Shared {
     commits: OnceLock<Histogram>,
     /// Makes the next batch fail as if this node had lost leadership.
     #[cfg(test)]
-    loses_lead: std::sync::atomic::AtomicBool,
+    loses_leadership: std::sync::atomic::AtomicBool,
 }
 
 /// The writes that wait to be proposed. New writes join the last batch; the driver takes the first.
@@ -119,7 +119,7 @@ struct Queued {
     deadline: Instant,
     /// Whether the acknowledgement policy applies to the write.
     waits: bool,
-    done: Tell,
+    done: Callback,
 }
 
 impl Queue {
@@ -134,12 +134,12 @@ impl Queue {
 
     /// Returns whether the limit on entries in flight permits proposing the next batch.
     fn may_propose(&self) -> bool {
-        let places = if self.full.is_empty() {
+        let limit = if self.full.is_empty() {
             IN_FLIGHT_MAX
         } else {
             FULL_IN_FLIGHT_MAX
         };
-        self.in_flight < places
+        self.in_flight < limit
     }
 
     /// Takes the batch to propose next.
@@ -169,8 +169,8 @@ impl Batch {
     }
 
     fn write_kind(&self) -> WriteKind {
-        let weights = self.writes.iter().map(|write| write.write_kind);
-        weights.max().expect("a batch has at least one write")
+        let kinds = self.writes.iter().map(|write| write.write_kind);
+        kinds.max().expect("a batch has at least one write")
     }
 }
 
@@ -189,7 +189,7 @@ impl Proposer {
             driver: Notify::new(),
             commits: OnceLock::new(),
             #[cfg(test)]
-            loses_lead: Default::default(),
+            loses_leadership: Default::default(),
         });
         tokio::spawn(drive(shared.clone()));
         Proposer { shared }
@@ -258,14 +258,14 @@ impl Proposer {
         done: impl FnOnce(K, Result<Written, Refusal>) + Send + 'static,
     ) {
         if deadline <= Instant::now() {
-            let why = "no time was left to replicate it";
+            let why = "the request timed out before the write was proposed";
             return done(kept, Err(Refusal::NoQuorum(why.to_string())));
         }
         let mut queue = self.shared.lock();
         if queue.waiting_bytes > WAITING_BYTES_MAX {
             drop(queue);
             let why = format!(
-                "the write queue is full: more than {WAITING_BYTES_MAX} bytes wait to be replicated"
+                "the write queue is full: more than {WAITING_BYTES_MAX} bytes are waiting to be replicated"
             );
             return done(kept, Err(Refusal::Busy(why)));
         }
@@ -276,12 +276,16 @@ impl Proposer {
         let before = queue.builder.len();
         let writes = queue.builder.units();
         encode(&kept, &mut queue.builder);
-        assert_eq!(queue.builder.units(), writes + 1, "one call is one write");
+        assert_eq!(
+            queue.builder.units(),
+            writes + 1,
+            "`encode` must append one write"
+        );
         let bytes = queue.builder.len() - before;
-        if bytes > WRITE_ROOM {
+        if bytes > ENCODED_WRITE_BYTES_MAX {
             queue.builder.take_back(before);
             drop(queue);
-            let (bytes, limit) = (bytes as u64, WRITE_ROOM as u64);
+            let (bytes, limit) = (bytes as u64, ENCODED_WRITE_BYTES_MAX as u64);
             return done(kept, Err(Refusal::TooLarge { bytes, limit }));
         }
         queue.waiting_bytes += bytes;
@@ -304,17 +308,19 @@ impl Proposer {
 
     /// Simulates one loss of leadership between the leader check and the proposal.
     #[cfg(test)]
-    pub(crate) fn lose_lead(&self) {
+    pub(crate) fn lose_leadership_once(&self) {
         let shared = &self.shared;
         shared
-            .loses_lead
+            .loses_leadership
             .store(true, std::sync::atomic::Ordering::SeqCst);
     }
 
     #[cfg(test)]
-    pub(crate) fn has_lost_lead(&self) -> bool {
+    pub(crate) fn has_lost_leadership(&self) -> bool {
         let shared = &self.shared;
-        !shared.loses_lead.load(std::sync::atomic::Ordering::SeqCst)
+        !shared
+            .loses_leadership
+            .load(std::sync::atomic::Ordering::SeqCst)
     }
 
     /// Queues a command and returns a future for its outcome. The command is queued before this
@@ -324,7 +330,7 @@ impl Proposer {
         deadline: Instant,
         command: &Command,
     ) -> impl Future<Output = Result<CommandOutcome, Refusal>> + Send + use<> {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let encode = |(): &(), entry: &mut EntryBuilder| entry.push_command(command);
         self.put(
             WriteKind::State,
@@ -333,14 +339,14 @@ impl Proposer {
             encode,
             move |(), outcome| {
                 // The caller may have dropped the future.
-                let _ = tell.send(outcome);
+                let _ = sender.send(outcome);
             },
         );
         async move {
-            match told.await {
+            match receiver.await {
                 Ok(Ok(WriteOutcome::Command(outcome))) => Ok(outcome),
                 Ok(Ok(other)) => Err(Refusal::Unknown(format!(
-                    "a command had the outcome of something else: {other:?}"
+                    "a command had an unexpected outcome: {other:?}"
                 ))),
                 Ok(Err(error)) => Err(error),
                 Err(_) => Err(Refusal::Unknown("this node is stopping".to_string())),
@@ -381,7 +387,7 @@ async fn drive(shared: Arc<Shared>) {
         };
         #[cfg(test)]
         if shared
-            .loses_lead
+            .loses_leadership
             .swap(false, std::sync::atomic::Ordering::SeqCst)
         {
             shared.lock().in_flight -= 1;
@@ -399,7 +405,7 @@ async fn drive(shared: Arc<Shared>) {
         };
         match proposed {
             Some(Ok(outcome)) => {
-                tokio::spawn(settle(shared.clone(), outcome, batch.writes, begun));
+                tokio::spawn(complete_entry(shared.clone(), outcome, batch.writes, begun));
             }
             Some(Err(error)) => {
                 shared.lock().in_flight -= 1;
@@ -430,7 +436,7 @@ fn refuse_late(shared: &Shared) {
 }
 
 fn refuse_as_late(writes: Vec<Queued>) {
-    let why = "it waited too long behind entries that are not committed";
+    let why = "the write timed out while it was queued behind uncommitted entries";
     fail(writes, &Refusal::NoQuorum(why.to_string()));
 }
 
@@ -445,7 +451,12 @@ fn fail(writes: Vec<Queued>, error: &Refusal) {
 ///
 /// A write whose deadline passes first receives an unknown outcome. The entry counts as in flight
 /// until its result is known.
-async fn settle(shared: Arc<Shared>, mut outcome: Outcome, writes: Vec<Queued>, begun: Instant) {
+async fn complete_entry(
+    shared: Arc<Shared>,
+    mut outcome: Outcome,
+    writes: Vec<Queued>,
+    begun: Instant,
+) {
     let mut writes: Vec<Option<Queued>> = writes.into_iter().map(Some).collect();
     let result = loop {
         let deadline = writes.iter().flatten().map(|write| write.deadline).min();
@@ -458,7 +469,7 @@ async fn settle(shared: Arc<Shared>, mut outcome: Outcome, writes: Vec<Queued>, 
                         let now = Instant::now();
                         for write in writes.iter_mut() {
                             if let Some(write) = write.take_if(|write| write.deadline <= now) {
-                                let why = "no majority confirmed it in time".to_string();
+                                let why = "no majority confirmed the write in time".to_string();
                                 (write.done)(Err(if sabotage::on(Sabotage::LateRefused) {
         // Fault injection: refuses a write that may still be committed.
         Refusal::NoQuorum(why)
@@ -497,8 +508,8 @@ async fn settle(shared: Arc<Shared>, mut outcome: Outcome, writes: Vec<Queued>, 
         let is_over = acknowledged != AckStatus::SlaveTimeout;
         let now = Instant::now();
         let ended = |write: &mut Queued| is_over || until(write) <= now;
-        let told = waiting.iter_mut().map(|write| write.take_if(ended));
-        deliver(&done.result, told.collect(), acknowledged);
+        let ended_writes = waiting.iter_mut().map(|write| write.take_if(ended));
+        deliver(&done.result, ended_writes.collect(), acknowledged);
     }
 }
 

@@ -24,7 +24,7 @@ use super::Cluster;
 use super::endpoint::{Endpoint, Endpoints, Handler, Placement};
 use super::forwarding::Permit;
 use super::request::{PeerReply, ReplyTo, Request};
-use super::session::OpenNumber;
+use super::session::OpenSequenceNumber;
 use super::stats::Stats;
 use crate::api::{ClientResponse, Outcome, Refusal};
 
@@ -46,7 +46,7 @@ pub struct Router<N: 'static> {
 struct HeldWrites<N: 'static> {
     waiting: VecDeque<Box<Pending<N>>>,
     /// Whether a task is draining the queue.
-    attended: bool,
+    draining: bool,
 }
 
 /// A request in progress. It is boxed because it moves between queues and tasks.
@@ -58,7 +58,7 @@ struct Pending<N: 'static> {
     /// The request's share of the forwarding limits, once it waits or is forwarded.
     permit: Option<Permit>,
     /// Keeps the sequence number of a local client's send open until the request ends.
-    _number: Option<OpenNumber>,
+    _sequence_number: Option<OpenSequenceNumber>,
 }
 
 /// The way in which a request ended.
@@ -67,9 +67,9 @@ enum Served {
     /// The outcome that another node returned. It is final, and that node has counted it.
     Elsewhere(Outcome),
     /// A peer forwarded the request, and this node cannot serve it.
-    HandedBack,
+    ReturnedToPeer,
     /// The client disconnected.
-    Nobody,
+    ClientGone,
 }
 
 /// The result of one attempt to forward a request.
@@ -96,7 +96,7 @@ impl<N: Send + Sync> Router<N> {
             write_hold,
             held_writes: Mutex::new(HeldWrites {
                 waiting: VecDeque::new(),
-                attended: false,
+                draining: false,
             }),
         })
     }
@@ -122,17 +122,17 @@ impl<N: Send + Sync> Router<N> {
             request.deadline = request.arrived + endpoint.time_limit;
         }
         let mut pending = Box::new(Pending {
-            _number: None,
+            _sequence_number: None,
             router: self.clone(),
             endpoint,
             request,
             reply_to,
             permit: None,
         });
-        pending.take_number(endpoint.time_limit);
+        pending.assign_sequence_number(endpoint.time_limit);
         match (&endpoint.handler, endpoint.placement) {
             // Queue behind the held writes, so that this write cannot overtake them.
-            (_, Placement::Write(_)) if self.held_writes().attended => {
+            (_, Placement::Write(_)) if self.held_writes().draining => {
                 pending.detached().hold(no_leader());
             }
             (Handler::Write(prepare, _), Placement::Write(_))
@@ -182,7 +182,7 @@ impl<N: Send + Sync> Pending<N> {
     }
 
     /// Returns whether this is a local client's send that has no sequence number yet.
-    fn lacks_number(&self) -> bool {
+    fn lacks_sequence_number(&self) -> bool {
         matches!(
             self.endpoint.placement,
             Placement::Write(WriteKind::Messages)
@@ -190,19 +190,19 @@ impl<N: Send + Sync> Pending<N> {
             && self.request.id.is_none()
     }
 
-    fn take_number(&mut self, time_left: Duration) {
-        if self.lacks_number()
-            && let Some(number) = self.router.cluster.number_send(time_left)
+    fn assign_sequence_number(&mut self, time_left: Duration) {
+        if self.lacks_sequence_number()
+            && let Some(number) = self.router.cluster.next_sequence_number(time_left)
         {
             self.request.id = Some(number.send);
-            self._number = Some(number);
+            self._sequence_number = Some(number);
         }
     }
 
     /// Returns whether a send should wait for this node's session, which is about to open. A send
     /// without a sequence number cannot be retried if the leader fails.
     fn waits_for_session(&self) -> bool {
-        self.lacks_number()
+        self.lacks_sequence_number()
             && self.router.cluster.session.opens_soon()
             && self.request.arrived.elapsed() < self.router.write_hold / 2
     }
@@ -224,12 +224,12 @@ impl<N: Send + Sync> Pending<N> {
     }
 
     /// Decides which node serves the request, and makes one forwarding attempt if that is a peer.
-    async fn try_to_pass(&mut self) -> Forwarded {
+    async fn forward_once(&mut self) -> Forwarded {
         let served = match self.router.decide(self.endpoint.placement, &self.request) {
             Decision::Local => return Forwarded::NotNeeded,
             Decision::WaitForLease(refusal) => return Forwarded::NotYet(refusal.into()),
             Decision::WaitForLeader => return Forwarded::NotYet(no_leader()),
-            Decision::NotServed => Served::HandedBack,
+            Decision::NotServed => Served::ReturnedToPeer,
             Decision::Refuse(refusal) => Served::Here(Err(refusal.into())),
             Decision::Forward(_) if self.waits_for_session() => {
                 return Forwarded::NotYet(no_leader());
@@ -254,26 +254,29 @@ impl<N: Send + Sync> Pending<N> {
         let forwarding = &self.router.cluster.forwarding;
         let is_write = matches!(self.endpoint.placement, Placement::Write(_));
         let wanted = self.request.body.long_poll();
-        let place = if wanted.is_zero() {
+        let poll_permit = if wanted.is_zero() {
             None
         } else {
-            forwarding.hold(&self.request)
+            forwarding.admit_long_poll(&self.request)
         };
-        let hold = place.as_ref().map_or(Duration::ZERO, |_| wanted);
-        let give_up = self.request.deadline + hold;
-        let shown = forwarding.monotonic_read_index();
-        let asked = forwarding.ask_leader(leader, &self.request, give_up);
-        let why = match asked.await {
+        let granted = poll_permit.as_ref().map_or(Duration::ZERO, |_| wanted);
+        let give_up = self.request.deadline + granted;
+        let read_index = forwarding.monotonic_read_index();
+        let call = forwarding.ask_leader(leader, &self.request, give_up);
+        let why = match call.await {
             // The response would violate monotonic reads. It comes from a deposed leader.
-            Ok(Some((_, applied))) if !is_write && applied < shown => {
-                format!("{} is behind what this node has shown", NodeName(leader))
+            Ok(Some((_, applied))) if !is_write && applied < read_index => {
+                format!(
+                    "{} has older state than this node has already served",
+                    NodeName(leader)
+                )
             }
             Ok(Some((outcome, applied))) => {
                 if !is_write {
                     // Raise the index before responding: the client's next read may be local.
-                    forwarding.showed(applied);
+                    forwarding.raise_monotonic_read_index(applied);
                 }
-                if hold < wanted {
+                if granted < wanted {
                     self.permit = None;
                     // The long poll could not wait at the leader. The pause keeps the client from
                     // polling in a tight loop.
@@ -283,7 +286,7 @@ impl<N: Send + Sync> Pending<N> {
                 }
                 return Ok(outcome);
             }
-            Ok(None) => format!("{} is not ready to lead", NodeName(leader)),
+            Ok(None) => format!("{} is not ready to serve as the leader", NodeName(leader)),
             Err(CallError::NotSent(why)) => format!("{}: {why}", NodeName(leader)),
             Err(CallError::NoAnswer(why)) if is_write => return Err(unanswered(leader, &why)),
             // A read changes nothing, so it is safe to retry without a response.
@@ -296,12 +299,12 @@ impl<N: Send + Sync> Pending<N> {
         match served {
             Served::Here(reply) => self.answer(reply),
             Served::Elsewhere(outcome) => self.reply_to.send(outcome),
-            Served::HandedBack => self.reply_to.reject_forwarded(if self.request.is_retry {
+            Served::ReturnedToPeer => self.reply_to.reject_forwarded(if self.request.is_retry {
                 PeerReply::Lost
             } else {
                 PeerReply::NotServed
             }),
-            Served::Nobody => {}
+            Served::ClientGone => {}
         }
     }
 

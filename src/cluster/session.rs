@@ -31,7 +31,7 @@ const MARGIN: Duration = Duration::from_millis(100);
 const OPENS_WITHIN: Duration = Duration::from_secs(3);
 
 pub struct Session {
-    numbers: Mutex<Numbers>,
+    numbers: Mutex<SequenceNumbers>,
     started: Instant,
 }
 
@@ -45,7 +45,7 @@ impl Default for Session {
 }
 
 #[derive(Default)]
-struct Numbers {
+struct SequenceNumbers {
     /// The session id, or `None` until the session is open.
     session: Option<u64>,
     lowest: u64,
@@ -54,12 +54,12 @@ struct Numbers {
 }
 
 /// The sequence number of a send in progress. Dropping the value closes the number.
-pub struct OpenNumber {
+pub struct OpenSequenceNumber {
     session: Arc<Session>,
     pub send: SendId,
 }
 
-impl Numbers {
+impl SequenceNumbers {
     fn close(&mut self, number: u64) {
         self.open[(number - self.lowest) as usize] = false;
         while self.open.front() == Some(&false) {
@@ -70,7 +70,7 @@ impl Numbers {
 }
 
 impl Session {
-    fn lock(&self) -> MutexGuard<'_, Numbers> {
+    fn lock(&self) -> MutexGuard<'_, SequenceNumbers> {
         self.numbers.lock()
     }
 
@@ -85,7 +85,11 @@ impl Session {
 
     /// Assigns the next sequence number. Returns `None` if the session is not open yet, or if the
     /// oldest open number is [`OPEN_NUMBERS_MAX`] behind.
-    pub fn number(self: &Arc<Self>, now_ms: i64, time_limit: Duration) -> Option<OpenNumber> {
+    pub fn number(
+        self: &Arc<Self>,
+        now_ms: i64,
+        time_limit: Duration,
+    ) -> Option<OpenSequenceNumber> {
         let latest_ms = now_ms + time_limit.saturating_sub(MARGIN).as_millis() as i64;
         let mut numbers = self.lock();
         let session = numbers.session?;
@@ -94,7 +98,7 @@ impl Session {
             return None;
         }
         numbers.open.push_back(true);
-        Some(OpenNumber {
+        Some(OpenSequenceNumber {
             session: self.clone(),
             send: SendId {
                 session,
@@ -106,7 +110,7 @@ impl Session {
     }
 }
 
-impl Drop for OpenNumber {
+impl Drop for OpenSequenceNumber {
     fn drop(&mut self) {
         self.session.lock().close(self.send.number);
     }
@@ -117,7 +121,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn numbers_are_bounded_by_the_oldest_that_waits() {
+    async fn the_oldest_open_sequence_number_bounds_the_window() {
         let session = Arc::new(Session::default());
         let limit = Duration::from_secs(2);
         assert!(session.number(0, limit).is_none(), "no session yet");

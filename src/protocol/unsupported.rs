@@ -15,25 +15,25 @@ pub fn reply(code: i32) -> Reply {
 fn reason(code: i32) -> Option<&'static str> {
     Some(match code {
         50..=54 | 3001..=3010 => {
-            "there are no accounts and no ACLs; adminWhitelist says who may change things"
+            "there are no accounts and no ACLs; adminWhitelist controls access to admin requests"
         }
-        100..=102 | 219 => {
-            "only the name servers that are built into the nodes keep keys and values"
+        100..=102 | 219 => "only the nodes' built-in name servers store key-value configuration",
+        225 => "update one group at a time with updateSubGroup",
+        306 => {
+            "there is nothing to do, because a queue index is deleted together with its messages"
         }
-        225 => "groups are set one at a time, with updateSubGroup",
-        306 => "there is nothing to do, since the index of a queue is deleted with its messages",
-        318 => "a name server has no settings that can be changed while it runs",
+        318 => "the name server has no run-time settings",
         354 | 355 | 200_056 => {
-            "nothing is kept in RocksDB; exportMetadata writes topics and groups to a file"
+            "RocksDB is not used; exportMetadata writes topics and groups to a file"
         }
         513 => "there are no static topics",
         902 | 903 => "there are no broker containers; each node is started with `quorumlog serve`",
-        908 => "Raft decides what a replica keeps, there is no flush offset to reset",
-        1009 | 1010 => "there is no controller with settings of its own; see getBrokerConfig",
+        908 => "replication uses Raft, so there is no flush offset to reset",
+        1009 | 1010 => "there is no separate controller configuration; see getBrokerConfig",
         2001..=2004 => {
             "there is no tiered or cold storage to tune; readers of old messages share the disk evenly"
         }
-        5001 => "there is only one engine for timers",
+        5001 => "there is only one timer engine",
         200_070..=200_079 => "there are no lite topics",
         _ => return None,
     })

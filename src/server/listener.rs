@@ -125,18 +125,18 @@ impl BoundPort {
 }
 
 fn cannot_listen(address: SocketAddr, key: &str, error: &io::Error) -> String {
-    let fix = match error.kind() {
-        io::ErrorKind::AddrInUse => "another process has the port",
-        io::ErrorKind::PermissionDenied => "this user may not use the port",
-        io::ErrorKind::AddrNotAvailable => "the address is not one of this machine",
+    let cause = match error.kind() {
+        io::ErrorKind::AddrInUse => "another process is using the port",
+        io::ErrorKind::PermissionDenied => "this user is not permitted to bind the port",
+        io::ErrorKind::AddrNotAvailable => "the address does not belong to this machine",
         _ => "the port cannot be used",
     };
-    format!("cannot listen on {address} ({key}): {error}. Here {fix}; set {key} to another one")
+    format!("cannot listen on {address} ({key}): {error}: {cause}; change {key}")
 }
 
 /// Accepts connections until the node stops, and then waits for all connections to close.
 pub(super) async fn serve_with(listener: TcpListener, handler: Arc<dyn Handler>, limits: Limits) {
-    let places = Arc::new(Semaphore::new(limits.connections_max));
+    let permits = Arc::new(Semaphore::new(limits.connections_max));
     let partial = Arc::new(PartialFrames {
         bytes: AtomicUsize::new(0),
         max: limits.partial_bytes_max,
@@ -150,29 +150,29 @@ pub(super) async fn serve_with(listener: TcpListener, handler: Arc<dyn Handler>,
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) if is_fatal(&error) => {
-                tracing::error!(%error, "this listener cannot accept any more");
+                tracing::error!(%error, "the listener has failed and accepts no more connections");
                 return;
             }
             Err(error) => {
                 // Out of file descriptors or memory: the waiting connection stays in the backlog, so an
                 // immediate retry would spin.
-                if let Some(more) = ACCEPT_LINES.line() {
-                    tracing::warn!(%error, more, "cannot accept a connection for now");
+                if let Some(suppressed) = ACCEPT_LINES.allow() {
+                    tracing::warn!(%error, suppressed, "cannot accept a connection; retrying");
                 }
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
-        if !leaves_descriptors(&stream) {
-            if let Some(more) = ACCEPT_LINES.line() {
-                tracing::warn!(%peer, more, "rejecting connection: the limit of open files (ulimit -n) is reached, the rest is reserved for the log");
+        if !keeps_descriptor_reserve(&stream) {
+            if let Some(suppressed) = ACCEPT_LINES.allow() {
+                tracing::warn!(%peer, suppressed, "rejecting connection: the limit of open files (ulimit -n) is reached, the rest is reserved for the log");
             }
             continue;
         }
-        let Ok(place) = places.clone().try_acquire_owned() else {
-            if let Some(more) = ACCEPT_LINES.line() {
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
+            if let Some(suppressed) = ACCEPT_LINES.allow() {
                 let open = limits.connections_max;
-                tracing::warn!(%peer, open, more, "closing a new connection: too many are open");
+                tracing::warn!(%peer, open, suppressed, "rejecting connection: the limit of open connections is reached");
             }
             continue;
         };
@@ -187,16 +187,16 @@ pub(super) async fn serve_with(listener: TcpListener, handler: Arc<dyn Handler>,
         };
         tokio::spawn(async move {
             run_connection(stream, peer, handler, limits.idle_max, part).await;
-            drop(place);
+            drop(permit);
         });
     }
     drop(listener);
     let all = u32::try_from(limits.connections_max).unwrap_or(u32::MAX);
-    let _ = places.acquire_many(all).await;
+    let _ = permits.acquire_many(all).await;
 }
 
 /// Returns whether keeping this connection leaves the node its reserved file descriptors.
-pub(super) fn leaves_descriptors(stream: &impl AsFd) -> bool {
+pub(super) fn keeps_descriptor_reserve(stream: &impl AsFd) -> bool {
     may_keep(stream.as_fd().as_raw_fd(), descriptor_limit())
 }
 

@@ -15,18 +15,18 @@ impl LogRateLimit {
 
     /// Returns `Some(n)` if the caller may log now, where `n` messages were suppressed since the
     /// last.
-    pub(super) fn line(&self) -> Option<u64> {
+    pub(super) fn allow(&self) -> Option<u64> {
         let mut state = self.0.lock();
         let now = Instant::now();
         match &mut *state {
-            Some((last, left_out)) if now.duration_since(*last) < Duration::from_secs(1) => {
-                *left_out += 1;
+            Some((last, suppressed)) if now.duration_since(*last) < Duration::from_secs(1) => {
+                *suppressed += 1;
                 None
             }
             other => {
-                let left_out = other.map_or(0, |(_, n)| n);
+                let suppressed = other.map_or(0, |(_, n)| n);
                 *other = Some((now, 0));
-                Some(left_out)
+                Some(suppressed)
             }
         }
     }
@@ -39,13 +39,13 @@ mod tests {
     #[test]
     fn repeated_lines_are_counted_instead_of_written() {
         let limit = LogRateLimit::new();
-        assert_eq!(limit.line(), Some(0));
-        assert_eq!(limit.line(), None);
-        assert_eq!(limit.line(), None);
-        if let Some((last, left_out)) = &mut *limit.0.lock() {
-            assert_eq!(*left_out, 2);
+        assert_eq!(limit.allow(), Some(0));
+        assert_eq!(limit.allow(), None);
+        assert_eq!(limit.allow(), None);
+        if let Some((last, suppressed)) = &mut *limit.0.lock() {
+            assert_eq!(*suppressed, 2);
             *last -= Duration::from_secs(1);
         }
-        assert_eq!(limit.line(), Some(2));
+        assert_eq!(limit.allow(), Some(2));
     }
 }

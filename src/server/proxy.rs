@@ -35,7 +35,9 @@ async fn read_v1(stream: &mut TcpStream) -> io::Result<SocketAddr> {
     while !line.ends_with(b"\n") {
         line.push(stream.read_u8().await?);
         if line.len() > V1_BYTES_MAX || !line.is_ascii() {
-            return Err(malformed("no line of ASCII with 107 bytes at most"));
+            return Err(malformed(
+                "a v1 header must be an ASCII line of at most 107 bytes",
+            ));
         }
     }
     Ok(

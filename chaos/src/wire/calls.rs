@@ -312,7 +312,7 @@ impl Connection {
             offset: Some(offset_of(&reply)?),
             may_be_old: reply
                 .remark
-                .is_some_and(|remark| remark.contains("may be old")),
+                .is_some_and(|remark| remark.contains("may be stale")),
         })
     }
 

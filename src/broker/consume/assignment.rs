@@ -20,15 +20,15 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     |node, request| Box::pin(query(node, request, request.payload())),
 )];
 
-async fn query(node: &Node, request: &Request, asked: &QueryAssignment) -> Outcome {
-    let mode = if names::is_retry_topic(&asked.topic) {
+async fn query(node: &Node, request: &Request, query: &QueryAssignment) -> Outcome {
+    let mode = if names::is_retry_topic(&query.topic) {
         RequestMode::default()
     } else {
         node.store
-            .request_mode(&asked.consumer_group, &asked.topic)
+            .request_mode(&query.consumer_group, &query.topic)
             .unwrap_or(node.live().request_mode)
     };
-    let queues = queues_of(node, request, asked, mode).await;
+    let queues = queues_of(node, request, query, mode).await;
     Ok(ClientResponse::Assignment(AssignmentResponse {
         mode: mode.mode,
         queues: queues.map(Vec::from_iter).map_err(str::to_string),
@@ -39,21 +39,21 @@ async fn query(node: &Node, request: &Request, asked: &QueryAssignment) -> Outco
 async fn queues_of(
     node: &Node,
     request: &Request,
-    asked: &QueryAssignment,
+    query: &QueryAssignment,
     mode: RequestMode,
 ) -> Result<BTreeSet<MessageQueue>, &'static str> {
-    let queues = read_queues(node, &asked.topic)
+    let queues = read_queues(node, &query.topic)
         .await
         .ok_or("the topic has no route")?;
-    if asked.message_model == MessageModel::Broadcasting {
+    if query.message_model == MessageModel::Broadcasting {
         return Ok(queues);
     }
-    let strategy = match asked.strategy_name.as_str() {
+    let strategy = match query.strategy_name.as_str() {
         "AVG" => Strategy::Ranges,
         "AVG_BY_CIRCLE" => Strategy::Circle,
-        _ => return Err("strategyName is AVG or AVG_BY_CIRCLE"),
+        _ => return Err("strategyName must be AVG or AVG_BY_CIRCLE"),
     };
-    let members = all_members(node, request, &asked.consumer_group).await;
+    let members = all_members(node, request, &query.consumer_group).await;
     if members.is_empty() {
         return Err("no member of the group has sent a heartbeat");
     }
@@ -66,10 +66,10 @@ async fn queues_of(
             })
             .collect());
     }
-    let Ok(member) = members.binary_search(&asked.client_id) else {
+    let Ok(member) = members.binary_search(&query.client_id) else {
         return Ok(BTreeSet::new());
     };
-    let sharing = Sharing {
+    let allocation = Allocation {
         strategy,
         mode,
         queues: queues.len(),
@@ -78,7 +78,7 @@ async fn queues_of(
     let own = queues
         .into_iter()
         .enumerate()
-        .filter(|(queue, _)| sharing.gives(*queue, member));
+        .filter(|(queue, _)| allocation.assigns(*queue, member));
     Ok(own.map(|(_, queue)| queue).collect())
 }
 
@@ -92,14 +92,14 @@ enum Strategy {
 
 /// The inputs of an assignment. Queues and members are identified by their index in sorted order.
 #[derive(Debug)]
-struct Sharing {
+struct Allocation {
     strategy: Strategy,
     mode: RequestMode,
     queues: usize,
     members: usize,
 }
 
-impl Sharing {
+impl Allocation {
     fn owner(&self, queue: usize) -> usize {
         let (each, more) = (self.queues / self.members, self.queues % self.members);
         match self.strategy {
@@ -109,7 +109,7 @@ impl Sharing {
         }
     }
 
-    fn gives(&self, queue: usize, member: usize) -> bool {
+    fn assigns(&self, queue: usize, member: usize) -> bool {
         match self.mode.mode {
             Mode::Pull => self.owner(queue) == member,
             Mode::Pop if self.members > self.queues => queue == member % self.queues,
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queues_are_shared_out_as_clients_do_it() {
+    fn assignments_match_the_client_side_strategies() {
         let table: [(_, _, _, &[&[usize]]); 5] = [
             (
                 Strategy::Ranges,
@@ -139,18 +139,18 @@ mod tests {
             (Strategy::Ranges, Mode::Pop, 3, &[&[0, 1], &[1, 2], &[0, 2]]),
             (Strategy::Ranges, Mode::Pop, 2, &[&[0], &[1], &[0]]),
         ];
-        for (strategy, mode, queues, wanted) in table {
-            let sharing = Sharing {
+        for (strategy, mode, queues, expected) in table {
+            let allocation = Allocation {
                 strategy,
                 mode: RequestMode { mode, share: 1 },
                 queues,
-                members: wanted.len(),
+                members: expected.len(),
             };
-            for (member, wanted) in wanted.iter().enumerate() {
+            for (member, expected) in expected.iter().enumerate() {
                 let own: Vec<_> = (0..queues)
-                    .filter(|queue| sharing.gives(*queue, member))
+                    .filter(|queue| allocation.assigns(*queue, member))
                     .collect();
-                assert_eq!(own, *wanted, "{sharing:?}");
+                assert_eq!(own, *expected, "{allocation:?}");
             }
         }
     }

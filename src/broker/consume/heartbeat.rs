@@ -70,7 +70,7 @@ async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Out
     let missing: Vec<String> = groups.filter(|group| is_incomplete(node, group)).collect();
     if let Err(error) = node.create_groups(&missing, request.deadline).await {
         // The client is registered anyway. Its next heartbeat retries the creation.
-        tracing::debug!(%error, ?missing, "consumer groups not made yet");
+        tracing::debug!(%error, ?missing, "cannot create consumer groups; the next heartbeat will retry");
     }
     Ok(ClientResponse::Heartbeat(HeartbeatResponse {
         needs_subscriptions,
@@ -180,7 +180,7 @@ fn unlock_all(node: &Node, group: &str, client: &str) {
     tokio::spawn(async move {
         let deadline = Instant::now() + REPLY_WITHIN;
         if let Err(error) = cluster.write(&command, deadline).await {
-            tracing::debug!(%error, "the locks of a consumer that has left stay until they expire");
+            tracing::debug!(%error, "cannot release the queue locks of an unregistered consumer; they will expire");
         }
     });
 }
@@ -191,8 +191,8 @@ pub fn connection_closed(node: &Node, connection_id: u64) {
     notify_members_changed(node, &changed);
 }
 
-fn check_client_config(node: &Node, asked: &CheckClientConfig) -> Outcome {
-    if let Some(data) = &asked.subscription
+fn check_client_config(node: &Node, check: &CheckClientConfig) -> Outcome {
+    if let Some(data) = &check.subscription
         && data.expression_type != EXPRESSION_TAG
     {
         let sql = node.live().property_filter;

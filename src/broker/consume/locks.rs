@@ -49,7 +49,7 @@ fn lock(node: &Node, LockRequest(batch): &LockRequest) -> Result<Prepared, Refus
 
 fn locked(_: &Node, request: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
     let WriteOutcome::Command(CommandOutcome::Locked(granted)) = outcome else {
-        unreachable!("a lock command ended as {outcome:?}");
+        unreachable!("a lock command had the unexpected outcome {outcome:?}");
     };
     let LockRequest(batch) = request.payload();
     let granted = granted_of(batch.queues.clone(), &granted.into_iter().collect());
@@ -98,14 +98,14 @@ fn lockable(node: &Node, batch: &LockBatch) -> BTreeSet<QueueId> {
 }
 
 /// Returns the granted queues with the broker names that the client used in its request.
-fn granted_of(asked: Vec<MessageQueue>, granted: &BTreeSet<QueueId>) -> Vec<MessageQueue> {
+fn granted_of(requested: Vec<MessageQueue>, granted: &BTreeSet<QueueId>) -> Vec<MessageQueue> {
     let is_granted = |queue: &MessageQueue| {
         granted.contains(&QueueId {
             topic: queue.topic.clone(),
             queue: queue.queue_id,
         })
     };
-    asked.into_iter().filter(is_granted).collect()
+    requested.into_iter().filter(is_granted).collect()
 }
 
 #[cfg(test)]
@@ -121,13 +121,13 @@ mod tests {
     }
 
     #[test]
-    fn granted_queues_are_named_back_as_the_client_named_them() {
-        let asked = vec![queue("b", 0), queue("b-front-n0", 1), queue("b", 2)];
+    fn granted_queues_keep_the_broker_names_of_the_request() {
+        let requested = vec![queue("b", 0), queue("b-front-n0", 1), queue("b", 2)];
         let granted = [0, 1].map(|queue| QueueId {
             topic: "t".into(),
             queue,
         });
-        let named = granted_of(asked, &granted.into_iter().collect());
+        let named = granted_of(requested, &granted.into_iter().collect());
         assert_eq!(named, [queue("b", 0), queue("b-front-n0", 1)]);
     }
 }

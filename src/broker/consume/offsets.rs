@@ -90,27 +90,27 @@ enum ErrorMeaning {
 
 /// V5_0_0, the first Java client that distinguishes `QUERY_NOT_FOUND` from other errors
 /// (`RemoteBrokerOffsetStore`).
-const VERSION_THAT_TELLS_ERRORS: i32 = 413;
+const VERSION_WITH_DISTINCT_ERRORS: i32 = 413;
 
 fn error_meaning(language: Language, version: i32) -> ErrorMeaning {
     match language {
-        Language::JAVA if version < VERSION_THAT_TELLS_ERRORS => ErrorMeaning::NoOffset,
+        Language::JAVA if version < VERSION_WITH_DISTINCT_ERRORS => ErrorMeaning::NoOffset,
         // Go clients before 2.1.1 have this defect, and report the same version as newer ones.
         Language::CPP | Language::GO => ErrorMeaning::NoOffsetEvenOnTimeout,
         _ => ErrorMeaning::RetryLater,
     }
 }
 
-fn consumer_offset(node: &Node, asked: &QueryOffsetRequest) -> Outcome {
-    let (topic, queue) = (&asked.topic, asked.queue);
+fn consumer_offset(node: &Node, args: &QueryOffsetRequest) -> Outcome {
+    let (topic, queue) = (&args.topic, args.queue);
     let store = &node.store;
-    let stored = store.consumer_offset(&asked.group, topic, queue);
+    let stored = store.consumer_offset(&args.group, topic, queue);
     let (min, max) = store.queue_bounds(topic, queue).unwrap_or((0, 0));
     let behind = (max > min)
         .then(|| store.bytes_behind(topic, queue, min))
         .flatten();
     let first = store.is_untrimmed(topic, queue).then_some(min);
-    let zero = asked.may_start_at_first;
+    let zero = args.may_start_at_first;
     let remark = match known_offset(stored, zero, first, behind, node.recent_bytes()) {
         KnownOffset::Offset(offset) => return Ok(offset_response(offset, true)),
         KnownOffset::Unknown => "Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first",
@@ -129,14 +129,14 @@ fn refuse_consumer_offset(node: &Node, request: &Request, refusal: Refusal) -> O
     if refusal.cause().is_some() {
         return Some(Err(refusal));
     }
-    let (asked, sdk): (&QueryOffsetRequest, _) = (request.payload(), request.caller.sdk);
+    let (args, sdk): (&QueryOffsetRequest, _) = (request.payload(), request.caller.sdk);
     let meaning = error_meaning(sdk.language, sdk.version);
-    let may_be_old =
+    let may_be_stale =
         meaning == ErrorMeaning::NoOffsetEvenOnTimeout || node.cluster.is_without_majority();
     let known = node
         .store
-        .consumer_offset(&asked.group, &asked.topic, asked.queue);
-    match (known.filter(|_| may_be_old), meaning) {
+        .consumer_offset(&args.group, &args.topic, args.queue);
+    match (known.filter(|_| may_be_stale), meaning) {
         (Some(offset), _) => Some(Ok(offset_response(offset, false))),
         (None, ErrorMeaning::NoOffset) => None,
         (None, _) => Some(Err(refusal.for_read())),
@@ -147,8 +147,8 @@ fn offset_response(offset: i64, confirmed: bool) -> ClientResponse {
     ClientResponse::Offset(OffsetResponse { offset, confirmed })
 }
 
-fn commit(node: &Node, asked: &CommitOffsetRequest) -> Result<Prepared, Refusal> {
-    let (key, offset) = commit_of(node, asked)?;
+fn commit(node: &Node, args: &CommitOffsetRequest) -> Result<Prepared, Refusal> {
+    let (key, offset) = commit_of(node, args)?;
     // Fault injection: breaks the invariant that a committed offset survives a node failure.
     #[cfg(feature = "sabotage")]
     if sabotage::on(Sabotage::OffsetLocal) {
@@ -156,10 +156,10 @@ fn commit(node: &Node, asked: &CommitOffsetRequest) -> Result<Prepared, Refusal>
         return Ok(ClientResponse::Done.into());
     }
     // The Go client commits -1 for queues that it never consumed.
-    let news = (offset >= 0)
+    let begun = (offset >= 0)
         .then(|| node.offset_commits.begin(&key, offset))
         .flatten();
-    let Some(in_flight) = news else {
+    let Some(in_flight) = begun else {
         return Ok(ClientResponse::Done.into());
     };
     Ok(Prepared::Write(Write {
@@ -169,32 +169,32 @@ fn commit(node: &Node, asked: &CommitOffsetRequest) -> Result<Prepared, Refusal>
 }
 
 /// Validates an offset commit, and returns its queue and offset.
-fn commit_of(node: &Node, asked: &CommitOffsetRequest) -> Result<(OffsetKey, i64), Refusal> {
+fn commit_of(node: &Node, args: &CommitOffsetRequest) -> Result<(OffsetKey, i64), Refusal> {
     let (group, topic) = (
-        truncate_for_remark(&asked.group),
-        truncate_for_remark(&asked.topic),
+        truncate_for_remark(&args.group),
+        truncate_for_remark(&args.topic),
     );
-    if node.store.group(&asked.group).is_none() {
+    if node.store.group(&args.group).is_none() {
         let remark = format!("Group {group} not exist!");
         return Err(Cause::GroupNotFound.refusal(remark));
     }
-    let Some(config) = node.store.topic(&asked.topic) else {
+    let Some(config) = node.store.topic(&args.topic) else {
         let remark = format!("Topic {topic} not exist!");
         return Err(Cause::TopicNotFound.refusal(remark));
     };
     let queues = config.read_queues.max(config.write_queues);
-    if u32::try_from(asked.queue).is_ok_and(|queue| queue >= queues) || asked.queue < 0 {
-        let remark = format!("queueId[{}] is illegal, topic:[{topic}]", asked.queue);
+    if u32::try_from(args.queue).is_ok_and(|queue| queue >= queues) || args.queue < 0 {
+        let remark = format!("queueId[{}] is illegal, topic:[{topic}]", args.queue);
         return Err(Cause::IllegalQueue.refusal(remark));
     }
-    let Some(offset) = asked.offset else {
+    let Some(offset) = args.offset else {
         let remark = format!("Offset is null, topic is {topic}");
         return Err(Cause::InvalidParameter.refusal(remark));
     };
     let key = OffsetKey {
-        group: asked.group.to_string(),
-        topic: asked.topic.to_string(),
-        queue: asked.queue,
+        group: args.group.to_string(),
+        topic: args.topic.to_string(),
+        queue: args.queue,
     };
     Ok((key, offset))
 }
@@ -205,12 +205,14 @@ fn committed(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Outcome
         WriteOutcome::Command(CommandOutcome::NoSuchGroup) => (Cause::GroupNotFound, "group"),
         _ => return Ok(ClientResponse::Done),
     };
-    Err(cause.refusal(format!("the {what} was deleted meanwhile")))
+    Err(cause.refusal(format!(
+        "the {what} was deleted while the offset was being committed"
+    )))
 }
 
-async fn queue_position(node: &Node, asked: &QueuePositionRequest) -> Outcome {
-    let (topic, queue) = (asked.topic.clone(), asked.queue);
-    let offset = match (asked.position, node.store.queue_bounds(&topic, queue)) {
+async fn queue_position(node: &Node, args: &QueuePositionRequest) -> Outcome {
+    let (topic, queue) = (args.topic.clone(), args.queue);
+    let offset = match (args.position, node.store.queue_bounds(&topic, queue)) {
         (QueuePosition::FirstStoreTime, None) => return Ok(ClientResponse::StoreTime(None)),
         (QueuePosition::FirstStoreTime, Some((first, _))) => {
             let time = node.blocking(move |store| store.store_time(&topic, queue, first));
@@ -234,7 +236,7 @@ mod tests {
     use crate::api::Caller;
 
     #[test]
-    fn a_group_without_progress_starts_at_the_first_message_of_young_queues_only() {
+    fn a_group_without_an_offset_starts_at_the_first_message_of_young_queues_only() {
         use KnownOffset::{Offset, Unknown, UnknownNotZero};
         const RECENT: u64 = 400;
         // Stored offset, setZeroIfNotFound, first offset if untrimmed, its distance, expected.
@@ -253,14 +255,14 @@ mod tests {
             (None, None, None, Some(0), Unknown),
             (None, None, Some(0), None, Unknown),
         ];
-        for (stored, zero, first, behind, wanted) in cases {
+        for (stored, zero, first, behind, expected) in cases {
             let got = known_offset(stored, zero.unwrap_or(true), first, behind, RECENT);
-            assert_eq!(got, wanted, "{stored:?} {zero:?} {first:?} {behind:?}");
+            assert_eq!(got, expected, "{stored:?} {zero:?} {first:?} {behind:?}");
         }
     }
 
     #[test]
-    fn clients_take_an_error_for_different_things() {
+    fn the_meaning_of_a_query_error_depends_on_the_client() {
         // The versions are V4_9_7, V5_1_2, and the constants that the other clients report.
         let table = [
             (Language::JAVA, 407, ErrorMeaning::NoOffset),
@@ -269,10 +271,10 @@ mod tests {
             (Language::GO, 317, ErrorMeaning::NoOffsetEvenOnTimeout),
             (Caller::NODE.sdk.language, 407, ErrorMeaning::RetryLater),
         ];
-        for (language, version, taken) in table {
+        for (language, version, expected) in table {
             assert_eq!(
                 error_meaning(language, version),
-                taken,
+                expected,
                 "{language:?} {version}"
             );
         }

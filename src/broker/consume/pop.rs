@@ -15,7 +15,7 @@ use futures_util::FutureExt;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::pop_rules::{self as rules, PoppedMessage};
-use super::pull::{HELD_FRAME_BYTES_MAX, TIME_LIMIT};
+use super::pull::{LONG_POLL_REQUEST_BYTES_MAX, TIME_LIMIT};
 use super::pull_rules::{check_access, check_queue};
 use crate::api::{
     Cause, ClientRequest, ClientResponse, NotificationRequest, NotificationResponse, Outcome,
@@ -61,87 +61,87 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
 struct Plan<'a> {
     node: &'a Node,
     request: &'a Request,
-    asked: &'a PopSource,
+    source: &'a PopSource,
     queues: Range<i32>,
     /// The end of the long poll.
     until: Instant,
 }
 
-async fn pop(node: &Node, request: &Request, asked: &PopRequest) -> Outcome {
-    let limits = rules::limits(asked.max_messages)?;
-    let plan = Plan::check(node, request, &asked.source).await?;
-    let invisible_ms = rules::invisible_ms(asked.invisible_ms)?;
-    let filter = filter_of(node, asked)?;
-    plan.ensure_offsets(asked.start_at_first).await?;
-    let Some(held) = plan.hold() else {
-        return Err(Cause::TooManyPolls.refusal("too many requests wait for messages"));
+async fn pop(node: &Node, request: &Request, args: &PopRequest) -> Outcome {
+    let limits = rules::limits(args.max_messages)?;
+    let plan = Plan::check(node, request, &args.source).await?;
+    let invisible_ms = rules::invisible_ms(args.invisible_ms)?;
+    let filter = filter_of(node, args)?;
+    plan.ensure_offsets(args.start_at_first).await?;
+    let Some(poll) = plan.register_long_poll() else {
+        return Err(Cause::TooManyPolls.refusal("this node has reached its limit of long polls"));
     };
-    let mut turn = node.pop_claims.enter(&node.long_polls, plan.asked);
-    while let Some(claims) = plan.claim(&mut turn, &held, limits.messages_max).await {
+    let mut claim = node.pop_claims.enter(&node.long_polls, plan.source);
+    while let Some(claims) = plan.claim(&mut claim, &poll, limits.messages_max).await {
         // The read has a timeout because other pops wait for the claimed queues.
         let Ok(read) = timeout(REPLY_WITHIN, plan.read(claims, limits, &filter)).await else {
             break;
         };
-        let (takes, messages) = read?;
+        let (selections, messages) = read?;
         let pop = plan.pop_now(invisible_ms);
-        let given = match take(node, &pop, takes, messages).await {
-            Ok(given) => given,
+        let popped = match propose_pop(node, &pop, selections, messages).await {
+            Ok(popped) => popped,
             // Return an empty response, because an error pauses the client for 3 s. If the command
             // was applied, its messages become visible again after the invisible time.
             Err(Refusal::NotLeader { .. } | Refusal::Unknown(_)) => break,
             Err(refusal) => return Err(refusal),
         };
-        turn.release();
-        if !given.is_empty() {
-            let bytes = given.iter().map(|given| given.message.len()).sum();
+        claim.release();
+        if !popped.is_empty() {
+            let bytes = popped.iter().map(|popped| popped.message.len()).sum();
             node.traffic
-                .count(&pop.group, &pop.topic, given.len(), bytes, None);
+                .count(&pop.group, &pop.topic, popped.len(), bytes, None);
         }
-        if !given.is_empty() || Instant::now() >= plan.until {
-            return Ok(rules::response(&pop, &given, plan.rest()));
+        if !popped.is_empty() || Instant::now() >= plan.until {
+            return Ok(rules::response(&pop, &popped, plan.remaining()));
         }
     }
     Ok(rules::response(
         &plan.pop_now(invisible_ms),
         &[],
-        plan.rest(),
+        plan.remaining(),
     ))
 }
 
-fn filter_of(node: &Node, asked: &PopRequest) -> Result<Filter, Refusal> {
-    if asked.expression.is_empty() {
+fn filter_of(node: &Node, args: &PopRequest) -> Result<Filter, Refusal> {
+    if args.expression.is_empty() {
         return Ok(Filter::All);
     }
     compile(
-        &asked.expression_type,
-        &asked.expression,
+        &args.expression_type,
+        &args.expression,
         node.live().property_filter,
     )
 }
 
 /// Proposes the `Pop` command and returns the messages that it granted.
-async fn take(
+async fn propose_pop(
     node: &Node,
     pop: &Pop,
-    takes: Vec<PopSelection>,
+    selections: Vec<PopSelection>,
     messages: Vec<Bytes>,
 ) -> Result<Vec<PoppedMessage>, Refusal> {
-    let command = Command::Pop(pop.clone(), takes);
+    let command = Command::Pop(pop.clone(), selections);
     let outcome = node
         .cluster
         .proposer
         .command(Instant::now() + REPLY_WITHIN, &command)
         .await?;
     let CommandOutcome::Popped(retries) = outcome else {
-        unreachable!("a pop ended as {outcome:?}");
+        unreachable!("a pop command had the unexpected outcome {outcome:?}");
     };
     assert_eq!(
         retries.len(),
         messages.len(),
         "each message of a pop has an outcome"
     );
-    let given = messages.into_iter().zip(retries);
-    Ok(given
+    let popped = messages.into_iter().zip(retries);
+    Ok(popped
         .filter_map(|(message, retries)| {
             Some(PoppedMessage {
                 message,
@@ -152,9 +152,9 @@ async fn take(
 }
 
 /// Returns messages that the group has not popped yet, without making them invisible.
-async fn peek(node: &Node, request: &Request, asked: &PeekRequest) -> Outcome {
-    let limits = rules::limits(asked.max_messages)?;
-    let plan = Plan::check(node, request, &asked.source).await?;
+async fn peek(node: &Node, request: &Request, args: &PeekRequest) -> Outcome {
+    let limits = rules::limits(args.max_messages)?;
+    let plan = Plan::check(node, request, &args.source).await?;
     let new = |queue| {
         (
             queue,
@@ -168,16 +168,16 @@ async fn peek(node: &Node, request: &Request, asked: &PeekRequest) -> Outcome {
         .read(plan.queues.clone().map(new).collect(), limits, &Filter::All)
         .await?;
     Ok(ClientResponse::Peek(PeekResponse {
-        remaining: plan.rest(),
+        remaining: plan.remaining(),
         records: messages.concat().into(),
     }))
 }
 
 /// Waits until a pop would return a message, or until the long poll ends.
-async fn notification(node: &Node, request: &Request, asked: &NotificationRequest) -> Outcome {
-    let plan = Plan::check(node, request, &asked.0).await?;
-    let PopSource { group, topic, .. } = plan.asked;
-    let look = || {
+async fn notification(node: &Node, request: &Request, args: &NotificationRequest) -> Outcome {
+    let plan = Plan::check(node, request, &args.0).await?;
+    let PopSource { group, topic, .. } = plan.source;
+    let check_available = || {
         let is_new = |queue: &i32| node.store.pop_offset(group, topic, *queue).is_none();
         if plan
             .queues
@@ -196,26 +196,29 @@ async fn notification(node: &Node, request: &Request, asked: &NotificationReques
         }
         Err(visible_ms)
     };
-    let turn = node.pop_claims.enter(&node.long_polls, plan.asked);
-    let held = plan.hold();
-    let has_message = match &held {
-        Some(held) => plan.wait_for(&turn.line, held, look).await.is_some(),
-        None => look().is_ok(),
+    let claim = node.pop_claims.enter(&node.long_polls, plan.source);
+    let poll = plan.register_long_poll();
+    let has_message = match &poll {
+        Some(poll) => plan
+            .wait_for(&claim.wait_queue, poll, check_available)
+            .await
+            .is_some(),
+        None => check_available().is_ok(),
     };
     Ok(ClientResponse::Notification(NotificationResponse {
         has_message,
-        polling_full: held.is_none(),
+        polling_full: poll.is_none(),
     }))
 }
 
 /// Returns the queue ids that a request covers, after checking that its group may consume them.
-fn queues_of(node: &Node, request: &Request, asked: &PopSource) -> Result<Range<i32>, Refusal> {
+fn queues_of(node: &Node, request: &Request, source: &PopSource) -> Result<Range<i32>, Refusal> {
     let (group, topic) = (
-        node.store.group(&asked.group),
-        node.store.topic(&asked.topic),
+        node.store.group(&source.group),
+        node.store.topic(&source.topic),
     );
-    let (_, topic) = check_access(&asked.group, &asked.topic, group, topic)?;
-    let queues = match asked.queue {
+    let (_, topic) = check_access(&source.group, &source.topic, group, topic)?;
+    let queues = match source.queue {
         ..0 => 0..topic.read_queues as i32,
         queue => {
             check_queue(queue, &topic, request.caller.address)?;
@@ -229,11 +232,11 @@ impl<'a> Plan<'a> {
     async fn check(
         node: &'a Node,
         request: &'a Request,
-        asked: &'a PopSource,
+        source: &'a PopSource,
     ) -> Result<Plan<'a>, Refusal> {
-        node.ensure_group(&asked.group, request).await?;
-        let queues = queues_of(node, request, asked)?;
-        let hold = if request.wire_bytes <= HELD_FRAME_BYTES_MAX {
+        node.ensure_group(&source.group, request).await?;
+        let queues = queues_of(node, request, source)?;
+        let wait = if request.wire_bytes <= LONG_POLL_REQUEST_BYTES_MAX {
             request.long_poll()
         } else {
             Duration::ZERO
@@ -241,27 +244,27 @@ impl<'a> Plan<'a> {
         Ok(Plan {
             node,
             request,
-            asked,
+            source,
             queues,
-            until: request.arrived + hold,
+            until: request.arrived + wait,
         })
     }
 
-    fn hold(&self) -> Option<LongPoll> {
-        self.node.long_polls.hold(
-            &self.asked.topic.as_str().into(),
-            self.asked.queue.max(ANY_QUEUE),
+    fn register_long_poll(&self) -> Option<LongPoll> {
+        self.node.long_polls.register(
+            &self.source.topic.as_str().into(),
+            self.source.queue.max(ANY_QUEUE),
         )
     }
 
     fn pop_now(&self, invisible_ms: i64) -> Pop {
         Pop {
-            group: self.asked.group.to_string(),
-            topic: self.asked.topic.to_string(),
+            group: self.source.group.to_string(),
+            topic: self.source.topic.to_string(),
             pop_ms: self.node.now_ms(),
             invisible_ms,
-            orderly: self.asked.orderly,
-            attempt: self.asked.attempt.clone(),
+            orderly: self.source.orderly,
+            attempt: self.source.attempt.clone(),
         }
     }
 
@@ -276,17 +279,17 @@ impl<'a> Plan<'a> {
 
     /// Returns the offset of the first message in `queue` that the group has not popped.
     fn offset(&self, queue: i32) -> i64 {
-        let (store, PopSource { group, topic, .. }) = (&self.node.store, self.asked);
+        let (store, PopSource { group, topic, .. }) = (&self.node.store, self.source);
         let first = || store.queue_bounds(topic, queue).map_or(0, |(min, _)| min);
         store.pop_offset(group, topic, queue).unwrap_or_else(first)
     }
 
     /// Returns the number of messages in the requested queues that the group has not popped.
-    fn rest(&self) -> i64 {
+    fn remaining(&self) -> i64 {
         let of = |queue| {
             self.node
                 .store
-                .messages_from(&self.asked.topic, queue, self.offset(queue))
+                .messages_from(&self.source.topic, queue, self.offset(queue))
         };
         self.queues.clone().map(of).sum()
     }
@@ -294,7 +297,7 @@ impl<'a> Plan<'a> {
     /// Initializes missing consumer offsets as RocketMQ does. A new group starts at the first
     /// message if `start_at_first` is set or the queue is young, and otherwise at the last message.
     async fn ensure_offsets(&self, start_at_first: bool) -> Result<(), Refusal> {
-        let (store, PopSource { group, topic, .. }) = (&self.node.store, self.asked);
+        let (store, PopSource { group, topic, .. }) = (&self.node.store, self.source);
         let new = self.queues.clone().filter(|&queue| {
             let end = || store.queue_bounds(topic, queue).map_or(0, |(_, end)| end);
             store
@@ -334,21 +337,21 @@ impl<'a> Plan<'a> {
     /// without messages.
     async fn claim(
         &self,
-        turn: &mut Claim<'_>,
-        held: &LongPoll,
+        claim: &mut Claim<'_>,
+        poll: &LongPoll,
         wanted: usize,
     ) -> Option<Vec<(i32, Available)>> {
-        let line = turn.line.clone();
-        self.wait_for(&line, held, || {
+        let wait_queue = claim.wait_queue.clone();
+        self.wait_for(&wait_queue, poll, || {
             // The group has no offsets if the topic was deleted and recreated during the wait.
             let has_offset = self.queues.clone().take(1).all(|queue| {
                 self.node
                     .store
-                    .pop_offset(&self.asked.group, &self.asked.topic, queue)
+                    .pop_offset(&self.source.group, &self.source.topic, queue)
                     .is_some()
             });
             if has_offset {
-                turn.claim(wanted, || self.available()).map(Some)
+                claim.claim(wanted, || self.available()).map(Some)
             } else {
                 Ok(None)
             }
@@ -359,30 +362,30 @@ impl<'a> Plan<'a> {
     /// Returns whether the request is still valid and its client is reading responses. Messages
     /// granted to a backlogged client would be invisible to the other members but not consumed.
     fn is_current(&self) -> bool {
-        queues_of(self.node, self.request, self.asked).is_ok_and(|queues| queues == self.queues)
+        queues_of(self.node, self.request, self.source).is_ok_and(|queues| queues == self.queues)
             && !self.request.is_backlogged()
     }
 
-    /// Calls `look` until it succeeds or the long poll ends.
+    /// Calls `check_available` until it succeeds or the long poll ends.
     ///
     /// After the first attempt, only the request at the head of the wait queue retries. It retries
-    /// when a queue changes, and at the time that `look` returned as its error, in ms since the
+    /// when a queue changes, and at the time that `check_available` returned as its error, in ms since the
     /// Unix epoch.
     async fn wait_for<T>(
         &self,
-        line: &WaitQueue,
-        held: &LongPoll,
-        mut look: impl FnMut() -> Result<T, i64>,
+        wait_queue: &WaitQueue,
+        poll: &LongPoll,
+        mut check_available: impl FnMut() -> Result<T, i64>,
     ) -> Option<T> {
         let waiting = async {
             self.request.wait_drained().await;
-            if let Ok(found) = look() {
+            if let Ok(found) = check_available() {
                 return Some(found);
             }
-            let _first = line.lock().await;
+            let _first = wait_queue.lock().await;
             while self.is_current() {
-                let changed = held.grown();
-                let wait_ms = match look() {
+                let changed = poll.grown();
+                let wait_ms = match check_available() {
                     Ok(found) => return Some(found),
                     Err(visible_ms) => visible_ms.saturating_sub(self.node.now_ms()).max(1),
                 };
@@ -393,12 +396,12 @@ impl<'a> Plan<'a> {
             }
             None
         };
-        self.while_held(waiting).await?
+        self.during_long_poll(waiting).await?
     }
 
     /// Runs `work` during the long poll. Returns `None` if the poll expires, or if this node stops
     /// or loses leadership first.
-    async fn while_held<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    async fn during_long_poll<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         // A request that arrives during shutdown waits until its connection closes. An immediate
         // empty response would make the client poll in a tight loop.
         let stopping = self.node.stopping().now_or_never().is_some();
@@ -421,7 +424,7 @@ impl<'a> Plan<'a> {
         mut left: ReadLimits,
         filter: &Filter,
     ) -> Result<(Vec<PopSelection>, Vec<Bytes>), Refusal> {
-        let (mut takes, mut all) = (Vec::new(), Vec::new());
+        let (mut selections, mut all) = (Vec::new(), Vec::new());
         for (queue, available) in claims {
             let (mut messages, new) = match available {
                 _ if left.messages_max == 0 || left.bytes_max == 0 => break,
@@ -436,7 +439,7 @@ impl<'a> Plan<'a> {
                 }
                 Available::NotBefore(_) => continue,
             };
-            let take = rules::take(queue, &mut messages, new);
+            let selection = rules::select(queue, &mut messages, new);
             let bytes: usize = messages.iter().map(Bytes::len).sum();
             // A message that exceeds the byte limit is returned only in a response of its own.
             if bytes > left.bytes_max && !all.is_empty() {
@@ -444,10 +447,10 @@ impl<'a> Plan<'a> {
             }
             left.messages_max -= messages.len();
             left.bytes_max = left.bytes_max.saturating_sub(bytes);
-            takes.push(take);
+            selections.push(selection);
             all.extend(messages);
         }
-        Ok((takes, all))
+        Ok((selections, all))
     }
 
     async fn read_again(
@@ -460,7 +463,7 @@ impl<'a> Plan<'a> {
         let (store, host, topic) = (
             self.node.store.clone(),
             self.node.address(),
-            self.asked.topic.to_string(),
+            self.source.topic.to_string(),
         );
         let read =
             move || store.messages_at_offsets(&topic, queue, &offsets, limits.bytes_max, host);
@@ -480,7 +483,7 @@ impl<'a> Plan<'a> {
         filter: &Filter,
     ) -> Result<(Vec<Bytes>, i64), Refusal> {
         let (store, host, filter) = (self.node.store.clone(), self.node.address(), filter.clone());
-        let topic: Arc<str> = self.asked.topic.as_str().into();
+        let topic: Arc<str> = self.source.topic.as_str().into();
         let read = move |wait: Wait| store.read(&topic, queue, from, limits, &filter, host, wait);
         Ok(match read_queue(self.node, self.request, read).await? {
             ReadOutcome::Found { records, next, .. } => (split_records(records).collect(), next),

@@ -124,7 +124,7 @@ fn finish(node: &Node, request: &Request, write: &Write, outcome: WriteOutcome) 
         Change::Command(Command::ChangeInvisibleTime { receipt, .. }) => {
             std::slice::from_ref(receipt)
         }
-        _ => unreachable!("these requests name receipts"),
+        _ => unreachable!("these endpoints propose only commands with receipts"),
     };
     // Wake waiting pops: an orderly queue may be unblocked, or a message visible earlier.
     for receipt in receipts {
@@ -132,7 +132,7 @@ fn finish(node: &Node, request: &Request, write: &Write, outcome: WriteOutcome) 
     }
     if outcome != WriteOutcome::Command(CommandOutcome::Done) {
         let remark =
-            "a receipt does not count: its message was acknowledged, popped again, or never popped";
+            "invalid receipt: the message was already acknowledged, popped again, or never popped";
         return Err(Cause::InvalidReceipt.refusal(remark));
     }
 

@@ -22,23 +22,23 @@ pub struct PoppedMessage {
     pub retries: i32,
 }
 
-pub fn limits(asked: i32) -> Result<ReadLimits, Refusal> {
-    match usize::try_from(asked) {
+pub fn limits(requested: i32) -> Result<ReadLimits, Refusal> {
+    match usize::try_from(requested) {
         Ok(messages_max @ 1..=POP_MESSAGES_MAX) => Ok(ReadLimits {
             messages_max,
             bytes_max: REPLY_BYTES_MAX,
         }),
         _ => Err(Cause::InvalidParameter.refusal(format!(
-            "maxMsgNums is 1 to {POP_MESSAGES_MAX}, not {asked}"
+            "maxMsgNums must be from 1 to {POP_MESSAGES_MAX}, not {requested}"
         ))),
     }
 }
 
 pub fn invisible_ms(requested: i64) -> Result<i64, Refusal> {
     match requested {
-        asked @ 0..=INVISIBLE_MAX_MS => Ok(asked),
-        asked => Err(Cause::InvalidParameter.refusal(format!(
-            "invisibleTime is 0 to {INVISIBLE_MAX_MS} ms, not {asked}"
+        0..=INVISIBLE_MAX_MS => Ok(requested),
+        _ => Err(Cause::InvalidParameter.refusal(format!(
+            "invisibleTime must be from 0 to {INVISIBLE_MAX_MS} ms, not {requested}"
         ))),
     }
 }
@@ -46,7 +46,7 @@ pub fn invisible_ms(requested: i64) -> Result<i64, Refusal> {
 /// Builds the selection of one queue for the `Pop` command. Messages beyond [`OFFSET_SPAN_MAX`] are
 /// removed from `messages` and left for the next pop. `new` is the scanned offset range if the
 /// messages were never popped.
-pub fn take(queue: i32, messages: &mut Vec<Bytes>, new: Option<(i64, i64)>) -> PopSelection {
+pub fn select(queue: i32, messages: &mut Vec<Bytes>, new: Option<(i64, i64)>) -> PopSelection {
     let mut offsets: Vec<i64> = messages
         .iter()
         .map(|message| Record::stored(message).queue_offset())

@@ -16,7 +16,7 @@ use crate::api::{
 };
 use crate::broker::context::node::{Node, read_queue};
 use crate::broker::context::offset_commits::OffsetKey;
-use crate::broker::context::subscription::{filter_of, is_late};
+use crate::broker::context::subscription::{filter_of, may_serve_unfiltered};
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::request::{REPLY_WITHIN, Request};
@@ -27,10 +27,10 @@ use crate::store::{Command, ReadLimits, ReadOutcome, SubscriptionGroupConfig};
 /// The time limit of a pull, not counting its long poll.
 pub const TIME_LIMIT: Duration = Duration::from_secs(5);
 /// The size of the largest request that may long-poll, in bytes. A waiting request stays in memory.
-pub const HELD_FRAME_BYTES_MAX: usize = 128 * 1024;
+pub const LONG_POLL_REQUEST_BYTES_MAX: usize = 128 * 1024;
 /// The extra time that an empty pull waits for the node's state to become current. A lapsed lease
 /// is usually renewed within this time.
-const CERTAIN_WITHIN: Duration = Duration::from_millis(300);
+const FRESHNESS_WAIT: Duration = Duration::from_millis(300);
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::Pull,
@@ -103,8 +103,8 @@ fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refu
     let sql = node.live().property_filter;
     let filter = filter_of(pull, &registered, group.broadcast_enable, sql).or_else(|refusal| {
         let language = request.caller.sdk.language;
-        let may_be_unheard = registered.awaits_subscriptions || !node.knows_all_clients();
-        if is_late(&refusal, pull, language) && may_be_unheard {
+        let heartbeat_outstanding = registered.awaits_subscriptions || !node.knows_all_clients();
+        if may_serve_unfiltered(&refusal, pull, language) && heartbeat_outstanding {
             Ok(Filter::All)
         } else {
             Err(refusal)
@@ -145,10 +145,10 @@ async fn follow_reset(
     // future of an ordinary pull small.
     let deadline = Instant::now() + REPLY_WITHIN;
     Box::pin(node.cluster.read_barrier(deadline)).await?;
-    let Some((offset, told)) = node.store.pending_reset(group, topic, queue) else {
+    let Some((offset, notified)) = node.store.pending_reset(group, topic, queue) else {
         return Ok(None);
     };
-    let arrived = told && pull.offset == offset;
+    let arrived = notified && pull.offset == offset;
     let (min, max) = node.store.queue_bounds(topic, queue).unwrap_or((0, 0));
     let (group, topic) = (group.to_string(), topic.to_string());
     let command = Command::FollowReset {
@@ -206,20 +206,20 @@ async fn long_poll(
     mut from: i64,
 ) -> Outcome {
     let until = request.arrived + request.long_poll();
-    let held = if Instant::now() < until && request.wire_bytes <= HELD_FRAME_BYTES_MAX {
-        node.long_polls.hold(&plan.topic, plan.queue)
+    let poll = if Instant::now() < until && request.wire_bytes <= LONG_POLL_REQUEST_BYTES_MAX {
+        node.long_polls.register(&plan.topic, plan.queue)
     } else {
         None
     };
-    let Some(held) = held else {
-        return nothing_new(node, request, plan, from).await;
+    let Some(poll) = poll else {
+        return final_read(node, request, plan, from).await;
     };
 
     // A pull that arrives during shutdown waits until its connection closes. An immediate empty
     // response would make the client poll in a tight loop.
     let stopping = node.stopping().now_or_never().is_some();
     while Instant::now() < until {
-        let grown = held.grown();
+        let grown = poll.grown();
         // Apply backpressure first. A client may have thousands of long polls, and one large
         // message would be copied for each of them even if the client reads no responses.
         request.wait_drained().await;
@@ -239,25 +239,25 @@ async fn long_poll(
         tokio::select! {
             () = grown => {}
             () = sleep_until(until) => break,
-            () = node.stopping(), if !stopping => return Ok(ask_again(node, plan, from)),
+            () = node.stopping(), if !stopping => return Ok(retry_immediately(node, plan, from)),
             () = node.cluster.becomes_outdated() => {
                 return match node.cluster.freshness() {
                     // The client's next pull is forwarded to the leader.
-                    Freshness::NotServing if request.channel.is_some() => Ok(ask_again(node, plan, from)),
+                    Freshness::NotServing if request.channel.is_some() => Ok(retry_immediately(node, plan, from)),
                     _ => Err(outdated()),
                 };
             }
         }
     }
-    nothing_new(node, request, plan, from).await
+    final_read(node, request, plan, from).await
 }
 
 /// Ends a pull with a final read. Messages are always returned, but an empty result is returned
 /// only if this node's state is current.
-async fn nothing_new(node: &Node, request: &Request, plan: &Plan, from: i64) -> Outcome {
-    let certain = node.cluster.becomes_current(CERTAIN_WITHIN).await;
+async fn final_read(node: &Node, request: &Request, plan: &Plan, from: i64) -> Outcome {
+    let is_current = node.cluster.becomes_current(FRESHNESS_WAIT).await;
     let found = read(node, request, plan, from).await?;
-    if found.status == PullStatus::Found || certain {
+    if found.status == PullStatus::Found || is_current {
         Ok(respond(node, plan, found))
     } else {
         Err(outdated())
@@ -266,7 +266,7 @@ async fn nothing_new(node: &Node, request: &Request, plan: &Plan, from: i64) -> 
 
 /// Returns a response that makes the client pull again immediately, possibly from another node. An
 /// error would pause the client for 3 s.
-fn ask_again(node: &Node, plan: &Plan, from: i64) -> ClientResponse {
+fn retry_immediately(node: &Node, plan: &Plan, from: i64) -> ClientResponse {
     let (min, max) = node
         .store
         .queue_bounds(&plan.topic, plan.queue)
@@ -280,5 +280,5 @@ fn ask_again(node: &Node, plan: &Plan, from: i64) -> ClientResponse {
 }
 
 fn outdated() -> Refusal {
-    Refusal::NoQuorum("this node may no longer lead the group".to_string())
+    Refusal::NoQuorum("this node cannot confirm that it has the latest messages".to_string())
 }

@@ -111,9 +111,9 @@ pub fn check_queue(queue: i32, topic: &TopicConfig, peer: SocketAddr) -> Result<
 /// A message count below 1 counts as 1, because the Go pull consumer sends such values. A forwarded
 /// pull gets the minimum byte limit, because the responses to thousands of forwarded pulls share
 /// one peer connection.
-pub fn limits(pull: &PullRequest, passed: bool) -> ReadLimits {
-    let asked = pull.max_bytes.filter(|_| !passed);
-    let bytes = asked.unwrap_or(REPLY_BYTES_MIN);
+pub fn limits(pull: &PullRequest, forwarded: bool) -> ReadLimits {
+    let requested = pull.max_bytes.filter(|_| !forwarded);
+    let bytes = requested.unwrap_or(REPLY_BYTES_MIN);
     ReadLimits {
         messages_max: pull.max_messages.clamp(1, MESSAGES_MAX) as usize,
         bytes_max: bytes.clamp(REPLY_BYTES_MIN, REPLY_BYTES_MAX) as usize,

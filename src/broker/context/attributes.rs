@@ -30,9 +30,9 @@ pub fn read(kept: &str) -> BTreeMap<&str, &str> {
 /// # Errors
 ///
 /// Returns the remark for the client if a change is malformed, repeated or not allowed.
-pub fn changed(before: Option<&str>, asked: &str) -> Result<String, String> {
+pub fn changed(before: Option<&str>, requested: &str) -> Result<String, String> {
     let (mut kept, mut named) = (read(before.unwrap_or_default()), BTreeSet::new());
-    for part in asked
+    for part in requested
         .split(',')
         .map(str::trim)
         .filter(|part| !part.is_empty())
@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn attributes_change_by_rocketmqs_rules() {
         const FIFO: &str = "+message.type=FIFO";
-        for (before, asked, wanted) in [
+        for (before, requested, expected) in [
             (
                 None,
                 "+lite.topic.expiration=10",
@@ -115,10 +115,10 @@ mod tests {
             (Some(""), "-message.type", Err("nonexistent")),
             (Some(""), "+queue.type=SimpleCQ", Err("unchangeable")),
         ] {
-            match (changed(before, asked), wanted) {
-                (Ok(kept), Ok(wanted)) => assert_eq!(kept, wanted),
-                (Err(why), Err(wanted)) => assert!(why.contains(wanted), "{why}"),
-                other => panic!("{asked}: {other:?}"),
+            match (changed(before, requested), expected) {
+                (Ok(kept), Ok(expected)) => assert_eq!(kept, expected),
+                (Err(why), Err(expected)) => assert!(why.contains(expected), "{why}"),
+                other => panic!("{requested}: {other:?}"),
             }
         }
     }

@@ -185,7 +185,7 @@ impl<C: Channel> Clients<C> {
     /// sorted names of the consumer groups that lost a member.
     pub fn expire_clients(&self, now: Instant) -> Vec<String> {
         let mut state = self.write();
-        let mut silent = Vec::new();
+        let mut expired = Vec::new();
         for (&connection_id, registrations) in &state.registrations {
             for registration in registrations.keys() {
                 let connection = state
@@ -194,12 +194,12 @@ impl<C: Channel> Clients<C> {
                 if connection
                     .is_none_or(|connection| now.duration_since(connection.renewed) >= EXPIRE_AFTER)
                 {
-                    silent.push((connection_id, registration.clone()));
+                    expired.push((connection_id, registration.clone()));
                 }
             }
         }
         let mut changed = BTreeSet::new();
-        for (connection_id, registration) in silent {
+        for (connection_id, registration) in expired {
             changed.extend(state.leave_all(connection_id, [registration]));
         }
         changed.into_iter().collect()

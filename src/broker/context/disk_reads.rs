@@ -19,7 +19,7 @@ use crate::cluster::request::Request;
 /// The maximum number of concurrent disk reads in total, and for one requester. Requesters are
 /// served first come, first served.
 const RUNNING_MAX: usize = 8;
-const SHARE: usize = 2;
+const RUNNING_PER_REQUESTER_MAX: usize = 2;
 /// The maximum number of reads that wait for a thread. Further reads are refused as busy.
 const WAITING_MAX: usize = 10_000;
 
@@ -43,7 +43,7 @@ pub struct DiskReads {
 struct Share<'a> {
     reads: &'a DiskReads,
     requester: Requester,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl DiskReads {
@@ -68,7 +68,7 @@ impl DiskReads {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Refusal> {
         let share = self.share_of(request);
-        let place = share.places.clone().acquire_owned().await;
+        let permit = share.permits.clone().acquire_owned().await;
         // Check for a backlog only now, after the requester's earlier responses have been queued.
         request.wait_drained().await;
         let running = self.wait_for_thread().await?;
@@ -77,12 +77,12 @@ impl DiskReads {
             .as_ref()
             .is_some_and(|client| client.is_closed())
         {
-            return Err(Refusal::Busy("the client is gone".to_string()));
+            return Err(Refusal::Busy("the client has disconnected".to_string()));
         }
         let work = move || {
             let done = read();
             // The thread owns the permits, because it keeps reading if the request is cancelled.
-            drop((place, running));
+            drop((permit, running));
             done
         };
         let done = self.mode.spawn_blocking(work).await;
@@ -92,10 +92,10 @@ impl DiskReads {
     async fn wait_for_thread(&self) -> Result<Option<OwnedSemaphorePermit>, Refusal> {
         if self.waiting.fetch_add(1, Ordering::Relaxed) >= WAITING_MAX {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
-            let why = format!("{WAITING_MAX} reads wait for the disk");
+            let why = format!("{WAITING_MAX} reads are already waiting for the disk");
             return Err(Refusal::Busy(why));
         }
-        let waits = Waits(&self.waiting);
+        let waits = WaitingGuard(&self.waiting);
         let running = self.running.clone().acquire_owned().await.ok();
         drop(waits);
         Ok(running)
@@ -107,12 +107,13 @@ impl DiskReads {
             None => Requester::Node(request.forwarded_by.unwrap_or_default()),
         };
         let mut shares = self.lock();
-        let places = shares.entry(requester);
-        let places = places.or_insert_with(|| Arc::new(Semaphore::new(SHARE)));
+        let permits = shares.entry(requester);
+        let permits =
+            permits.or_insert_with(|| Arc::new(Semaphore::new(RUNNING_PER_REQUESTER_MAX)));
         Share {
             reads: self,
             requester,
-            places: places.clone(),
+            permits: permits.clone(),
         }
     }
 
@@ -122,9 +123,9 @@ impl DiskReads {
 }
 
 /// Decrements the number of waiting reads when it is dropped.
-struct Waits<'a>(&'a AtomicUsize);
+struct WaitingGuard<'a>(&'a AtomicUsize);
 
-impl Drop for Waits<'_> {
+impl Drop for WaitingGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -135,7 +136,7 @@ impl Drop for Share<'_> {
         let mut shares = self.reads.lock();
         // The last two references are the table's and this handle's. Queued and running reads hold
         // further references.
-        if Arc::strong_count(&self.places) <= 2 {
+        if Arc::strong_count(&self.permits) <= 2 {
             shares.remove(&self.requester);
         }
     }
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_client_with_many_reads_leaves_threads_to_the_others() {
+    async fn one_client_with_many_reads_does_not_starve_others() {
         let reads = Arc::new(DiskReads::new(WriterMode::Thread));
         let (hog, other) = (client(1), client(2));
         let mut gates = Vec::new();
@@ -191,7 +192,7 @@ mod tests {
 
     /// Cancels reads as the router does: it polls the read first and the closed connection second.
     #[tokio::test]
-    async fn who_has_gone_has_nothing_read_for_it() {
+    async fn queued_reads_of_a_disconnected_client_are_cancelled() {
         let reads = Arc::new(DiskReads::new(WriterMode::Thread));
         let client = client(1);
         let done = Arc::new(AtomicUsize::new(0));
@@ -213,7 +214,7 @@ mod tests {
                 }
             }));
         }
-        while done.load(Ordering::Relaxed) < SHARE {
+        while done.load(Ordering::Relaxed) < RUNNING_PER_REQUESTER_MAX {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         client.close();
@@ -221,11 +222,11 @@ mod tests {
         for read in running {
             read.await.unwrap();
         }
-        assert_eq!(done.load(Ordering::Relaxed), SHARE);
+        assert_eq!(done.load(Ordering::Relaxed), RUNNING_PER_REQUESTER_MAX);
     }
 
     #[tokio::test]
-    async fn a_client_that_takes_its_replies_slowly_keeps_its_connection_and_gets_them_all() {
+    async fn a_slow_client_keeps_its_connection_and_receives_all_replies() {
         const READS: usize = 100;
         let reads = Arc::new(DiskReads::new(WriterMode::Thread));
         let client = client(1);
@@ -250,7 +251,7 @@ mod tests {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                     client.written(chunks.iter().map(Bytes::len).sum());
                 }
-                Outgoing::Nothing => client.something_queued().await,
+                Outgoing::Nothing => client.wait_queued().await,
                 Outgoing::Closed => panic!("closed after {bodies} replies"),
             }
         }

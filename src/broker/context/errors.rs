@@ -14,6 +14,6 @@ pub fn truncate_for_remark(name: &str) -> &str {
 
 /// Logs a failed read of the store for the operator, and converts it into a refusal.
 pub fn unreadable(error: StoreError) -> Refusal {
-    tracing::error!(%error, "a queue cannot be read");
+    tracing::error!(%error, "cannot read messages from a queue");
     Cause::Failed.refusal(error.to_string())
 }

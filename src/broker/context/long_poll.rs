@@ -12,7 +12,7 @@ use tokio::sync::futures::Notified;
 use crate::store::MessageArrivingListener;
 
 /// The maximum number of long polls on one node. Further requests do not wait for messages.
-pub const HELD_MAX: usize = 100_000;
+pub const LONG_POLLS_MAX: usize = 100_000;
 /// The queue id that denotes all queues of a topic.
 pub const ANY_QUEUE: i32 = -1;
 
@@ -25,7 +25,7 @@ pub struct LongPolls {
 #[derive(Default)]
 struct State {
     queues: HashMap<QueueKey, Waiters, FixedState>,
-    held: usize,
+    registered: usize,
 }
 
 struct Waiters {
@@ -63,7 +63,7 @@ impl MessageArrivingListener for LongPolls {
 
 /// One registered long poll. Dropping the value unregisters it.
 pub struct LongPoll {
-    pulls: Arc<LongPolls>,
+    polls: Arc<LongPolls>,
     key: QueueKey,
     grown: Arc<Notify>,
 }
@@ -85,7 +85,7 @@ impl LongPolls {
 
     /// Returns the number of registered long polls.
     pub fn len(&self) -> usize {
-        self.lock().held
+        self.lock().registered
     }
 
     /// Returns whether no long poll is registered.
@@ -93,24 +93,24 @@ impl LongPolls {
         self.len() == 0
     }
 
-    /// Registers a long poll. Returns `None` if [`HELD_MAX`] polls are already registered.
-    pub fn hold(self: &Arc<Self>, topic: &Arc<str>, queue: i32) -> Option<LongPoll> {
+    /// Registers a long poll. Returns `None` if [`LONG_POLLS_MAX`] polls are already registered.
+    pub fn register(self: &Arc<Self>, topic: &Arc<str>, queue: i32) -> Option<LongPoll> {
         let key = QueueKey {
             topic: topic.clone(),
             queue,
         };
         let mut state = self.lock();
-        if state.held >= HELD_MAX {
+        if state.registered >= LONG_POLLS_MAX {
             return None;
         }
-        state.held += 1;
+        state.registered += 1;
         let waiters = state.queues.entry(key.clone()).or_insert_with(|| Waiters {
             grown: Arc::default(),
             count: 0,
         });
         waiters.count += 1;
         Some(LongPoll {
-            pulls: self.clone(),
+            polls: self.clone(),
             grown: waiters.grown.clone(),
             key,
         })
@@ -127,8 +127,8 @@ impl LongPoll {
 
 impl Drop for LongPoll {
     fn drop(&mut self) {
-        let mut state = self.pulls.lock();
-        state.held -= 1;
+        let mut state = self.polls.lock();
+        state.registered -= 1;
         if let Some(waiters) = state.queues.get_mut(&self.key) {
             waiters.count -= 1;
             if waiters.count == 0 {
@@ -145,13 +145,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_who_wait_for_a_queue_are_woken_when_it_grows() {
-        let pulls = Arc::new(LongPolls::default());
+    fn long_polls_are_woken_when_their_queue_grows() {
+        let polls = Arc::new(LongPolls::default());
         let topic: Arc<str> = Arc::from("t");
-        let held = [0, 0, 1].map(|queue| pulls.hold(&topic, queue).unwrap());
-        let mut waiting: Vec<_> = held.iter().map(|held| Box::pin(held.grown())).collect();
-        pulls.arrived("t", 0, 1);
-        pulls.arrived("other", 1, 1);
+        let registered = [0, 0, 1].map(|queue| polls.register(&topic, queue).unwrap());
+        let mut waiting: Vec<_> = registered
+            .iter()
+            .map(|registered| Box::pin(registered.grown()))
+            .collect();
+        polls.arrived("t", 0, 1);
+        polls.arrived("other", 1, 1);
         let woken = waiting
             .iter_mut()
             .map(|grown| grown.now_or_never().is_some());
@@ -160,15 +163,15 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_kept_of_pulls_that_have_left_and_their_number_is_bounded() {
-        let pulls = Arc::new(LongPolls::default());
+    fn long_polls_are_bounded_and_unregistered_on_drop() {
+        let polls = Arc::new(LongPolls::default());
         let topic: Arc<str> = Arc::from("t");
-        let held: Vec<_> = (0..HELD_MAX as i32)
-            .map(|queue| pulls.hold(&topic, queue % 8).expect("room"))
+        let registered: Vec<_> = (0..LONG_POLLS_MAX as i32)
+            .map(|queue| polls.register(&topic, queue % 8).expect("below the limit"))
             .collect();
-        assert!(pulls.hold(&topic, 0).is_none());
-        drop(held);
-        assert!(pulls.is_empty() && pulls.lock().queues.is_empty());
-        assert!(pulls.hold(&topic, 0).is_some());
+        assert!(polls.register(&topic, 0).is_none());
+        drop(registered);
+        assert!(polls.is_empty() && polls.lock().queues.is_empty());
+        assert!(polls.register(&topic, 0).is_some());
     }
 }

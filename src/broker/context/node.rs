@@ -35,7 +35,7 @@ const CLIENTS_KNOWN_AFTER: Duration = Duration::from_secs(65);
 /// The time until every client has refreshed its routes, which clients do every 30 s.
 const ROUTES_KNOWN_AFTER: Duration = Duration::from_secs(35);
 /// The maximum number of commands that one request proposes concurrently.
-const COMMANDS_AT_ONCE: usize = 64;
+const CONCURRENT_COMMANDS_MAX: usize = 64;
 
 /// The state of one broker node, shared by all handlers and background tasks.
 pub struct Node {
@@ -55,15 +55,15 @@ pub struct Node {
     pub traffic: Arc<Traffic>,
     /// Locked while a runtime info request reads message ages, so a hung disk blocks at most one
     /// thread.
-    pub reading_ages: Arc<tokio::sync::Mutex<()>>,
+    pub age_read_lock: Arc<tokio::sync::Mutex<()>>,
     /// Whether retention cannot free space because most of the log consists of pending messages.
-    pub too_much_waits: AtomicBool,
+    pub retention_blocked: AtomicBool,
     /// The start time of this node, in ms since the Unix epoch.
     pub boot_ms: i64,
     /// Becomes `true` when shutdown begins.
     stops: watch::Sender<bool>,
     /// The round-robin counter for sends that let the broker choose the queue.
-    turns: AtomicU32,
+    round_robin: AtomicU32,
 }
 
 impl Node {
@@ -76,11 +76,11 @@ impl Node {
             offset_commits: OffsetCommits::new(cluster.clone()),
             pop_claims: PopClaims::default(),
             traffic: Arc::default(),
-            reading_ages: Arc::default(),
-            too_much_waits: AtomicBool::new(false),
+            age_read_lock: Arc::default(),
+            retention_blocked: AtomicBool::new(false),
             boot_ms,
             stops: watch::Sender::new(false),
-            turns: AtomicU32::new(0),
+            round_robin: AtomicU32::new(0),
             store: cluster.store.clone(),
             long_polls,
             config,
@@ -91,15 +91,15 @@ impl Node {
     /// Returns the configuration including the changes made with `updateBrokerConfig`.
     pub fn live(&self) -> Arc<Config> {
         let known = self.live.read();
-        let news = self
+        let changed_values = self
             .store
             .settings(|now| (now.config != known.0).then(|| now.config.clone()));
-        let Some(changes) = news else {
+        let Some(changes) = changed_values else {
             return known.1.clone();
         };
         drop(known);
         let config = Arc::new(self.config.changed(&changes).unwrap_or_else(|why| {
-            tracing::error!("what updateBrokerConfig has set does not count on this node: {why}");
+            tracing::error!("ignoring the settings from updateBrokerConfig, because they are invalid on this node: {why}");
             self.config.clone()
         }));
         *self.live.write() = (changes, config.clone());
@@ -160,8 +160,8 @@ impl Node {
 
     /// Returns the next queue id below `queues`, in round-robin order.
     pub fn next_queue(&self, queues: u32) -> i32 {
-        let turn = self.turns.fetch_add(1, Ordering::Relaxed);
-        (turn % queues.max(1)) as i32
+        let count = self.round_robin.fetch_add(1, Ordering::Relaxed);
+        (count % queues.max(1)) as i32
     }
 
     /// Runs `work` on a blocking thread. Returns [`Refusal::Busy`] if the task panics or is
@@ -230,7 +230,7 @@ impl Node {
                 commands.push(Command::EnsureTopic(topic));
             }
         }
-        for some in commands.chunks(COMMANDS_AT_ONCE) {
+        for some in commands.chunks(CONCURRENT_COMMANDS_MAX) {
             let written = some.iter();
             try_join_all(written.map(|command| self.cluster.write(command, deadline))).await?;
         }
@@ -256,7 +256,7 @@ pub async fn read_queue(
             let read = move || read(Wait::Yes);
             let begun = Instant::now();
             let outcome = node.disk_reads.run(request, read).await?;
-            node.traffic.read_took(begun.elapsed());
+            node.traffic.record_disk_read(begun.elapsed());
             outcome
         }
         outcome => outcome,

@@ -138,7 +138,7 @@ impl OffsetCommits {
         };
         let done = |_, outcome| {
             if let Err(error) = outcome {
-                tracing::debug!(%error, "an offset that a pull commits was not stored");
+                tracing::debug!(%error, "cannot store the consumer offset carried by a pull");
             }
         };
         let proposer = &self.cluster.proposer;
@@ -194,9 +194,9 @@ mod tests {
     }
 
     #[test]
-    fn of_the_commits_by_pulls_only_the_newest_waits() {
+    fn only_the_newest_offset_from_a_pull_is_deferred() {
         let mut commits = Table::default();
-        assert!(!commits.wait(&key(0), 1), "nothing is under way");
+        assert!(!commits.wait(&key(0), 1), "no commit is in flight");
         commits.begin(&key(0));
         assert!(commits.wait(&key(0), 2));
         assert!(commits.wait(&key(0), 3));
@@ -209,14 +209,17 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_overtakes_those_that_wait() {
+    fn an_explicit_commit_discards_the_deferred_offset() {
         let mut commits = Table::default();
         commits.begin(&key(0));
         assert!(commits.wait(&key(0), 2));
         commits.begin(&key(0));
         assert_eq!(commits.end(&key(0)), None);
-        assert!(commits.0.contains_key(&key(0)), "the second one is");
-        assert!(commits.wait(&key(0), 4), "this one came after it");
+        assert!(
+            commits.0.contains_key(&key(0)),
+            "the second commit is in flight"
+        );
+        assert!(commits.wait(&key(0), 4), "a later pull is deferred");
         assert_eq!(commits.end(&key(0)), Some(4));
     }
 }

@@ -26,16 +26,16 @@ struct Pops {
     /// The claimed queues. A queue is claimed while a pop reads it or waits for its `Pop` command.
     busy: BTreeSet<i32>,
     /// The wait queues by queue id and by whether the pop is orderly.
-    lines: BTreeMap<(i32, bool), WaitQueue>,
+    wait_queues: BTreeMap<(i32, bool), WaitQueue>,
 }
 
 /// The queues that one pop has claimed. Dropping the value releases them.
 pub struct Claim<'a> {
-    turns: &'a PopClaims,
-    held: &'a LongPolls,
+    registry: &'a PopClaims,
+    long_polls: &'a LongPolls,
     key: Key,
     claimed: Vec<i32>,
-    pub line: WaitQueue,
+    pub wait_queue: WaitQueue,
 }
 
 impl PopClaims {
@@ -43,22 +43,22 @@ impl PopClaims {
         self.0.lock()
     }
 
-    pub fn enter<'a>(&'a self, held: &'a LongPolls, asked: &PopSource) -> Claim<'a> {
-        let key = (asked.group.to_string(), asked.topic.to_string());
+    pub fn enter<'a>(&'a self, long_polls: &'a LongPolls, source: &PopSource) -> Claim<'a> {
+        let key = (source.group.to_string(), source.topic.to_string());
         let mut all = self.lock();
         let pops = all.entry(key.clone()).or_default();
         pops.count += 1;
-        let line = pops
-            .lines
-            .entry((asked.queue.max(ANY_QUEUE), asked.orderly))
+        let wait_queue = pops
+            .wait_queues
+            .entry((source.queue.max(ANY_QUEUE), source.orderly))
             .or_default()
             .clone();
         Claim {
-            turns: self,
-            held,
+            registry: self,
+            long_polls,
             key,
             claimed: Vec::new(),
-            line,
+            wait_queue,
         }
     }
 }
@@ -75,8 +75,11 @@ impl Claim<'_> {
         mut wanted: usize,
         available: impl FnOnce() -> Vec<(i32, Available)>,
     ) -> Result<Vec<(i32, Available)>, i64> {
-        let mut all = self.turns.lock();
-        let busy = &mut all.get_mut(&self.key).expect("it has entered").busy;
+        let mut all = self.registry.lock();
+        let busy = &mut all
+            .get_mut(&self.key)
+            .expect("`enter` created the entry")
+            .busy;
         let (mut claims, mut visible_ms) = (Vec::new(), i64::MAX);
         // Read the availability under the lock. A pop releases its queues only after its command is
         // applied, so the state of an unclaimed queue is up to date.
@@ -107,11 +110,11 @@ impl Claim<'_> {
         if self.claimed.is_empty() {
             return;
         }
-        if let Some(pops) = self.turns.lock().get_mut(&self.key) {
+        if let Some(pops) = self.registry.lock().get_mut(&self.key) {
             pops.busy.retain(|queue| !self.claimed.contains(queue));
         }
         for queue in self.claimed.drain(..) {
-            self.held.wake(&self.key.1, queue);
+            self.long_polls.wake(&self.key.1, queue);
         }
     }
 }
@@ -119,7 +122,7 @@ impl Claim<'_> {
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
         self.release();
-        let mut all = self.turns.lock();
+        let mut all = self.registry.lock();
         match all.get_mut(&self.key) {
             Some(pops) if pops.count > 1 => pops.count -= 1,
             _ => drop(all.remove(&self.key)),
@@ -132,9 +135,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_pops_get_different_queues_and_nothing_is_kept_of_them() {
-        let (turns, held) = (PopClaims::default(), LongPolls::default());
-        let asked = PopSource {
+    fn concurrent_pops_claim_different_queues_and_release_them_on_drop() {
+        let (registry, long_polls) = (PopClaims::default(), LongPolls::default());
+        let source = PopSource {
             group: "g".into(),
             topic: "t".into(),
             queue: ANY_QUEUE,
@@ -142,13 +145,14 @@ mod tests {
         };
         let new = || Available::New { from: 0, count: 5 };
         let available = || vec![(0, new()), (1, Available::NotBefore(7)), (2, new())];
-        let [mut first, mut second, mut third] = [0; 3].map(|_| turns.enter(&held, &asked));
+        let [mut first, mut second, mut third] =
+            [0; 3].map(|_| registry.enter(&long_polls, &source));
         assert_eq!(first.claim(5, available), Ok(vec![(0, new())]));
         assert_eq!(second.claim(32, available), Ok(vec![(2, new())]));
         assert_eq!(third.claim(32, available), Err(7));
         drop(first);
         assert_eq!(third.claim(32, available), Ok(vec![(0, new())]));
         drop((second, third));
-        assert!(turns.lock().is_empty());
+        assert!(registry.lock().is_empty());
     }
 }

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_memory_is_read_from_the_kernels_table() {
+    fn total_memory_is_read_from_procfs() {
         assert!(*MEMORY_BYTES > 64 * 1024 * 1024);
     }
 }

@@ -58,7 +58,7 @@ impl SubscriptionData {
 pub fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, Refusal> {
     let compiled = match expression_type {
         _ if text.len() > EXPRESSION_BYTES_MAX => Err(format!(
-            "an expression may have {EXPRESSION_BYTES_MAX} bytes at most, but has {}",
+            "an expression may have at most {EXPRESSION_BYTES_MAX} bytes, but this one has {}",
             text.len()
         )),
         "" | "TAG" => Filter::tags(text).map_err(|error| error.to_string()),
@@ -73,7 +73,7 @@ pub fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, R
             Err(error) => Err(error.to_string()),
         },
         _ => Err(format!(
-            "expressionType is TAG or SQL92, not {expression_type}"
+            "expressionType must be TAG or SQL92, not {expression_type}"
         )),
     };
     compiled.map_err(|why| {
@@ -136,7 +136,7 @@ pub fn filter_of(
 ///
 /// A recently restarted leader would otherwise reject whole groups until their next heartbeat. This
 /// is safe only for tag filters of Java clients, which check the tags again on their side.
-pub fn is_late(refusal: &Refusal, pull: &PullRequest, language: Language) -> bool {
+pub fn may_serve_unfiltered(refusal: &Refusal, pull: &PullRequest, language: Language) -> bool {
     let is_unknown = matches!(
         refusal.cause(),
         Some(Cause::SubscriptionNotFound | Cause::SubscriptionOutdated)

@@ -72,7 +72,7 @@ struct History([VecDeque<(Instant, Arc<Sample>)>; KEPT.len()]);
 
 /// The message totals at the start of a local calendar day.
 #[derive(Clone, Copy, Default)]
-pub struct Morning {
+pub struct DayStart {
     /// The number of the local day; 0 before the first sample.
     day: i32,
     pub stored: u64,
@@ -83,7 +83,7 @@ pub struct Traffic {
     missed: AtomicU64,
     longest_read_ms: AtomicU64,
     /// The totals at the start of yesterday and of today.
-    mornings: Mutex<[Morning; 2]>,
+    day_starts: Mutex<[DayStart; 2]>,
     shards: Vec<Shard>,
     collected: Mutex<Collected>,
     history: Mutex<History>,
@@ -101,7 +101,7 @@ impl Default for Traffic {
             shards: (0..SHARDS).map(|_| Shard::default()).collect(),
             missed: AtomicU64::new(0),
             longest_read_ms: AtomicU64::new(0),
-            mornings: Mutex::default(),
+            day_starts: Mutex::default(),
             collected: Mutex::default(),
             history: Mutex::new(history),
         }
@@ -149,7 +149,7 @@ impl Traffic {
     }
 
     /// Records the latency of a read that blocked on the disk.
-    pub fn read_took(&self, time: Duration) {
+    pub fn record_disk_read(&self, time: Duration) {
         self.longest_read_ms
             .fetch_max(time.as_millis() as u64, Ordering::Relaxed);
     }
@@ -158,8 +158,8 @@ impl Traffic {
         self.longest_read_ms.load(Ordering::Relaxed)
     }
 
-    pub fn mornings(&self) -> [Morning; 2] {
-        *lock(&self.mornings)
+    pub fn day_starts(&self) -> [DayStart; 2] {
+        *lock(&self.day_starts)
     }
 
     fn collect(&self) -> MutexGuard<'_, Collected> {
@@ -245,12 +245,12 @@ impl Traffic {
                 .collect(),
             groups: self.served(),
         };
-        let now = Morning {
+        let now = DayStart {
             day,
             stored: sample.stored.messages,
             served: sample.served.messages,
         };
-        match &mut *lock(&self.mornings) {
+        match &mut *lock(&self.day_starts) {
             [_, today] if today.day == 0 => today.day = now.day,
             [yesterday, today] if today.day != now.day => {
                 *yesterday = std::mem::replace(today, now)
@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_threads_count_adds_up_and_the_last_pull_counts() {
+    fn shards_add_up_and_the_latest_pull_wins() {
         let traffic = Traffic::default();
         for next in [7, 9, 3] {
             std::thread::scope(|threads| {
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn few_samples_serve_every_window() {
+    fn a_bounded_history_covers_every_window() {
         let (mut history, mut now) = (History::default(), Instant::now());
         for number in 0..=3 * 8640 {
             now += SAMPLE_EVERY;

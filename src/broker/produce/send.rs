@@ -18,7 +18,7 @@ use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::template;
 use crate::broker::naming::front_node;
 use crate::broker::naming::system_topics::delay_topic;
-use crate::broker::scheduled::retention::check_room_to_wait;
+use crate::broker::scheduled::retention::check_pending_capacity;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::write::{Change, Message, Messages, Write};
@@ -46,14 +46,14 @@ struct Target<'a> {
     queue: i32,
     /// Whether the message has exhausted its retries and goes to the dead-letter topic without
     /// delay.
-    given_up: bool,
+    dead_letter: bool,
     /// Commands that create missing topics and groups before the messages are stored.
     ensure: Vec<Command>,
 }
 
 /// Adds a command that creates the system topic for delayed, timer or half messages if `messages`
 /// needs that topic and it is missing.
-pub fn ensure_waiting_topic(node: &Node, messages: &Messages, ensure: &mut Vec<Command>) {
+pub fn ensure_pending_topic(node: &Node, messages: &Messages, ensure: &mut Vec<Command>) {
     if names::is_waiting_topic(&messages.topic) && node.store.topic(&messages.topic).is_none() {
         ensure.push(Command::EnsureTopic(match messages.topic.as_str() {
             names::SCHEDULE_TOPIC => delay_topic(&node.config),
@@ -67,9 +67,9 @@ fn prepare(node: &Node, request: &Request, send: &SendRequest) -> Result<Prepare
     let messages = if send.batch {
         batch(node, send, request, &target)?
     } else {
-        one(node, send, request, &target)?
+        single(node, send, request, &target)?
     };
-    ensure_waiting_topic(node, &messages, &mut target.ensure);
+    ensure_pending_topic(node, &messages, &mut target.ensure);
     Ok(Prepared::Write(Write {
         first: target.ensure,
         ..Change::Messages(messages).into()
@@ -94,9 +94,9 @@ fn target<'a>(
                 .topic(&send.default_topic)
                 // The send may arrive before a new leader has created the template topic.
                 .or_else(|| template(&send.default_topic, &node.live()));
-            let made = rules::topic_to_make(send, template.as_ref(), group.as_ref(), auto)?;
-            ensure.push(Command::EnsureTopic(made.clone()));
-            made
+            let created = rules::topic_to_create(send, template.as_ref(), group.as_ref(), auto)?;
+            ensure.push(Command::EnsureTopic(created.clone()));
+            created
         }
     };
     let queue = match rules::choose_queue(send.queue_id, front(node, send, request), &topic) {
@@ -122,14 +122,14 @@ fn target<'a>(
         return Ok(Target {
             topic: Cow::Owned(ensure_dlq(node, &group, &mut ensure)),
             queue: 0,
-            given_up: true,
+            dead_letter: true,
             ensure,
         });
     }
     Ok(Target {
         topic: Cow::Borrowed(&send.topic),
         queue,
-        given_up: false,
+        dead_letter: false,
         ensure,
     })
 }
@@ -175,9 +175,9 @@ pub fn ensure_dlq(
     dlq
 }
 
-fn illegal_queue(asked: i32, topic: &TopicConfig, request: &Request) -> Refusal {
+fn illegal_queue(requested: i32, topic: &TopicConfig, request: &Request) -> Refusal {
     let remark = format!(
-        "request queueId[{asked}] is illegal, TopicConfig [topicName={}, readQueueNums={}, writeQueueNums={}, perm={}] Producer: {}",
+        "request queueId[{requested}] is illegal, TopicConfig [topicName={}, readQueueNums={}, writeQueueNums={}, perm={}] Producer: {}",
         topic.name,
         topic.read_queues,
         topic.write_queues,
@@ -187,7 +187,7 @@ fn illegal_queue(asked: i32, topic: &TopicConfig, request: &Request) -> Refusal 
     Cause::IllegalQueue.refusal(remark)
 }
 
-fn one(
+fn single(
     node: &Node,
     send: &SendRequest,
     request: &Request,
@@ -208,18 +208,18 @@ fn one(
         (None, None) => new_unique_key(node.address(), common.store_ms),
     };
     let now_ms = common.store_ms;
-    let came_ms = request.id.map_or(now_ms, |id| {
+    let arrived_ms = request.id.map_or(now_ms, |id| {
         now_ms.min(id.latest_ms - REPLY_WITHIN.as_millis() as i64)
     });
-    let hold = if target.given_up {
+    let hold = if target.dead_letter {
         None
     } else {
-        rules::hold(send, &found, &node.config, came_ms, now_ms)?
+        rules::hold(send, &found, &node.config, arrived_ms, now_ms)?
     };
     // Skip this check on a retry: the first attempt may be committed, and apply deduplicates by
     // `SendId`.
     if matches!(hold, Some(Hold::Level(_) | Hold::Timer { .. })) && !request.is_retry {
-        check_room_to_wait(node)?;
+        check_pending_capacity(node)?;
     }
     rules::check_body(body, node.config.message_bytes_max)?;
     rules::check_properties(send.properties.as_bytes())?;
@@ -233,7 +233,7 @@ fn one(
         &unique_key,
         &node.config.cluster,
         &destination,
-        target.given_up,
+        target.dead_letter,
     );
     rules::check_properties(&properties)?;
     if let Some(Hold::Half { group }) = hold {
@@ -352,12 +352,12 @@ fn finish(node: &Node, _: &Request, write: &Write, outcome: WriteOutcome) -> Out
         }
         WriteOutcome::NoSuchQueue => {
             let remark = format!(
-                "request queueId[{}] is illegal: topic {} has fewer queues now",
+                "request queueId[{}] is illegal: topic {} no longer has this queue",
                 messages.queue, messages.topic
             );
             Err(Cause::IllegalQueue.refusal(remark))
         }
-        other => unreachable!("a send had the outcome of something else: {other:?}"),
+        other => unreachable!("a send had an unexpected outcome: {other:?}"),
     }
 }
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorumlog_raft::WriteKind;
 
-use super::send::{ensure_dlq, ensure_waiting_topic};
+use super::send::{ensure_dlq, ensure_pending_topic};
 use super::send_rules::{self as rules, Destination, Hold};
 use crate::api::{Cause, ClientResponse, Outcome, Refusal, RequestKind, SendBackRequest};
 use crate::broker::context::node::Node;
@@ -36,13 +36,13 @@ enum RetryDecision {
 
 /// Chooses between a retry and the dead-letter topic. A requested level of 0 selects the default,
 /// and a negative level selects the dead-letter topic. The `>=` comparison matches RocketMQ.
-fn decide(tried: i32, max: i32, asked_level: i32, levels: usize) -> RetryDecision {
-    if tried >= max || asked_level < 0 {
+fn decide(tried: i32, max: i32, requested_level: i32, levels: usize) -> RetryDecision {
+    if tried >= max || requested_level < 0 {
         return RetryDecision::DeadLetter;
     }
-    let level = match asked_level {
+    let level = match requested_level {
         0 => FIRST_RETRY_LEVEL.saturating_add(tried.max(0)),
-        asked => asked,
+        requested => requested,
     };
     RetryDecision::Retry {
         level: (level as u32).min(levels as u32),
@@ -62,7 +62,7 @@ async fn prepare(
     let message = look_up(node, back.position).await?;
     let record =
         Record::parse(&message).map_err(|error| Cause::Failed.refusal(error.to_string()))?;
-    let max = rules::tries_max(back.max_reconsume_times, request.caller.sdk.version, &group);
+    let max = rules::retry_limit(back.max_reconsume_times, request.caller.sdk.version, &group);
     let levels = node.config.delay_levels.len();
     let decision = decide(record.reconsume_times(), max, back.delay_level, levels);
     let mut ensure = Vec::new();
@@ -73,14 +73,14 @@ async fn prepare(
         hold: level.map(Hold::Level),
     };
     let origin_id = offset_message_id(node.address(), back.position as u64);
-    let properties = given_back_properties(&record, &origin_id, &destination);
+    let properties = sent_back_properties(&record, &origin_id, &destination);
     rules::check_properties(&properties)?;
     let (stored_topic, queue_id) = destination.stored_at();
     let mut messages =
         Messages::copy_of(&message, stored_topic, queue_id, properties, node.now_ms());
     messages.common.reconsume_times = record.reconsume_times().saturating_add(1);
     messages.common.prepared_transaction_offset = 0;
-    ensure_waiting_topic(node, &messages, &mut ensure);
+    ensure_pending_topic(node, &messages, &mut ensure);
     Ok(Prepared::Write(Write {
         first: ensure,
         ..Change::Messages(messages).into()
@@ -129,7 +129,7 @@ fn finish(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
     match outcome {
         WriteOutcome::Stored { .. } => Ok(ClientResponse::Done),
         _ => {
-            let remark = "the retry topic was deleted meanwhile".to_string();
+            let remark = "the retry topic was deleted before the message was stored".to_string();
             Err(Cause::Failed.refusal(remark))
         }
     }
@@ -137,7 +137,7 @@ fn finish(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
 
 /// Returns the properties of a sent-back message: the original ones, its origin and its
 /// destination.
-fn given_back_properties(
+fn sent_back_properties(
     record: &Record<'_>,
     origin_id: &str,
     destination: &Destination<'_>,

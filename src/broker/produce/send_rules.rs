@@ -49,7 +49,7 @@ pub fn check_topic(topic: &str) -> Result<(), Refusal> {
 ///
 /// Returns [`Cause::TopicNotFound`] if `auto_create` is off or no template has the inherit
 /// permission.
-pub fn topic_to_make(
+pub fn topic_to_create(
     send: &SendRequest,
     template: Option<&TopicConfig>,
     group: Option<&SubscriptionGroupConfig>,
@@ -64,9 +64,9 @@ pub fn topic_to_make(
                 let remark = format!("topic[{}] not exist, apply first please!", send.topic);
                 Cause::TopicNotFound.refusal(remark)
             })?;
-        let asked = u32::try_from(send.default_topic_queue_nums).unwrap_or(0);
+        let requested = u32::try_from(send.default_topic_queue_nums).unwrap_or(0);
         (
-            asked.min(template.write_queues),
+            requested.min(template.write_queues),
             template.perm & !PERM_INHERIT,
         )
     };
@@ -90,21 +90,21 @@ pub enum QueueChoice {
 
 /// Resolves the queue id of a send. A write front advertises only queue 0, which maps to a queue
 /// that depends on the front's node. The fronts of a group therefore write to different queues.
-pub fn choose_queue(asked: i32, front: Option<NodeId>, topic: &TopicConfig) -> QueueChoice {
+pub fn choose_queue(requested: i32, front: Option<NodeId>, topic: &TopicConfig) -> QueueChoice {
     if topic.write_queues == 0 {
         return QueueChoice::Closed;
     }
-    if asked < 0 {
+    if requested < 0 {
         return QueueChoice::Any;
     }
-    if let (0, Some(node)) = (asked, front) {
+    if let (0, Some(node)) = (requested, front) {
         let queues = u64::from(topic.write_queues);
         return QueueChoice::Queue((node.saturating_sub(1) % queues) as i32);
     }
-    if asked as u32 >= topic.read_queues.max(topic.write_queues) {
+    if requested as u32 >= topic.read_queues.max(topic.write_queues) {
         return QueueChoice::Illegal;
     }
-    QueueChoice::Queue(asked)
+    QueueChoice::Queue(requested)
 }
 
 /// Returns whether a message for a retry topic has exhausted its retries and must go to the
@@ -114,12 +114,16 @@ pub fn is_exhausted(
     client_version: i32,
     group: &SubscriptionGroupConfig,
 ) -> bool {
-    send.reconsume_times > tries_max(send.max_reconsume_times, client_version, group)
+    send.reconsume_times > retry_limit(send.max_reconsume_times, client_version, group)
 }
 
 /// Returns the retry limit: the client's `maxReconsumeTimes` if it applies, otherwise the group's.
-pub fn tries_max(asked: Option<i32>, client_version: i32, group: &SubscriptionGroupConfig) -> i32 {
-    asked
+pub fn retry_limit(
+    requested: Option<i32>,
+    client_version: i32,
+    group: &SubscriptionGroupConfig,
+) -> i32 {
+    requested
         .filter(|_| client_version >= VERSION_WITH_MAX_RECONSUME)
         .unwrap_or(group.retry_max_times)
 }
@@ -190,29 +194,29 @@ pub enum Hold<'a> {
 
 /// Returns the condition that a single message must wait for, or `None` for immediate delivery.
 ///
-/// `came_ms` is a lower bound of the arrival time. It is the same on every retry of the send, so
+/// `arrived_ms` is a lower bound of the arrival time. It is the same on every retry of the send, so
 /// all copies agree on whether a delivery time has already passed.
 pub fn hold<'a>(
     send: &'a SendRequest,
     found: &Scanned<'_>,
     config: &Config,
-    came_ms: i64,
+    arrived_ms: i64,
     now_ms: i64,
 ) -> Result<Option<Hold<'a>>, Refusal> {
     let illegal = |remark: &str| Err(Cause::IllegalMessage.refusal(remark));
     let properties = Properties(send.properties.as_bytes());
     if send.sys_flag & SYS_FLAG_TRANSACTION_MASK == SYS_FLAG_ROLLBACK {
-        return illegal("sysFlag says that the message is rolled back: no consumer would get it");
+        return illegal("sysFlag marks the message as rolled back, so it would never be delivered");
     }
     let delay = match delay_level(found.delay, &config.delay_levels)? {
         Some(level) => Some(Hold::Level(level)),
-        None if found.timer => timer(properties, &config.timers, came_ms, now_ms)?,
+        None if found.timer => timer(properties, &config.timers, arrived_ms, now_ms)?,
         None => None,
     };
     // A committed message still has `TRAN_MSG` when a consumer resends it for a retry.
-    let is_given_back =
+    let is_sent_back =
         names::is_retry_topic(&send.topic) || (send.reconsume_times > 0 && delay.is_some());
-    if is_given_back || !is_half(found, send.sys_flag) {
+    if is_sent_back || !is_half(found, send.sys_flag) {
         return Ok(delay);
     }
     if config.transactions.reject {
@@ -221,7 +225,7 @@ pub fn hold<'a>(
     }
     if delay.is_some() {
         return illegal(
-            "a transactional message (TRAN_MSG) cannot be delayed: leave DELAY and TIMER_* out",
+            "a transactional message (TRAN_MSG) cannot be delayed: remove the DELAY and TIMER_* properties",
         );
     }
     let group = properties
@@ -232,7 +236,7 @@ pub fn hold<'a>(
         || group.len() > names::RETRY_TOPIC_CHARS_MAX
     {
         return illegal(
-            "a transactional message needs its producer group (PGROUP), of 255 printable bytes at most",
+            "a transactional message needs a producer group (PGROUP) of at most 255 printable bytes",
         );
     }
     Ok(Some(Hold::Half { group }))
@@ -247,7 +251,7 @@ fn is_half(found: &Scanned<'_>, sys_flag: i32) -> bool {
 fn timer(
     properties: Properties<'_>,
     keys: &TimerConfig,
-    came_ms: i64,
+    arrived_ms: i64,
     now_ms: i64,
 ) -> Result<Option<Hold<'static>>, Refusal> {
     let names = [
@@ -255,14 +259,15 @@ fn timer(
         property::TIMER_DELAY_MS,
         property::TIMER_DELIVER_MS,
     ];
-    let asked = names
+    let requested = names
         .into_iter()
         .find(|name| properties.value(name).is_some());
-    let Some(name) = asked.filter(|_| properties.value(property::TIMER_OUT_MS).is_none()) else {
+    let Some(name) = requested.filter(|_| properties.value(property::TIMER_OUT_MS).is_none())
+    else {
         return Ok(None);
     };
     if !keys.enabled {
-        let remark = "timer messages are turned off (timerWheelEnable=false)";
+        let remark = "timer messages are disabled (timerWheelEnable=false)";
         return Err(Cause::Disabled.refusal(remark));
     }
     let illegal =
@@ -276,11 +281,11 @@ fn timer(
             now_ms.saturating_add(number.saturating_mul(1000)),
         ),
         property::TIMER_DELAY_MS => (number <= 0, now_ms.saturating_add(number)),
-        _ => (number <= came_ms, number),
+        _ => (number <= arrived_ms, number),
     };
     if due_ms > now_ms + keys.delay_max_ms {
         return Err(illegal(&format!(
-            "asks for more than the max delay {}ms (timerMaxDelaySec)",
+            "exceeds the max delay {}ms (timerMaxDelaySec)",
             keys.delay_max_ms
         )));
     }
@@ -300,7 +305,7 @@ pub fn check_half(properties: &[u8], (of_group, of_all): (usize, usize)) -> Resu
     }
     if of_group >= OPEN_OF_GROUP_MAX || of_all >= OPEN_MAX {
         return Err(Refusal::Busy(format!(
-            "{of_group} transactions of this group (limit {OPEN_OF_GROUP_MAX}) and {of_all} of all (limit {OPEN_MAX}) are open: commit them or roll them back"
+            "too many open transactions: {of_group} in this producer group (limit {OPEN_OF_GROUP_MAX}) and {of_all} in total (limit {OPEN_MAX}); commit them or roll them back"
         )));
     }
     Ok(())

@@ -54,8 +54,8 @@ fn deletes_expired(keys: &RetentionConfig, disk_percent: u8, hour: u32) -> bool 
 
 /// Rejects a new delayed or timer message while pending messages prevent retention from freeing
 /// space. They could otherwise fill the disks and block all other sends.
-pub(crate) fn check_room_to_wait(node: &Node) -> Result<(), Refusal> {
-    if node.too_much_waits.load(Ordering::Relaxed) {
+pub(crate) fn check_pending_capacity(node: &Node) -> Result<(), Refusal> {
+    if node.retention_blocked.load(Ordering::Relaxed) {
         Err(Refusal::Busy(TOO_MANY_PENDING.into()))
     } else {
         Ok(())
@@ -74,7 +74,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             .segment_at(reader.first_position())
             .is_some_and(|(_, end)| end > node.store.trimmed());
         if !node.cluster.accepts(WriteKind::State) {
-            node.too_much_waits.store(false, Ordering::Relaxed);
+            node.retention_blocked.store(false, Ordering::Relaxed);
             continue;
         }
         let percent = if is_purged {
@@ -104,7 +104,7 @@ async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
     }
     let (ends, end) = node.store.segment_ends();
     let Some(&oldest) = ends.first() else {
-        node.too_much_waits.store(false, Ordering::Relaxed);
+        node.retention_blocked.store(false, Ordering::Relaxed);
         return Ok(());
     };
     let forced = forced(keys, disk_percent, &ends, end);
@@ -122,12 +122,12 @@ async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
         }
     };
     let too_much = matches!(moved, Ok(Moved::TooMuchPending));
-    node.too_much_waits.store(too_much, Ordering::Relaxed);
+    node.retention_blocked.store(too_much, Ordering::Relaxed);
     let command = match trim(node, forced, expired).await? {
         Some(command) => command,
         // Messages age by the replicated clock, which advances only with log entries.
         None if node.now_ms() - node.store.now_ms() > RUNNING_STEP_MS / 3 => NO_TRIM,
-        None => return moved.and_then(|_| check_room_to_wait(node)),
+        None => return moved.and_then(|_| check_pending_capacity(node)),
     };
     node.cluster
         .write(&command, Instant::now() + REPLY_WITHIN)

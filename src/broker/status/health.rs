@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::cluster::stats::Refused;
+use crate::cluster::stats::RefusalCount;
 use serde::{Deserialize, Serialize};
 
 /// The status that one node reports about itself. Positions are byte offsets in the log.
@@ -59,7 +59,7 @@ pub struct NodeReport {
     /// The number of messages that the node has delivered to consumers since it started.
     pub messages_out: u64,
     /// The failed sends since the node started, by reason.
-    pub refused: Vec<Refused>,
+    pub refused: Vec<RefusalCount>,
     /// The time since the node started during which the group accepted no messages.
     pub seconds_without_writes: f64,
     /// The name of the Raft group.

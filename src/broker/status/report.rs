@@ -67,7 +67,7 @@ pub(crate) async fn of_node(node: &Node) -> NodeReport {
     let status = cluster.group.status().await;
     let metrics = cluster.stats.metrics.get();
     if let Some(metrics) = metrics {
-        metrics.log_ends_at(status.end_position);
+        metrics.record_log_end(status.end_position);
     }
     let in_sync = cluster.acks.in_sync();
     let replica = |replica: &ReplicaStatus| {
@@ -79,7 +79,7 @@ pub(crate) async fn of_node(node: &Node) -> NodeReport {
             lag_bytes,
             lag_seconds: metrics
                 .zip(has)
-                .map(|(metrics, has)| metrics.longer_since(has).as_secs_f64()),
+                .map(|(metrics, has)| metrics.lag_at(has).as_secs_f64()),
             last_answer_ms: replica.last_answer.map(|age| age.as_millis() as u64),
             matched: replica.matched,
         }
@@ -134,7 +134,7 @@ pub(crate) async fn of_node(node: &Node) -> NodeReport {
 
 /// Returns the reason why this node, as the leader, currently rejects sends.
 fn refusal(node: &Node) -> Option<String> {
-    match node.cluster.takes_sends() {
+    match node.cluster.check_accepts_sends() {
         Err(Refusal::NotLeader { .. }) => Some("the leader is changing".into()),
         Err(refusal) => Some(refusal.to_string()),
         Ok(()) if node.live().permission & PERM_READ_WRITE != PERM_READ_WRITE => Some(

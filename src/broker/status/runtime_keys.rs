@@ -101,7 +101,7 @@ pub(crate) async fn of(node: &Node, status: &Status) -> Values {
 
 fn totals(node: &Node) -> Values {
     let (stored, served) = (node.store.stored_total().count, node.traffic.served_total());
-    let [yesterday, today] = node.traffic.mornings();
+    let [yesterday, today] = node.traffic.day_starts();
     let results = node.cluster.stats.results();
     values(&[
         ("msgPutTotalYesterdayMorning", &yesterday.stored),
@@ -242,7 +242,7 @@ fn size(bytes: u64) -> String {
 async fn ages(node: &Node) -> Values {
     let now_ms = node.now_ms();
     let read = async {
-        let turn = node.reading_ages.clone().lock_owned().await;
+        let turn = node.age_read_lock.clone().lock_owned().await;
         let read = node.blocking(move |store| {
             let _turn = turn;
             (

@@ -58,7 +58,7 @@ fn read(text: &str) -> ReplicaConfig {
 /// differs. `tests/integration/replication/truth_table.rs` checks the same rows against real
 /// brokers.
 #[test]
-fn the_keys_mean_what_they_mean_to_rocketmq() {
+fn the_policy_matches_rocketmqs_truth_table() {
     let table = include_str!("../../../tests/conf/truth-table.txt");
     let rows = table.lines().filter(|line| !line.starts_with('#'));
     let mut checked = 0;
@@ -82,18 +82,21 @@ fn the_keys_mean_what_they_mean_to_rocketmq() {
 }
 
 #[test]
-fn more_replicas_in_sync_never_refuse_more_and_nobody_waits_for_whom_there_is_not() {
+fn refusals_are_monotonic_and_adaptive_policies_require_only_in_sync_replicas() {
     for (in_sync, min, of) in (0..27).map(|n| (n / 9 + 1, n / 3 % 3 + 1, n % 3)) {
         let keys = [keys, adaptive, controller][of](in_sync, min);
         let mut refused = true;
-        for there in 1..=5 {
-            let now = required(keys, there, true);
-            assert!(refused || now != RequiredAcks::Refuse, "{keys:?}, {there}");
+        for available in 1..=5 {
+            let now = required(keys, available, true);
+            assert!(
+                refused || now != RequiredAcks::Refuse,
+                "{keys:?}, {available}"
+            );
             refused = now == RequiredAcks::Refuse;
             if let (true, RequiredAcks::Copies(copies)) = (keys.auto, now) {
-                assert!(copies <= there, "{keys:?}, {there}");
+                assert!(copies <= available, "{keys:?}, {available}");
             }
-            assert_eq!(required(keys, there, false), RequiredAcks::Copies(1));
+            assert_eq!(required(keys, available, false), RequiredAcks::Copies(1));
         }
         assert!(!refused, "{keys:?}");
     }

@@ -17,7 +17,7 @@ struct FakeLog {
 
 struct Proposed {
     payload: Bytes,
-    settle: oneshot::Sender<Result<Bytes, ProposeError>>,
+    complete: oneshot::Sender<Result<Bytes, ProposeError>>,
 }
 
 impl Log for FakeLog {
@@ -32,9 +32,9 @@ impl Log for FakeLog {
         if *self.stuck.lock() {
             return std::future::pending().boxed();
         }
-        let (settle, settled) = oneshot::channel();
-        self.proposed.send(Proposed { payload, settle }).unwrap();
-        let outcome = settled.map(|result| {
+        let (complete, completed) = oneshot::channel();
+        self.proposed.send(Proposed { payload, complete }).unwrap();
+        let outcome = completed.map(|result| {
             let id = EntryId::default();
             let stopped = || Err(ProposeError::Unknown("the node stopped".to_string()));
             let result = result.unwrap_or_else(|_| stopped())?;
@@ -51,11 +51,11 @@ struct Rig {
 }
 
 fn rig() -> Rig {
-    let (tell, proposed) = mpsc::unbounded_channel();
+    let (sender, proposed) = mpsc::unbounded_channel();
     let log = Arc::new(FakeLog {
         refuse: Mutex::new(None),
         stuck: Mutex::new(false),
-        proposed: tell,
+        proposed: sender,
     });
     Rig {
         proposer: Proposer::over(log.clone(), Box::new(|| 0), None),
@@ -71,13 +71,13 @@ impl Rig {
         let command = Command::DeleteTopic {
             name: name.to_string(),
         };
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         // A test may drop the receiver.
         let done = move |_, written: Result<Written, _>| {
-            drop(tell.send(written.map(|written| written.outcome)));
+            drop(sender.send(written.map(|written| written.outcome)));
         };
         self.proposer.submit(command.into(), None, deadline, done);
-        told
+        receiver
     }
 
     fn submit(&self, name: &str) -> PendingOutcome {
@@ -104,8 +104,8 @@ fn stored(offsets: impl IntoIterator<Item = i64>) -> Bytes {
     encode_outcomes(&outcomes)
 }
 
-async fn offset_of(told: PendingOutcome) -> i64 {
-    match told.await.unwrap() {
+async fn offset_of(receiver: PendingOutcome) -> i64 {
+    match receiver.await.unwrap() {
         Ok(WriteOutcome::Stored { queue_offset, .. }) => queue_offset,
         other => panic!("{other:?}"),
     }
@@ -116,7 +116,7 @@ fn in_ms(ms: u64) -> Instant {
 }
 
 #[tokio::test]
-async fn the_first_unit_goes_out_alone_and_the_next_ones_gather_while_places_are_taken() {
+async fn writes_are_batched_only_while_the_in_flight_limit_is_reached() {
     let mut rig = rig();
     let mut alone = Vec::new();
     let mut taken = Vec::new();
@@ -127,49 +127,53 @@ async fn the_first_unit_goes_out_alone_and_the_next_ones_gather_while_places_are
     let gathered: Vec<PendingOutcome> = (0..3).map(|n| rig.submit(&format!("g{n}"))).collect();
     assert!(rig.proposed.recv().now_or_never().is_none());
     for (n, entry) in taken.into_iter().enumerate() {
-        entry.settle.send(Ok(stored([n as i64]))).unwrap();
+        entry.complete.send(Ok(stored([n as i64]))).unwrap();
     }
-    for (n, told) in alone.into_iter().enumerate() {
-        assert_eq!(offset_of(told).await, n as i64);
+    for (n, receiver) in alone.into_iter().enumerate() {
+        assert_eq!(offset_of(receiver).await, n as i64);
     }
     let entry = rig.next().await;
-    entry.settle.send(Ok(stored([10, 11, 12]))).unwrap();
-    for (n, told) in gathered.into_iter().enumerate() {
-        assert_eq!(offset_of(told).await, 10 + n as i64, "in the units' order");
+    entry.complete.send(Ok(stored([10, 11, 12]))).unwrap();
+    for (n, receiver) in gathered.into_iter().enumerate() {
+        assert_eq!(
+            offset_of(receiver).await,
+            10 + n as i64,
+            "in submission order"
+        );
     }
 }
 
 #[tokio::test]
-async fn a_batch_ends_at_its_bound_of_units() {
+async fn a_batch_is_sealed_at_its_write_limit() {
     let mut rig = rig();
     let mut first = Vec::new();
     for n in 0..IN_FLIGHT_MAX {
         drop(rig.submit(&format!("f{n}")));
         first.push(rig.next().await);
     }
-    let told: Vec<PendingOutcome> = (0..BATCH_WRITES + 1).map(|_| rig.submit("t")).collect();
+    let receiver: Vec<PendingOutcome> = (0..BATCH_WRITES + 1).map(|_| rig.submit("t")).collect();
     for entry in first {
         // Dropping an entry fails it as unknown and frees its slot in flight.
         drop(entry);
     }
     let entry = rig.next().await;
     entry
-        .settle
+        .complete
         .send(Ok(stored(0..BATCH_WRITES as i64)))
         .unwrap();
     let last = rig.next().await;
-    last.settle.send(Ok(stored([-1]))).unwrap();
+    last.complete.send(Ok(stored([-1]))).unwrap();
     let mut offsets = Vec::new();
-    for told in told {
-        offsets.push(offset_of(told).await);
+    for receiver in receiver {
+        offsets.push(offset_of(receiver).await);
     }
-    let mut wanted: Vec<i64> = (0..BATCH_WRITES as i64).collect();
-    wanted.push(-1);
-    assert_eq!(offsets, wanted);
+    let mut expected: Vec<i64> = (0..BATCH_WRITES as i64).collect();
+    expected.push(-1);
+    assert_eq!(offsets, expected);
 }
 
 #[tokio::test]
-async fn a_refused_proposal_refuses_its_units_and_frees_the_place() {
+async fn a_refused_proposal_refuses_its_writes_and_frees_its_slot() {
     let mut rig = rig();
     *rig.log.refuse.lock() = Some(LogRefusal::NotLeader { leader: Some(2) });
     for n in 0..IN_FLIGHT_MAX + 1 {
@@ -177,25 +181,25 @@ async fn a_refused_proposal_refuses_its_units_and_frees_the_place() {
         assert!(matches!(outcome, Err(Refusal::NotLeader { .. })));
     }
     *rig.log.refuse.lock() = None;
-    let told = rig.submit("after");
-    rig.next().await.settle.send(Ok(stored([5]))).unwrap();
-    assert_eq!(offset_of(told).await, 5);
+    let receiver = rig.submit("after");
+    rig.next().await.complete.send(Ok(stored([5]))).unwrap();
+    assert_eq!(offset_of(receiver).await, 5);
 }
 
 #[tokio::test]
-async fn an_unknown_entry_makes_all_its_units_unknown() {
+async fn an_unknown_entry_makes_all_its_writes_unknown() {
     let mut rig = rig();
-    let told = rig.submit("u");
+    let receiver = rig.submit("u");
     let lost = ProposeError::Unknown("leadership was lost".to_string());
-    rig.next().await.settle.send(Err(lost)).unwrap();
-    let outcome = told.await.unwrap();
+    rig.next().await.complete.send(Err(lost)).unwrap();
+    let outcome = receiver.await.unwrap();
     let refusal = outcome.unwrap_err();
     assert!(!refusal.is_definite());
     assert_eq!(refusal.to_string(), "leadership was lost");
 }
 
 #[tokio::test]
-async fn a_deadline_makes_a_proposed_unit_unknown_and_a_gathering_one_refused() {
+async fn a_deadline_makes_a_proposed_write_unknown_and_refuses_a_queued_write() {
     let mut rig = rig();
     let patient = rig.submit("patient");
     let mut taken = vec![rig.next().await];
@@ -211,26 +215,26 @@ async fn a_deadline_makes_a_proposed_unit_unknown_and_a_gathering_one_refused() 
         gathering.await.unwrap(),
         Err(Refusal::NoQuorum(_))
     ));
-    taken.remove(0).settle.send(Ok(stored([7]))).unwrap();
-    assert_eq!(offset_of(patient).await, 7, "a late entry still settles");
+    taken.remove(0).complete.send(Ok(stored([7]))).unwrap();
+    assert_eq!(offset_of(patient).await, 7, "a late entry still completes");
     assert!(
         rig.proposed.recv().now_or_never().is_none(),
-        "what was refused is never proposed"
+        "a refused write is never proposed"
     );
 }
 
 #[tokio::test]
-async fn what_a_stuck_log_does_not_take_is_refused_at_its_deadline() {
+async fn writes_to_a_stuck_log_are_refused_at_their_deadline() {
     let mut rig = rig();
     *rig.log.stuck.lock() = true;
     let first = rig.submit_until(in_ms(50), "first");
     let second = rig.submit_until(in_ms(60), "second");
-    for told in [first, second] {
-        assert!(matches!(told.await.unwrap(), Err(Refusal::NoQuorum(_))));
+    for receiver in [first, second] {
+        assert!(matches!(receiver.await.unwrap(), Err(Refusal::NoQuorum(_))));
     }
     *rig.log.stuck.lock() = false;
     let after = rig.submit("after");
-    rig.next().await.settle.send(Ok(stored([3]))).unwrap();
+    rig.next().await.complete.send(Ok(stored([3]))).unwrap();
     assert_eq!(offset_of(after).await, 3);
 }
 
@@ -246,7 +250,7 @@ async fn writes_are_refused_as_busy_beyond_the_waiting_bytes() {
     let mut waiting: Vec<PendingOutcome> = (0..66).map(|_| rig.submit(&big)).collect();
     let refused: Vec<_> = waiting
         .iter_mut()
-        .filter_map(|told| told.try_recv().ok())
+        .filter_map(|receiver| receiver.try_recv().ok())
         .collect();
     assert!(!refused.is_empty());
     for outcome in refused {
@@ -255,7 +259,7 @@ async fn writes_are_refused_as_busy_beyond_the_waiting_bytes() {
 }
 
 #[tokio::test]
-async fn a_unit_that_no_entry_can_hold_is_refused_alone() {
+async fn an_oversized_write_is_refused_without_its_batch() {
     let mut rig = rig();
     let mut taken = Vec::new();
     for _ in 0..IN_FLIGHT_MAX {
@@ -272,8 +276,11 @@ async fn a_unit_that_no_entry_can_hold_is_refused_alone() {
     );
     drop(taken);
     let entry = rig.next().await;
-    assert!(entry.payload.len() < 100, "only the other two are in it");
-    entry.settle.send(Ok(stored([1, 2]))).unwrap();
+    assert!(
+        entry.payload.len() < 100,
+        "the entry holds only the two small writes"
+    );
+    entry.complete.send(Ok(stored([1, 2]))).unwrap();
     assert_eq!(offset_of(before).await, 1);
     assert_eq!(offset_of(after).await, 2);
 }
@@ -285,13 +292,16 @@ async fn a_command_waits_for_its_outcome() {
     let command = Command::DeleteTopic {
         name: "t".to_string(),
     };
-    let asked = rig.proposer.command(deadline, &command);
-    let settle = async {
+    let submitted = rig.proposer.command(deadline, &command);
+    let complete = async {
         let entry = rig.proposed.recv().await.unwrap();
         assert!(!entry.payload.is_empty());
         let outcome = WriteOutcome::Command(CommandOutcome::NoSuchTopic);
-        entry.settle.send(Ok(encode_outcomes(&[outcome]))).unwrap();
+        entry
+            .complete
+            .send(Ok(encode_outcomes(&[outcome])))
+            .unwrap();
     };
-    let (outcome, ()) = tokio::join!(asked, settle);
+    let (outcome, ()) = tokio::join!(submitted, complete);
     assert_eq!(outcome.unwrap(), CommandOutcome::NoSuchTopic);
 }

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_goes_where_the_table_says() {
+    fn the_decision_follows_the_gate_and_the_origin_of_the_request() {
         let hold = Duration::from_secs(1);
         let no_lease = |since_ms| Refusal::NoLease {
             since_ms,
@@ -113,13 +113,13 @@ mod tests {
                 (Access::Write, 1_000, false),
             ] {
                 let refusal = no_lease(since_ms);
-                let wanted = if waits {
+                let expected = if waits {
                     Decision::WaitForLease(refusal.clone())
                 } else {
                     refuse(&refusal)
                 };
                 let decision = decide(1, access, Err(refusal), forwarded, hold);
-                assert_eq!(decision, wanted, "{access:?} after {since_ms} ms");
+                assert_eq!(decision, expected, "{access:?} after {since_ms} ms");
             }
         }
     }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::Router;
 use crate::api::Refusal;
-use crate::cluster::forwarding::WAY_BACK;
+use crate::cluster::forwarding::RESPONSE_MARGIN;
 use crate::cluster::forwarding::wire::{PeerAnswer, PeerRequest};
 use crate::cluster::request::{PeerReply, REPLY_WITHIN, ReplyTo, Request};
 use crate::store::Command;
@@ -71,7 +71,7 @@ impl<N: Send + Sync> Router<N> {
         if !self.cluster.accepts(WriteKind::State) {
             return PeerAnswer::NotServed;
         }
-        let deadline = Instant::now() + REPLY_WITHIN - WAY_BACK;
+        let deadline = Instant::now() + REPLY_WITHIN - RESPONSE_MARGIN;
         let written = self.cluster.proposer.command(deadline, &command).await;
         match written {
             Ok(_) => PeerAnswer::Written {

@@ -29,11 +29,11 @@ use super::{Forwarded, Pending, Served, no_leader};
 use crate::api::{ClientResponse, Outcome, Refusal};
 use crate::cluster::endpoint::{Handler, Merge, Placement};
 use crate::cluster::request::Request;
-use crate::cluster::{OTHERS_WITHIN, wait_for_change};
+use crate::cluster::{PEER_QUERY_TIMEOUT, wait_for_change};
 
 /// The interval at which a read that waits for a leader is retried if the Raft view does not
 /// change.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 impl<N: Send + Sync> Pending<N> {
     pub(super) async fn serve_read(mut self: Box<Self>) {
@@ -47,16 +47,16 @@ impl<N: Send + Sync> Pending<N> {
         };
         let router = self.router.clone();
         let forwarded = self.request.forwarded_by.is_some();
-        let mut stale_will_do = true;
+        let mut may_be_stale = true;
         loop {
             let fresh = router.decide(self.endpoint.placement, &self.request) == Decision::Local;
             let served_here = match self.endpoint.placement {
                 Placement::ThisNode | Placement::EachNode(_) | Placement::NodeOfClient => true,
-                _ => fresh || (stale_will_do && self.may_serve_stale().await),
+                _ => fresh || (may_be_stale && self.may_serve_stale().await),
             };
             if !served_here {
                 match self.try_forward().await {
-                    Some(Served::Here(Err(refusal))) if self.tells_last_known(&refusal) => {
+                    Some(Served::Here(Err(refusal))) if self.may_return_last_known(&refusal) => {
                         let known = read(&router.node, &self.request).await.ok();
                         return Served::Here(
                             known.and_then(ClientResponse::unconfirmed).ok_or(refusal),
@@ -69,7 +69,7 @@ impl<N: Send + Sync> Pending<N> {
             let reply = tokio::select! {
                 biased;
                 reply = read(&router.node, &self.request) => reply,
-                () = client_gone(&self.request) => return Served::Nobody,
+                () = client_gone(&self.request) => return Served::ClientGone,
             };
             // Check the lease again: a new leader may have acknowledged writes while the read
             // waited.
@@ -84,13 +84,18 @@ impl<N: Send + Sync> Pending<N> {
                     Placement::ThisNode | Placement::StaleRead | Placement::SlaveRead,
                     Err(Refusal::NotHere(_)),
                 ) if forwarded && !fresh() => {
-                    return Served::HandedBack;
+                    return Served::ReturnedToPeer;
                 }
                 (Placement::NodeOfClient, Err(Refusal::NotHere(_))) if forwarded => {
-                    return Served::HandedBack;
+                    return Served::ReturnedToPeer;
                 }
                 (Placement::NodeOfClient, Err(nowhere @ Refusal::NotHere(_))) => {
-                    return match router.cluster.forwarding.ask_in_turn(&self.request).await {
+                    return match router
+                        .cluster
+                        .forwarding
+                        .ask_sequentially(&self.request)
+                        .await
+                    {
                         Ok(Some(outcome)) => Served::Elsewhere(outcome),
                         other => Served::Here(Err(other.err().unwrap_or(nowhere))),
                     };
@@ -98,18 +103,18 @@ impl<N: Send + Sync> Pending<N> {
                 (_, reply) if forwarded => return Served::Here(reply),
                 (Placement::EachNode(merge), reply) => return self.merge(merge, reply).await,
                 (Placement::ThisNode, Err(Refusal::NotHere(_))) if !fresh() => {
-                    if let Some(served) = self.ask_who_knows().await {
+                    if let Some(served) = self.look_up_on_peers().await {
                         return served;
                     }
                 }
                 // A follower may lag, so only the leader can confirm that something does not exist.
-                (_, Err(Refusal::NotHere(_))) if !fresh() => stale_will_do = false,
+                (_, Err(Refusal::NotHere(_))) if !fresh() => may_be_stale = false,
                 (_, reply) => return Served::Here(reply),
             }
         }
     }
 
-    fn tells_last_known(&self, refusal: &Refusal) -> bool {
+    fn may_return_last_known(&self, refusal: &Refusal) -> bool {
         matches!(self.endpoint.placement, Placement::FreshOrLastKnown)
             && refusal.is_retryable()
             && self.request.forwarded_by.is_none()
@@ -149,15 +154,15 @@ impl<N: Send + Sync> Pending<N> {
     /// Asks the leader and then all peers for something that this node's state lacks. Any node can
     /// return it, but only the leader can confirm its absence. Returns `None` if this node has
     /// become the leader.
-    async fn ask_who_knows(&self) -> Option<Served> {
+    async fn look_up_on_peers(&self) -> Option<Served> {
         let cluster = &self.router.cluster;
         let mut view = cluster.group.view();
         loop {
             let leader = view.borrow_and_update().leader;
-            let give_up = Instant::now() + OTHERS_WITHIN;
+            let give_up = Instant::now() + PEER_QUERY_TIMEOUT;
             if let Some(leader) = leader.filter(|leader| *leader != cluster.node()) {
-                let asked = cluster.forwarding.ask(leader, &self.request, give_up);
-                if let Ok(Some((outcome, _))) = asked.await {
+                let call = cluster.forwarding.ask(leader, &self.request, give_up);
+                if let Ok(Some((outcome, _))) = call.await {
                     return Some(Served::Elsewhere(outcome));
                 }
             }
@@ -168,7 +173,7 @@ impl<N: Send + Sync> Pending<N> {
             if Instant::now() >= self.request.deadline || cluster.has_lost_majority() {
                 return Some(Served::Here(Err(no_leader())));
             }
-            wait_for_change(&mut view, LOOK_AGAIN).await;
+            wait_for_change(&mut view, RETRY_INTERVAL).await;
             if self.router.decide(self.endpoint.placement, &self.request) == Decision::Local {
                 return None;
             }
@@ -182,7 +187,7 @@ impl<N: Send + Sync> Pending<N> {
         let mut view = router.cluster.group.view();
         loop {
             view.borrow_and_update();
-            let refusal = match self.try_to_pass().await {
+            let refusal = match self.forward_once().await {
                 Forwarded::NotNeeded => return None,
                 Forwarded::Served(served) => return Some(served),
                 Forwarded::NotYet(refusal) => refusal,
@@ -193,7 +198,7 @@ impl<N: Send + Sync> Pending<N> {
             if let Err(refusal) = self.admit() {
                 return Some(Served::Here(Err(refusal)));
             }
-            wait_for_change(&mut view, LOOK_AGAIN).await;
+            wait_for_change(&mut view, RETRY_INTERVAL).await;
             self.request.was_delayed = true;
         }
     }

@@ -30,14 +30,14 @@ use crate::cluster::write::Write;
 use crate::store::WriteOutcome;
 
 /// The interval at which held writes are retried if the Raft view does not change.
-const WRITES_LOOK_AGAIN: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 impl<N: Send + Sync> Router<N> {
     /// Retries the held writes in arrival order until none is left.
-    async fn attend_held_writes(self: Arc<Self>) {
+    async fn drain_held_writes(self: Arc<Self>) {
         let mut view = self.cluster.group.view();
         view.borrow_and_update();
-        wait_for_change(&mut view, WRITES_LOOK_AGAIN).await;
+        wait_for_change(&mut view, RETRY_INTERVAL).await;
         while let Some(writes) = self.take_held_writes() {
             for mut write in writes {
                 write.request.was_delayed = true;
@@ -45,31 +45,31 @@ impl<N: Send + Sync> Router<N> {
             }
             // If a retried write is already held again, pause. The loop would otherwise spin while
             // there is no reachable leader.
-            let is_back = {
+            let is_held_again = {
                 let held = self.held_writes();
                 held.waiting.iter().any(|write| write.request.was_delayed)
             };
-            if is_back {
-                wait_for_change(&mut view, WRITES_LOOK_AGAIN).await;
+            if is_held_again {
+                wait_for_change(&mut view, RETRY_INTERVAL).await;
             }
         }
     }
 
     fn take_held_writes(&self) -> Option<VecDeque<Box<Pending<N>>>> {
         let mut held = self.held_writes();
-        held.attended = !held.waiting.is_empty();
-        held.attended.then(|| std::mem::take(&mut held.waiting))
+        held.draining = !held.waiting.is_empty();
+        held.draining.then(|| std::mem::take(&mut held.waiting))
     }
 }
 
 impl<N: Send + Sync> Pending<N> {
     pub(super) async fn serve_write(mut self: Box<Self>) {
-        self.take_number(
+        self.assign_sequence_number(
             self.request
                 .deadline
                 .saturating_duration_since(Instant::now()),
         );
-        match self.try_to_pass().await {
+        match self.forward_once().await {
             Forwarded::NotNeeded => {}
             Forwarded::Served(served) => return self.end(served),
             Forwarded::NotYet(refusal) => return self.hold(refusal),
@@ -111,8 +111,8 @@ impl<N: Send + Sync> Pending<N> {
         let router = self.router.clone();
         let mut held = router.held_writes();
         held.waiting.push_back(self);
-        if !std::mem::replace(&mut held.attended, true) {
-            tokio::spawn(router.clone().attend_held_writes());
+        if !std::mem::replace(&mut held.draining, true) {
+            tokio::spawn(router.clone().drain_held_writes());
         }
     }
 
@@ -162,7 +162,9 @@ impl<N: Send + Sync> Pending<N> {
                 }
                 let reply = match outcome {
                     WriteOutcome::TooLate => Err(no_leader()),
-                    WriteOutcome::Settled => Err(Refusal::Unknown("its session has ended".into())),
+                    WriteOutcome::Settled => Err(Refusal::Unknown(
+                        "the forwarding node's send session has ended".into(),
+                    )),
                     outcome => finish(&self.router.node, &self.request, write, outcome),
                 };
                 self.answer(reply.map(|response| response.with_status(acknowledged)));

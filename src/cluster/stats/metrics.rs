@@ -57,7 +57,7 @@ pub enum Event {
 }
 
 /// The labels of an event: its type, its topic, and its consumer group or an empty string.
-pub type Happened = (Event, String, String);
+pub type EventLabels = (Event, String, String);
 
 /// The histograms that the metrics endpoint exports.
 pub struct Metrics {
@@ -70,8 +70,8 @@ pub struct Metrics {
     pub calls: Histograms<Call>,
     /// The latency of topic and group creation, by request code and success.
     pub creations: Histograms<(i32, bool)>,
-    events: Histograms<Happened>,
-    other_events: Histograms<Happened>,
+    events: Histograms<EventLabels>,
+    other_events: Histograms<EventLabels>,
     /// Past end positions of the log in ascending order, each with the time it was first observed.
     ends: Mutex<VecDeque<(u64, Instant)>>,
 }
@@ -80,7 +80,7 @@ pub struct Metrics {
 pub struct Histograms<K>(Box<[OnceLock<(K, Histogram)>]>);
 
 fn histogram(bounds: &[f64]) -> Histogram {
-    let options = HistogramOpts::new("unnamed", "It gets its name when it is shown.");
+    let options = HistogramOpts::new("unnamed", "The name is set on export.");
     Histogram::with_opts(options.buckets(bounds.to_vec())).expect("the bounds ascend")
 }
 
@@ -192,12 +192,12 @@ impl Metrics {
         }
     }
 
-    pub fn events(&self) -> impl Iterator<Item = &(Happened, Histogram)> {
+    pub fn events(&self) -> impl Iterator<Item = &(EventLabels, Histogram)> {
         self.events.iter().chain(self.other_events.iter())
     }
 
     /// Records the current end position of the log.
-    pub fn log_ends_at(&self, end: u64) {
+    pub fn record_log_end(&self, end: u64) {
         let mut ends = self.ends.lock();
         // A follower's log may have been truncated.
         while ends.pop_back_if(|(before, _)| *before > end).is_some() {}
@@ -216,7 +216,7 @@ impl Metrics {
 
     /// Returns a lower bound of the time since the log grew beyond `position`. This is the lag of a
     /// replica at that position.
-    pub fn longer_since(&self, position: u64) -> Duration {
+    pub fn lag_at(&self, position: u64) -> Duration {
         let ends = self.ends.lock();
         let first = ends.get(ends.partition_point(|(end, _)| *end <= position));
         first.map_or(Duration::ZERO, |(_, at)| at.elapsed())
@@ -248,10 +248,10 @@ mod tests {
     async fn a_replica_lags_by_the_age_of_the_first_byte_that_it_lacks() {
         let metrics = metrics(0);
         for end in 1..=5000 {
-            metrics.log_ends_at(end);
+            metrics.record_log_end(end);
             tokio::time::advance(Duration::from_secs(1)).await;
         }
-        let lags = [0, 4990, 5000].map(|position| metrics.longer_since(position).as_secs());
+        let lags = [0, 4990, 5000].map(|position| metrics.lag_at(position).as_secs());
         assert_eq!(lags, [5000, 10, 0]);
         assert!(metrics.ends.lock().len() <= ENDS_MAX);
     }

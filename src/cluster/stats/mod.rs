@@ -18,7 +18,7 @@ use self::metrics::Metrics;
 use self::send_times::SendTimes;
 use crate::api::{AckStatus, ClientResponse, Refusal};
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The names of the send results, in the order of their counters.
 const RESULTS: [&str; 6] = [
@@ -39,11 +39,11 @@ const REASONS: [&str; 5] = [
     "invalid",
     UNKNOWN,
 ];
-const WHY_CHARS_MAX: usize = 300;
+const REASON_CHARS_MAX: usize = 300;
 
 /// The number of sends that failed for one reason, with the latest example.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Refused {
+pub struct RefusalCount {
     /// The category of the failure, such as `disk_full` or `unknown`.
     pub reason: String,
     /// The number of failed sends since the process started.
@@ -96,16 +96,16 @@ impl Stats {
         if let Some(mut last) = self.last_refused[at].try_lock() {
             *last = Some((
                 Instant::now(),
-                refusal.to_string().chars().take(WHY_CHARS_MAX).collect(),
+                refusal.to_string().chars().take(REASON_CHARS_MAX).collect(),
             ));
         }
     }
 
-    pub fn refusals(&self) -> Vec<Refused> {
+    pub fn refusals(&self) -> Vec<RefusalCount> {
         let of = |at: usize| {
             let last = self.last_refused[at].lock();
             let (when, why) = last.clone().unzip();
-            Refused {
+            RefusalCount {
                 reason: REASONS[at].to_string(),
                 count: self.refused[at].load(Ordering::Relaxed),
                 why,
@@ -139,7 +139,7 @@ pub(super) async fn watch(stats: Arc<Stats>, view: Receiver<View>, can_write: im
     let mut last = Instant::now();
     let mut led = None;
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let now = Instant::now();
         if !can_write() {
             let ms = (now - last).as_millis() as u64;

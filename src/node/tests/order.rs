@@ -34,7 +34,7 @@ async fn the_second_of_two_pipelined_offset_commits_wins() {
         commit(-2, second, &mut frames);
         if round % 4 == 0 {
             // Both commits must then wait for the next leader.
-            server.node.cluster.proposer.lose_lead();
+            server.node.cluster.proposer.lose_leadership_once();
         }
         client.stream.write_all(&frames).await.unwrap();
         for _ in 0..2 {

@@ -252,7 +252,7 @@ async fn every_write_is_retried_when_leadership_changes_between_admission_and_ap
         let proposer = &server.node.cluster.proposer;
         let is_write = !matches!(route.handler, Handler::Read(_));
         if is_write {
-            proposer.lose_lead();
+            proposer.lose_leadership_once();
             writes += 1;
         }
         let reply = client.call(code, &fields, &body).await;
@@ -264,7 +264,7 @@ async fn every_write_is_retried_when_leadership_changes_between_admission_and_ap
             reply.header.remark
         );
         assert!(
-            !is_write || proposer.has_lost_lead(),
+            !is_write || proposer.has_lost_leadership(),
             "{code} {name} wrote nothing"
         );
     }

@@ -1,4 +1,4 @@
-//! Tests: the fields of requests by every client's habits.
+//! Tests of the header fields of admin requests.
 
 use super::*;
 use crate::protocol::header::SentExt;

@@ -94,7 +94,7 @@ async fn assert_closed(stream: &mut TcpStream) {
 }
 
 #[tokio::test]
-async fn pipelined_requests_are_all_answered_whatever_the_cuts() {
+async fn pipelined_requests_are_answered_however_the_stream_is_split() {
     let (address, _) = open_port(LIMITS).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     let big = vec![9_u8; 300_000];
@@ -140,14 +140,14 @@ async fn a_request_that_waits_does_not_hold_up_the_next_one() {
 }
 
 #[tokio::test]
-async fn small_requests_for_much_are_all_answered_however_slowly_the_client_reads() {
+async fn a_slow_reader_receives_all_large_replies() {
     const REQUESTS: i32 = 40;
     let (address, echo) = open_port(LIMITS).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
-    let asked: Vec<u8> = (0..REQUESTS)
+    let requests: Vec<u8> = (0..REQUESTS)
         .flat_map(|opaque| request(778, opaque, 0, b""))
         .collect();
-    stream.write_all(&asked).await.unwrap();
+    stream.write_all(&requests).await.unwrap();
     wait_until(|| echo.seen.load(Ordering::SeqCst) > 0).await;
     sleep(Duration::from_millis(100)).await;
     let opaques = replies(&mut stream, REQUESTS as usize).await;
@@ -177,7 +177,7 @@ async fn one_way_requests_and_stray_responses_get_no_reply() {
 }
 
 #[tokio::test]
-async fn what_is_no_frame_closes_its_connection_and_no_other() {
+async fn an_invalid_frame_closes_only_its_own_connection() {
     let (address, echo) = open_port(LIMITS).await;
     let mut good = TcpStream::connect(address).await.unwrap();
     let noise: Vec<u8> = (0..1_000_000_u32)
@@ -205,7 +205,7 @@ async fn what_is_no_frame_closes_its_connection_and_no_other() {
 }
 
 #[tokio::test]
-async fn a_door_keeps_no_more_connections_than_its_limit() {
+async fn a_listener_enforces_its_connection_limit() {
     let (address, echo) = open_port(Limits {
         connections_max: 1,
         ..LIMITS
@@ -235,11 +235,11 @@ async fn an_idle_connection_is_closed_also_in_the_middle_of_a_frame() {
         ..LIMITS
     })
     .await;
-    let mut silent = TcpStream::connect(address).await.unwrap();
+    let mut idle = TcpStream::connect(address).await.unwrap();
     let mut half = TcpStream::connect(address).await.unwrap();
     let bytes = request(10, 1, 0, b"never ends");
     half.write_all(&bytes[..bytes.len() - 1]).await.unwrap();
-    assert_closed(&mut silent).await;
+    assert_closed(&mut idle).await;
     assert_closed(&mut half).await;
     assert_eq!(echo.seen.load(Ordering::SeqCst), 0);
     // The handler never sees a connection that sent no bytes.
@@ -247,7 +247,7 @@ async fn an_idle_connection_is_closed_also_in_the_middle_of_a_frame() {
 }
 
 #[tokio::test]
-async fn a_frame_that_trickles_in_is_given_up_though_its_bytes_keep_coming() {
+async fn a_frame_that_trickles_in_times_out() {
     let idle_max = Duration::from_millis(400);
     let (address, echo) = open_port(Limits { idle_max, ..LIMITS }).await;
     let stream = TcpStream::connect(address).await.unwrap();
@@ -268,13 +268,13 @@ async fn a_frame_that_trickles_in_is_given_up_though_its_bytes_keep_coming() {
     });
     let mut replies = Vec::new();
     let ended = timeout(Duration::from_secs(30), read.read_to_end(&mut replies)).await;
-    assert!(ended.is_ok(), "it is kept open by single bytes");
+    assert!(ended.is_ok(), "single bytes keep the connection open");
     assert_eq!(echo.seen.load(Ordering::SeqCst), 2);
     trickle.abort();
 }
 
 #[test]
-fn clients_leave_descriptors_to_the_node() {
+fn file_descriptors_are_reserved_for_the_node() {
     for (descriptor, limit, kept) in [
         (47, Some(64), true),
         (48, Some(64), false),
@@ -295,7 +295,7 @@ fn clients_leave_descriptors_to_the_node() {
 }
 
 #[tokio::test]
-async fn half_sent_frames_do_not_take_more_than_their_share_of_memory() {
+async fn incomplete_frames_are_limited_in_total_size() {
     let (address, _) = open_port(Limits {
         partial_bytes_max: 100_000,
         ..LIMITS
@@ -348,7 +348,7 @@ async fn a_client_that_does_not_read_stops_being_read() {
 }
 
 #[tokio::test]
-async fn a_taken_port_is_named_with_its_key() {
+async fn the_error_for_a_port_in_use_names_its_key() {
     let taken = bind("127.0.0.1:0".parse().unwrap(), "listenPort").unwrap();
     let taken = taken.listen().unwrap();
     let address = taken.local_addr().unwrap();
@@ -361,7 +361,7 @@ async fn a_taken_port_is_named_with_its_key() {
 
 /// A node that is replaying a long log must not keep clients waiting.
 #[tokio::test]
-async fn a_port_that_is_taken_is_closed_until_it_is_opened() {
+async fn a_bound_port_refuses_connections_until_it_listens() {
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = free.local_addr().unwrap();
     drop(free);
@@ -395,7 +395,7 @@ impl Handler for Costly {
 }
 
 #[tokio::test]
-async fn costly_requests_of_one_connection_let_other_tasks_in() {
+async fn expensive_requests_do_not_starve_other_tasks() {
     const REQUESTS: usize = 100;
     let address = "127.0.0.1:0".parse().unwrap();
     let listener = bind(address, "listenPort").unwrap().listen().unwrap();

@@ -32,7 +32,7 @@ pub const IN_FLIGHT_MAX: usize = 4096;
 /// copy.
 const COPIED_BODY_BYTES_MAX: usize = 8 * 1024;
 /// The send buffer preallocates `REPLY_BYTES` for each request in flight, up to this many requests.
-const REPLIES_TOGETHER: usize = 16;
+const PREALLOCATED_REPLIES_MAX: usize = 16;
 const REPLY_BYTES: usize = 512;
 
 const _: () = assert!(QUEUED_BYTES_PAUSE < QUEUED_BYTES_MAX);
@@ -122,7 +122,7 @@ impl Client {
     fn send(&self, reply: Reply) {
         let mut buffer = self.lock();
         if buffer.tail.is_empty() {
-            let replies = buffer.in_flight.clamp(1, REPLIES_TOGETHER);
+            let replies = buffer.in_flight.clamp(1, PREALLOCATED_REPLIES_MAX);
             buffer.tail.reserve(replies * REPLY_BYTES);
         }
         let before = buffer.tail.len();
@@ -152,7 +152,7 @@ impl Client {
     }
 
     /// Returns whether no request is in flight and all replies are written.
-    pub fn has_nothing_under_way(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         let buffer = self.lock();
         buffer.bytes == 0 && buffer.in_flight == 0
     }
@@ -173,7 +173,7 @@ impl Client {
     }
 
     /// Returns whether flow control has paused the reader task.
-    pub(crate) fn reading_pauses(&self) -> bool {
+    pub(crate) fn is_reading_paused(&self) -> bool {
         self.lock().reader_waits
     }
 
@@ -203,7 +203,7 @@ impl Client {
     }
 
     /// Waits until data is queued or the connection is closed.
-    pub(crate) async fn something_queued(&self) {
+    pub(crate) async fn wait_queued(&self) {
         self.writer.notified().await;
     }
 

@@ -60,19 +60,19 @@ async fn identify(stream: &mut TcpStream, peer: SocketAddr, access: &Access) -> 
             Some(identified(id, peer, Some(([0, 0, 0, 0], 0).into()), access))
         }
         Ok(None) => Some(identified(id, peer, None, access)),
-        Ok(Some(told)) => {
+        Ok(Some(claimed)) => {
             if !access.is_proxy(peer.ip())
-                && let Some(more) = LINES.line()
+                && let Some(suppressed) = LINES.allow()
             {
-                tracing::warn!(%peer, %told, more, "a PROXY header does not name the client: its sender is not in proxyProtocolFrom");
+                tracing::warn!(%peer, %claimed, suppressed, "ignoring the client address in a PROXY header: the sender is not in proxyProtocolFrom");
             }
-            Some(identified(id, peer, Some(told), access))
+            Some(identified(id, peer, Some(claimed), access))
         }
         Err(error) => {
             if error.kind() == ErrorKind::InvalidData
-                && let Some(more) = LINES.line()
+                && let Some(suppressed) = LINES.allow()
             {
-                tracing::warn!(%peer, %error, more, "closing a connection with a malformed PROXY header");
+                tracing::warn!(%peer, %error, suppressed, "closing a connection with a malformed PROXY header");
             }
             None
         }
@@ -114,7 +114,7 @@ mod tests {
     use crate::config::Config;
 
     #[tokio::test]
-    async fn a_balancer_that_names_no_client_is_no_admin() {
+    async fn a_load_balancer_without_a_client_address_gets_no_admin_rights() {
         const FRAME: &str = "\0\0\0\x04";
         const V2_LOCAL: &str = "\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
         let keys = "adminWhitelist=203.0.113.0/24\nproxyProtocolFrom=203.0.113.1;127.0.0.1";

@@ -117,7 +117,7 @@ pub fn decode(frame: Frame) -> Result<ClientRequest, Refusal> {
             topic: ext.text("topic").map(str::to_string),
         }),
         RequestKind::QueryAssignment => {
-            ClientRequest::QueryAssignment(from_json("a query for queues", body)?)
+            ClientRequest::QueryAssignment(from_json("a queue assignment query", body)?)
         }
         RequestKind::Heartbeat => ClientRequest::Heartbeat(Heartbeat::parse(body)?),
         RequestKind::Unregister => ClientRequest::Unregister(unregister(ext)),

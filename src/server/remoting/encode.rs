@@ -88,7 +88,7 @@ impl Encoder {
             }
             ClientResponse::Offset(found) => success
                 .with("offset", found.offset)
-                .with_remark("no majority confirmed this offset: it may be old"),
+                .with_remark("no majority confirmed this offset, so it may be stale"),
             ClientResponse::StoreTime(ms) => success.with("timestamp", ms.unwrap_or(-1)),
             ClientResponse::Route(route) => success.with_body(route.encode(self.quoted_ids)),
             ClientResponse::Assignment(assigned) => assignment(assigned),

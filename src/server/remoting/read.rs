@@ -26,12 +26,12 @@ use crate::server::log_rate_limit::LogRateLimit;
 /// The bounds of the read size. The size doubles after a full read and halves after a short read.
 const READ_BYTES_MIN: usize = 8 * 1024;
 const READ_BYTES_MAX: usize = 256 * 1024;
-/// During shutdown, a busy connection is served for `SERVED_ON`, and its remaining replies get
-/// `LAST_REPLIES` to be written. An idle connection is closed immediately.
-const SERVED_ON: Duration = Duration::from_millis(200);
-const LAST_REPLIES: Duration = Duration::from_secs(1);
+/// During shutdown, a busy connection is served for `SHUTDOWN_SERVE_TIME`, and its remaining replies get
+/// `SHUTDOWN_FLUSH_TIME` to be written. An idle connection is closed immediately.
+const SHUTDOWN_SERVE_TIME: Duration = Duration::from_millis(200);
+const SHUTDOWN_FLUSH_TIME: Duration = Duration::from_secs(1);
 /// The longest time that the reader task dispatches requests without yielding to other tasks.
-const TURN_MAX: Duration = Duration::from_millis(1);
+const TIME_SLICE: Duration = Duration::from_millis(1);
 
 static FRAME_LINES: LogRateLimit = LogRateLimit::new();
 
@@ -58,7 +58,7 @@ pub(in crate::server) async fn read_requests(
 ) {
     // An idle connection holds no buffer memory.
     let mut buffer = BytesMut::new();
-    let mut ask = READ_BYTES_MIN;
+    let mut read_size = READ_BYTES_MIN;
     // The arrival time of the first bytes of the incomplete frame.
     let mut begun: Option<Instant> = None;
     let mut announced: Vec<u8> = Vec::new();
@@ -66,7 +66,7 @@ pub(in crate::server) async fn read_requests(
     tokio::pin!(idle);
     let stopping = async {
         handler.stopping().await;
-        wait_answered(connection, SERVED_ON).await;
+        wait_answered(connection, SHUTDOWN_SERVE_TIME).await;
     };
     tokio::pin!(stopping);
     loop {
@@ -78,11 +78,11 @@ pub(in crate::server) async fn read_requests(
             }
         };
         tokio::select! {
-            goes_on = wait => if !goes_on { return },
-            () = &mut stopping => return wait_answered(connection, LAST_REPLIES).await,
+            is_open = wait => if !is_open { return },
+            () = &mut stopping => return wait_answered(connection, SHUTDOWN_FLUSH_TIME).await,
             () = &mut idle => {
                 let now = Instant::now();
-                if connection.reading_pauses() {
+                if connection.is_reading_paused() {
                     // Restart the frame timeout, because this side has paused reading.
                     begun = begun.map(|_| now);
                 }
@@ -96,14 +96,14 @@ pub(in crate::server) async fn read_requests(
             }
         }
         // Reserve by the bytes that have arrived, never by the length that the frame announces.
-        buffer.reserve(ask.max(buffer.len().min(READ_BYTES_MAX)));
+        buffer.reserve(read_size.max(buffer.len().min(READ_BYTES_MAX)));
         match read.try_read_buf(&mut buffer) {
             Ok(0) => return,
             Ok(n) => {
-                ask = if n >= ask {
-                    (ask * 2).min(READ_BYTES_MAX)
+                read_size = if n >= read_size {
+                    (read_size * 2).min(READ_BYTES_MAX)
                 } else {
-                    (ask / 2).max(READ_BYTES_MIN)
+                    (read_size / 2).max(READ_BYTES_MIN)
                 };
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -137,9 +137,9 @@ pub(in crate::server) async fn read_requests(
             announced.resize(length.min(FRAME_BYTES_MAX / 8), 0);
         }
         if !part.set(buffer.len()) {
-            if let Some(more) = FRAME_LINES.line() {
+            if let Some(suppressed) = FRAME_LINES.allow() {
                 let peer = connection.peer;
-                tracing::warn!(%peer, more, "closing a connection: too many frames are half sent");
+                tracing::warn!(%peer, suppressed, "closing a connection: the memory limit for incomplete frames is reached");
             }
             return;
         }
@@ -149,14 +149,14 @@ pub(in crate::server) async fn read_requests(
 /// Dispatches all complete frames in the buffer and returns their number. An error includes the
 /// first bytes of the invalid frame.
 ///
-/// The function yields after [`TURN_MAX`]. A client that pipelines expensive requests would
+/// The function yields after [`TIME_SLICE`]. A client that pipelines expensive requests would
 /// otherwise starve the other tasks of the worker thread, including Raft heartbeats.
 async fn dispatch_frames(
     buffer: &mut BytesMut,
     connection: &Arc<Client>,
     handler: &dyn Handler,
 ) -> Result<usize, (FrameError, Vec<u8>)> {
-    let mut turn = Instant::now();
+    let mut slice_start = Instant::now();
     let mut frames = 0;
     loop {
         let mut first = [0_u8; 16];
@@ -165,10 +165,10 @@ async fn dispatch_frames(
         // Apply flow control between frames too: one read can hold many requests for large replies.
         connection.may_read().await;
         let mut now = Instant::now();
-        if now - turn >= TURN_MAX {
+        if now - slice_start >= TIME_SLICE {
             yield_now().await;
             now = Instant::now();
-            turn = now;
+            slice_start = now;
         }
         match Frame::decode(buffer) {
             Ok(None) => return Ok(frames),
@@ -186,19 +186,19 @@ async fn dispatch_frames(
 /// Waits at most `limit` until all received requests have been answered and the replies written.
 async fn wait_answered(connection: &Client, limit: Duration) {
     let until = Instant::now() + limit;
-    while !connection.has_nothing_under_way() && Instant::now() < until {
+    while !connection.is_idle() && Instant::now() < until {
         sleep(Duration::from_millis(1)).await;
     }
 }
 
 fn log_bad_frame(peer: SocketAddr, error: &FrameError, first: &[u8]) {
-    if let Some(more) = FRAME_LINES.line() {
+    if let Some(suppressed) = FRAME_LINES.allow() {
         let what = match first.first() {
-            Some(0x16) => "a TLS handshake; this port speaks the plain protocol",
-            Some(byte) if byte.is_ascii_graphic() => "text, maybe HTTP",
-            _ => "no frame",
+            Some(0x16) => "a TLS handshake; this port does not support TLS",
+            Some(byte) if byte.is_ascii_graphic() => "text, possibly HTTP",
+            _ => "an invalid frame",
         };
         let first = first.escape_ascii().to_string();
-        tracing::warn!(%peer, %error, first, more, "closing a connection that sent {what}");
+        tracing::warn!(%peer, %error, first, suppressed, "closing a connection that sent {what}");
     }
 }

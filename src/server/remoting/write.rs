@@ -26,7 +26,7 @@ pub(in crate::server) async fn write_replies(
     loop {
         match connection.take() {
             Outgoing::Closed => return,
-            Outgoing::Nothing => connection.something_queued().await,
+            Outgoing::Nothing => connection.wait_queued().await,
             Outgoing::Chunks(chunks) => {
                 if write_chunks(&mut write, chunks, &connection, &activity)
                     .await
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_taken_off_the_front() {
+    fn advance_drops_the_written_prefix() {
         let mut chunks: VecDeque<Bytes> = [&b"abc"[..], b"de", b"f"].map(Bytes::from_static).into();
         advance(&mut chunks, 4);
         assert_eq!(chunks, ["e", "f"]);

@@ -26,7 +26,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 pub use self::paths::Site;
-use super::listener::{ACCEPT_PAUSE, leaves_descriptors};
+use super::listener::{ACCEPT_PAUSE, keeps_descriptor_reserve};
 use crate::config::WebConfig;
 
 /// Maximum number of open connections. A further connection closes the oldest, so that idle clients
@@ -97,7 +97,7 @@ async fn accept(socket: TcpListener, site: Arc<Site>) {
         {
             oldest.abort();
         }
-        if leaves_descriptors(&stream) {
+        if keeps_descriptor_reserve(&stream) {
             open.push_back(tokio::spawn(serve(stream, site.clone())));
         }
     }

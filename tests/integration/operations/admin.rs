@@ -138,7 +138,7 @@ async fn settings_survive_a_failover_and_lag_is_reported_without_a_majority() {
             let reply = node
                 .call(Frame::request(208).with("consumerGroup", "g"))
                 .await;
-            if reply.is_ok_and(|reply| reply.remark_text().contains("may be old")) {
+            if reply.is_ok_and(|reply| reply.remark_text().contains("may be stale")) {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(100)).await;

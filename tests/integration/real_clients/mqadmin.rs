@@ -107,7 +107,7 @@ async fn mqadmin_reports_the_lag_without_a_majority() {
         let reply = node
             .call(Frame::request(208).with("consumerGroup", "g"))
             .await;
-        reply.is_ok_and(|reply| reply.remark_text().contains("may be old"))
+        reply.is_ok_and(|reply| reply.remark_text().contains("may be stale"))
     })
     .await;
     let told = mqadmin(cluster.dir(), &["statsAll", "-t", "t", "-n", &name_server]);

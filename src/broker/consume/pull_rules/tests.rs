@@ -38,7 +38,7 @@ fn found(next: i64) -> ReadOutcome {
 }
 
 #[test]
-fn each_outcome_of_a_read_has_its_reply() {
+fn each_read_outcome_maps_to_a_pull_status() {
     use ReadOutcome::{AtEnd, Empty, NoneMatched, OutOfRange};
     // Read outcome, requested offset, then the expected status, next, min and max.
     let cases = [
@@ -78,15 +78,15 @@ fn each_outcome_of_a_read_has_its_reply() {
             (PullStatus::OffsetTooLarge, 4, 0, 4),
         ),
     ];
-    for (outcome, from, wanted) in cases {
+    for (outcome, from, expected) in cases {
         let what = format!("{outcome:?} from {from}");
         let got = response(outcome, from);
-        assert_eq!((got.status, got.next, got.min, got.max), wanted, "{what}");
+        assert_eq!((got.status, got.next, got.min, got.max), expected, "{what}");
     }
 }
 
 #[test]
-fn checks_come_in_rocketmqs_order_with_its_words() {
+fn checks_use_rocketmqs_order_and_remarks() {
     let group = || Some(SubscriptionGroupConfig::new("g"));
     let disabled = || {
         Some(SubscriptionGroupConfig {
@@ -142,7 +142,7 @@ fn checks_come_in_rocketmqs_order_with_its_words() {
 }
 
 #[test]
-fn a_remark_never_quotes_a_name_of_any_length() {
+fn remarks_truncate_long_names() {
     let long = "ü".repeat(100_000);
     let pull = PullRequest {
         group: long,
@@ -159,16 +159,16 @@ fn a_remark_never_quotes_a_name_of_any_length() {
 
 #[test]
 fn a_pull_gets_at_least_one_message_and_no_more_than_the_bounds() {
-    let passed_or_not = |max_messages, max_bytes, passed| {
-        let asked = PullRequest {
+    let limits_of = |max_messages, max_bytes, forwarded| {
+        let requested = PullRequest {
             max_messages,
             max_bytes,
             ..pull()
         };
-        let limits = limits(&asked, passed);
+        let limits = limits(&requested, forwarded);
         (limits.messages_max, limits.bytes_max)
     };
-    let of = |messages, bytes| passed_or_not(messages, bytes, false);
+    let of = |messages, bytes| limits_of(messages, bytes, false);
     const KIB: usize = 1024;
     assert_eq!(of(32, None), (32, 256 * KIB));
     assert_eq!(of(0, None), (1, 256 * KIB));
@@ -176,6 +176,6 @@ fn a_pull_gets_at_least_one_message_and_no_more_than_the_bounds() {
     assert_eq!(of(i32::MAX, Some(i64::MAX)), (1024, 4096 * KIB));
     assert_eq!(of(32, Some(10)), (32, 256 * KIB));
     assert_eq!(of(32, Some(1024 * 1024)), (32, 1024 * KIB));
-    let passed = passed_or_not(32, Some(1024 * 1024), true);
-    assert_eq!(passed, (32, 256 * KIB));
+    let forwarded = limits_of(32, Some(1024 * 1024), true);
+    assert_eq!(forwarded, (32, 256 * KIB));
 }

@@ -19,15 +19,15 @@ pub const NAME_BYTES_MAX: usize = 1_024;
 /// The reason why a heartbeat was rejected. Only `Full` can succeed on a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientsError {
-    #[error("a client may be in {GROUPS_PER_CLIENT_MAX} groups at most")]
+    #[error("a client may join at most {GROUPS_PER_CLIENT_MAX} groups")]
     Groups,
-    #[error("a consumer may subscribe to {TOPICS_PER_GROUP_MAX} topics at most")]
+    #[error("a consumer may subscribe to at most {TOPICS_PER_GROUP_MAX} topics")]
     Topics,
-    #[error("names of clients, groups and topics may have {NAME_BYTES_MAX} bytes at most")]
+    #[error("a client id, group name or topic name may have at most {NAME_BYTES_MAX} bytes")]
     Name,
-    #[error("the expression of a subscription may have {EXPRESSION_BYTES_MAX} bytes at most")]
+    #[error("a subscription expression may have at most {EXPRESSION_BYTES_MAX} bytes")]
     Expression,
-    #[error("this node has {REGISTRATIONS_MAX} registrations for clients; all are taken")]
+    #[error("this node has reached its limit of {REGISTRATIONS_MAX} client registrations")]
     Full,
 }
 

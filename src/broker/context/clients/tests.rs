@@ -11,12 +11,12 @@ use crate::broker::context::subscription::EXPRESSION_BYTES_MAX;
 
 /// A connection that can be closed.
 #[derive(Clone, Debug)]
-struct Line {
+struct FakeChannel {
     id: u64,
     closed: Rc<Cell<bool>>,
 }
 
-impl Channel for Line {
+impl Channel for FakeChannel {
     fn id(&self) -> u64 {
         self.id
     }
@@ -26,8 +26,8 @@ impl Channel for Line {
     }
 }
 
-fn line(id: u64) -> Line {
-    Line {
+fn channel(id: u64) -> FakeChannel {
+    FakeChannel {
         id,
         closed: Rc::default(),
     }
@@ -66,13 +66,13 @@ const JAVA: Sdk = Sdk {
 
 /// Registers a heartbeat of `client` for group `g`, and returns the groups that changed.
 fn beat(
-    clients: &Clients<Line>,
-    line: &Line,
+    clients: &Clients<FakeChannel>,
+    channel: &FakeChannel,
     client: &str,
     subscriptions: Vec<Subscription>,
 ) -> Vec<String> {
     let heartbeat = heartbeat(client, vec![consumer("g", subscriptions)]);
-    clients.heartbeat(line, JAVA, &heartbeat).unwrap()
+    clients.heartbeat(channel, JAVA, &heartbeat).unwrap()
 }
 
 fn any(topic: &str) -> Vec<Subscription> {
@@ -80,9 +80,9 @@ fn any(topic: &str) -> Vec<Subscription> {
 }
 
 #[test]
-fn only_members_and_topics_are_changes() {
+fn only_new_members_and_topics_count_as_changes() {
     let clients = Clients::default();
-    let (a, b) = (line(1), line(2));
+    let (a, b) = (channel(1), channel(2));
     assert_eq!(beat(&clients, &a, "a", any("t")), ["g"], "first member");
     assert_eq!(beat(&clients, &b, "b", any("t")), ["g"], "second member");
     assert_eq!(clients.members("g"), ["a", "b"]);
@@ -99,21 +99,21 @@ fn only_members_and_topics_are_changes() {
     assert_eq!(
         beat(&clients, &b, "b", one),
         nothing,
-        "the other member still wants it"
+        "the other member still subscribes to the topic"
     );
     assert!(clients.subscription("g", "t").is_some());
     assert_eq!(
         beat(&clients, &a, "a", any("u")),
         ["g"],
-        "nobody wants it now"
+        "the topic has lost its last subscriber"
     );
     assert_eq!(clients.subscription("g", "t"), None);
 }
 
 #[test]
-fn a_subscription_is_replaced_by_a_newer_one_only() {
+fn only_a_newer_version_replaces_a_subscription() {
     let clients = Clients::default();
-    let a = line(1);
+    let a = channel(1);
     beat(&clients, &a, "a", vec![subscription("t", "A", 5)]);
     beat(&clients, &a, "a", vec![subscription("t", "B", 5)]);
     assert_eq!(clients.subscription("g", "t").unwrap().expression, "A");
@@ -124,9 +124,9 @@ fn a_subscription_is_replaced_by_a_newer_one_only() {
 }
 
 #[test]
-fn members_with_different_topics_do_not_undo_each_other() {
+fn members_with_different_topics_do_not_overwrite_each_other() {
     let clients = Clients::default();
-    let (a, b) = (line(1), line(2));
+    let (a, b) = (channel(1), channel(2));
     beat(&clients, &a, "a", any("t"));
     assert_eq!(beat(&clients, &b, "b", any("u")), ["g"]);
     for _ in 0..3 {
@@ -138,50 +138,50 @@ fn members_with_different_topics_do_not_undo_each_other() {
     assert_eq!(
         clients.subscription("g", "u"),
         None,
-        "its topic went with it"
+        "the member's topic is removed with the member"
     );
 }
 
 /// An action of a client on one of its connections.
 #[derive(Clone, Debug)]
-enum Act {
+enum Action {
     Beat(BTreeSet<u8>),
     Unregister,
     Close,
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
-        4 => prop::collection::btree_set(0..4u8, 0..4).prop_map(Act::Beat),
-        1 => Just(Act::Unregister),
-        1 => Just(Act::Close),
+        4 => prop::collection::btree_set(0..4u8, 0..4).prop_map(Action::Beat),
+        1 => Just(Action::Unregister),
+        1 => Just(Action::Close),
     ]
 }
 
 proptest! {
     #[test]
-    fn a_topic_is_there_exactly_while_a_member_subscribes_to_it(
-        acts in prop::collection::vec((0..3u64, 0..2u64, act()), 1..60)
+    fn a_topic_is_registered_exactly_while_a_member_subscribes_to_it(
+        actions in prop::collection::vec((0..3u64, 0..2u64, action()), 1..60)
     ) {
         let clients = Clients::default();
         // The model: the connections and the latest topics of each client.
         let mut members: BTreeMap<u64, (BTreeSet<u64>, BTreeSet<u8>)> = BTreeMap::new();
-        for (client, connection, act) in acts {
+        for (client, connection, action) in actions {
             let name = format!("c{client}");
             let id = client * 2 + connection;
             let member = members.entry(client).or_default();
             member.0.remove(&connection);
-            match act {
-                Act::Beat(topics) => {
+            match action {
+                Action::Beat(topics) => {
                     let data = topics.iter().map(|topic| subscription(&topic.to_string(), "*", 1));
-                    beat(&clients, &line(id), &name, data.collect());
+                    beat(&clients, &channel(id), &name, data.collect());
                     member.0.insert(connection);
                     member.1 = topics;
                 }
-                Act::Unregister => {
+                Action::Unregister => {
                     clients.unregister(id, &name, "g", true);
                 }
-                Act::Close => {
+                Action::Close => {
                     clients.closed(id);
                 }
             }
@@ -197,15 +197,15 @@ proptest! {
 
 /// With a scan, a few thousand small heartbeats would keep a node busy for minutes.
 #[test]
-fn a_heartbeat_costs_no_look_at_the_topics_of_others() {
+fn a_heartbeat_does_not_scan_the_topics_of_other_members() {
     let clients = Clients::default();
     let topics = (0..TOPICS_PER_GROUP_MAX).map(|n| subscription(&format!("t{n}"), "*", 1));
-    beat(&clients, &line(0), "wide", topics.collect());
+    beat(&clients, &channel(0), "wide", topics.collect());
     // This takes milliseconds, or minutes if each heartbeat compares all topics with all members.
     let started = std::time::Instant::now();
     let in_time = || assert!(started.elapsed() < Duration::from_secs(10));
     for n in 1..=1_000 {
-        beat(&clients, &line(n), &format!("c{n}"), any("t0"));
+        beat(&clients, &channel(n), &format!("c{n}"), any("t0"));
         in_time();
     }
     for n in 1..=1_000 {
@@ -218,7 +218,7 @@ fn a_heartbeat_costs_no_look_at_the_topics_of_others() {
 #[test]
 fn a_client_with_two_connections_is_one_member_until_the_last_is_gone() {
     let clients = Clients::default();
-    let (listener, front) = (line(1), line(2));
+    let (listener, front) = (channel(1), channel(2));
     assert_eq!(beat(&clients, &listener, "a", any("t")), ["g"]);
     assert!(beat(&clients, &front, "a", any("t")).is_empty());
     assert_eq!(clients.members("g"), ["a"]);
@@ -232,9 +232,9 @@ fn a_client_with_two_connections_is_one_member_until_the_last_is_gone() {
 }
 
 #[test]
-fn leaving_takes_the_place_on_that_connection_only() {
+fn unregistering_affects_only_its_own_connection() {
     let clients = Clients::default();
-    let (listener, front) = (line(1), line(2));
+    let (listener, front) = (channel(1), channel(2));
     beat(&clients, &listener, "a", any("t"));
     beat(&clients, &front, "a", any("t"));
     assert!(!clients.unregister(1, "a", "g", true));
@@ -250,26 +250,26 @@ fn leaving_takes_the_place_on_that_connection_only() {
 }
 
 #[test]
-fn a_member_is_told_on_its_newest_open_connection() {
+fn a_member_is_notified_on_its_newest_open_connection() {
     let clients = Clients::default();
-    let (listener, front) = (line(1), line(2));
+    let (listener, front) = (channel(1), channel(2));
     beat(&clients, &listener, "a", any("t"));
     beat(&clients, &front, "a", any("t"));
     front.closed.set(true);
-    let told: Vec<u64> = clients
+    let notified: Vec<u64> = clients
         .connections("g")
         .iter()
-        .map(|line| line.id)
+        .map(|channel| channel.id)
         .collect();
-    assert_eq!(told, [1]);
+    assert_eq!(notified, [1]);
     listener.closed.set(true);
     assert!(clients.connections("g").is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_clients_are_forgotten_after_two_minutes() {
+async fn clients_expire_after_two_minutes_without_a_heartbeat() {
     let clients = Clients::default();
-    let (a, b) = (line(1), line(2));
+    let (a, b) = (channel(1), channel(2));
     beat(&clients, &a, "a", any("t"));
     tokio::time::advance(Duration::from_secs(60)).await;
     beat(&clients, &b, "b", any("t"));
@@ -278,15 +278,15 @@ async fn silent_clients_are_forgotten_after_two_minutes() {
     tokio::time::advance(Duration::from_secs(1)).await;
     assert_eq!(clients.expire_clients(Instant::now()), ["g"]);
     assert_eq!(clients.members("g"), ["b"]);
-    assert!(clients.producer("a").is_none(), "the producer went too");
+    assert!(clients.producer("a").is_none(), "the producer also expired");
     assert!(clients.producer("b").is_some());
-    assert!(clients.closed(1).is_empty(), "nothing is left of it");
+    assert!(clients.closed(1).is_empty(), "no registration remains");
 }
 
 #[test]
-fn what_is_beyond_the_bounds_is_not_registered() {
+fn a_heartbeat_that_exceeds_a_limit_is_rejected() {
     let clients = Clients::default();
-    let a = line(1);
+    let a = channel(1);
     let refused = |heartbeat: &Heartbeat| clients.heartbeat(&a, JAVA, heartbeat).unwrap_err();
     let mut many = heartbeat("a", Vec::new());
     many.producer_groups = vec!["p".into(); GROUPS_PER_CLIENT_MAX + 1];
@@ -296,7 +296,8 @@ fn what_is_beyond_the_bounds_is_not_registered() {
     let topics = (0..=TOPICS_PER_GROUP_MAX).map(|n| subscription(&format!("t{n}"), "*", 1));
     let wide = heartbeat("a", vec![consumer("g", topics.collect())]);
     assert_eq!(refused(&wide), ClientsError::Topics);
-    let subscribed = |said| heartbeat("a", vec![consumer("g", vec![said])]);
+    let subscribed =
+        |subscription_data| heartbeat("a", vec![consumer("g", vec![subscription_data])]);
     let topic = subscribed(subscription(&"t".repeat(NAME_BYTES_MAX + 1), "*", 1));
     assert_eq!(refused(&topic), ClientsError::Name);
     let tags = "a".repeat(EXPRESSION_BYTES_MAX + 1);
@@ -307,7 +308,7 @@ fn what_is_beyond_the_bounds_is_not_registered() {
 }
 
 #[test]
-fn a_full_node_refuses_new_clients_and_takes_them_again_when_others_left() {
+fn a_full_registry_rejects_new_clients_until_others_leave() {
     let clients = Clients::default();
     let groups: Vec<String> = (0..GROUPS_PER_CLIENT_MAX)
         .map(|n| format!("p{n}"))
@@ -320,35 +321,37 @@ fn a_full_node_refuses_new_clients_and_takes_them_again_when_others_left() {
     };
     let full = REGISTRATIONS_MAX / GROUPS_PER_CLIENT_MAX;
     for client in 0..full {
-        let line = line(client as u64);
-        clients.heartbeat(&line, JAVA, &heartbeat(client)).unwrap();
+        let channel = channel(client as u64);
+        clients
+            .heartbeat(&channel, JAVA, &heartbeat(client))
+            .unwrap();
     }
-    let late = line(9_999);
+    let late = channel(9_999);
     let refused = clients.heartbeat(&late, JAVA, &heartbeat(full));
     assert_eq!(refused, Err(ClientsError::Full));
-    let again = clients.heartbeat(&line(0), JAVA, &heartbeat(0));
-    assert_eq!(again, Ok(Vec::new()), "those that are in stay in");
+    let again = clients.heartbeat(&channel(0), JAVA, &heartbeat(0));
+    assert_eq!(again, Ok(Vec::new()), "a registered client can still renew");
     clients.closed(0);
     clients.heartbeat(&late, JAVA, &heartbeat(full)).unwrap();
 }
 
 #[test]
-fn subscriptions_take_room_of_a_node_and_give_it_back() {
+fn subscriptions_count_against_the_limit_until_the_connection_closes() {
     let clients = Clients::default();
     let tags = "a".repeat(EXPRESSION_BYTES_MAX);
     let heavy = |group: usize| {
         let topics = (0..60).map(|n| subscription(&format!("t{n}"), &tags, 1));
         heartbeat("a", vec![consumer(&format!("g{group}"), topics.collect())])
     };
-    let line = line(1);
+    let channel = channel(1);
     let mut groups = 0;
-    while clients.heartbeat(&line, JAVA, &heavy(groups)).is_ok() {
+    while clients.heartbeat(&channel, JAVA, &heavy(groups)).is_ok() {
         groups += 1;
         assert!(groups < 100, "hundreds of MiB are kept");
     }
-    let refused = clients.heartbeat(&line, JAVA, &heavy(groups));
+    let refused = clients.heartbeat(&channel, JAVA, &heavy(groups));
     assert_eq!(refused, Err(ClientsError::Full));
-    clients.heartbeat(&line, JAVA, &heavy(0)).unwrap();
+    clients.heartbeat(&channel, JAVA, &heavy(0)).unwrap();
     clients.closed(1);
     assert_eq!(clients.read().registrations_count, 0);
 }
@@ -357,11 +360,11 @@ fn subscriptions_take_room_of_a_node_and_give_it_back() {
 fn producers_are_found_by_group_and_by_id_while_they_have_a_connection() {
     let clients = Clients::default();
     for (id, client) in [(1, "a"), (2, "a"), (3, "b")] {
-        beat(&clients, &line(id), client, any("t"));
+        beat(&clients, &channel(id), client, any("t"));
     }
     assert_eq!(clients.producers("pg").len(), 2);
     clients.closed(2);
-    assert_eq!(clients.producer("a").map(|line| line.id), Some(1));
+    assert_eq!(clients.producer("a").map(|channel| channel.id), Some(1));
     clients.closed(1);
     clients.unregister(3, "b", "pg", false);
     assert!(clients.producers("pg").is_empty() && clients.producer("a").is_none());

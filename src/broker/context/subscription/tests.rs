@@ -38,8 +38,8 @@ fn tags(text: &str) -> Filter {
 }
 
 #[test]
-fn the_filter_comes_from_where_the_rules_say() {
-    let nobody = Registered::default();
+fn the_filter_comes_from_the_pull_or_the_registered_subscription() {
+    let unregistered = Registered::default();
     let no_topic = Registered {
         group: true,
         ..Registered::default()
@@ -53,11 +53,11 @@ fn the_filter_comes_from_where_the_rules_say() {
         (
             "bit: own text",
             pull(bit, 0, Some("A")),
-            nobody.clone(),
+            unregistered.clone(),
             a(),
         ),
         (
-            "bit: own text before a known one",
+            "bit: own text before the registered text",
             pull(bit, 0, Some("A")),
             known("B", 9),
             a(),
@@ -65,11 +65,11 @@ fn the_filter_comes_from_where_the_rules_say() {
         (
             "bit: absent is all",
             pull(bit, 0, None),
-            nobody.clone(),
+            unregistered.clone(),
             all(),
         ),
         (
-            "bit: empty is the known one",
+            "bit: empty selects the registered text",
             pull(bit, 0, Some("")),
             known("B", 1),
             b(),
@@ -77,19 +77,19 @@ fn the_filter_comes_from_where_the_rules_say() {
         (
             "bit: no tag",
             pull(bit, 0, Some("||")),
-            nobody.clone(),
+            unregistered.clone(),
             Err(23),
         ),
         (
             "no bit: unknown group",
             pull(false, 0, None),
-            nobody.clone(),
+            unregistered.clone(),
             Err(24),
         ),
         (
             "no bit: unknown group, with text",
             pull(false, 0, Some("A")),
-            nobody,
+            unregistered,
             Err(24),
         ),
         (
@@ -105,25 +105,25 @@ fn the_filter_comes_from_where_the_rules_say() {
             b(),
         ),
         (
-            "no bit: newer here",
+            "no bit: newer registration",
             pull(false, 4, Some("A")),
             known("B", 5),
             b(),
         ),
         (
-            "no bit: newer there, no text",
+            "no bit: newer pull, no text",
             pull(false, 6, None),
             known("B", 5),
             Err(25),
         ),
         (
-            "no bit: newer there, empty text",
+            "no bit: newer pull, empty text",
             pull(false, 6, Some("")),
             known("B", 5),
             Err(25),
         ),
         (
-            "no bit: newer there, with text",
+            "no bit: newer pull, with text",
             pull(false, 6, Some("A")),
             known("B", 5),
             a(),
@@ -135,15 +135,15 @@ fn the_filter_comes_from_where_the_rules_say() {
             b(),
         ),
         (
-            "the known one says all",
+            "the registered expression is *",
             pull(false, 0, Some("")),
             known("*", 5),
             all(),
         ),
     ];
-    for (what, pull, registered, wanted) in cases {
+    for (what, pull, registered, expected) in cases {
         let got = filter_of(&pull, &registered, true, false).map_err(|refusal| code(&refusal));
-        assert_eq!(got, wanted, "{what}");
+        assert_eq!(got, expected, "{what}");
     }
 }
 
@@ -151,18 +151,18 @@ fn the_filter_comes_from_where_the_rules_say() {
 fn only_java_pulls_by_tag_are_served_before_their_heartbeat() {
     let late = |pull: &PullRequest, known: &Registered, language| {
         let refusal = filter_of(pull, known, true, false).expect_err("refused");
-        is_late(&refusal, pull, language)
+        may_serve_unfiltered(&refusal, pull, language)
     };
-    let nobody = Registered::default();
+    let unregistered = Registered::default();
     let by_tag = pull(false, 5, None);
-    assert!(late(&by_tag, &nobody, Language::JAVA));
+    assert!(late(&by_tag, &unregistered, Language::JAVA));
     assert!(late(&by_tag, &known("A", 4), Language::JAVA));
-    assert!(!late(&by_tag, &nobody, Language::GO));
+    assert!(!late(&by_tag, &unregistered, Language::GO));
     let by_sql = PullRequest {
         expression_type: "SQL92".into(),
         ..pull(false, 5, None)
     };
-    assert!(!late(&by_sql, &nobody, Language::JAVA));
+    assert!(!late(&by_sql, &unregistered, Language::JAVA));
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn expression_types_other_than_tag_are_named_in_the_refusal() {
 }
 
 #[test]
-fn pulls_share_the_codes_of_an_announced_expression() {
+fn pulls_share_the_compiled_filter_of_a_subscription() {
     let registered = known(&"A||".repeat(20_000), 1);
     let codes = || match filter_of(&pull(false, 1, None), &registered, true, false) {
         Ok(Filter::Codes(codes)) => codes,
@@ -205,7 +205,7 @@ fn pulls_share_the_codes_of_an_announced_expression() {
 }
 
 #[test]
-fn an_expression_that_is_too_long_is_refused_by_its_limit() {
+fn an_oversized_expression_is_rejected_with_the_limit() {
     let of_bytes = |bytes: usize| {
         let text = "a".repeat(bytes);
         let pull = pull(true, 0, Some(&text));

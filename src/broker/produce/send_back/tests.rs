@@ -4,7 +4,7 @@ use super::*;
 use crate::protocol::message::NewRecord;
 
 #[test]
-fn the_fate_of_a_message_follows_its_tries_and_the_asked_level() {
+fn the_decision_depends_on_the_retries_and_the_requested_level() {
     let table = [
         // Retries so far, retry limit, requested level, expected decision.
         (0, 16, 0, RetryDecision::Retry { level: 3 }),
@@ -24,11 +24,11 @@ fn the_fate_of_a_message_follows_its_tries_and_the_asked_level() {
         ),
         (i32::MIN, 16, 0, RetryDecision::Retry { level: 3 }),
     ];
-    for (tried, max, asked, wanted) in table {
+    for (tried, max, requested, expected) in table {
         assert_eq!(
-            decide(tried, max, asked, 18),
-            wanted,
-            "{tried} {max} {asked}"
+            decide(tried, max, requested, 18),
+            expected,
+            "{tried} {max} {requested}"
         );
     }
 }
@@ -53,24 +53,24 @@ fn record(topic: &str, properties: &str) -> BytesMut {
     out
 }
 
-fn given_back(topic: &str, properties: &str, to: &Destination<'_>) -> String {
+fn sent_back(topic: &str, properties: &str, to: &Destination<'_>) -> String {
     let bytes = record(topic, properties);
     let record = Record::parse(&bytes).unwrap();
-    String::from_utf8(given_back_properties(&record, "ID", to))
+    String::from_utf8(sent_back_properties(&record, "ID", to))
         .unwrap()
         .replace('\u{1}', "=")
         .replace('\u{2}', " ")
 }
 
 #[test]
-fn a_first_retry_remembers_topic_and_message() {
+fn a_first_retry_records_the_origin_topic_and_message_id() {
     let to = Destination {
         topic: "%RETRY%g",
         queue: 0,
         hold: Some(Hold::Level(3)),
     };
     assert_eq!(
-        given_back("t", "TAGS\u{1}a\u{2}WAIT\u{1}true\u{2}", &to),
+        sent_back("t", "TAGS\u{1}a\u{2}WAIT\u{1}true\u{2}", &to),
         "TAGS=a RETRY_TOPIC=t ORIGIN_MESSAGE_ID=ID WAIT=false DELAY=3 REAL_TOPIC=%RETRY%g REAL_QID=0 "
     );
 }
@@ -84,13 +84,13 @@ fn a_later_retry_keeps_the_first_topic_and_message() {
     };
     let earlier = "RETRY_TOPIC\u{1}t\u{2}ORIGIN_MESSAGE_ID\u{1}FIRST\u{2}REAL_TOPIC\u{1}%RETRY%g\u{2}REAL_QID\u{1}0\u{2}";
     assert_eq!(
-        given_back("%RETRY%g", earlier, &to),
+        sent_back("%RETRY%g", earlier, &to),
         "RETRY_TOPIC=t ORIGIN_MESSAGE_ID=FIRST WAIT=false DELAY=4 REAL_TOPIC=%RETRY%g REAL_QID=1 "
     );
 }
 
 #[test]
-fn a_dead_letter_says_where_it_came_from_and_is_not_delayed() {
+fn a_dead_letter_records_its_origin_and_is_not_delayed() {
     let to = Destination {
         topic: "%DLQ%g",
         queue: 0,
@@ -98,7 +98,7 @@ fn a_dead_letter_says_where_it_came_from_and_is_not_delayed() {
     };
     let earlier = "RETRY_TOPIC\u{1}t\u{2}ORIGIN_MESSAGE_ID\u{1}FIRST\u{2}DELAY\u{1}3\u{2}";
     assert_eq!(
-        given_back("%RETRY%g", earlier, &to),
+        sent_back("%RETRY%g", earlier, &to),
         "RETRY_TOPIC=t ORIGIN_MESSAGE_ID=FIRST WAIT=false DLQ_ORIGIN_TOPIC=t DLQ_ORIGIN_MESSAGE_ID=FIRST "
     );
 }

@@ -29,8 +29,8 @@ fn code<T>(result: Result<T, Refusal>) -> i32 {
 }
 
 #[test]
-fn system_topics_and_illegal_names_are_not_sent_to() {
-    for (topic, wanted) in [
+fn sends_to_system_topics_and_illegal_names_are_rejected() {
+    for (topic, expected) in [
         ("orders", 0),
         ("TBW102", 0),
         ("%RETRY%g", 0),
@@ -40,26 +40,26 @@ fn system_topics_and_illegal_names_are_not_sent_to() {
         ("RMQ_SYS_TRANS_HALF_TOPIC", 16),
         ("SELF_TEST_TOPIC", 16),
     ] {
-        assert_eq!(code(check_topic(topic)), wanted, "{topic}");
+        assert_eq!(code(check_topic(topic)), expected, "{topic}");
     }
 }
 
 #[test]
-fn a_first_send_makes_its_topic_from_the_template() {
-    let made = topic_to_make(&send("t"), Some(&template(8, 7)), None, true).unwrap();
-    assert_eq!(made, TopicConfig::plain("t", 4, 6));
-    let few = topic_to_make(&send("t"), Some(&template(2, 7)), None, true).unwrap();
+fn a_first_send_creates_its_topic_from_the_template() {
+    let created = topic_to_create(&send("t"), Some(&template(8, 7)), None, true).unwrap();
+    assert_eq!(created, TopicConfig::plain("t", 4, 6));
+    let few = topic_to_create(&send("t"), Some(&template(2, 7)), None, true).unwrap();
     assert_eq!(few.write_queues, 2, "no more than the template has");
-    let mut asks = send("t");
-    for (asked, made) in [(0, 1), (-5, 1), (i32::MAX, 8)] {
-        asks.default_topic_queue_nums = asked;
-        let topic = topic_to_make(&asks, Some(&template(8, 7)), None, true).unwrap();
-        assert_eq!(topic.read_queues, made, "asked for {asked}");
+    let mut request = send("t");
+    for (requested, created) in [(0, 1), (-5, 1), (i32::MAX, 8)] {
+        request.default_topic_queue_nums = requested;
+        let topic = topic_to_create(&request, Some(&template(8, 7)), None, true).unwrap();
+        assert_eq!(topic.read_queues, created, "asked for {requested}");
     }
 }
 
 #[test]
-fn no_topic_is_made_without_a_template_that_may_be_inherited() {
+fn no_topic_is_created_without_an_inheritable_template() {
     let no_inherit = template(8, 6);
     let inherit = template(8, 7);
     for (template, auto) in [
@@ -68,22 +68,22 @@ fn no_topic_is_made_without_a_template_that_may_be_inherited() {
         (Some(&inherit), false),
     ] {
         assert_eq!(
-            topic_to_make(&send("t"), template, None, auto),
+            topic_to_create(&send("t"), template, None, auto),
             Err(Cause::TopicNotFound.refusal("topic[t] not exist, apply first please!"))
         );
     }
 }
 
 #[test]
-fn a_retry_topic_is_made_for_its_group_without_a_template() {
+fn a_retry_topic_is_created_without_a_template() {
     let mut group = SubscriptionGroupConfig::new("g");
     group.retry_queues = 3;
-    let made = topic_to_make(&send("%RETRY%g"), None, Some(&group), false).unwrap();
-    assert_eq!(made, TopicConfig::plain("%RETRY%g", 3, 6));
+    let created = topic_to_create(&send("%RETRY%g"), None, Some(&group), false).unwrap();
+    assert_eq!(created, TopicConfig::plain("%RETRY%g", 3, 6));
 }
 
 #[test]
-fn queue_ids_are_resolved_by_the_table() {
+fn queue_ids_are_resolved_for_the_broker_port_and_write_fronts() {
     let mut topic = TopicConfig::plain("t", 4, 6);
     topic.read_queues = 6;
     let table = [
@@ -101,24 +101,24 @@ fn queue_ids_are_resolved_by_the_table() {
         (-1, Some(3), QueueChoice::Any),
         (6, Some(3), QueueChoice::Illegal),
     ];
-    for (asked, front, wanted) in table {
+    for (requested, front, expected) in table {
         assert_eq!(
-            choose_queue(asked, front, &topic),
-            wanted,
-            "{asked} {front:?}"
+            choose_queue(requested, front, &topic),
+            expected,
+            "{requested} {front:?}"
         );
     }
     let dry = TopicConfig {
         write_queues: 0,
         ..topic
     };
-    for (asked, front) in [(0, None), (-1, None), (0, Some(1)), (9, None)] {
-        assert_eq!(choose_queue(asked, front, &dry), QueueChoice::Closed);
+    for (requested, front) in [(0, None), (-1, None), (0, Some(1)), (9, None)] {
+        assert_eq!(choose_queue(requested, front, &dry), QueueChoice::Closed);
     }
 }
 
 #[test]
-fn a_message_is_given_up_after_more_tries_than_its_limit() {
+fn a_message_is_dead_lettered_above_its_retry_limit() {
     let group = SubscriptionGroupConfig::new("g");
     let table = [
         // Retries so far, the request's limit, client version, expected.
@@ -129,22 +129,22 @@ fn a_message_is_given_up_after_more_tries_than_its_limit() {
         (2, Some(1), 63, false),
         (17, Some(100), 477, false),
     ];
-    for (tried, max, version, wanted) in table {
+    for (tried, max, version, expected) in table {
         let mut send = send("%RETRY%g");
         send.reconsume_times = tried;
         send.max_reconsume_times = max;
         assert_eq!(
             is_exhausted(&send, version, &group),
-            wanted,
+            expected,
             "{tried} {max:?} {version}"
         );
     }
 }
 
 #[test]
-fn a_delay_level_is_clamped_and_nonsense_is_refused() {
+fn a_delay_level_is_clamped_and_must_be_a_number() {
     let levels = [Duration::from_secs(1), Duration::from_secs(5)];
-    for (text, wanted) in [
+    for (text, expected) in [
         (None, Ok(None)),
         (Some("0"), Ok(None)),
         (Some("-1"), Ok(None)),
@@ -152,7 +152,7 @@ fn a_delay_level_is_clamped_and_nonsense_is_refused() {
         (Some("2"), Ok(Some(2))),
         (Some("99"), Ok(Some(2))),
     ] {
-        assert_eq!(delay_level(text, &levels), wanted, "{text:?}");
+        assert_eq!(delay_level(text, &levels), expected, "{text:?}");
     }
     assert_eq!(code(delay_level(Some("abc"), &levels)), 13);
     assert_eq!(code(delay_level(Some("99999999999999999999"), &levels)), 13);
@@ -160,7 +160,7 @@ fn a_delay_level_is_clamped_and_nonsense_is_refused() {
 }
 
 #[test]
-fn a_message_waits_for_what_the_table_says() {
+fn properties_select_a_delay_level_a_timer_or_a_transaction() {
     let timer = |due_ms| Ok(Some(Hold::Timer { due_ms }));
     let half = Ok(Some(Hold::Half { group: "pg" }));
     let table = [
@@ -212,7 +212,7 @@ fn a_message_waits_for_what_the_table_says() {
         ("timerMaxDelaySec=2", "TIMER_DELAY_MS=2001", 0, 0, Err(13)),
         ("timerWheelEnable=false", "TIMER_DELAY_MS=1", 0, 0, Err(1)),
     ];
-    for (keys, text, sys_flag, reconsume_times, wanted) in table {
+    for (keys, text, sys_flag, reconsume_times, expected) in table {
         let config = Config::parse(keys, "test").unwrap();
         let properties = &text.replace('=', "\u{1}").replace(' ', "\u{2}");
         let send = SendRequest {
@@ -224,7 +224,7 @@ fn a_message_waits_for_what_the_table_says() {
         let held = hold(&send, &scan(properties.as_bytes()), &config, 1_000, 1_000);
         assert_eq!(
             held.map_err(|refusal| reported(refusal).0),
-            wanted,
+            expected,
             "{keys} {text}"
         );
     }
@@ -342,7 +342,7 @@ fn stored_properties_are_the_clients_and_the_brokers() {
 }
 
 #[test]
-fn a_delayed_message_remembers_where_it_goes() {
+fn a_delayed_message_records_its_real_destination() {
     let at = Destination {
         topic: "t",
         queue: 3,
@@ -357,7 +357,7 @@ fn a_delayed_message_remembers_where_it_goes() {
 }
 
 #[test]
-fn a_message_that_is_given_up_is_not_delayed_again() {
+fn a_dead_letter_loses_its_delay_level() {
     let at = Destination {
         topic: "%DLQ%g",
         queue: 0,
@@ -368,7 +368,7 @@ fn a_message_that_is_given_up_is_not_delayed_again() {
 }
 
 #[test]
-fn only_ordinary_sends_are_recognised_as_retries() {
+fn only_ordinary_sends_are_deduplicated() {
     let mut config = crate::config::Config::parse("brokerDeduplication=true", "test").unwrap();
     let at = |topic, level: Option<u32>| Destination {
         topic,

@@ -32,19 +32,19 @@ fn replies_leave_in_order_and_a_large_body_is_not_copied() {
         "small pieces are gathered around the large one"
     );
     assert_eq!(chunks[1].as_ptr(), large.as_ptr());
-    let mut wanted = BytesMut::new();
+    let mut expected = BytesMut::new();
     for body in [&small, &large, &small] {
         Reply::new(0)
             .answering(5)
             .with_body(body.clone())
-            .encode(&mut wanted);
+            .encode(&mut expected);
     }
-    assert_eq!(chunks.concat(), wanted);
+    assert_eq!(chunks.concat(), expected);
     assert!(matches!(connection.take(), Outgoing::Nothing));
 }
 
 #[test]
-fn reading_pauses_while_replies_pile_up_and_goes_on_when_they_are_written() {
+fn reading_pauses_until_the_backlog_of_replies_is_written() {
     let connection = connection();
     assert!(connection.may_read().now_or_never().is_some());
     let frame = Bytes::from(vec![0_u8; QUEUED_BYTES_PAUSE + 1]);
@@ -54,7 +54,7 @@ fn reading_pauses_while_replies_pile_up_and_goes_on_when_they_are_written() {
     let bytes: usize = taken(&connection).iter().map(Bytes::len).sum();
     assert!(
         (&mut paused).now_or_never().is_none(),
-        "taken is not written yet"
+        "taken bytes count until they are written"
     );
     connection.written(bytes);
     assert!(paused.now_or_never().is_some());
@@ -73,7 +73,7 @@ fn reading_pauses_while_too_many_requests_wait_for_their_reply() {
 }
 
 #[test]
-fn a_client_that_never_reads_is_cut_off_at_the_bound() {
+fn a_client_that_never_reads_is_disconnected_at_the_limit() {
     let connection = connection();
     let frame = Bytes::from(vec![0_u8; QUEUED_BYTES_MAX / 4]);
     for _ in 0..4 {
@@ -87,7 +87,7 @@ fn a_client_that_never_reads_is_cut_off_at_the_bound() {
     connection.send_frame(frame);
     assert!(
         connection.lock().chunks.is_empty(),
-        "nothing is kept for it"
+        "a closed connection buffers nothing"
     );
 }
 
@@ -95,7 +95,7 @@ fn a_client_that_never_reads_is_cut_off_at_the_bound() {
 fn a_writer_is_woken_once_for_many_replies() {
     let connection = connection();
     assert!(matches!(connection.take(), Outgoing::Nothing));
-    let mut woken = Box::pin(connection.something_queued());
+    let mut woken = Box::pin(connection.wait_queued());
     assert!((&mut woken).now_or_never().is_none());
     for _ in 0..3 {
         connection.send_frame(Bytes::from_static(b"x"));
@@ -103,7 +103,7 @@ fn a_writer_is_woken_once_for_many_replies() {
     assert!(woken.now_or_never().is_some());
     assert_eq!(taken(&connection).len(), 1);
     assert!(
-        connection.something_queued().now_or_never().is_none(),
+        connection.wait_queued().now_or_never().is_none(),
         "no wake-up is left over"
     );
 }

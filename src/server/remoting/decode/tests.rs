@@ -56,7 +56,7 @@ fn header(code: i32, fields: &[(&str, &str)]) -> Header {
 }
 
 #[test]
-fn a_send_reads_the_same_by_letters_and_by_names_under_any_code() {
+fn short_and_full_field_names_decode_alike_under_any_code() {
     let named: Vec<_> = (NAMES.iter().zip(LETTERS))
         .map(|(name, (_, value))| (*name, value))
         .collect();
@@ -84,7 +84,7 @@ fn a_send_reads_the_same_by_letters_and_by_names_under_any_code() {
 #[test]
 fn a_batch_is_known_by_its_code_or_by_its_field() {
     let fields = |batch| [("b", "T"), ("e", "0"), ("f", "0"), ("g", "0"), ("m", batch)];
-    for (code, batch, wanted) in [
+    for (code, batch, expected) in [
         (310, "false", false),
         (310, "0", false),
         (310, "true", true),
@@ -95,14 +95,14 @@ fn a_batch_is_known_by_its_code_or_by_its_field() {
         let header = header(code, &fields(batch));
         assert_eq!(
             send::decode(&header, Bytes::new()).unwrap().batch,
-            wanted,
+            expected,
             "{code} {batch}"
         );
     }
 }
 
 #[test]
-fn a_send_lacks_what_rocketmq_fails_without() {
+fn a_send_requires_the_fields_that_rocketmq_requires() {
     for (missing, name) in [("e", "queueId"), ("f", "sysFlag"), ("g", "bornTimestamp")] {
         let fields: Vec<_> = (LETTERS.iter().copied())
             .filter(|(letter, _)| *letter != missing)

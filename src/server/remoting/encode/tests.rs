@@ -13,7 +13,7 @@ fn encode(code: i32, outcome: Outcome) -> Reply {
 }
 
 #[test]
-fn errors_are_answered_as_the_contract_words_them() {
+fn refusals_have_the_documented_codes_and_remarks() {
     let table = [
         (
             Refusal::NoQuorum("why".to_string()),
@@ -51,17 +51,17 @@ fn errors_are_answered_as_the_contract_words_them() {
             }
             .into(),
             14,
-            "[REFUSED] service not available now: the disk has only 1 bytes left, 2 are kept in reserve (diskReserveBytes, diskSpaceWarningLevelRatio)",
+            "[REFUSED] service not available now: the leader's disk is nearly full: 1 bytes are free and 2 bytes are reserved (diskReserveBytes, diskSpaceWarningLevelRatio)",
         ),
         (
             LogRefusal::ReplicasFull.into(),
             14,
-            "[REFUSED] service not available now: the disks of other nodes are nearly full (diskReserveBytes, diskSpaceWarningLevelRatio): no majority can take it",
+            "[REFUSED] service not available now: no majority can store the write, because the disks of other nodes are nearly full (diskReserveBytes, diskSpaceWarningLevelRatio)",
         ),
         (
             LogRefusal::TooLarge { bytes: 9, limit: 8 }.into(),
             13,
-            "[REFUSED] the message is illegal: it takes 9 bytes in the log, of at most 8",
+            "[REFUSED] the message is illegal: the write needs 9 bytes in the log, but the limit is 8",
         ),
         (
             Refusal::Busy("the write queue is full".to_string()),
