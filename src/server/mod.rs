@@ -1,8 +1,9 @@
-//! Client sockets: accepting, cutting frames, writing replies, and their limits. The only place with client sockets.
+//! Transports and listeners. This is the only module that accepts client connections.
 //!
-//! Reads are paused while a connection's replies pile up. A connection is closed when it is idle for 120 s or
-//! does not complete a frame in that time, and, with a log line, when it sends what is no frame, lets its replies
-//! grow beyond the bound, or takes a descriptor that the node keeps for itself.
+//! The resources of every connection are bounded. Reading pauses while a connection has a backlog
+//! of replies. A connection is closed if it is idle for 120 s or does not complete a frame in that
+//! time. It is also closed, with a log message, if it sends an invalid frame, exceeds the limit on
+//! unwritten replies, or would use a reserved file descriptor.
 
 pub mod listener;
 mod log_rate_limit;
