@@ -1,5 +1,7 @@
-//! JSON bodies: heartbeats, locks, routes, lists. Lenient when reading (enums as names or numbers, numbers
-//! as texts, missing members), compact and with quoted keys when writing.
+//! JSON bodies of requests and responses.
+//!
+//! Parsing is lenient: enums may be names or numbers, numbers may be strings, and members may be
+//! missing. Output is compact, and has quoted keys unless a function documents otherwise.
 
 pub mod connections;
 pub mod groups;
@@ -20,82 +22,107 @@ pub use write::{
     topic_list, topic_route, topic_table, with_bare_ids,
 };
 
-/// Longest JSON body that is read, bytes. RocketMQ knows no bound below the frame's; a heartbeat of this
-/// size names some ten thousand subscriptions.
+/// Maximum length of a JSON body that is parsed. RocketMQ has no limit below the frame size. A
+/// heartbeat of this size lists tens of thousands of subscriptions.
 pub const JSON_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Expression type of a subscription that names none.
+/// The default expression type of a subscription.
 pub const EXPRESSION_TAG: &str = "TAG";
 
 /// HEART_BEAT 34.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
+    /// The client's id.
     pub client_id: String,
+    /// The producer groups that the client belongs to.
     pub producer_groups: Vec<String>,
+    /// The consumer groups that the client belongs to.
     pub consumers: Vec<ConsumerData>,
-    /// Of heartbeat v2, else 0: a hash of the client's groups and subscriptions, without their versions.
+    /// In heartbeat v2, a hash of the client's groups and subscriptions without their versions.
+    /// Otherwise 0.
     pub fingerprint: i64,
-    /// The subscriptions are left out: they are those that came with this fingerprint.
+    /// If set, the subscriptions are omitted, and equal those sent earlier with the same
+    /// fingerprint.
     pub without_subscriptions: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConsumeType {
+    /// A pull consumer.
     Actively,
+    /// A push consumer that uses pull requests.
     #[default]
     Passively,
+    /// A push consumer that uses POP.
     Pop,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum MessageModel {
+    /// Every member gets every message.
     Broadcasting,
+    /// The members share the messages.
     #[default]
     Clustering,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerData {
+    /// Group name.
     pub group: String,
+    /// Pull, push or POP consumer.
     pub consume_type: ConsumeType,
+    /// Broadcasting or clustering.
     pub message_model: MessageModel,
-    /// 0 LAST_OFFSET ... 4 FIRST_OFFSET, 5 TIMESTAMP.
+    /// Ordinal of RocketMQ's `ConsumeFromWhere`: 0 is the last offset, 4 the first, 5 a timestamp.
     pub consume_from_where: i32,
+    /// The client's subscriptions in this group.
     pub subscriptions: Vec<Subscription>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscription {
+    /// Topic name.
     pub topic: String,
-    /// The expression as written; the tag codes are recomputed from it, never taken from the client.
+    /// The filter expression. The broker computes tag codes from it, and ignores the client's
+    /// codes.
     pub expression: String,
-    /// `TAG` when absent.
+    /// `TAG` (the default) or `SQL92`.
     pub expression_type: String,
+    /// The client's `subVersion`. A higher version replaces a lower one.
     pub version: i64,
 }
 
-/// A queue as clients name it in bodies.
+/// Identifies a queue in JSON bodies.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MessageQueue {
+    /// Name of the broker group.
     pub broker_name: String,
+    /// Queue id within the topic.
     pub queue_id: i32,
+    /// Topic name.
     pub topic: String,
 }
 
 /// LOCK_BATCH_MQ 41 and UNLOCK_BATCH_MQ 42.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockBatch {
+    /// The group whose locks are requested.
     pub consumer_group: String,
+    /// The client that takes or releases the locks.
     pub client_id: String,
+    /// The queues to lock or unlock.
     pub queues: Vec<MessageQueue>,
 }
 
 /// CHECK_CLIENT_CONFIG 46: the subscription to be checked, if there is one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckClientConfig {
+    /// Consumer group.
     pub group: String,
+    /// The subscription to validate, if any.
     pub subscription: Option<Subscription>,
 }
 
@@ -109,39 +136,53 @@ pub struct TopicRoute {
 /// One broker name of a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteBroker {
+    /// Broker name.
     pub name: String,
+    /// Cluster name.
     pub cluster: String,
-    /// brokerId to `host:port`.
+    /// `host:port` by `brokerId`.
     pub addresses: BTreeMap<u64, String>,
+    /// Number of queues offered to consumers.
     pub read_queue_nums: i32,
+    /// Number of queues offered to producers.
     pub write_queue_nums: i32,
+    /// Permission bits of the topic.
     pub perm: i32,
+    /// RocketMQ's `topicSysFlag`.
     pub topic_sys_flag: i32,
 }
 
-/// The body of REGISTER_BROKER 103.
+/// Body of `REGISTER_BROKER`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RegisteredTopics {
-    /// Of the broker's leadership.
+    /// The broker's Raft term, sent as `stateVersion`.
     pub term: i64,
+    /// The topics that the broker serves.
     pub topics: Vec<RegisteredTopic>,
 }
 
-/// A topic as a broker tells it to a name server.
+/// One topic in a broker's registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisteredTopic {
+    /// Topic name.
     pub name: String,
+    /// Number of queues offered to consumers.
     pub read_queues: i32,
+    /// Number of queues offered to producers.
     pub write_queues: i32,
+    /// Permission bits.
     pub perm: i32,
+    /// RocketMQ's `topicSysFlag`.
     pub sys_flag: i32,
 }
 
-/// Why a body cannot be read. Becomes code 1.
+/// A body cannot be parsed. The client gets `SYSTEM_ERROR`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the body cannot be read as {what}: {why}")]
 pub struct BodyError {
+    /// The kind of body that was expected.
     pub what: &'static str,
+    /// The parser's error message.
     pub why: String,
 }
 

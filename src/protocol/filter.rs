@@ -1,34 +1,41 @@
-//! Which messages of a topic a subscription wants: by the hash of their tag, or by their properties.
+//! Subscription filters, which select messages by tag hash or by SQL92 expression.
 
 use std::sync::Arc;
 
 use super::message::tags_code;
 use super::sql::Sql;
 
-/// Between two tags of an expression.
+/// Separator of the tags in an expression.
 const SEPARATOR: &str = "||";
 
-/// An expression, compiled. Cheap to clone.
+/// A compiled subscription expression. Clones are cheap.
 ///
-/// Tags match by hash code, as in RocketMQ: a message whose tag has the hash of another one passes, and
-/// the client, which compares the tags, drops it. The codes are computed from the expression; the ones
-/// that a client sends along are wrong in one of the clients.
+/// Tags are matched by hash code, as in RocketMQ. A message with a colliding tag passes, and the
+/// client drops it after comparing the tags. The codes are computed from the expression, because
+/// one client sends incorrect codes.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Filter {
+    /// Matches every message.
     All,
-    /// Sorted. Empty when the expression has blank tags only: it matches nothing, as in RocketMQ.
-    /// Shared: many pulls may wait with one long expression.
+    /// Matches the listed tag codes, which are sorted. If all tags are blank the list is empty and
+    /// matches nothing, as in RocketMQ. The list is shared because many long polls may use it.
     Codes(Arc<[i32]>),
+    /// Matches the messages whose properties satisfy an SQL92 expression.
     Sql(Arc<Sql>),
 }
 
-/// The expression consists of separators alone. Becomes code 23.
+/// A tag expression consists only of separators. The client gets `SUBSCRIPTION_PARSE_FAILED`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a tag expression of separators only")]
 pub struct TagFilterError;
 
 impl Filter {
-    /// `*` or nothing for all messages. Else splits at `||`, trims each tag, drops blank ones.
+    /// Compiles a tag expression. `*` and the empty string match every message. Otherwise the
+    /// expression is split at `||`, each tag is trimmed, and blank tags are dropped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the expression consists only of separators.
     pub fn tags(expression: &str) -> Result<Filter, TagFilterError> {
         if expression.is_empty() || expression == "*" {
             return Ok(Filter::All);
@@ -46,7 +53,8 @@ impl Filter {
         Ok(Filter::Codes(codes.into()))
     }
 
-    /// Whether a message with that tags code (0: without a tag) may be wanted.
+    /// Returns whether a message with this tags code can match. A message without a tag has code 0.
+    /// An SQL92 filter returns `true`, because it is evaluated on the properties later.
     pub fn matches(&self, code: i64) -> bool {
         match self {
             Filter::All | Filter::Sql(_) => true,

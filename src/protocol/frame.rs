@@ -1,4 +1,7 @@
-//! Frames: cutting a byte stream into them, and writing them.
+//! Framing of the remoting protocol: decodes frames from a byte stream, and encodes frames.
+//!
+//! A frame has a 32-bit length, a serialization type (8 bits), a header length (24 bits), the
+//! header and the body, as in RocketMQ's `RemotingCommand`.
 
 use std::fmt::Display;
 
@@ -9,53 +12,62 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::codes::response;
 use super::header::{FLAG_RESPONSE, Header, SentExt, read_binary, read_json, write_string};
 
-/// RocketMQ's bound for a whole frame, length word included (`com.rocketmq.remoting.frameMaxLength`).
+/// Maximum length of a frame including its length field (`com.rocketmq.remoting.frameMaxLength`).
 pub const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// `version` in what we send: V5_3_3. Clients refuse SQL92 subscriptions to brokers below V4_1_0.
+/// The `version` in outgoing frames, `V5_3_3`. Clients refuse to use SQL92 subscriptions with
+/// brokers below `V4_1_0`.
 pub const VERSION: i32 = 479;
 
-/// Longest remark that is sent, bytes; longer ones are cut. Some quote what a client sent.
+/// Maximum length of an outgoing remark. Remarks may quote client input, so longer ones are
+/// truncated.
 const REMARK_BYTES_MAX: usize = 4096;
-/// Longest header: its length has 24 bits.
+/// Maximum length of a header, whose length field has 24 bits.
 const HEADER_BYTES_MAX: usize = (1 << 24) - 1;
 
 const LENGTH_BYTES: usize = 4;
-/// Length word, and the word of serialize type and header length.
+/// Length of the frame length, the serialization type and the header length together.
 const PREFIX_BYTES: usize = 8;
 
-/// One frame, decoded. `body` and the header's texts are slices of the receive buffer.
+/// A decoded frame. The body and the header's strings are slices of the receive buffer.
 #[derive(Clone, Debug)]
 pub struct Frame {
+    /// The decoded header.
     pub header: Header,
+    /// The body, which may be empty.
     pub body: Bytes,
-    /// The whole frame as it arrived, length word included: what a follower passes to the leader.
+    /// The complete frame as it was received, including the length field.
     pub raw: Bytes,
 }
 
-/// Why a stream of bytes cannot be cut into frames. The connection must be closed: the stream has no
-/// later point at which it could be picked up again.
+/// A frame cannot be decoded. The connection must be closed, because the start of the next frame is
+/// unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
+    /// The declared frame length exceeds [`FRAME_BYTES_MAX`].
     #[error("frame of {0} bytes; allowed are {FRAME_BYTES_MAX}")]
     TooLong(u64),
+    /// The declared frame length is too small for the header length field.
     #[error("frame of {0} bytes cannot hold a header")]
     TooShort(u64),
+    /// The declared header length exceeds the frame.
     #[error("header of {header} bytes in a frame of {frame}")]
     HeaderTooLong { header: usize, frame: usize },
+    /// The serialization type is neither JSON nor ROCKETMQ.
     #[error("unknown header serialize type {0}")]
     SerializeType(u8),
+    /// The header is malformed.
     #[error("header cannot be read: {0}")]
     Header(String),
-    /// Only of [`Frame::decode_whole`]: the bytes are not exactly one frame.
+    /// The input of [`Frame::decode_whole`] is not exactly one frame.
     #[error("{found} bytes where one whole frame was expected")]
     NotWhole { found: usize },
 }
 
-/// What the first eight bytes of a frame say.
+/// The decoded first eight bytes of a frame.
 #[derive(Clone, Copy)]
 struct Prefix {
-    /// Of the whole frame, length word included.
+    /// Length of the frame including its length field.
     frame_bytes: usize,
     serialize_type: u8,
     header_bytes: usize,
@@ -64,7 +76,8 @@ struct Prefix {
 const SERIALIZE_JSON: u8 = 0;
 const SERIALIZE_ROCKETMQ: u8 = 1;
 
-/// Checks as much of a frame's prefix as has arrived, so that a bad one is refused at its first bad byte.
+/// Decodes a frame's prefix, or returns `None` if it is incomplete. Each field is validated as soon
+/// as it has arrived.
 fn prefix(bytes: &[u8]) -> Result<Option<Prefix>, FrameError> {
     let Some(length) = bytes.first_chunk::<LENGTH_BYTES>() else {
         return Ok(None);
@@ -101,9 +114,13 @@ fn prefix(bytes: &[u8]) -> Result<Option<Prefix>, FrameError> {
 }
 
 impl Frame {
-    /// Takes the next whole frame off the front of `buffer`. `Ok(None)`: more bytes are needed. Looks at
-    /// nothing beyond what has arrived and allocates nothing for what was announced; refuses a bad length
-    /// as soon as its bytes are there.
+    /// Removes the next complete frame from the front of `buffer`, or returns `None` if more bytes
+    /// are needed. Never allocates according to a declared length.
+    ///
+    /// # Errors
+    ///
+    /// Fails as soon as an invalid length or serialization type has arrived, or if the header is
+    /// malformed.
     pub fn decode(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         match prefix(buffer)? {
             Some(prefix) if buffer.len() >= prefix.frame_bytes => {
@@ -114,7 +131,11 @@ impl Frame {
         }
     }
 
-    /// As [`Frame::decode`] for exactly one frame that is already complete (passed on by a peer).
+    /// Decodes a buffer that contains exactly one frame.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Frame::decode`], and if the buffer is shorter or longer than one frame.
     pub fn decode_whole(raw: Bytes) -> Result<Frame, FrameError> {
         match prefix(&raw)? {
             Some(prefix) if prefix.frame_bytes == raw.len() => Frame::read(raw, prefix),
@@ -154,15 +175,20 @@ impl Frame {
 /// A reply being built. The code has no default on purpose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
+    /// Response code.
     pub code: i32,
+    /// Id of the request that this response answers.
     pub opaque: i32,
+    /// Human-readable status or error message.
     pub remark: Option<String>,
+    /// The header's `extFields`.
     pub ext: SentExt,
     #[serde(with = "byte_string")]
     pub body: Bytes,
 }
 
 impl Reply {
+    /// Creates an empty response with the given code.
     pub fn new(code: i32) -> Reply {
         Reply {
             code,
@@ -173,36 +199,40 @@ impl Reply {
         }
     }
 
-    /// Makes it the reply to the request with this `opaque`.
+    /// Sets the id of the request that this response answers.
     pub fn answering(mut self, opaque: i32) -> Reply {
         self.opaque = opaque;
         self
     }
 
+    /// Sets the remark.
     pub fn with_remark(mut self, remark: impl Into<String>) -> Reply {
         self.remark = Some(truncate_remark(remark.into()));
         self
     }
 
-    /// Adds an ext field (sent as a JSON string, always).
+    /// Adds an ext field. The value is always sent as a JSON string.
     pub fn with(mut self, name: &'static str, value: impl Display) -> Reply {
         self.ext.push(name, value);
         self
     }
 
+    /// Sets the body.
     pub fn with_body(mut self, body: impl Into<Bytes>) -> Reply {
         self.body = body.into();
         self
     }
 
-    /// Appends the frame up to and excluding the body, which the caller sends right behind (uncopied).
-    /// JSON header, flag 1, language JAVA, version 479 (V5_3_3), `extFields` always present.
+    /// Appends the frame without its body to `out`. The caller must send the body directly
+    /// afterward.
     ///
-    /// A remark above 4 KiB is cut. A header that would not fit into its 24 bits of length (the ids of a
-    /// batch of hundreds of thousands) is replaced by one of code 1 that says so.
+    /// The header is JSON, with language `JAVA` and version [`VERSION`]. A remark above 4 KiB is
+    /// truncated. A header above 16 MiB, such as the ids of a huge batch, is replaced by a
+    /// `SYSTEM_ERROR` header.
     ///
     /// # Panics
-    /// When the body is 4 GiB or longer.
+    ///
+    /// Panics if the frame has 4 GiB or more.
     pub fn encode_head(&self, out: &mut BytesMut) {
         let head = Head {
             code: self.code,
@@ -224,7 +254,7 @@ impl Reply {
         }
     }
 
-    /// The whole frame in one buffer (for small replies and for passing back to a peer).
+    /// Appends the complete frame to `out`, copying the body.
     pub fn encode(&self, out: &mut BytesMut) {
         self.encode_head(out);
         out.extend_from_slice(&self.body);
@@ -232,7 +262,7 @@ impl Reply {
 }
 
 impl From<Frame> for Reply {
-    /// A reply of another node, without its ext fields.
+    /// Converts a received response. Its ext fields are dropped.
     fn from(frame: Frame) -> Reply {
         let remark = frame
             .header
@@ -247,10 +277,12 @@ impl From<Frame> for Reply {
     }
 }
 
-/// Appends a request of ours (server to client, or a tool's) as a frame. `flag` 2 marks one-way.
+/// Appends a request frame to `out`. Set `FLAG_ONEWAY` in `flag` for a one-way request.
 ///
 /// # Panics
-/// When header or body are too long for a frame's length fields (16 MiB, 4 GiB).
+///
+/// Panics if the header reaches 16 MiB or the frame reaches 4 GiB. Callers must bound any
+/// client-supplied value in `ext`.
 pub fn encode_request(
     code: i32,
     opaque: i32,
@@ -272,7 +304,7 @@ pub fn encode_request(
     out.extend_from_slice(body);
 }
 
-/// All of a frame but its body.
+/// The parts of a frame that precede the body.
 #[derive(Clone, Copy)]
 struct Head<'a> {
     code: i32,
@@ -284,7 +316,8 @@ struct Head<'a> {
 }
 
 impl Head<'_> {
-    /// Appends prefix and header, or nothing and returns `false` when the header is too long.
+    /// Appends the prefix and the header. Appends nothing and returns `false` if the header is too
+    /// long.
     fn write(&self, out: &mut BytesMut) -> bool {
         let start = out.len();
         out.reserve(512);
@@ -298,14 +331,14 @@ impl Head<'_> {
         let rest_bytes = LENGTH_BYTES + header_bytes + self.body_bytes;
         let rest_bytes = u32::try_from(rest_bytes).expect("bodies are bounded far below 4 GiB");
         out[start..start + LENGTH_BYTES].copy_from_slice(&rest_bytes.to_be_bytes());
-        // The byte above the 24 bits of length is the serialize type: 0, JSON.
+        // The byte above the 24-bit length is the serialization type, and 0 means JSON.
         let header_bytes = header_bytes as u32;
         out[start + LENGTH_BYTES..start + PREFIX_BYTES]
             .copy_from_slice(&header_bytes.to_be_bytes());
         true
     }
 
-    /// Keys in RocketMQ's (alphabetical) order.
+    /// Writes the JSON header with its keys in alphabetical order, as RocketMQ does.
     fn write_header(&self, out: &mut BytesMut) {
         let mut number = itoa::Buffer::new();
         out.put_slice(b"{\"code\":");
@@ -326,7 +359,7 @@ impl Head<'_> {
     }
 }
 
-/// The longest front of `text` with at most `bytes_max` bytes that ends between characters.
+/// Truncates `text` to at most `bytes_max` bytes at a character boundary.
 fn cut(text: &str, bytes_max: usize) -> &str {
     if text.len() <= bytes_max {
         return text;

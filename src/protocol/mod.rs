@@ -1,7 +1,7 @@
-//! RocketMQ's remoting protocol: frames, headers, codes, message layout, and the fields of each request.
+//! RocketMQ's wire formats: frames, headers, codes, bodies and message records.
 //!
-//! Bytes and names only: no I/O, no state, nothing of the broker. Wire names keep RocketMQ's spelling here
-//! and nowhere else. Every length, count and offset that comes in is untrusted.
+//! This module does no I/O and does not depend on the broker. It is the only place that uses
+//! RocketMQ's field spellings. Every incoming length, count and offset is untrusted.
 
 pub mod body;
 pub mod codes;

@@ -1,11 +1,11 @@
-//! Names of topics and groups: what is allowed, what is reserved, and which retry and dead-letter topics
-//! belong to a group.
+//! Validation of topic and group names, reserved names, and the names of retry and dead-letter
+//! topics.
 
-/// Longest topic name, characters.
+/// Maximum length of a topic name.
 pub const TOPIC_CHARS_MAX: usize = 127;
-/// Longest name of a retry or dead-letter topic, characters.
+/// Maximum length of the name of a retry or dead-letter topic.
 pub const RETRY_TOPIC_CHARS_MAX: usize = 255;
-/// Longest group name, characters: with its retry prefix it is just a topic name.
+/// Maximum length of a group name. With the retry prefix, the name is still a valid topic name.
 pub const GROUP_CHARS_MAX: usize = 120;
 
 /// The region that the broker reports in responses and message properties.
@@ -14,25 +14,32 @@ pub const REGION: &str = "DefaultRegion";
 const RETRY_PREFIX: &str = "%RETRY%";
 const DLQ_PREFIX: &str = "%DLQ%";
 
-/// The topic whose settings an automatically created topic takes over.
+/// The template from which automatically created topics inherit their settings.
 pub const AUTO_CREATE_TOPIC: &str = "TBW102";
+/// The default topic of RocketMQ's benchmark tools.
 pub const BENCHMARK_TOPIC: &str = "BenchmarkTest";
+/// RocketMQ's topic for broker self-tests.
 pub const SELF_TEST_TOPIC: &str = "SELF_TEST_TOPIC";
+/// RocketMQ's topic for events about corrected consumer offsets.
 pub const OFFSET_MOVED_TOPIC: &str = "OFFSET_MOVED_EVENT";
-/// Where delayed messages wait, one queue for each level: queue n is level n + 1.
+/// The system topic of delayed messages. Queue `n` holds delay level `n + 1`.
 pub const SCHEDULE_TOPIC: &str = "SCHEDULE_TOPIC_XXXX";
-/// Where timer messages wait, in one queue.
+/// The system topic of timer messages, which has one queue.
 pub const TIMER_TOPIC: &str = "rmq_sys_wheel_timer";
-/// Where delayed messages stay whose topic was deleted before they were due.
+/// The topic that receives pending messages whose destination topic was deleted.
 pub const DELETED_BEFORE_DELIVERY: &str = "rmq_sys_TOPIC_DELETED_BEFORE_DELIVERY";
 /// Separates the broker name from the node name in the name of a write front: `broker-a-front-n0`.
 pub const FRONT: &str = "-front-";
+/// The default topic of message traces.
 pub const TRACE_TOPIC: &str = "RMQ_SYS_TRACE_TOPIC";
+/// The system topic of half messages.
 pub const TRANSACTION_HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
+/// RocketMQ's topic of transaction outcomes. The name is reserved, but the topic is not used.
 pub const TRANSACTION_OP_TOPIC: &str = "RMQ_SYS_TRANS_OP_HALF_TOPIC";
+/// The topic that receives half messages whose transactions were never resolved.
 pub const TRANSACTION_GIVEN_UP_TOPIC: &str = "TRANS_CHECK_MAX_TIME_TOPIC";
 
-/// Topics that no client may send to. Code 16.
+/// Topics to which clients may not send.
 const NOT_SENDABLE: [&str; 8] = [
     TIMER_TOPIC,
     SCHEDULE_TOPIC,
@@ -44,7 +51,7 @@ const NOT_SENDABLE: [&str; 8] = [
     OFFSET_MOVED_TOPIC,
 ];
 
-/// Topics of the system's own that exist under the same name everywhere.
+/// System topics whose names do not depend on the configuration.
 const SYSTEM: [&str; 9] = [
     AUTO_CREATE_TOPIC,
     SCHEDULE_TOPIC,
@@ -70,27 +77,38 @@ const SYSTEM_GROUPS: [&str; 8] = [
     "CID_RMQ_SYS_TRANS",
 ];
 
-/// Longest part of a refused name that a remark quotes, characters.
+/// Maximum number of characters of an invalid name that a remark quotes.
 const QUOTED_CHARS_MAX: usize = 512;
 
-/// Why a name is refused, in RocketMQ's words. Code 29.
+/// An invalid topic or group name. The messages match RocketMQ's, and the client gets
+/// `INVALID_PARAMETER`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
+    /// The name is empty or only white space.
     #[error("The specified {kind} is blank.")]
     Blank { kind: &'static str },
     #[error(
         "The specified {kind}: {name}, contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$"
     )]
+    /// The name contains a character that is not allowed.
     Characters { kind: &'static str, name: String },
+    /// The name is too long.
     #[error("The specified {kind}: {name}, is longer than {kind} max length: {chars_max}")]
     TooLong {
+        /// `"topic"` or `"group"`.
         kind: &'static str,
+        /// The start of the name.
         name: String,
+        /// The maximum length.
         chars_max: usize,
     },
 }
 
-/// Checks a topic name.
+/// Validates a topic name.
+///
+/// # Errors
+///
+/// Fails if the name is blank, too long, or has a character outside `[%|a-zA-Z0-9_-]`.
 pub fn check_topic(topic: &str) -> Result<(), NameError> {
     let chars_max = if is_retry_topic(topic) || is_dlq_topic(topic) {
         RETRY_TOPIC_CHARS_MAX
@@ -100,7 +118,11 @@ pub fn check_topic(topic: &str) -> Result<(), NameError> {
     check("topic", topic, chars_max)
 }
 
-/// Checks a consumer or producer group's name.
+/// Validates the name of a consumer or producer group.
+///
+/// # Errors
+///
+/// Fails if the name is blank, too long, or has a character outside `[%|a-zA-Z0-9_-]`.
 pub fn check_group(group: &str) -> Result<(), NameError> {
     check("group", group, GROUP_CHARS_MAX)
 }
@@ -128,63 +150,65 @@ fn check(kind: &'static str, name: &str, chars_max: usize) -> Result<(), NameErr
     Ok(())
 }
 
-/// The topic of messages that a group will get once more.
+/// Returns the name of a group's retry topic.
 pub fn retry_topic(group: &str) -> String {
     format!("{RETRY_PREFIX}{group}")
 }
 
-/// The topic of messages that a group has given up.
+/// Returns the name of a group's dead-letter topic.
 pub fn dlq_topic(group: &str) -> String {
     format!("{DLQ_PREFIX}{group}")
 }
 
-/// The topic that replies to requests are sent to.
+/// Returns the name of a cluster's topic for reply messages.
 pub fn reply_topic(cluster: &str) -> String {
     format!("{cluster}_REPLY_TOPIC")
 }
 
+/// Returns whether `topic` is a group's retry topic.
 pub fn is_retry_topic(topic: &str) -> bool {
     topic.starts_with(RETRY_PREFIX)
 }
 
+/// Returns whether `topic` is a group's dead-letter topic.
 pub fn is_dlq_topic(topic: &str) -> bool {
     topic.starts_with(DLQ_PREFIX)
 }
 
-/// Whether messages lie in this topic until they are delivered to the one that they are for.
+/// Returns whether `topic` holds pending messages: delayed, timer or half messages.
 pub fn is_waiting_topic(topic: &str) -> bool {
     matches!(topic, SCHEDULE_TOPIC | TIMER_TOPIC | TRANSACTION_HALF_TOPIC)
 }
 
-/// The group that a retry or dead-letter topic belongs to.
+/// Returns the group that a retry or dead-letter topic belongs to.
 pub fn group_of(topic: &str) -> Option<&str> {
     topic
         .strip_prefix(RETRY_PREFIX)
         .or_else(|| topic.strip_prefix(DLQ_PREFIX))
 }
 
-/// Whether clients may not send to this topic (code 16, [`forbidden_remark`]).
+/// Returns whether sends to `topic` are rejected with `NO_PERMISSION`.
 pub fn is_not_sendable(topic: &str) -> bool {
     NOT_SENDABLE.contains(&topic)
 }
 
-/// RocketMQ's remark on a send to such a topic.
+/// Returns RocketMQ's remark for a send to a forbidden topic.
 pub fn forbidden_remark(topic: &str) -> String {
     format!("Sending message to topic[{topic}] is forbidden.")
 }
 
-/// Whether a topic is the system's own by its name alone. The topics named after the cluster and the
-/// broker, and the cluster's reply topic, are system topics too; only the broker knows their names.
+/// Returns whether `topic` has a reserved name. This omits the system topics whose names depend on
+/// the configuration: those named after the cluster and the broker, and the reply topic.
 pub fn is_system_topic(topic: &str) -> bool {
     topic.starts_with(SYSTEM_PREFIX) || SYSTEM.contains(&topic)
 }
 
-/// RocketMQ's remark on creating or deleting a system topic (code 29).
+/// Returns RocketMQ's remark for an attempt to create or delete a system topic.
 pub fn system_topic_remark(topic: &str) -> String {
     format!("The topic[{topic}] is conflict with system topic.")
 }
 
-/// Whether a group exists without having been created.
+/// Returns whether `group` is a system group, which exists without having been created.
 pub fn is_system_group(group: &str) -> bool {
     SYSTEM_GROUPS.contains(&group)
 }
@@ -249,7 +273,7 @@ mod tests {
 
     #[test]
     fn reserved_topics_are_known() {
-        // Recorded: TBW102 is a system topic that can be sent to.
+        // As in RocketMQ, TBW102 is a system topic that accepts sends.
         assert!(is_system_topic("TBW102") && !is_not_sendable("TBW102"));
         for topic in NOT_SENDABLE {
             assert!(is_system_topic(topic), "{topic}");

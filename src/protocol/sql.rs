@@ -9,32 +9,42 @@ use self::condition::Condition;
 use self::grammar::Names;
 use super::message::Properties;
 
-/// Most comparisons in one expression: each message that is looked at may cost them all.
+/// Maximum number of comparisons in an expression. Each examined message may evaluate all of them.
 const COMPARISONS_MAX: usize = 1_024;
 
-/// An expression, compiled.
+/// A compiled SQL92 expression.
 #[derive(Debug, PartialEq)]
 pub struct Sql {
     condition: Condition,
     names: Names,
 }
 
-/// Why a text is no expression.
+/// An SQL92 expression is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SqlError {
+    /// The expression has a syntax error.
     #[error("at line {line}, column {column} of the SQL92 expression: expected {expected}")]
     Syntax {
+        /// Line of the error, starting at 1.
         line: usize,
+        /// Column of the error, starting at 1.
         column: usize,
+        /// The tokens that would be valid there.
         expected: String,
     },
     #[error(
         "an SQL92 expression may have {COMPARISONS_MAX} comparisons at most; IN (...) counts as one"
     )]
+    /// The expression has more than 1,024 comparisons.
     TooMany,
 }
 
 impl Sql {
+    /// Compiles an expression.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a syntax error, or if the expression has too many comparisons.
     pub fn parse(text: &str) -> Result<Sql, SqlError> {
         let mut names = Names::new();
         let parsed = grammar::sql::expression(text, &mut names);
@@ -50,11 +60,12 @@ impl Sql {
         }
     }
 
+    /// Returns the number of comparisons, which measures the cost of an evaluation.
     pub fn comparisons(&self) -> usize {
         self.condition.comparisons()
     }
 
-    /// Whether the expression is true of a message: neither false nor unknown.
+    /// Returns whether the expression is true for the properties. An unknown result does not match.
     pub fn matches(&self, properties: Properties<'_>) -> bool {
         let mut values: SmallVec<[Option<&str>; 8]> = smallvec![None; self.names.len()];
         for (name, value) in properties.iter() {

@@ -1,4 +1,4 @@
-//! Connected clients as tools are shown them: the bodies of 203, 204 and 328.
+//! Response bodies that list connected clients for admin tools.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +9,21 @@ use super::read::{CONSUME_FROM, CONSUME_TYPES, MESSAGE_MODELS};
 use super::{ConsumerData, EXPRESSION_TAG, Subscription};
 use crate::protocol::message::tags_code;
 
+/// One connected client.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Connection {
+    /// The client's `host:port`.
     pub client_addr: String,
+    /// The client's id.
     pub client_id: String,
+    /// Name of the client's language, such as `JAVA`.
     pub language: String,
+    /// Ordinal of the client's RocketMQ version.
     pub version: i32,
 }
 
-/// Body of a reply to 203.
+/// Returns the response body of `GET_CONSUMER_CONNECTION_LIST`.
 pub fn of_consumers(group: &ConsumerData, members: &[Connection]) -> Value {
     let subscriptions = group
         .subscriptions
@@ -33,7 +38,7 @@ pub fn of_consumers(group: &ConsumerData, members: &[Connection]) -> Value {
     })
 }
 
-/// One producer in a reply to 328.
+/// Returns the entry of one producer in the response to `GET_ALL_PRODUCER_INFO`.
 pub fn producer(connection: &Connection, heartbeat_ms: i64) -> Value {
     json!({
         "clientId": connection.client_id,
@@ -44,7 +49,7 @@ pub fn producer(connection: &Connection, heartbeat_ms: i64) -> Value {
     })
 }
 
-/// RocketMQ's `SubscriptionData`.
+/// Returns a subscription as RocketMQ's `SubscriptionData`.
 pub fn subscription(data: &Subscription) -> Value {
     let has_tags = data.expression_type == EXPRESSION_TAG && data.expression != "*";
     let tags = data.expression.split("||").map(str::trim);

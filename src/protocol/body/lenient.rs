@@ -1,11 +1,11 @@
-//! Values as clients write them: numbers as texts, enums as names or numbers, null for what is absent.
+//! Lenient JSON values: numbers as strings, enums as names or ordinals, and null as absent.
 
 use std::fmt;
 use std::marker::PhantomData;
 
 use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 
-/// A value that may come in another JSON type than the one that it has.
+/// A scalar that a client may send as any JSON type.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Scalar {
     #[default]
@@ -15,7 +15,7 @@ pub(super) enum Scalar {
 }
 
 impl Scalar {
-    /// Empty for null.
+    /// Converts the value to a string. Null becomes the empty string.
     pub(super) fn into_text(self) -> String {
         match self {
             Scalar::Null => String::new(),
@@ -24,10 +24,11 @@ impl Scalar {
         }
     }
 
-    /// 0 for null and for an empty text.
+    /// Converts the value to a number. Null and the empty string become 0.
     ///
     /// # Errors
-    /// The text that is no number.
+    ///
+    /// Fails if the value is a string that is not an integer.
     pub(super) fn into_number(self) -> Result<i64, String> {
         match self {
             Scalar::Null => Ok(0),
@@ -39,7 +40,8 @@ impl Scalar {
         }
     }
 
-    /// The place in `names` of an enum's name, or its number where that is one of their places.
+    /// Returns the ordinal of an enum value that is given by name or by ordinal, if it is in
+    /// `names`.
     pub(super) fn into_place(self, names: &[&str]) -> Option<usize> {
         let place = match self {
             Scalar::Null => None,
@@ -53,7 +55,7 @@ impl Scalar {
     }
 }
 
-/// The beginning of a text, for an error.
+/// Returns the first 64 characters of `text`, for an error message.
 fn quoted(text: &str) -> String {
     text.chars().take(64).collect()
 }
@@ -98,7 +100,7 @@ impl Visitor<'_> for ScalarVisitor {
     }
 }
 
-/// A list whose null is an empty one, as are its null elements absent ones.
+/// A list in which null means empty, and null elements are skipped.
 #[derive(Clone, Debug)]
 pub(super) struct List<T>(pub Vec<T>);
 

@@ -1,4 +1,5 @@
-//! Bodies with an offset for each queue. They are not JSON: RocketMQ writes the queue, an object, in the place of a key.
+//! Bodies that map queues to offsets. They are not valid JSON, because RocketMQ writes the queue
+//! object in the position of a key.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +16,13 @@ pub(super) fn table(offsets: &[(MessageQueue, impl Serialize)]) -> String {
     format!("{{{}}}", rows.collect::<Vec<_>>().join(","))
 }
 
-/// Body of 220, and of a reply to 222.
+/// Returns the body of `RESET_CONSUMER_CLIENT_OFFSET`, which is also the response body of
+/// `INVOKE_BROKER_TO_RESET_OFFSET`.
 pub fn of_reset(offsets: &[(MessageQueue, i64)]) -> String {
     format!(r#"{{"offsetTable":{}}}"#, table(offsets))
 }
 
-/// Body of 220 for the C++ client, which reads JSON only.
+/// Returns the body of `RESET_CONSUMER_CLIENT_OFFSET` for the C++ client, which needs valid JSON.
 pub fn of_reset_as_list(offsets: &[(MessageQueue, i64)]) -> String {
     let rows = offsets.iter().map(|(queue, offset)| {
         let mut row = json!(queue);
@@ -30,7 +32,8 @@ pub fn of_reset_as_list(offsets: &[(MessageQueue, i64)]) -> String {
     json!({"offsetTable": rows.collect::<Vec<_>>()}).to_string()
 }
 
-/// Body of a reply to 223, from each client's table.
+/// Returns the response body of `INVOKE_BROKER_TO_GET_CONSUMER_STATUS`. `tables` maps each client
+/// id to its encoded offset table.
 pub fn of_consumers(tables: &BTreeMap<String, String>) -> String {
     let rows = tables
         .iter()
@@ -39,13 +42,14 @@ pub fn of_consumers(tables: &BTreeMap<String, String>) -> String {
     format!(r#"{{"consumerTable":{{{rows}}},"messageQueueTable":{{}}}}"#)
 }
 
-/// The table in a client's answer to 221, written anew: one client cannot spoil what the others say.
+/// Extracts the offset table from a client's response to `GET_CONSUMER_STATUS_FROM_CLIENT`. The
+/// table is encoded again, so that one malformed response cannot corrupt the merged result.
 pub fn read_table(body: &[u8]) -> Option<String> {
     let body = Some(body).filter(|body| body.len() <= JSON_BYTES_MAX)?;
     Some(table(&read_rows::<i64>(body, "messageQueueTable")?))
 }
 
-/// The rows of the table with this name.
+/// Parses the rows of the table called `name`. Returns `None` if it is missing or malformed.
 pub fn read_rows<T: DeserializeOwned>(body: &[u8], name: &str) -> Option<Vec<(MessageQueue, T)>> {
     let (_, mut rest) = str::from_utf8(body)
         .ok()?

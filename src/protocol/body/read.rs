@@ -1,4 +1,4 @@
-//! Reading the bodies of requests.
+//! Parsing of request bodies.
 
 use std::collections::BTreeMap;
 
@@ -115,14 +115,18 @@ struct WireTopic {
     topic_sys_flag: Scalar,
 }
 
-/// `what`: what errors call it.
+/// Parses a JSON object. `what` names the body in error messages.
+///
+/// # Errors
+///
+/// Fails if the body exceeds [`JSON_BYTES_MAX`], or is not a JSON object of type `T`.
 pub fn json<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, BodyError> {
     let error = |why: String| BodyError { what, why };
     if body.len() > JSON_BYTES_MAX {
         let len = body.len();
         return Err(error(format!("{len} bytes; allowed are {JSON_BYTES_MAX}")));
     }
-    // Derived readers take a list for an object; no client means that.
+    // A derived deserializer would accept a list in place of an object.
     if body.trim_ascii_start().first() == Some(&b'[') {
         return Err(error("a list where an object was expected".into()));
     }
@@ -134,7 +138,11 @@ pub fn json<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, B
 }
 
 impl Heartbeat {
-    /// Absent sets are empty ones. An enum that is unknown takes its default.
+    /// Parses a heartbeat. A missing set is empty, and an unknown enum value becomes the default.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the body is too long or malformed.
     pub fn parse(body: &[u8]) -> Result<Heartbeat, BodyError> {
         const WHAT: &str = "a heartbeat";
         let wire: WireHeartbeat = json(WHAT, body)?;
@@ -158,6 +166,11 @@ impl Heartbeat {
 }
 
 impl RegisteredTopics {
+    /// Parses a broker's registration.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the body is too long or malformed.
     pub fn parse(body: &[u8]) -> Result<RegisteredTopics, BodyError> {
         const WHAT: &str = "a broker's topics";
         let wire: WireRegistration = json(WHAT, body)?;
@@ -181,7 +194,11 @@ impl RegisteredTopics {
 }
 
 impl LockBatch {
-    /// Absent members are empty ones.
+    /// Parses a lock or unlock request. Missing members are empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the body is too long or malformed.
     pub fn parse(body: &[u8]) -> Result<LockBatch, BodyError> {
         const WHAT: &str = "a set of queues to lock";
         let wire: WireLockBatch = json(WHAT, body)?;
@@ -197,6 +214,11 @@ impl LockBatch {
 }
 
 impl CheckClientConfig {
+    /// Parses the request body.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the body is too long or malformed.
     pub fn parse(body: &[u8]) -> Result<CheckClientConfig, BodyError> {
         const WHAT: &str = "a client's configuration";
         let wire: WireCheck = json(WHAT, body)?;

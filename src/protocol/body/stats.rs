@@ -1,4 +1,4 @@
-//! Figures for tools: the bodies of 202, 208, 315 and 317.
+//! Response bodies with topic and consumer statistics for admin tools.
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -6,43 +6,53 @@ use serde_json::json;
 use super::MessageQueue;
 use super::offsets::table;
 
-/// One queue in a reply to 202.
+/// One queue in the response to `GET_TOPIC_STATS_INFO`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct QueueEnds {
+    /// Store time of the last message, in Unix milliseconds.
     pub last_update_timestamp: i64,
+    /// Offset that the next message will get.
     pub max_offset: i64,
+    /// First retained offset.
     pub min_offset: i64,
-    /// Not RocketMQ's: only where offsets were left out between the two.
+    /// Number of messages, if offsets were skipped between the bounds. RocketMQ has no such member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub messages: Option<i64>,
 }
 
-/// One queue in a reply to 208.
+/// One queue in the response to `GET_CONSUME_STATS`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
+    /// Offset that the queue's next message will get.
     pub broker_offset: i64,
+    /// Next offset that the group will consume.
     pub consumer_offset: i64,
-    /// When the last message that was consumed was stored; 0 without one.
+    /// Store time of the last consumed message, or 0 if there is none.
     pub last_timestamp: i64,
+    /// First offset that has not been delivered to a consumer.
     pub pull_offset: i64,
 }
 
 impl Progress {
+    /// Returns the distance between the consumer offset and the end of the queue.
     pub fn lag(&self) -> i64 {
         self.broker_offset - self.consumer_offset
     }
 }
 
-/// Body of a reply to 208.
+/// Response body of `GET_CONSUME_STATS`.
 #[derive(Clone, Debug)]
 pub struct ConsumeStats {
+    /// Messages consumed per second.
     pub per_second: f64,
+    /// The group's progress in each queue.
     pub queues: Vec<(MessageQueue, Progress)>,
 }
 
 impl ConsumeStats {
+    /// Encodes the body in RocketMQ's format, which has objects as map keys.
     pub fn encode(&self) -> String {
         format!(
             r#"{{"consumeTps":{},"offsetTable":{}}}"#,
@@ -52,24 +62,30 @@ impl ConsumeStats {
     }
 }
 
-/// Body of a reply to 315.
+/// Response body of `VIEW_BROKER_STATS_DATA`.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Rates {
+    /// Statistics of the last day.
     pub stats_day: Rate,
+    /// Statistics of the last hour.
     pub stats_hour: Rate,
+    /// Statistics of the last minute.
     pub stats_minute: Rate,
 }
 
+/// The increase of one counter during a period.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Rate {
-    /// `sum` for each request.
+    /// Average increase per request.
     pub avgpt: f64,
+    /// Total increase.
     pub sum: u64,
+    /// Increase per second.
     pub tps: f64,
 }
 
-/// Body of a reply to 202.
+/// Returns the response body of `GET_TOPIC_STATS_INFO`.
 pub fn of_topic(queues: &[(MessageQueue, QueueEnds)], per_second: f64) -> String {
     format!(
         r#"{{"offsetTable":{},"topicPutTps":{}}}"#,
@@ -78,7 +94,7 @@ pub fn of_topic(queues: &[(MessageQueue, QueueEnds)], per_second: f64) -> String
     )
 }
 
-/// Body of a reply to 317.
+/// Returns the response body of `GET_BROKER_CONSUME_STATS`.
 pub fn of_groups(address: &str, groups: &[(String, ConsumeStats)]) -> String {
     let rows = groups
         .iter()

@@ -1,4 +1,4 @@
-//! Tests: JSON bodies as the clients write and read them.
+//! Tests of JSON bodies as real clients write and parse them.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Writing the bodies of replies. Compact, because one client cuts them at commas and colons; members in
-//! RocketMQ's (alphabetical) order.
+//! Encoding of response bodies. The JSON has no white space, because one client parses it by
+//! splitting at commas and colons. Members are in alphabetical order, as in RocketMQ.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,22 +63,29 @@ struct TopicList<'a> {
     topic_list: &'a [String],
 }
 
-/// A topic's settings as 21 tells them and 18 sets them.
+/// A topic's configuration in `GET_ALL_TOPIC_CONFIG` and `UPDATE_AND_CREATE_TOPIC_LIST`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TopicSettings {
-    /// In a request `+key` sets one, and `-key` removes it.
+    /// Topic attributes. In a request, `+key` sets an attribute and `-key` removes it.
     #[serde(default)]
     pub attributes: BTreeMap<String, String>,
+    /// Whether the topic is marked as ordered.
     #[serde(default)]
     pub order: bool,
+    /// Permission bits.
     pub perm: u32,
+    /// Number of queues offered to consumers.
     pub read_queue_nums: u32,
+    /// RocketMQ's `TopicFilterType`, such as `SINGLE_TAG`.
     #[serde(default)]
     pub topic_filter_type: String,
+    /// Topic name.
     pub topic_name: String,
+    /// RocketMQ's system flags of the topic.
     #[serde(default)]
     pub topic_sys_flag: i32,
+    /// Number of queues offered to producers.
     pub write_queue_nums: u32,
 }
 
@@ -127,17 +134,21 @@ struct Table<'a> {
     table: &'a BTreeMap<String, String>,
 }
 
-/// Any body, as JSON.
+/// Encodes a body as compact JSON.
+///
+/// # Panics
+///
+/// Panics if `body` contains a map whose keys are neither strings nor numbers.
 pub fn json(body: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(body).expect("texts, numbers and maps with such keys can be written")
 }
 
-/// Body of a reply to 41.
+/// Returns the response body of `LOCK_BATCH_MQ`.
 pub fn locked_queues(queues: &[MessageQueue]) -> Vec<u8> {
     json(&LockedQueues { queues })
 }
 
-/// Body of a reply to 38.
+/// Returns the response body of `GET_CONSUMER_LIST_BY_GROUP`.
 pub fn consumer_ids(ids: &[String]) -> Vec<u8> {
     json(&ConsumerIds {
         consumer_id_list: ids,
@@ -175,7 +186,7 @@ pub fn topic_route(brokers: &[RouteBroker]) -> Vec<u8> {
     })
 }
 
-/// Body of a reply to 106 (`brokerAddrTable`, `clusterAddrTable`).
+/// Returns the response body of `GET_BROKER_CLUSTER_INFO`.
 pub fn cluster_info(brokers: &[RouteBroker]) -> Vec<u8> {
     let mut cluster_addr_table: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for broker in brokers {
@@ -191,7 +202,8 @@ pub fn cluster_info(brokers: &[RouteBroker]) -> Vec<u8> {
     })
 }
 
-/// The body of a route or of a cluster with the brokers' ids as RocketMQ's own JSON has them: without quotes.
+/// Removes the quotes around the broker ids in a route or cluster body, to match the non-standard
+/// JSON that RocketMQ writes.
 pub fn with_bare_ids(body: Vec<u8>, brokers: &[RouteBroker]) -> Vec<u8> {
     let mut text = String::from_utf8(body).expect("JSON is text");
     for broker in brokers {
@@ -205,17 +217,19 @@ pub fn with_bare_ids(body: Vec<u8>, brokers: &[RouteBroker]) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// Body of a reply to 206.
+/// Returns the response body of `GET_ALL_TOPIC_LIST_FROM_NAMESERVER`.
 pub fn topic_list(topics: &[String]) -> Vec<u8> {
     json(&TopicList { topic_list: topics })
 }
 
-/// Body of a reply to 21. `version` differs whenever a topic does; `now_ms` is when this was so.
+/// Returns the response body of `GET_ALL_TOPIC_CONFIG`. `version` must change whenever a topic
+/// changes, and `now_ms` is the timestamp of that version.
 pub fn topic_table(topics: &[TopicSettings], version: u64, now_ms: i64) -> Vec<u8> {
     json(&TopicTable::new(topics, version, 0, now_ms))
 }
 
-/// Body of 103. Of two brokers with one id a name server keeps the one with the higher `term`.
+/// Returns the body of `REGISTER_BROKER`. If two brokers register with the same id, a name server
+/// keeps the broker with the higher `term`.
 pub fn registration(topics: &[TopicSettings], version: u64, term: u64, now_ms: i64) -> Vec<u8> {
     json(&RegisteredBroker {
         filter_server_list: [],
@@ -223,7 +237,7 @@ pub fn registration(topics: &[TopicSettings], version: u64, term: u64, now_ms: i
     })
 }
 
-/// Body of a reply to 28: all values are texts.
+/// Returns the response body of `GET_BROKER_RUNTIME_INFO`.
 pub fn runtime_info(table: &BTreeMap<String, String>) -> Vec<u8> {
     json(&Table { table })
 }

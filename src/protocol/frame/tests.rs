@@ -1,10 +1,10 @@
-//! Tests: cutting streams and writing frames, against RocketMQ's bytes and by properties.
+//! Tests of frame decoding and encoding, against bytes from RocketMQ and with property tests.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// The same request 105 by RocketMQ's JSON and binary encoders.
+/// One route request, as encoded by RocketMQ's JSON and binary encoders.
 const JSON: &str = r#"{"code":105,"extFields":{"topic":"TBW102"},"flag":0,"language":"JAVA","opaque":7,"serializeTypeCurrentRPC":"JSON","version":477}"#;
 const BINARY: &[u8] = b"\x00\x69\x00\x01\xdd\x00\x00\x00\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x11\x00\x05topic\x00\x00\x00\x06TBW102";
 
@@ -100,7 +100,7 @@ fn a_header_above_its_24_bits_is_replaced_by_an_error() {
     assert!(frame.header.remark.unwrap().as_str().contains("too long"));
 }
 
-/// What is found out from the first bytes of a frame, whatever may follow.
+/// Errors that are detected from the first bytes of a frame, regardless of the rest.
 fn verdict(start: &[u8]) -> Result<bool, FrameError> {
     Frame::decode(&mut BytesMut::from(start)).map(|frame| frame.is_some())
 }
@@ -192,7 +192,7 @@ fn a_small_frame_that_is_kept_frees_its_receive_buffer() {
     assert!(!of_buffer(kept.header.ext.text("topic").unwrap()));
 }
 
-/// A reply of any content, and a one-way request with the same fields.
+/// Encodes a response with arbitrary content, and a one-way request with the same fields.
 fn any_frames() -> impl Strategy<Value = (Reply, Vec<u8>)> {
     let names = prop::sample::select(vec!["a", "topic", "queueId", "msgId"]);
     (
@@ -211,7 +211,7 @@ fn any_frames() -> impl Strategy<Value = (Reply, Vec<u8>)> {
         })
 }
 
-/// Frames of a stream that arrives in pieces of the given sizes.
+/// Decodes a stream that arrives in pieces of the given sizes.
 fn decode_in_pieces(stream: &[u8], sizes: &[usize]) -> Result<Vec<Frame>, FrameError> {
     let mut buffer = BytesMut::new();
     let mut frames = Vec::new();
@@ -297,7 +297,7 @@ proptest! {
 
     #[test]
     fn noise_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..300), length in 0u8..200) {
-        // With a plausible prefix, so that more than the length is looked at.
+        // Use a valid prefix, so that decoding gets past the length.
         let mut stream = vec![0, 0, 0, length, bytes.first().copied().unwrap_or(0) & 1, 0, 0];
         stream.extend(&bytes);
         let _ = decode_in_pieces(&stream, &[7]);

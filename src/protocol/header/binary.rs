@@ -1,19 +1,20 @@
-//! The ROCKETMQ (binary) header: reading it. We never write it: every client reads JSON, one reads nothing
-//! else.
+//! Decoder of the ROCKETMQ (binary) header format. There is no encoder, because every client
+//! accepts JSON and one client accepts only JSON.
 
 use bytes::Bytes;
 
 use super::ext::Span;
 use super::{Ext, Header, Text};
 
-/// Most ext fields that a header may have, as in the JSON form.
+/// Maximum number of ext fields, the same as in a JSON header.
 const FIELDS_MAX: usize = 1024;
 
-/// Reads a ROCKETMQ header. `code` is a signed short there: the POP codes arrive truncated. Texts of
-/// length zero are absent ones. Bytes behind the ext fields are ignored.
+/// Decodes a ROCKETMQ header. `code` has 16 bits in this format, so the POP codes arrive truncated.
+/// Empty strings count as absent, and bytes after the ext fields are ignored.
 ///
 /// # Errors
-/// A sentence that says what is broken and where.
+///
+/// Returns a message with the malformed field and its byte offset.
 pub(in crate::protocol) fn read(bytes: Bytes) -> Result<Header, String> {
     let mut cursor = Cursor {
         bytes: &bytes,
@@ -55,7 +56,7 @@ pub(in crate::protocol) fn read(bytes: Bytes) -> Result<Header, String> {
     })
 }
 
-/// The place of a text; one that is not UTF-8 is taken over with replacement characters.
+/// Returns the span of a string. Invalid UTF-8 is copied, with replacement characters.
 fn span(ext: &mut Ext, bytes: &[u8], (start, end): (usize, usize)) -> Span {
     if std::str::from_utf8(&bytes[start..end]).is_ok() {
         return Span::Source {
@@ -80,19 +81,19 @@ impl Cursor<'_> {
         Ok(field)
     }
 
-    /// A text behind a length of 32 bits.
+    /// Returns the range of a string with a 32-bit length prefix.
     fn long_text(&mut self, what: &str) -> Result<(usize, usize), String> {
         let len = i32::from_be_bytes(self.array(what)?);
         self.range(usize::try_from(len).ok(), what)
     }
 
-    /// A text behind a length of 16 bits.
+    /// Returns the range of a string with a 16-bit length prefix.
     fn short_text(&mut self, what: &str) -> Result<(usize, usize), String> {
         let len = i16::from_be_bytes(self.array(what)?);
         self.range(usize::try_from(len).ok(), what)
     }
 
-    /// The next `len` bytes; `None` is a negative length.
+    /// Returns the range of the next `len` bytes. `None` stands for a negative length, which fails.
     fn range(&mut self, len: Option<usize>, what: &str) -> Result<(usize, usize), String> {
         let start = self.at;
         let end = len.and_then(|len| start.checked_add(len));

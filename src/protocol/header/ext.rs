@@ -1,30 +1,30 @@
-//! The ext fields of a header: names and values as texts.
+//! The ext fields of a received header, as string names and values.
 
 use std::fmt;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-/// The ext fields of a header, in wire order. Numbers and booleans of a JSON header are kept as their
+/// The ext fields of a received header, in wire order. JSON numbers and booleans are kept as their
 /// literal text.
 ///
-/// Texts lie in the receive buffer where they need no unescaping, and one behind the other in one string
-/// where they do, so that a header costs one reference to the buffer and at most one allocation.
+/// Strings without escapes stay in the receive buffer. Unescaped strings share one owned buffer, so
+/// a typical header needs at most one allocation.
 #[derive(Clone, Default)]
 pub struct Ext {
-    /// What spans into the buffer refer to.
+    /// The buffer that [`Span::Source`] refers to.
     source: Bytes,
-    /// What owned spans refer to.
+    /// The buffer that [`Span::Owned`] refers to.
     owned: String,
     fields: SmallVec<[Field; 16]>,
 }
 
-/// Place of a text.
+/// The location of a string.
 #[derive(Clone, Copy)]
 pub(super) enum Span {
-    /// In the receive buffer. Checked to be UTF-8 when it was made.
+    /// A range of the receive buffer, already validated as UTF-8.
     Source { start: u32, end: u32 },
-    /// In the owned string.
+    /// A range of the owned buffer.
     Owned { start: u32, end: u32 },
 }
 
@@ -41,21 +41,25 @@ struct Field {
     value: Span,
 }
 
-/// A field that is missing or unreadable. Becomes code 1 with this text (RocketMQ answers 1 too, with a
-/// Java exception's text).
+/// An ext field is missing or malformed. The client gets `SYSTEM_ERROR`, as from RocketMQ.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FieldError {
+    /// The named field is required but absent.
     #[error("the custom field <{0}> is null")]
     Missing(&'static str),
+    /// A field's value does not have the expected type.
     #[error("the custom field <{field}> is not a {wanted}: {found}")]
     Unreadable {
+        /// Field name.
         field: &'static str,
+        /// The expected type.
         wanted: &'static str,
+        /// The start of the value.
         found: String,
     },
 }
 
-/// Longest part of an unreadable value that an error quotes, characters.
+/// Maximum number of characters of a malformed value that an error quotes.
 const QUOTED_CHARS_MAX: usize = 64;
 
 impl FieldError {
@@ -69,11 +73,12 @@ impl FieldError {
 }
 
 impl Ext {
+    /// Creates an empty set of fields.
     pub fn new() -> Ext {
         Ext::default()
     }
 
-    /// An empty one whose spans will point into `source`.
+    /// Creates an empty set of fields whose spans will point into `source`.
     pub(super) fn within(source: Bytes) -> Ext {
         Ext {
             source,
@@ -81,7 +86,7 @@ impl Ext {
         }
     }
 
-    /// The text that `write` appends to the owned string.
+    /// Lets `write` append to the owned buffer, and returns the span of the appended string.
     pub(super) fn own(&mut self, write: impl FnOnce(&mut String)) -> Span {
         let offset = |len: usize| u32::try_from(len).expect("ext fields together below 4 GiB");
         let start = offset(self.owned.len());
@@ -94,15 +99,17 @@ impl Ext {
         self.fields.push(Field { name, value });
     }
 
-    /// Number of fields, repeated names included.
+    /// Returns the number of fields, including repeated names.
     pub fn len(&self) -> usize {
         self.fields.len()
     }
 
+    /// Returns whether there are no fields.
     pub fn is_empty(&self) -> bool {
         self.fields.is_empty()
     }
 
+    /// Iterates over the names and values in wire order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.fields
             .iter()
@@ -121,7 +128,7 @@ impl Ext {
         })
     }
 
-    /// The field's text; the last one wins. `None` when absent. An empty text is present.
+    /// Returns a field's value, which may be empty. If the name is repeated, the last value wins.
     pub fn text(&self, name: &str) -> Option<&str> {
         self.value(name).map(FieldValue::text)
     }
@@ -135,28 +142,57 @@ impl Ext {
         Some(FieldValue { ext: self, span })
     }
 
-    /// As [`Ext::text`], as an error when absent.
+    /// Returns the value of a required field.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the field is absent.
     pub fn required(&self, name: &'static str) -> Result<&str, FieldError> {
         self.text(name).ok_or(FieldError::Missing(name))
     }
 
+    /// Parses an optional 32-bit integer field.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the field is present but is not such an integer.
     pub fn i32(&self, name: &'static str) -> Result<Option<i32>, FieldError> {
         self.value(name).map(|value| value.i32(name)).transpose()
     }
 
+    /// Parses an optional 64-bit integer field.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the field is present but is not such an integer.
     pub fn i64(&self, name: &'static str) -> Result<Option<i64>, FieldError> {
         self.value(name).map(|value| value.i64(name)).transpose()
     }
 
-    /// `true`/`false` in any case, or `1`/`0` (the C++ client).
+    /// Parses an optional boolean field: `true` or `false` in any case, or `1` or `0` as the C++
+    /// client sends.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the field has any other value.
     pub fn bool(&self, name: &'static str) -> Result<Option<bool>, FieldError> {
         self.value(name).map(|value| value.bool(name)).transpose()
     }
 
+    /// Parses a required 32-bit integer field.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the field is absent or is not such an integer.
     pub fn required_i32(&self, name: &'static str) -> Result<i32, FieldError> {
         self.i32(name)?.ok_or(FieldError::Missing(name))
     }
 
+    /// Parses a required 64-bit integer field.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the field is absent or is not such an integer.
     pub fn required_i64(&self, name: &'static str) -> Result<i64, FieldError> {
         self.i64(name)?.ok_or(FieldError::Missing(name))
     }
@@ -179,7 +215,7 @@ impl Ext {
     }
 }
 
-/// A value not looked at yet.
+/// A field value that has not been parsed yet.
 #[derive(Clone, Copy)]
 pub(crate) struct FieldValue<'a> {
     ext: &'a Ext,
@@ -216,7 +252,7 @@ impl<'a> FieldValue<'a> {
     }
 }
 
-/// A number of 1 to 18 digits and nothing else: the common case, without a check of its UTF-8.
+/// Fast path that parses 1 to 18 ASCII digits without UTF-8 validation. Returns `None` otherwise.
 pub(super) fn plain_number(digits: &[u8]) -> Option<i64> {
     if digits.is_empty() || digits.len() > 18 {
         return None;

@@ -1,4 +1,4 @@
-//! The JSON header: reading it.
+//! Decoder of the JSON header format.
 
 use std::borrow::Cow;
 
@@ -8,13 +8,14 @@ use super::ext::{Span, plain_number};
 use super::scan::{ScanError, Scanner, Token, Value, unescape};
 use super::{Ext, Header, LANGUAGE_OTHER, Text, language_number};
 
-/// Most ext fields that a header may have. Requests have some twenty.
+/// Maximum number of ext fields. A typical request has about 20.
 const FIELDS_MAX: usize = 1024;
 
-/// Reads a JSON header. What is not UTF-8 is replaced, as RocketMQ's reader does.
+/// Decodes a JSON header. Invalid UTF-8 is replaced, as in RocketMQ.
 ///
 /// # Errors
-/// A sentence that says what is broken and where.
+///
+/// Returns a message with the expected token and its byte offset.
 pub(in crate::protocol) fn read(bytes: Bytes) -> Result<Header, String> {
     let source = if std::str::from_utf8(&bytes).is_ok() {
         bytes
@@ -45,7 +46,7 @@ impl<'a> Reader<'a> {
         self.scanner.end()
     }
 
-    /// The members of an object whose opening bracket is taken.
+    /// Parses the members of an object whose opening brace has been consumed.
     fn members(
         &mut self,
         mut member: impl FnMut(&mut Self, (Token, bool)) -> Result<(), ScanError>,
@@ -62,7 +63,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// One member of the header; a later one of the same name replaces an earlier one.
+    /// Parses one member of the header. If a name is repeated, the last value wins.
     fn member(&mut self, name: (Token, bool)) -> Result<(), ScanError> {
         let (token, escaped) = name;
         let source: &'a Bytes = self.source;
@@ -86,7 +87,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// A number of 32 bits, also as a text; 0 for null.
+    /// Parses a 32-bit integer, which may be quoted. Null is 0.
     fn number(&mut self) -> Result<i32, ScanError> {
         let token = match self.scanner.value()? {
             Value::Null => return Ok(0),

@@ -1,17 +1,17 @@
-//! A scanner over JSON text: strings, scalars, and skipping whole values. It keeps no tree, does not
-//! recurse, and allocates for nothing but a string that contains escapes.
+//! A minimal JSON scanner for headers. It builds no tree, does not recurse, and allocates only for
+//! strings that contain escapes.
 
-/// Deepest nesting that is skipped over. RocketMQ's headers are flat; deeper input is refused.
+/// Maximum nesting depth of a skipped value. RocketMQ's headers are flat.
 const DEPTH_MAX: usize = 128;
 
-/// What is wrong with a JSON header: where, and what was wanted there.
+/// A syntax error: the byte offset, and a description of the expected token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ScanError {
     pub at: usize,
     pub wanted: &'static str,
 }
 
-/// A position in a text that is valid UTF-8.
+/// A cursor over valid UTF-8 text.
 pub(super) struct Scanner<'a> {
     text: &'a [u8],
     at: usize,
@@ -24,10 +24,10 @@ pub(super) struct Token {
     pub end: usize,
 }
 
-/// A value, told apart by its first byte.
+/// A scanned JSON value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Value {
-    /// The text between the quotes; `escaped` when it contains a backslash.
+    /// The text between the quotes. `escaped` is set if it contains a backslash.
     String {
         token: Token,
         escaped: bool,
@@ -59,7 +59,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Takes `wanted` off the front if it is there, white space before it included.
+    /// Skips white space, and consumes `wanted` if it is the next byte. Returns whether it was.
     pub(super) fn take(&mut self, wanted: u8) -> bool {
         self.skip_space();
         let found = self.peek() == Some(wanted);
@@ -75,7 +75,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Nothing but white space may follow.
+    /// Fails unless only white space remains.
     pub(super) fn end(&mut self) -> Result<(), ScanError> {
         self.skip_space();
         if self.at == self.text.len() {
@@ -85,7 +85,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// A member's name, and the colon behind it.
+    /// Consumes a member's name and the following colon.
     pub(super) fn name(&mut self) -> Result<(Token, bool), ScanError> {
         self.expect(b'"', "a name")?;
         let name = self.string_tail()?;
@@ -93,8 +93,7 @@ impl<'a> Scanner<'a> {
         Ok(name)
     }
 
-    /// The rest of a string whose opening quote is taken. Control characters inside are let pass, as
-    /// RocketMQ's parser does.
+    /// Consumes a string after its opening quote. Control characters are accepted, as in RocketMQ.
     fn string_tail(&mut self) -> Result<(Token, bool), ScanError> {
         let start = self.at;
         let mut escaped = false;
@@ -111,13 +110,13 @@ impl<'a> Scanner<'a> {
                 self.at += 1;
                 return Ok((token, escaped));
             }
-            // Whatever is escaped is checked when the string is unescaped; here a quote must not end it.
+            // Skip the escaped character, which may be a quote. `unescape` validates it later.
             escaped = true;
             self.at = (self.at + 2).min(self.text.len());
         }
     }
 
-    /// The next value. Objects and arrays are skipped over as a whole.
+    /// Consumes the next value. An object or array is consumed as a whole.
     pub(super) fn value(&mut self) -> Result<Value, ScanError> {
         self.skip_space();
         let start = self.at;
@@ -166,7 +165,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// A number by JSON's grammar.
+    /// Consumes a JSON number.
     fn number(&mut self) -> Result<(), ScanError> {
         if self.peek() == Some(b'-') {
             self.at += 1;
@@ -190,7 +189,7 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// One digit or more.
+    /// Consumes at least one digit.
     fn digits(&mut self) -> Result<(), ScanError> {
         let start = self.at;
         while let Some(b'0'..=b'9') = self.peek() {
@@ -202,7 +201,7 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// Skips an object or array, checking its structure, with the open brackets on a stack of fixed size.
+    /// Skips an object or array and validates its structure, using a fixed-size stack of brackets.
     fn skip_nested(&mut self) -> Result<(), ScanError> {
         let mut open = [0u8; DEPTH_MAX];
         let mut depth = 0;
@@ -226,7 +225,7 @@ impl<'a> Scanner<'a> {
             } else {
                 self.scalar()?;
             }
-            // A value has ended: close what ends with it.
+            // A value has ended. Close the containers that end after it.
             loop {
                 let Some(innermost) = depth.checked_sub(1) else {
                     return Ok(());
@@ -261,8 +260,8 @@ fn closing(bracket: u8) -> u8 {
     if bracket == b'{' { b'}' } else { b']' }
 }
 
-/// Appends the text that an escaped string stands for. A surrogate without its partner becomes the
-/// replacement character. `false` when an escape is broken.
+/// Appends the unescaped string to `out`. An unpaired surrogate becomes U+FFFD. Returns `false` if
+/// an escape is invalid.
 pub(super) fn unescape(escaped: &str, out: &mut String) -> bool {
     let mut rest = escaped;
     while let Some(found) = find_either(rest.as_bytes(), 0, b'\\', b'\\') {
@@ -305,7 +304,8 @@ pub(super) fn unescape(escaped: &str, out: &mut String) -> bool {
     true
 }
 
-/// The character that a high surrogate and the `\uXXXX` right behind it make together.
+/// Combines a high surrogate with the `\uXXXX` escape that follows. Returns the character and the
+/// remaining text.
 fn surrogate_partner(unit: u32, after: &str) -> Option<(char, &str)> {
     if !(0xD800..0xDC00).contains(&unit) {
         return None;
@@ -318,7 +318,7 @@ fn surrogate_partner(unit: u32, after: &str) -> Option<(char, &str)> {
     Some((pair, &after[6..]))
 }
 
-/// Four hex digits.
+/// Parses four hex digits.
 fn hex_unit(digits: &[u8]) -> Option<u32> {
     let mut unit = 0;
     for digit in digits.first_chunk::<4>()? {
@@ -333,12 +333,12 @@ fn hex_unit(digits: &[u8]) -> Option<u32> {
     Some(unit)
 }
 
-/// The first place from `at` on of either byte. Eight bytes at a time: the texts of a header are too short
-/// for a vectorised search to pay for its start.
+/// Returns the index of the first `a` or `b` at or after `at`. Scans eight bytes at a time, because
+/// header strings are too short to repay the setup of a SIMD search.
 fn find_either(text: &[u8], at: usize, a: u8, b: u8) -> Option<usize> {
     const ONES: u64 = 0x0101_0101_0101_0101;
     const TOPS: u64 = 0x8080_8080_8080_8080;
-    // The lowest set bit of this marks the lowest byte that is zero; bits above it may be wrong.
+    // The lowest set bit of the result marks the first zero byte. Higher bits may be wrong.
     let zero_bytes = |word: u64| word.wrapping_sub(ONES) & !word & TOPS;
     let (all_a, all_b) = (ONES * u64::from(a), ONES * u64::from(b));
     let mut at = at;

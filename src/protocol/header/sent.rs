@@ -1,11 +1,11 @@
-//! The ext fields of a frame that we send: written as JSON at once, so that a reply carries one text.
+//! The ext fields of an outgoing frame, encoded as JSON when they are added.
 
 use std::fmt::{self, Display, Write};
 
 use bytes::BufMut;
 use serde::{Deserialize, Serialize};
 
-/// Room for the fields of a reply to a send.
+/// Initial capacity, which fits the fields of a send response.
 const FIELDS_BYTES: usize = 256;
 
 /// Ext fields as JSON: `"name":"value"`, separated by commas. Values are JSON strings, always.
@@ -13,11 +13,12 @@ const FIELDS_BYTES: usize = 256;
 pub struct SentExt(Vec<u8>);
 
 impl SentExt {
+    /// Creates an empty set of fields.
     pub fn new() -> SentExt {
         SentExt::default()
     }
 
-    /// Adds a field. Its name is one of ours: nothing in it needs to be escaped.
+    /// Adds a field. `value` is escaped, but `name` must not need escaping.
     pub fn push(&mut self, name: &str, value: impl Display) {
         debug_assert!(is_clean(name), "{name:?}");
         if self.0.is_empty() {
@@ -36,7 +37,7 @@ impl SentExt {
         &self.0
     }
 
-    /// The fields as their receiver reads them.
+    /// Returns the fields as a receiver would decode them.
     #[cfg(test)]
     pub fn received(&self) -> super::Ext {
         let header = [b"{\"extFields\":{", self.json(), b"}}"].concat();
@@ -44,7 +45,7 @@ impl SentExt {
     }
 }
 
-/// Writes into a JSON string.
+/// A writer that escapes its input for a JSON string.
 struct Escaping<'a>(&'a mut Vec<u8>);
 
 impl Write for Escaping<'_> {
@@ -61,9 +62,9 @@ pub(in crate::protocol) fn write_string(out: &mut impl BufMut, text: &str) {
     out.put_u8(b'"');
 }
 
-/// Does the text stand in a JSON string as it is?
+/// Returns whether `text` needs no escaping in a JSON string.
 fn is_clean(text: &str) -> bool {
-    // Without an early end: the compiler makes it a comparison of many bytes at a time.
+    // There is no early exit, so that the compiler can vectorize the loop.
     !text.bytes().fold(false, |any, byte| any | is_escaped(byte))
 }
 

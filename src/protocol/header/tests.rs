@@ -1,4 +1,4 @@
-//! Tests: both header forms on good, odd and broken input.
+//! Tests of both header formats with valid, unusual and malformed input.
 
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
@@ -277,7 +277,7 @@ fn a_binary_header_is_read() {
     assert_eq!(header.remark.unwrap().as_str(), "r");
     let fields: Vec<_> = header.ext.iter().collect();
     assert_eq!(fields, [("a", "x"), ("b", "\u{fffd}")]);
-    // A remark of no length is none.
+    // An empty remark counts as absent.
     let header = read_binary(binary(b"", &[]).into()).unwrap();
     assert!(header.remark.is_none() && header.ext.is_empty());
 }
@@ -293,7 +293,7 @@ fn a_binary_header_cut_anywhere_is_an_error() {
 #[test]
 fn lengths_of_a_binary_header_beyond_its_end_are_errors() {
     let bytes = binary(b"", &[(b"name", b"value")]);
-    // The remark's length, the map's, the name's, the value's.
+    // The lengths of the remark, the field map, the name and the value.
     for at in [13, 17] {
         for length in [-1, i32::MIN, i32::MAX, 1000] {
             let mut bytes = bytes.clone();
@@ -326,7 +326,7 @@ fn any_json() -> impl Strategy<Value = Value> {
     })
 }
 
-/// A header as a client may send it: known members of fitting types, and unknown ones of any.
+/// Generates a header with known members of the right types, and arbitrary unknown members.
 fn any_header() -> impl Strategy<Value = Map<String, Value>> {
     let field = prop_oneof![
         Just(Value::Null),
@@ -352,7 +352,7 @@ fn any_header() -> impl Strategy<Value = Map<String, Value>> {
         })
 }
 
-/// What serde_json accepts of a header, we accept; this says whether it does.
+/// Returns whether serde_json accepts a header. The scanner must accept every such header.
 fn serde_accepts(bytes: &[u8]) -> bool {
     let Ok(Value::Object(header)) = serde_json::from_slice(bytes) else {
         return false;
@@ -407,7 +407,7 @@ proptest! {
             let read = read_bytes(bytes);
             prop_assert!(read.is_ok() || !serde_accepts(bytes), "{:?}", read);
             if let Ok(header) = read {
-                // Every span leads to a text.
+                // Every span resolves to a valid string.
                 prop_assert_eq!(header.ext.iter().count(), header.ext.len());
             }
         }

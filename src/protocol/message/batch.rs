@@ -1,4 +1,4 @@
-//! Batch bodies: several messages under one send request (remoting-protocol 2.4).
+//! The body of a batch send, as in RocketMQ's `MessageDecoder.encodeMessages`.
 
 use super::PROPERTIES_BYTES_MAX;
 use super::record::{RecordError, length, split};
@@ -6,18 +6,24 @@ use super::record::{RecordError, length, split};
 /// One message of a batch body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchItem<'a> {
+    /// The application-defined flag.
     pub flag: i32,
+    /// The message body.
     pub body: &'a [u8],
+    /// The encoded properties.
     pub properties: &'a [u8],
 }
 
-/// Bytes of an item in front of its body: total size, magic, body CRC, flag, body length.
+/// Length of the fields before an item's body: total size, magic, body CRC, flag and body length.
 const ITEM_HEAD_BYTES: usize = 20;
 
-/// Splits the body of a batch send. At least one message: an empty body is an error.
+/// Splits the body of a batch send into its messages.
 ///
-/// Total size, magic and CRC of an item are not looked at, as RocketMQ does not: clients write zeros
-/// there, and the two inner lengths say all.
+/// Like RocketMQ, this ignores each item's total size, magic and CRC, which clients may leave zero.
+///
+/// # Errors
+///
+/// Fails if the batch is empty or truncated, or if a length is out of range.
 pub fn split_batch(body: &[u8]) -> Result<Vec<BatchItem<'_>>, RecordError> {
     let mut items = Vec::new();
     let mut rest = body;
@@ -45,10 +51,11 @@ pub fn split_batch(body: &[u8]) -> Result<Vec<BatchItem<'_>>, RecordError> {
     }
 }
 
-/// Appends one message to a batch body, as clients do.
+/// Appends one message to a batch body.
 ///
 /// # Panics
-/// When the properties are longer than [`PROPERTIES_BYTES_MAX`] or the body than 2 GiB.
+///
+/// Panics if the properties exceed [`PROPERTIES_BYTES_MAX`] or the body reaches 2 GiB.
 pub fn push_batch_item(out: &mut Vec<u8>, item: BatchItem<'_>) {
     assert!(
         item.properties.len() <= PROPERTIES_BYTES_MAX,

@@ -1,5 +1,5 @@
-//! Message ids: the server's (store host and position) and the client's (unique key). Both are 32
-//! upper-case hex characters, so nothing but the content tells them apart.
+//! Message ids: the broker's offset message id and the producer's unique key. Both consist of 32
+//! upper-case hex digits, so only their content distinguishes them.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::LazyLock;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 const ID_BYTES: usize = 16;
 
-/// The message id that the server gives: upper-case hex of store host and position, 32 characters.
+/// Returns the offset message id, which encodes the store host and the log position.
 pub fn offset_message_id(store_host: SocketAddrV4, position: u64) -> String {
     let mut id = [0; ID_BYTES];
     id[..4].copy_from_slice(&store_host.ip().octets());
@@ -16,8 +16,10 @@ pub fn offset_message_id(store_host: SocketAddrV4, position: u64) -> String {
     hex(&id)
 }
 
-/// Address and position in an offset message id; `None` when it is not one: another length, not hex, a
-/// port above 65535 (a unique key, most often), a position above `i64::MAX`.
+/// Decodes the store host and the log position from an offset message id.
+///
+/// Returns `None` unless `id` has 32 hex digits, a port below 65536 and a position that fits an
+/// `i64`. Most unique keys fail the port check.
 pub fn parse_offset_message_id(id: &str) -> Option<(SocketAddrV4, u64)> {
     let digits = id.as_bytes();
     if digits.len() != 2 * ID_BYTES {
@@ -34,17 +36,18 @@ pub fn parse_offset_message_id(id: &str) -> Option<(SocketAddrV4, u64)> {
     Some((SocketAddrV4::new(Ipv4Addr::new(a, b, c, d), port), position))
 }
 
-/// Asked for once: it is a system call.
+/// The process id, cached to avoid a system call per message.
 static PROCESS_ID: LazyLock<u16> = LazyLock::new(|| std::process::id() as u16);
 
-/// Unique keys made by this process so far.
+/// Number of unique keys that this process has generated.
 static UNIQUE_KEYS: AtomicU64 = AtomicU64::new(0);
 
-/// A client-style unique id (UNIQ_KEY) made by the server for a message that came without one.
+/// Generates a `UNIQ_KEY` for a message that arrived without one.
 ///
-/// RocketMQ's layout: address, process id (16 bits), a hash of the process's own (32), ms since the start
-/// of the month (32; tools read it as the message's time), counter (16). Here the hash is the port and the
-/// counter's next 16 bits, so that keys of one process differ even when more than 65536 are made in a ms.
+/// The layout is RocketMQ's: IP address, process id (16 bits), a per-process value (32),
+/// milliseconds since the start of the month (32) and a counter (16). Tools read the milliseconds
+/// as the message's time. The per-process value here is the port and 16 more counter bits, so keys
+/// stay unique beyond 65,536 per millisecond.
 pub fn new_unique_key(host: SocketAddrV4, wall_ms: i64) -> String {
     let count = UNIQUE_KEYS.fetch_add(1, Ordering::Relaxed);
     let mut id = [0; ID_BYTES];
@@ -57,7 +60,8 @@ pub fn new_unique_key(host: SocketAddrV4, wall_ms: i64) -> String {
     hex(&id)
 }
 
-/// As [`new_unique_key`], for a send that more than one node may store: the same for each of them.
+/// Derives a `UNIQ_KEY` from a send's session and sequence number, so that every node that may
+/// store the send generates the same key.
 pub fn unique_key_of(sender: SocketAddrV4, born_ms: i64, session: u64, number: u64) -> String {
     let mut id = [0; ID_BYTES];
     id[..4].copy_from_slice(&sender.ip().octets());
@@ -67,12 +71,12 @@ pub fn unique_key_of(sender: SocketAddrV4, born_ms: i64, session: u64, number: u
     hex(&id)
 }
 
-/// Milliseconds since the first day of the month (UTC), below 2^32.
+/// Returns the milliseconds since the start of the month in UTC.
 pub(super) fn ms_of_month(wall_ms: i64) -> u32 {
     const DAY_MS: i64 = 24 * 60 * 60 * 1000;
     let day = wall_ms.div_euclid(DAY_MS);
-    // Years that begin in March put the leap day last: the day of the month then follows from the day of
-    // the year by the 153 days that each five months from March on have.
+    // Count years from March, so that the leap day comes last. Every five months then have 153
+    // days, which gives the day of the month from the day of the year.
     let day_of_era = (day + 719_468).rem_euclid(146_097);
     let year_of_era =
         (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;

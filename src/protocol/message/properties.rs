@@ -1,26 +1,33 @@
-//! A message's properties text, and the hash of its tag.
+//! Message properties and the tag hash.
 
-/// Between a property's name and its value.
+/// Separator between a property's name and its value.
 const NAME_END: u8 = 1;
-/// Between two properties.
+/// Separator between two properties.
 const PROPERTY_END: u8 = 2;
 
-/// A properties text: `name 0x01 value 0x02` repeated; fragments without separator, name or value are
-/// skipped; the last one wins. Fragments that are not UTF-8 are skipped too.
+/// Encoded message properties: a sequence of `name 0x01 value 0x02`.
+///
+/// A fragment is skipped if it lacks a separator, a name or a value, or is not UTF-8. If a name is
+/// repeated, the last value wins.
 #[derive(Clone, Copy, Debug)]
 pub struct Properties<'a>(pub &'a [u8]);
 
-/// What [`Properties::hot`] finds.
+/// The properties that the send path needs, as extracted by [`Properties::hot`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HotProperties<'a> {
+    /// Value of `TAGS`.
     pub tags: Option<&'a str>,
+    /// Value of `UNIQ_KEY`.
     pub unique_key: Option<&'a str>,
+    /// Value of `KEYS`.
     pub keys: Option<&'a str>,
+    /// Value of `DELAY`.
     pub delay: Option<&'a str>,
 }
 
 impl<'a> HotProperties<'a> {
-    /// All that the message can be looked up by: its unique id, then its keys.
+    /// Returns the keys by which the message can be looked up: `UNIQ_KEY`, then each word of
+    /// `KEYS`.
     pub fn all_keys(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         let keys = self.keys.unwrap_or_default().split(' ');
         self.unique_key
@@ -30,7 +37,7 @@ impl<'a> HotProperties<'a> {
 }
 
 impl<'a> Properties<'a> {
-    /// The value of the last property of that name.
+    /// Returns the last value of the named property.
     pub fn value(&self, name: &str) -> Option<&'a str> {
         Fragments(self.0)
             .filter(|(found, _)| *found == name.as_bytes())
@@ -38,12 +45,13 @@ impl<'a> Properties<'a> {
             .last()
     }
 
-    /// As [`Properties::value`]; `None` also where it is no such number.
+    /// Parses the last value of the named property. Returns `None` if it is absent or not a valid
+    /// `T`.
     pub fn number<T: std::str::FromStr>(&self, name: &str) -> Option<T> {
         self.value(name)?.parse().ok()
     }
 
-    /// Names and values in the order of the text, repeated names included.
+    /// Iterates over the names and values in order, including repeated names.
     pub fn iter(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         Fragments(self.0).filter_map(|(name, value)| {
             Some((
@@ -53,7 +61,7 @@ impl<'a> Properties<'a> {
         })
     }
 
-    /// One pass for those that the hot path needs: TAGS, UNIQ_KEY, KEYS, DELAY.
+    /// Extracts `TAGS`, `UNIQ_KEY`, `KEYS` and `DELAY` in one pass.
     pub fn hot(&self) -> HotProperties<'a> {
         let mut hot = HotProperties::default();
         for (name, value) in Fragments(self.0) {
@@ -72,7 +80,7 @@ impl<'a> Properties<'a> {
     }
 }
 
-/// The well-formed fragments of a properties text.
+/// Iterator over the well-formed name and value pairs of encoded properties.
 struct Fragments<'a>(&'a [u8]);
 
 impl<'a> Iterator for Fragments<'a> {
@@ -83,7 +91,7 @@ impl<'a> Iterator for Fragments<'a> {
             let end = memchr::memchr(PROPERTY_END, self.0).unwrap_or(self.0.len());
             let fragment = &self.0[..end];
             self.0 = self.0.get(end + 1..).unwrap_or_default();
-            // Names are short: a plain loop finds their end before a vectorised one has started.
+            // Names are short, so a plain loop is faster than a SIMD search.
             let Some(name_end) = fragment.iter().position(|byte| *byte == NAME_END) else {
                 continue;
             };
@@ -96,9 +104,10 @@ impl<'a> Iterator for Fragments<'a> {
     }
 }
 
-/// Appends one property. A separator is put in front where the text so far lacks one (older clients leave
-/// the last one out). `name` must not contain 0x01 or 0x02, `value` not 0x02; RocketMQ has no escape for them,
-/// so such bytes are left out of what is written.
+/// Appends one property, first adding the final separator that older clients omit.
+///
+/// RocketMQ cannot escape separators, so 0x01 and 0x02 are removed from `name`, and 0x02 from
+/// `value`.
 pub fn push_property(out: &mut Vec<u8>, name: &str, value: &str) {
     if out.last().is_some_and(|last| *last != PROPERTY_END) {
         out.push(PROPERTY_END);
@@ -111,7 +120,7 @@ pub fn push_property(out: &mut Vec<u8>, name: &str, value: &str) {
 
 fn push_clean(out: &mut Vec<u8>, text: &str, end: u8) {
     let is_end = |byte: u8| byte == end || byte == PROPERTY_END;
-    // Without an early end: the compiler makes it a comparison of many bytes at a time.
+    // There is no early exit, so that the compiler can vectorize the loop.
     if text.bytes().fold(false, |any, byte| any | is_end(byte)) {
         out.extend(text.bytes().filter(|byte| !is_end(*byte)))
     } else {
@@ -119,7 +128,7 @@ fn push_clean(out: &mut Vec<u8>, text: &str, end: u8) {
     }
 }
 
-/// Java's `String.hashCode` of a tag (over its UTF-16 units, wrapping), sign-extended; 0 for no tag.
+/// Returns Java's `String.hashCode` of a tag, sign-extended, or 0 if there is no tag.
 pub fn tags_code(tags: Option<&str>) -> i64 {
     let hash = tags.unwrap_or("").encode_utf16().fold(0i32, |hash, unit| {
         hash.wrapping_mul(31).wrapping_add(i32::from(unit))

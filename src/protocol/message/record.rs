@@ -1,4 +1,4 @@
-//! The record itself: writing one, reading one in place, and filling in what only a reader knows.
+//! Encoding and zero-copy decoding of a message record, as in RocketMQ's `MessageDecoder`.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -14,10 +14,10 @@ use crate::protocol::names::is_waiting_topic;
 const MAGIC_V1: u32 = 0xDAA3_20A7;
 /// Magic of a record with a two-byte topic length.
 const MAGIC_V2: u32 = 0xDAA3_20AB;
-/// Longest topic in bytes that fits into the (signed) length byte of a v1 record.
+/// Maximum topic length in a v1 record, whose length byte is signed.
 const TOPIC_BYTES_MAX_V1: usize = 127;
 
-// Places of the fixed fields, IPv4 hosts.
+// Byte offsets of the fixed fields in a record with IPv4 hosts.
 const AT_MAGIC: usize = 4;
 const AT_BODY_CRC: usize = 8;
 const AT_QUEUE_ID: usize = 12;
@@ -33,49 +33,64 @@ const AT_RECONSUME_TIMES: usize = 72;
 const AT_PREPARED_OFFSET: usize = 76;
 const AT_BODY_LEN: usize = 84;
 const AT_BODY: usize = 88;
-/// Fixed part, one topic length byte, and the properties length.
+/// Length of the fixed fields, a one-byte topic length and the properties length.
 const RECORD_BYTES_MIN: usize = AT_BODY + 1 + 2;
 
-/// A message to be written as a record.
+/// The fields of a record that is to be encoded.
 #[derive(Clone, Debug)]
 pub struct NewRecord<'a> {
+    /// The topic in which the record is stored.
     pub topic: &'a str,
+    /// Queue id within the topic.
     pub queue_id: i32,
+    /// The application-defined flag.
     pub flag: i32,
+    /// RocketMQ's `sysFlag`.
     pub sys_flag: i32,
+    /// The producer's timestamp, in Unix milliseconds.
     pub born_ms: i64,
+    /// The producer's address.
     pub born_host: SocketAddrV4,
+    /// The broker's timestamp, in Unix milliseconds.
     pub store_ms: i64,
+    /// The broker's address.
     pub store_host: SocketAddrV4,
+    /// Number of earlier attempts to consume the message.
     pub reconsume_times: i32,
+    /// See [`Record::prepared_transaction_offset`].
     pub prepared_transaction_offset: i64,
+    /// The message body.
     pub body: &'a [u8],
+    /// The encoded properties.
     pub properties: &'a [u8],
 }
 
-/// Why bytes are not a record.
+/// A record or batch cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
+    /// The input ends at the given byte offset, inside a record.
     #[error("record cut short at byte {0}")]
     Short(usize),
+    /// The magic number is unknown.
     #[error("bad magic {0:#010x}")]
     Magic(u32),
+    /// The named field has an invalid value.
     #[error("field {0} is out of bounds")]
     Field(&'static str),
 }
 
-/// A record in place; all accessors are cheap and cannot fail once [`Record::parse`] succeeded.
+/// A validated record, borrowed from a buffer. All accessors are cheap and infallible.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'a> {
     bytes: &'a [u8],
-    // the variable parts, found by parse
+    // The variable-length parts, which `parse` locates.
     body: &'a [u8],
     topic: &'a str,
     properties: &'a [u8],
 }
 
 impl NewRecord<'_> {
-    /// Length of the record that [`NewRecord::encode`] writes.
+    /// Returns the length of the encoded record.
     pub fn encoded_len(&self) -> usize {
         let topic_len_bytes = if self.is_v1() { 1 } else { 2 };
         AT_BODY + self.body.len() + topic_len_bytes + self.topic.len() + 2 + self.properties.len()
@@ -85,13 +100,14 @@ impl NewRecord<'_> {
         self.topic.len() <= TOPIC_BYTES_MAX_V1
     }
 
-    /// Appends the record (v1, or v2 when the topic is longer than 127 bytes), with body CRC, and queue
-    /// offset and physical offset zero. IPv6 flags in `sys_flag` are cleared.
+    /// Appends the encoded record to `out`, with zero as queue offset and physical offset. A topic
+    /// above 127 bytes selects the v2 format. The IPv6 bits of `sys_flag` are cleared.
     ///
     /// # Panics
-    /// When the topic is longer than [`TOPIC_BYTES_MAX`] or the properties than [`PROPERTIES_BYTES_MAX`]
-    /// bytes, or the record than 2 GiB: such a record would be read back as another one. Callers check the
-    /// limits first, to answer with RocketMQ's codes.
+    ///
+    /// Panics if the topic exceeds [`TOPIC_BYTES_MAX`], the properties exceed
+    /// [`PROPERTIES_BYTES_MAX`], or the record reaches 2 GiB. Callers must check these limits first
+    /// and reject the request.
     pub fn encode(&self, out: &mut BytesMut) {
         assert!(self.topic.len() <= TOPIC_BYTES_MAX, "topic too long");
         assert!(
@@ -108,7 +124,7 @@ impl NewRecord<'_> {
         put(AT_BODY_CRC, &body_crc(self.body).to_be_bytes());
         put(AT_QUEUE_ID, &self.queue_id.to_be_bytes());
         put(AT_FLAG, &self.flag.to_be_bytes());
-        // Queue offset and physical offset stay zero: the reader fills them in.
+        // The queue offset and the physical offset stay zero until a read fills them in.
         let sys_flag = self.sys_flag & !(SYS_FLAG_BORN_HOST_V6 | SYS_FLAG_STORE_HOST_V6);
         put(AT_SYS_FLAG, &sys_flag.to_be_bytes());
         put(AT_BORN_MS, &self.born_ms.to_be_bytes());
@@ -136,12 +152,12 @@ impl NewRecord<'_> {
     }
 }
 
-/// CRC-32 (IEEE) of a body as records carry it: the top bit cleared, as Java's is made non-negative.
+/// Returns the CRC-32 (IEEE) of a body with the top bit cleared, as RocketMQ stores it.
 pub(super) fn body_crc(body: &[u8]) -> u32 {
     crc32fast::hash(body) & 0x7fff_ffff
 }
 
-/// A host field: address, then the port as 32 bits.
+/// Encodes a host field: the IP address, then the port as 32 bits.
 fn host_bytes(host: SocketAddrV4) -> [u8; 8] {
     let mut field = [0; 8];
     field[..4].copy_from_slice(&host.ip().octets());
@@ -150,9 +166,13 @@ fn host_bytes(host: SocketAddrV4) -> [u8; 8] {
 }
 
 impl<'a> Record<'a> {
-    /// Reads the record at the front of `bytes` (which may go on behind it). Checks every bound, and that
-    /// the parts add up to the size that the record claims. The body's CRC is not checked here
-    /// ([`Record::body_matches_crc`]). Records with IPv6 hosts are refused: ours never have them.
+    /// Decodes the record at the start of `bytes`. Trailing bytes are ignored. The body's CRC is
+    /// not verified: see [`Record::body_matches_crc`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is truncated, has an unknown magic, or has lengths that do not add up.
+    /// Also fails for IPv6 hosts, which this broker never writes.
     pub fn parse(bytes: &'a [u8]) -> Result<Record<'a>, RecordError> {
         let head = bytes
             .get(..AT_BODY_CRC)
@@ -195,97 +215,113 @@ impl<'a> Record<'a> {
         })
     }
 
-    /// A message that was read from the store, which has checked it.
+    /// Decodes a record that the store has returned and therefore validated.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `message` is not a valid record.
     pub fn stored(message: &'a [u8]) -> Record<'a> {
         Record::parse(message).expect("a message that was read is a record")
     }
 
-    /// Total size in bytes.
+    /// Returns the length of the record in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
+    /// Returns `false`, because a record always has its fixed fields.
     pub fn is_empty(&self) -> bool {
         false
     }
 
-    /// The whole record as it lies in memory.
+    /// Returns the encoded record.
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
-    /// The CRC that the record carries: CRC-32 (IEEE) of the body without its top bit.
+    /// Returns the stored CRC-32 (IEEE) of the body, whose top bit is cleared.
     pub fn body_crc(&self) -> u32 {
         u32::from_be_bytes(array(self.bytes, AT_BODY_CRC))
     }
 
-    /// Whether the body is the one that the record's CRC was computed over. Reads the whole body.
+    /// Returns whether the body matches the stored CRC. Reads the whole body.
     pub fn body_matches_crc(&self) -> bool {
         body_crc(self.body) == self.body_crc()
     }
 
+    /// Returns the queue id.
     pub fn queue_id(&self) -> i32 {
         self.i32_at(AT_QUEUE_ID)
     }
 
-    /// The user's flag.
+    /// Returns the application-defined flag.
     pub fn flag(&self) -> i32 {
         self.i32_at(AT_FLAG)
     }
 
-    /// Zero in the log; the index in the queue once [`fill_in`] has been applied.
+    /// Returns the queue offset, which is zero until [`fill_in`] has set it.
     pub fn queue_offset(&self) -> i64 {
         self.i64_at(AT_QUEUE_OFFSET)
     }
 
-    /// Zero in the log; the position once [`fill_in`] has been applied.
+    /// Returns the log position, which is zero until [`fill_in`] has set it.
     pub fn physical_offset(&self) -> i64 {
         self.i64_at(AT_PHYSICAL_OFFSET)
     }
 
+    /// Returns RocketMQ's `sysFlag`.
     pub fn sys_flag(&self) -> i32 {
         self.i32_at(AT_SYS_FLAG)
     }
 
-    /// The client's clock, ms since the epoch.
+    /// Returns the producer's timestamp, in Unix milliseconds.
     pub fn born_ms(&self) -> i64 {
         self.i64_at(AT_BORN_MS)
     }
 
+    /// Returns the producer's address.
     pub fn born_host(&self) -> SocketAddrV4 {
         self.host_at(AT_BORN_HOST)
     }
 
-    /// The broker's clock, ms since the epoch.
+    /// Returns the broker's timestamp, in Unix milliseconds.
     pub fn store_ms(&self) -> i64 {
         self.i64_at(AT_STORE_MS)
     }
 
+    /// Returns the broker's address.
     pub fn store_host(&self) -> SocketAddrV4 {
         self.host_at(AT_STORE_HOST)
     }
 
+    /// Returns the number of earlier attempts to consume the message.
     pub fn reconsume_times(&self) -> i32 {
         self.i32_at(AT_RECONSUME_TIMES)
     }
 
+    /// Returns the position of the half message, if this is a committed transactional message. In a
+    /// pending message that retention has moved, the field is the original queue offset plus 1.
     pub fn prepared_transaction_offset(&self) -> i64 {
         self.i64_at(AT_PREPARED_OFFSET)
     }
 
+    /// Returns the message body.
     pub fn body(&self) -> &'a [u8] {
         self.body
     }
 
+    /// Returns the topic in which the record is stored.
     pub fn topic(&self) -> &'a str {
         self.topic
     }
 
+    /// Returns the properties.
     pub fn properties(&self) -> Properties<'a> {
         Properties(self.properties)
     }
 
-    /// The topic that it is for: another one than its own while it waits.
+    /// Returns the destination topic of a pending message, and [`Record::topic`] for other
+    /// messages.
     pub fn real_topic(&self) -> &'a str {
         if is_waiting_topic(self.topic) {
             self.properties()
@@ -296,7 +332,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Its numbers and hosts for a copy; without topic, body and properties.
+    /// Returns the fixed fields as the basis of a copy. Topic, body and properties are empty.
     pub fn fixed_fields(&self) -> NewRecord<'static> {
         NewRecord {
             topic: "",
@@ -314,7 +350,11 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// A waiting message as one of the topic and queue that it is for, to be shown to a client.
+    /// Encodes a pending message as a record of its destination topic and queue, for a client.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `properties` exceeds [`PROPERTIES_BYTES_MAX`].
     pub fn in_real_topic(&self, queue_offset: i64, properties: &[u8]) -> Bytes {
         let mut shown = BytesMut::new();
         let record = NewRecord {
@@ -344,34 +384,35 @@ impl<'a> Record<'a> {
 
     fn host_at(&self, at: usize) -> SocketAddrV4 {
         let ip: [u8; 4] = array(self.bytes, at);
-        // The field has 32 bits, a port 16: what a foreign writer put above them is dropped.
+        // The field has 32 bits and a port has 16. Any higher bits are dropped.
         let port = u32::from_be_bytes(array(self.bytes, at + 4)) as u16;
         SocketAddrV4::new(Ipv4Addr::from(ip), port)
     }
 }
 
-/// `N` bytes at a place that the caller has checked to exist.
+/// Copies `N` bytes at offset `at`. The caller must have checked the bounds.
 fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     let mut field = [0; N];
     field.copy_from_slice(&bytes[at..at + N]);
     field
 }
 
-/// A length field of 32 bits: negative ones are out of bounds.
+/// Decodes a signed 32-bit length, and rejects negative values.
 pub(super) fn length(field: [u8; 4], name: &'static str) -> Result<usize, RecordError> {
     usize::try_from(i32::from_be_bytes(field)).map_err(|_| RecordError::Field(name))
 }
 
-/// The first `len` bytes and the rest; `None` when there are fewer.
+/// Splits off the first `len` bytes. Returns `None` if there are fewer.
 pub(super) fn split(bytes: &[u8], len: usize) -> Option<(&[u8], &[u8])> {
     bytes.split_at_checked(len)
 }
 
-/// Writes what a reader must see into a record copied from the log: queue offset, physical offset
-/// (position), and the host that serves it. `record` must start with a whole record.
+/// Sets the queue offset, the physical offset (log position) and the store host in a record that
+/// was copied from the log.
 ///
 /// # Panics
-/// When `record` is shorter than a record's fixed part.
+///
+/// Panics if `record` is shorter than the fixed fields.
 pub fn fill_in(record: &mut [u8], queue_offset: i64, position: i64, store_host: SocketAddrV4) {
     let head = &mut record[..AT_BODY];
     head[AT_QUEUE_OFFSET..AT_PHYSICAL_OFFSET].copy_from_slice(&queue_offset.to_be_bytes());
@@ -379,20 +420,20 @@ pub fn fill_in(record: &mut [u8], queue_offset: i64, position: i64, store_host: 
     head[AT_STORE_HOST..AT_RECONSUME_TIMES].copy_from_slice(&host_bytes(store_host));
 }
 
-/// Writes into a copy of a record how often it was tried.
+/// Sets the number of earlier consumption attempts in a copy of a record.
 pub fn set_reconsume_times(record: &mut [u8], times: i32) {
     record[AT_RECONSUME_TIMES..AT_PREPARED_OFFSET].copy_from_slice(&times.to_be_bytes());
 }
 
-/// Each of the messages that one read of the store has found.
+/// Splits the concatenated records that a store read has returned.
 pub fn split_records(mut found: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || {
         (!found.is_empty()).then(|| found.split_to(Record::stored(&found).len()))
     })
 }
 
-/// Bytes that are a concatenation of records (the body of a pull's answer): reads them all. An error is
-/// the last element, since nothing behind it can be found.
+/// Decodes concatenated records, such as the body of a pull response. Decoding stops at the first
+/// error, which is then the last element.
 pub fn records(body: &Bytes) -> Vec<Result<Record<'_>, RecordError>> {
     let mut rest: &[u8] = body;
     let mut found = Vec::new();

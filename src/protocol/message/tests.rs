@@ -1,4 +1,5 @@
-//! Tests: record layout, properties, ids and batches against RocketMQ's bytes and by properties.
+//! Tests of records, properties, ids and batches, against bytes from RocketMQ and with property
+//! tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
@@ -281,7 +282,7 @@ fn what_is_no_offset_id_is_told_apart() {
         "0A00000100002A9F00000000000003E",
         "0A00000100002A9F00000000000003E80",
         "0A00000100002A9F00000000000003EG",
-        // A unique key: what stands where the port would is too large.
+        // A unique key: the bytes in the port's position exceed 65535.
         "0A000009617B1B6D358671C4A3F20003",
         // A position above i64::MAX.
         "0A00000100002A9F8000000000000000",
@@ -328,7 +329,7 @@ fn milliseconds_of_the_month_begin_on_its_first_day() {
     }
 }
 
-/// A text without the separators, not empty.
+/// Generates a non-empty string without separator bytes.
 fn any_word() -> impl Strategy<Value = String> {
     any::<String>()
         .prop_map(|text| text.replace(['\u{1}', '\u{2}'], "x"))
@@ -407,7 +408,7 @@ proptest! {
 
     #[test]
     fn noise_is_split_without_a_panic(noise in prop::collection::vec(any::<u8>(), 0..200)) {
-        // With small lengths, so that more than the first of them is looked at.
+        // Use small lengths, so that decoding gets past the first length.
         let small: Vec<u8> = noise.iter().map(|byte| byte % 3).collect();
         for bytes in [&noise, &small] {
             if let Ok(items) = split_batch(bytes) {

@@ -1,4 +1,4 @@
-//! What an SQL92 expression means: its tree, and RocketMQ's three-valued logic over it.
+//! The syntax tree of an SQL92 expression, and its evaluation in RocketMQ's three-valued logic.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -9,13 +9,14 @@ pub enum Condition {
     Any(Vec<Condition>),
     All(Vec<Condition>),
     Not(Box<Condition>),
-    /// True if the first stands to the second in one of these ways.
+    /// True if the ordering of the left and right operands is in the list.
     Compare(Operand, &'static [Ordering], Operand),
     IsNull(Operand),
     In(Operand, BTreeSet<String>),
-    /// Has the text that part, or has it not? Both are false of a missing text and of an empty part.
+    /// Tests whether a string contains a substring, or with `false` whether it does not. Both forms
+    /// are false for a missing string or an empty substring.
     Has(Operand, Place, String, bool),
-    /// `TRUE`, `FALSE`, or a property alone, which is never true.
+    /// `TRUE`, `FALSE`, or a bare property, which is never true.
     Alone(Operand),
 }
 
@@ -28,7 +29,7 @@ pub enum Place {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Operand {
-    /// By its slot among the values of a message.
+    /// A property, identified by its index in the values extracted from a message.
     Property(usize),
     Text(String),
     Constant(Value<'static>),
@@ -42,10 +43,11 @@ pub enum Value<'a> {
     Boolean(bool),
 }
 
-/// A text is not of the type that it is compared with: the message does not match, whatever the rest would say.
+/// A string cannot be converted to the type that it is compared with. The message then does not
+/// match, regardless of the rest of the expression.
 pub struct WrongType;
 
-/// `None` is unknown.
+/// The result of an evaluation. `None` is SQL's UNKNOWN.
 type Truth = Result<Option<bool>, WrongType>;
 
 pub const EQUAL: &[Ordering] = &[Ordering::Equal];
@@ -76,7 +78,8 @@ impl Condition {
             Condition::Not(inner) => inner.truth(values)?.map(|truth| !truth),
             Condition::Compare(left, ways, right) => {
                 match (left.value(values), right.value(values)) {
-                    // Not SQL's rule, but RocketMQ's: only what is missing on the left makes `=` unknown.
+                    // Unlike in SQL, RocketMQ's `=` is unknown only if just the left side is
+                    // missing.
                     (left, None) if *ways == EQUAL => Some(left.is_none()),
                     (Some(Value::Text(left)), Some(Value::Text(right))) if *ways == EQUAL => {
                         Some(left == right)
@@ -102,7 +105,8 @@ impl Condition {
     }
 }
 
-/// OR and AND: `decisive` as soon as a part is that, else unknown if a part is.
+/// Evaluates OR (`decisive` is true) or AND (false). Returns `decisive` as soon as a part has that
+/// value. Otherwise the result is unknown if any part is unknown.
 fn first_that_is(decisive: bool, parts: &[Condition], values: &[Option<&str>]) -> Truth {
     let mut whole = Some(!decisive);
     for part in parts {
@@ -132,7 +136,8 @@ impl Operand {
     }
 }
 
-/// A text is read as the type of the other side, which for a small integer has 32 bits. Two texts are read as floats.
+/// Compares two values. A string is converted to the other side's type, which is `i32` for an
+/// integer that fits. Two strings are compared as floats.
 pub fn compare(left: Value<'_>, right: Value<'_>) -> Result<Ordering, WrongType> {
     use Value::{Boolean, Float, Integer, Text};
     Ok(match (left, right) {

@@ -1,14 +1,14 @@
-//! How an SQL92 expression is written.
+//! The grammar of SQL92 expressions.
 
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 use std::collections::BTreeMap;
 
 use super::condition::{Condition, EQUAL, Operand, Place, Value, compare};
 
-/// The properties that an expression names, each with its slot.
+/// The properties that an expression uses, each with its index.
 pub type Names = BTreeMap<String, usize>;
 
-/// Parentheses and `NOT`s around each other: parsing and evaluating recurse.
+/// Maximum nesting of parentheses and `NOT`. Parsing and evaluation are recursive.
 const DEPTH_MAX: usize = 64;
 const TOO_DEEP: &str = "at most 64 levels of parentheses and NOT";
 

@@ -1,4 +1,4 @@
-//! What expressions say of one message, and which texts are none.
+//! Tests of SQL92 parsing and evaluation.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What entries do to the state.
+//! Tests of applying entries to the state.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ fn queue_offsets_count_from_zero_without_holes() {
     assert_eq!(stored(node.send(&Message::new("orders", 2, "m"))).0, 0);
     assert_eq!(node.store.queue_bounds("orders", 1), Some((0, 16)));
     assert_eq!(node.store.queue_bounds("orders", 0), None);
-    // The records of a unit follow one another with a prefix between them.
+    // The records of a batch are consecutive, with a CRC between them.
     let first = node.read_all("orders", 1)[5].len() as u64;
     let second = node
         .store
@@ -113,7 +113,7 @@ fn a_retry_gets_the_places_of_the_first_one() {
     let mut node = node();
     let message = Message::new("orders", 0, "m").key("K");
     let (offset, position, _) = stored(node.send(&message));
-    // A retry may choose another queue, and comes later.
+    // A retry arrives later, and may choose another queue.
     let mut retry = message.clone();
     node.now_ms += 30_000;
     retry.queue = 2;
@@ -141,7 +141,8 @@ fn a_retry_gets_the_places_of_the_first_one() {
 fn a_batch_is_known_by_all_of_its_records() {
     let mut node = node();
     let batch = |records| Message::new("orders", 0, "m").key("K").batch(records);
-    // The second and third begin as the one before: what is new in them must not be lost.
+    // The second and third batches start like the previous batch, and their new messages must be
+    // stored.
     for (records, first) in [(2, 0), (3, 2), (1, 5)] {
         let (offset, position, duplicate) = stored(node.send(&batch(records)));
         assert_eq!((offset, duplicate), (first, false), "{records} records");
@@ -155,11 +156,11 @@ fn a_batch_is_known_by_all_of_its_records() {
     assert_eq!(bodies, expected);
 }
 
-/// A producer may keep the key and change the body, thousands of times in the window.
+/// A producer may reuse an id with thousands of different bodies within the window.
 #[test]
 fn bodies_of_one_crc_are_two_messages() {
     let mut node = node();
-    // They differ by the polynomial of the CRC32.
+    // The bodies differ by the CRC32 polynomial, so their CRCs are equal.
     let bodies = [[0; 5], [0x41, 0x06, 0x71, 0xDB, 0x01]];
     assert_eq!(crc32fast::hash(&bodies[0]), crc32fast::hash(&bodies[1]));
     for (count, body) in bodies.iter().enumerate() {
@@ -172,7 +173,7 @@ fn bodies_of_one_crc_are_two_messages() {
     }
 }
 
-/// Go clients in two containers can make the same key.
+/// Go clients in two containers can generate the same id.
 #[test]
 fn another_clients_message_is_no_retry() {
     let mut node = node();
@@ -226,9 +227,9 @@ fn a_delayed_message_is_delivered_once_and_in_turn() {
     assert_eq!(deliver(&mut node, &message, 0), WriteOutcome::NotNext);
     assert_eq!(node.store.delay_progress(3), 1);
     assert_eq!(node.store.delay_progress(4), 0);
-    // The same key again is another message for the window does not count here.
+    // Deliveries are not deduplicated, so the same id is stored again.
     assert_eq!(stored(deliver(&mut node, &message, 1)).0, 1);
-    // Where the topic is gone the message stays the next one, until there is a place for it.
+    // If the topic is gone, the message stays next in its level until a delivery succeeds.
     let lost = Message::new("nothing", 0, "m");
     assert_eq!(deliver(&mut node, &lost, 2), WriteOutcome::NoSuchTopic);
     assert_eq!(deliver(&mut node, &message, 3), WriteOutcome::NotNext);
@@ -264,10 +265,10 @@ fn a_lock_is_held_until_35_seconds_pass_without_renewal() {
         ("a", &[0, 1], 1_000, &[0, 1]),
         ("b", &[1, 2], 2_000, &[2]),
         ("a", &[0], 30_000, &[0]),
-        // 1 was renewed last at 1,000: exactly that time is not over it.
+        // Queue 1 was last renewed at 1,000, and its lock is still valid at the exact expiry time.
         ("b", &[0, 1], 36_000, &[]),
         ("b", &[0, 1], 36_001, &[1]),
-        // Time in the state does not run backwards: by now 0 is free.
+        // Log time does not go backward, so the lock of queue 0 has expired.
         ("c", &[3], 65_001, &[3]),
         ("b", &[0], 30_000, &[0]),
     ];
@@ -280,12 +281,12 @@ fn a_lock_is_held_until_35_seconds_pass_without_renewal() {
         node.store.lock_holder("g", "orders", 0),
         Some(("b".to_string(), 65_001))
     );
-    // Queues that do not exist cannot be held.
+    // Queues that do not exist cannot be locked.
     assert_eq!(node.command(lock("a", "orders", &[4])), held(&[]));
     assert_eq!(node.command(lock("a", "nothing", &[0])), held(&[]));
 }
 
-/// Groups come and go: what they held must not stay in memory until they ask again.
+/// The expired locks of an inactive group must not stay in memory.
 #[test]
 fn locks_of_groups_that_ask_no_more_go_once_expired() {
     let mut node = node();
@@ -312,7 +313,7 @@ fn the_locks_of_one_command_share_the_name_of_their_client() {
     assert!(Arc::ptr_eq(names[0], names[1]));
 }
 
-/// After a majority has restarted nobody knows for how long they were not renewed.
+/// After a majority restarts, the time since the last renewal is unknown.
 #[test]
 fn a_time_that_begins_anew_ends_no_lock() {
     let mut node = node();
@@ -327,7 +328,7 @@ fn a_time_that_begins_anew_ends_no_lock() {
     }
 }
 
-/// Consumers of a deleted topic run on, and nothing that they ask tells it from the new one.
+/// Running consumers cannot distinguish a deleted topic from a new topic of the same name.
 #[test]
 fn a_topic_that_is_made_again_goes_on_where_the_old_one_ended() {
     let mut node = node();
@@ -348,7 +349,7 @@ fn a_topic_that_is_made_again_goes_on_where_the_old_one_ended() {
     ));
     assert_eq!(stored(node.send(&Message::new("orders", 1, "new"))).0, 3);
     assert!(node.store.is_untrimmed("orders", 1));
-    // Twice, and once more without a message in between.
+    // Recreate the topic twice, and once more without a message in between.
     for end in [4, 4] {
         node.command(delete.clone());
         node.command(Command::PutTopic(topic("orders", 4)));

@@ -1,4 +1,4 @@
-//! Payloads and outcomes: round trips, and what becomes of bytes that are not what was written.
+//! Tests of payload and outcome encoding: round trips and corrupted input.
 
 use bytes::Bytes;
 
@@ -29,7 +29,7 @@ fn payload() -> Bytes {
     builder.take()
 }
 
-/// What a payload says, as text; an error where it cannot be read.
+/// Decodes a payload into a text description.
 fn describe(payload: &[u8]) -> Result<Vec<String>, unit::EntryOpError> {
     let mut said = Vec::new();
     for unit in EntryOps::new(payload)? {

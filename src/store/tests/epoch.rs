@@ -1,4 +1,4 @@
-//! Another master than before: queue offsets go on where the old one cannot have given any out.
+//! Tests of offset epochs: after a promotion, queues continue above the old master's offsets.
 
 use quorumlog_raft::StateMachine;
 
@@ -14,7 +14,7 @@ fn begin(node: &mut Node, epoch: u64) {
     node.command(Command::BeginEpoch { epoch });
 }
 
-/// The offsets of all messages from `from` on, read one by one.
+/// Returns the offsets of all messages from `from` on, read one by one.
 fn read_on(node: &Node, mut from: i64) -> Vec<i64> {
     let limits = ReadLimits {
         messages_max: 1,
@@ -44,11 +44,11 @@ fn a_queue_goes_on_beyond_all_that_the_old_master_gave_out() {
         stored(node.send(&Message::new("orders", 0, "old").at(time)));
     }
     begin(&mut node, 1);
-    // Again is nothing new.
+    // Repeating the command changes nothing.
     node.command(Command::BeginEpoch { epoch: 1 });
     assert_eq!(node.store.queue_bounds("orders", 0), Some((0, SECOND)));
     assert_eq!(read_on(&node, 0), [0, 1]);
-    // A consumer that the old master had given 700 more.
+    // A consumer that had received 700 more messages from the old master.
     assert_eq!(read_on(&node, 700), [0_i64; 0]);
     let mut node = node.restart();
     assert_eq!(node.store.epoch(), 1);
@@ -73,7 +73,7 @@ fn a_queue_goes_on_beyond_all_that_the_old_master_gave_out() {
     ] {
         let find = |upper| node.store.offset_by_time("orders", 0, time, upper).unwrap();
         let (found, last) = (find(false), find(true));
-        // Any offset of the gap leads to the first message behind it.
+        // Every offset in the gap resolves to the first message after the gap.
         assert_eq!(
             read_on(&node, found).first(),
             read_on(&node, lower).first(),
@@ -82,7 +82,7 @@ fn a_queue_goes_on_beyond_all_that_the_old_master_gave_out() {
         assert_eq!(last, upper, "{time}");
     }
 
-    // And once more, with all of it in files.
+    // Repeat the checks after the segments are sealed.
     begin(&mut node, 2);
     stored(node.send(&Message::new("orders", 0, "newest")));
     node.log.begin_segment();

@@ -1,4 +1,4 @@
-//! A log of segments in memory, which refuses what the real one refuses.
+//! An in-memory segmented log that rejects the same reads as the real log.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use quorumlog_raft::{AppliedMark, Checkpoint, Committed, EntryId, Members, Posit
 
 use crate::store::persist::log_bytes::LogBytes;
 
-/// Bytes in front of each payload: like the real log's, they are not the store's business.
+/// Length of the entry header before each payload, which the store never reads.
 const FRAME_BYTES: u64 = 40;
 
 #[derive(Default)]
 struct LogState {
     bytes: Vec<u8>,
-    /// First position of each segment, and first position of each entry with its payload's length and term.
+    /// The start of each segment, and the start, payload length and term of each entry.
     segments: Vec<Position>,
     entries: Vec<(Position, usize, u64)>,
-    /// Changes of leader so far.
+    /// Number of leader changes so far.
     elections: u64,
     snapshot: Option<Checkpoint>,
 }
@@ -30,9 +30,9 @@ struct LogState {
 pub struct FakeLog {
     state: Arc<Mutex<LogState>>,
     segment_bytes: u64,
-    /// Where index files go.
+    /// The directory of the index files.
     pub dir: PathBuf,
-    /// Nothing can be read without waiting.
+    /// If set, no data is cached, so every non-blocking read fails.
     pub cold: Arc<AtomicBool>,
     pub reads: Arc<AtomicUsize>,
 }
@@ -48,7 +48,7 @@ impl FakeLog {
         }
     }
 
-    /// Appends an entry and returns it as it will be committed.
+    /// Appends an entry and returns it as committed.
     pub fn append(&self, payload: Bytes) -> Committed {
         let mut state = self.state.lock();
         let position = state.bytes.len() as u64;
@@ -64,14 +64,14 @@ impl FakeLog {
         state.committed(number)
     }
 
-    /// The next entry begins a segment.
+    /// Starts a new segment with the next entry.
     pub fn begin_segment(&self) {
         let mut state = self.state.lock();
         let position = state.bytes.len() as u64;
         state.segments.push(position);
     }
 
-    /// Entries from now on are of another leader.
+    /// Gives later entries a new term.
     pub fn elect(&self) {
         self.state.lock().elections += 1;
     }

@@ -1,4 +1,4 @@
-//! Messages found by their keys: in memory, in index files, while they wait, after restarts.
+//! Tests of lookups by key: in memory, in index files, of pending messages, and after restarts.
 
 use super::world::{HOST, Message, Node, stored, topic};
 use crate::protocol::message::Record;
@@ -18,7 +18,7 @@ fn query(topic: Option<&str>, key: &str) -> KeyQuery {
     }
 }
 
-/// The bodies of what is found.
+/// Returns the bodies of the matching messages.
 fn find(node: &Node, query: &KeyQuery) -> Vec<String> {
     let found = node.store.messages_by_key(query, HOST).unwrap();
     let bodies = found.iter().map(|message| {
@@ -56,7 +56,7 @@ fn a_message_is_found_by_each_of_its_keys_wherever_its_segment_is() {
             assert_eq!(find_key(&node, &format!("k{number}")), body);
             assert_eq!(find_key(&node, &format!("ID{number}")), body);
         }
-        // The newest, in the order of the log.
+        // The newest matches are returned in log order.
         let every = find_key(&node, "every");
         let newest: Vec<_> = (16..80).map(|number| format!("message {number}")).collect();
         assert_eq!(every, newest);
@@ -151,7 +151,8 @@ fn a_message_with_very_many_keys_is_found_by_all_of_them() {
     }
 }
 
-/// Whoever may send can choose keys with one hash. They cost a look-up time, and never the truth.
+/// A producer can choose keys with equal hashes. Collisions may slow a lookup or make it fail, but
+/// must not cause a wrong result.
 #[test]
 fn many_messages_with_the_same_hash_hide_none_in_silence() {
     const WANTED: &str = "abcdefghijklmn";
@@ -170,19 +171,19 @@ fn many_messages_with_the_same_hash_hide_none_in_silence() {
         let hidden = matches!(found, Err(StoreError::TooManyKeys));
         assert_eq!(hidden, is_hidden, "{found:?}");
     };
-    // Messages with further keys do not stand in the way of the key itself.
+    // Messages indexed under the overflow key do not hide a direct match.
     let further = hides.clone().keys(&["x"; 33].join(" "));
     for _ in 0..20 {
         stored(node.send(&further.clone().batch(100)));
     }
     check(&node, false);
-    // Neither do those that have one key many times.
+    // Neither do messages that repeat one key many times.
     let same = hides.keys(&[SAME_HASH; 16].join(" "));
     stored(node.send(&same.clone().batch(50)));
     check(&node, false);
     stored(node.send(&same.batch(50)));
     check(&node, true);
-    // In an index file, too.
+    // The same holds in an index file.
     for _ in 0..2 {
         let filler = Message::new("orders", 0, &"x".repeat(1 << 20));
         stored(node.send(&filler.at(9_000)));

@@ -1,4 +1,4 @@
-//! Tests of the store as a whole, over a log and files in memory.
+//! Tests of the whole store, on an in-memory log and file system.
 
 mod apply;
 mod entry;

@@ -1,4 +1,4 @@
-//! Reading: limits, filters, coalescing, damage, lookups by position and time.
+//! Tests of reads: limits, filters, coalescing, corruption, and lookups by position and time.
 
 use std::sync::atomic::Ordering;
 
@@ -103,7 +103,7 @@ fn messages_that_do_not_match_are_skipped() {
         found(node.read_limited("orders", 0, 0, ALL, &only_b)),
         (5, 10)
     );
-    // Behind the last match the messages looked at count as examined.
+    // The next offset also skips the examined messages after the last match.
     let two = ReadLimits {
         messages_max: 2,
         ..ALL
@@ -216,7 +216,7 @@ fn records_far_apart_are_read_one_by_one_and_long_rows_in_pieces() {
 
 #[test]
 fn a_read_never_spans_two_segments() {
-    // The log in memory refuses a range over a boundary.
+    // The in-memory log rejects a read across a segment boundary.
     let mut node = node(300);
     for number in 0..50 {
         stored(node.send(&Message::new("orders", 0, &format!("m{number}"))));
@@ -245,7 +245,7 @@ fn a_read_that_would_wait_says_so() {
     node.log.cold.store(false, Ordering::Relaxed);
     assert_eq!(found(read(Wait::No)).0, 20);
 
-    // The same when only the index file is cold.
+    // The read also would block if only the index file is uncached.
     let node = node.restart();
     node.files.set_cold(100);
     let read = |wait| {
@@ -286,7 +286,7 @@ fn a_damaged_record_is_never_returned() {
 #[test]
 fn only_positions_of_messages_find_one() {
     let mut node = node(600);
-    // A body that looks like a record with its CRC is no message.
+    // A body that contains a valid record and CRC is not a message.
     let mut inner = EntryBuilder::new();
     Message::new("orders", 0, "inner").push(&mut inner);
     let mut outer = Message::new("orders", 0, "");

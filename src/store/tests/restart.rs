@@ -1,4 +1,4 @@
-//! Restarts: from a checkpoint, from a damaged one, with index files missing or damaged.
+//! Tests of restarts with intact, damaged or missing checkpoints and index files.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -43,7 +43,8 @@ fn everything(node: &Node) -> Vec<Vec<bytes::Bytes>> {
         .to_vec()
 }
 
-/// Restarts the node and checks that nothing changed. Returns it, and up to where it was restored.
+/// Restarts the node and asserts that nothing changed. Returns the node and the position of the
+/// restored checkpoint.
 fn restart(node: Node) -> (Node, Option<u64>) {
     let (state, messages) = (node.state_bytes(), everything(&node));
     let node = node.restart();
@@ -70,7 +71,7 @@ fn a_restart_goes_on_from_the_last_segment_boundary() {
     assert_eq!(node.paths(".index").len(), boundaries.len());
     let (mut node, restored) = restart(node);
     assert_eq!(restored, boundaries.last().copied());
-    // Keys from before the restart are still known.
+    // The deduplication window survives the restart.
     let retry = Message::new("orders", 0, "message 30").key("message 30");
     assert_eq!(stored(node.send(&retry)).0, 10);
     assert!(stored(node.send(&retry)).2);
@@ -82,7 +83,7 @@ fn a_damaged_checkpoint_falls_back_to_an_older_one_then_to_the_beginning() {
     let boundaries = boundaries(&node);
     let mut node = node;
     for whole in (0..boundaries.len()).rev() {
-        // Replaying makes them again each time.
+        // Each replay writes the checkpoints again.
         for path in &node.paths(".ckpt")[whole..] {
             node.flip_bit(path, 50);
         }
@@ -240,7 +241,7 @@ fn a_full_disk_costs_checkpoints_and_nothing_else() {
     assert!(node.log.segments().len() > 3);
     assert_eq!(node.paths("").len(), 0);
     assert_eq!(node.read_all("orders", 0).len(), 60);
-    // When there is space again everything is written at the next boundary.
+    // Once there is space, all files are written at the next segment boundary.
     node.files.set_full(false);
     let before = node.log.segments().len();
     while node.log.segments().len() == before {

@@ -1,4 +1,5 @@
-//! Random entries: replicas agree, whatever their leaders, restarts and damages; and a plain model agrees with them.
+//! Property test: for random entries, leader changes, restarts and file damage, all replicas agree
+//! with each other and with a simple model.
 
 use std::collections::BTreeMap;
 
@@ -84,11 +85,11 @@ fn unit() -> impl Strategy<Value = Unit> {
     ]
 }
 
-/// What happens between two entries: restart, after some damage to the files.
+/// A restart between two entries, preceded by damage to the files.
 #[derive(Clone, Debug)]
 struct Restart {
     newest_checkpoint: bool,
-    /// Index files to remove or flip a byte of.
+    /// Index files to remove or corrupt.
     indexes: Vec<(prop::sample::Index, Option<prop::sample::Index>)>,
 }
 
@@ -105,7 +106,7 @@ fn restart() -> impl Strategy<Value = Restart> {
     })
 }
 
-/// An entry's units, and maybe a restart after it.
+/// The operations of one entry, optionally followed by a restart.
 type Step = (Vec<Unit>, Option<Restart>);
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -147,7 +148,7 @@ fn damage_and_restart(node: Node, restart: &Restart) -> Node {
     node.restart()
 }
 
-/// The bodies that each queue must hold, and how many it lost with deleted topics, kept in the plainest way.
+/// Reference model: the bodies in each queue, and the number of messages deleted with its topic.
 #[derive(Default)]
 struct Model(BTreeMap<(String, i32), (usize, Bodies)>);
 

@@ -1,4 +1,4 @@
-//! The tables in sled: what a node knows before it has replayed its log.
+//! Tests of the route cache, which serves routes before the log is replayed.
 
 use std::path::Path;
 
@@ -77,7 +77,8 @@ fn tables_that_cannot_be_opened_are_begun_anew() {
     std::fs::write(dir.path().join("tables"), b"not a directory").unwrap();
     let (tables, cached_routes) = RouteCache::open(dir.path());
     assert!(cached_routes.topics.is_empty());
-    // A file in the way cannot be removed as a directory: the node runs without tables.
+    // A regular file at the cache's path cannot be removed as a directory, so the node runs without
+    // a cache.
     assert!(tables.is_none());
     std::fs::remove_file(dir.path().join("tables")).unwrap();
 

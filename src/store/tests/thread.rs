@@ -1,4 +1,4 @@
-//! The store with the real files and the keeper's thread.
+//! Tests of the store with real files and the checkpointer thread.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ fn what_the_thread_has_written_is_found_by_the_next_start() {
     }
     let before = read(&store, 0);
     assert_eq!(before.1, 500);
-    // Ends when everything that waits is written.
+    // Dropping the machine waits until all queued files are written.
     drop(machine);
     assert_eq!(read(&store, 0), before, "now from index files");
     drop(store);

@@ -1,4 +1,4 @@
-//! Retention: what `Trim` forgets, what holds it back, and what a replica makes of the snapshot.
+//! Tests of `Trim`: what it deletes, what blocks it, and how a replica restores from the snapshot.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ fn node() -> Node {
     node
 }
 
-/// Their positions. A second passes with each.
+/// Sends `count` messages one second apart, and returns their positions.
 fn fill(node: &mut Node, count: usize) -> Vec<u64> {
     let send = |_| {
         node.now_ms += 1_000;
@@ -230,7 +230,7 @@ fn lag_and_age_count_only_messages_that_are_there() {
         (0..100).map(|n| stored(node.send(&Message::new("busy", 0, "m").at(1000 + n))).1),
     );
     assert_eq!(node.store.lag("g", "busy")[0].lag, 95);
-    // Offsets are left out here.
+    // The new epoch leaves a gap in the offsets.
     node.log.begin_segment();
     node.command(Command::BeginEpoch { epoch: 1 });
     fill(&mut node, 2);

@@ -1,4 +1,4 @@
-//! Timer messages, half messages and popped messages, through sealed segments and restarts.
+//! Tests of timer, half and popped messages across sealed segments and restarts.
 
 use super::world::{Message, Node, stored, topic};
 use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
@@ -35,7 +35,7 @@ fn restart_from_checkpoint(mut node: Node) -> Node {
 
 #[test]
 fn timers_are_due_in_the_order_of_their_times_wherever_they_lie() {
-    // A segment has more than a block of them.
+    // A segment holds more than one index block of timers.
     let mut node = node(300_000);
     let mut waiting = Vec::new();
     for offset in 0..4_000 {

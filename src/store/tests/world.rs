@@ -1,4 +1,4 @@
-//! A node over a log and files in memory that can be restarted and damaged, and messages for it.
+//! Test fixtures: a node with an in-memory log and files, and a message builder.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ pub const HOST: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 1), 109
 
 /// A node: its log, its files, and the store over them.
 pub struct Node {
-    /// The time that the next entries bear.
+    /// The timestamp of the next entries.
     pub now_ms: i64,
     pub log: FakeLog,
     pub files: Arc<FaultyFiles>,
@@ -139,7 +139,7 @@ impl Node {
             .unwrap()
     }
 
-    /// All records of a queue, read in many steps.
+    /// Reads all records of a queue, in several steps.
     pub fn read_all(&self, topic: &str, queue: i32) -> Vec<Bytes> {
         let mut all = Vec::new();
         let mut from = self
@@ -163,20 +163,20 @@ impl Node {
         }
     }
 
-    /// Everything the small state holds, as a checkpoint would.
+    /// Encodes the state as a checkpoint.
     pub fn state_bytes(&self) -> Vec<u8> {
         let state = self.store.shared.read();
         checkpoint::encode(&state).into()
     }
 }
 
-/// A send unit as a test says it.
+/// Describes one send operation.
 #[derive(Clone, Debug)]
 pub struct Message {
     pub topic: String,
     pub queue: i32,
     pub key: Option<String>,
-    /// The client that sent it.
+    /// The client's address.
     pub sender: SocketAddrV4,
     pub tag: Option<String>,
     /// `KEYS`.
@@ -184,7 +184,7 @@ pub struct Message {
     pub properties: Vec<u8>,
     pub body: Vec<u8>,
     pub store_ms: i64,
-    /// Records in the unit, all alike but for a number behind the body.
+    /// Number of records. They differ only in a number appended to the body.
     pub records: usize,
     pub deduplicate: bool,
     pub id: Option<SendId>,
@@ -223,7 +223,7 @@ impl Message {
         self
     }
 
-    /// Where a delayed message goes.
+    /// Sets the destination topic of a pending message.
     pub fn real_topic(self, topic: &str) -> Message {
         self.property("REAL_TOPIC", topic)
     }
@@ -248,7 +248,7 @@ impl Message {
         self
     }
 
-    /// The body of a record of the unit.
+    /// Returns the body of the record with the given index.
     pub fn body_of(&self, record: usize) -> Vec<u8> {
         let mut body = self.body.clone();
         if record > 0 {
@@ -316,7 +316,7 @@ pub fn topic(name: &str, queues: u32) -> TopicConfig {
     }
 }
 
-/// Places of a message that must have been stored.
+/// Returns the offset, position and duplicate flag of a send that must have been stored.
 pub fn stored(outcome: WriteOutcome) -> (i64, u64, bool) {
     match outcome {
         WriteOutcome::Stored {
