@@ -271,7 +271,7 @@ impl Proposer {
         }
         if queue.builder.is_empty() {
             let now_ms = (self.shared.now_ms)();
-            queue.builder.begins_at(now_ms);
+            queue.builder.set_timestamp(now_ms);
         }
         let before = queue.builder.len();
         let writes = queue.builder.units();
@@ -283,7 +283,7 @@ impl Proposer {
         );
         let bytes = queue.builder.len() - before;
         if bytes > ENCODED_WRITE_BYTES_MAX {
-            queue.builder.take_back(before);
+            queue.builder.remove_last(before);
             drop(queue);
             let (bytes, limit) = (bytes as u64, ENCODED_WRITE_BYTES_MAX as u64);
             return done(kept, Err(Refusal::TooLarge { bytes, limit }));

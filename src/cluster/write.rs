@@ -92,7 +92,7 @@ impl Change {
         match self {
             // Retention moves a pending message to free its segment, which must work on a full
             // disk.
-            Change::Delivery(.., copy) if names::is_waiting_topic(&copy.topic) => WriteKind::State,
+            Change::Delivery(.., copy) if names::is_pending_topic(&copy.topic) => WriteKind::State,
             Change::Messages(_) | Change::Delivery(..) => WriteKind::Messages,
             Change::Command(_) => WriteKind::State,
         }

@@ -46,6 +46,7 @@ pub struct Heartbeat {
     pub without_subscriptions: bool,
 }
 
+/// The way in which a consumer fetches messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConsumeType {
     /// A pull consumer.
@@ -57,6 +58,7 @@ pub enum ConsumeType {
     Pop,
 }
 
+/// The way in which a consumer group distributes messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum MessageModel {
@@ -67,6 +69,7 @@ pub enum MessageModel {
     Clustering,
 }
 
+/// One consumer group in a heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerData {
     /// Group name.
@@ -81,6 +84,7 @@ pub struct ConsumerData {
     pub subscriptions: Vec<Subscription>,
 }
 
+/// A consumer's subscription to one topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscription {
     /// Topic name.

@@ -26,7 +26,7 @@ pub enum Filter {
 
 /// A tag expression consists only of separators. The client gets `SUBSCRIPTION_PARSE_FAILED`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a tag expression of separators only")]
+#[error("the tag expression contains only separators")]
 pub struct TagFilterError;
 
 impl Filter {
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_and_nothing_match_every_message() {
+    fn a_star_and_an_empty_expression_match_every_message() {
         for expression in ["*", ""] {
             let filter = Filter::tags(expression).unwrap();
             assert!(filter.matches(code("A")) && filter.matches(0));

@@ -45,14 +45,19 @@ pub struct Frame {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The declared frame length exceeds [`FRAME_BYTES_MAX`].
-    #[error("frame of {0} bytes; allowed are {FRAME_BYTES_MAX}")]
+    #[error("a frame of {0} bytes exceeds the limit of {FRAME_BYTES_MAX}")]
     TooLong(u64),
     /// The declared frame length is too small for the header length field.
     #[error("frame of {0} bytes cannot hold a header")]
     TooShort(u64),
     /// The declared header length exceeds the frame.
     #[error("header of {header} bytes in a frame of {frame}")]
-    HeaderTooLong { header: usize, frame: usize },
+    HeaderTooLong {
+        /// Declared length of the header.
+        header: usize,
+        /// Declared length of the frame.
+        frame: usize,
+    },
     /// The serialization type is neither JSON nor ROCKETMQ.
     #[error("unknown header serialize type {0}")]
     SerializeType(u8),
@@ -61,7 +66,10 @@ pub enum FrameError {
     Header(String),
     /// The input of [`Frame::decode_whole`] is not exactly one frame.
     #[error("{found} bytes where one whole frame was expected")]
-    NotWhole { found: usize },
+    NotWhole {
+        /// Length of the input.
+        found: usize,
+    },
 }
 
 /// The decoded first eight bytes of a frame.
@@ -183,6 +191,7 @@ pub struct Reply {
     pub remark: Option<String>,
     /// The header's `extFields`.
     pub ext: SentExt,
+    /// The body, which may be empty.
     #[serde(with = "byte_string")]
     pub body: Bytes,
 }
@@ -300,7 +309,7 @@ pub fn encode_request(
         body_bytes: body.len(),
     };
     let written = head.write(out);
-    assert!(written, "header of a request of ours too long");
+    assert!(written, "the header of an outgoing request exceeds 16 MiB");
     out.extend_from_slice(body);
 }
 

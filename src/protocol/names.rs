@@ -86,12 +86,20 @@ const QUOTED_CHARS_MAX: usize = 512;
 pub enum NameError {
     /// The name is empty or only white space.
     #[error("The specified {kind} is blank.")]
-    Blank { kind: &'static str },
+    Blank {
+        /// `"topic"` or `"group"`.
+        kind: &'static str,
+    },
     #[error(
         "The specified {kind}: {name}, contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$"
     )]
     /// The name contains a character that is not allowed.
-    Characters { kind: &'static str, name: String },
+    Characters {
+        /// `"topic"` or `"group"`.
+        kind: &'static str,
+        /// The start of the name.
+        name: String,
+    },
     /// The name is too long.
     #[error("The specified {kind}: {name}, is longer than {kind} max length: {chars_max}")]
     TooLong {
@@ -176,7 +184,7 @@ pub fn is_dlq_topic(topic: &str) -> bool {
 }
 
 /// Returns whether `topic` holds pending messages: delayed, timer or half messages.
-pub fn is_waiting_topic(topic: &str) -> bool {
+pub fn is_pending_topic(topic: &str) -> bool {
     matches!(topic, SCHEDULE_TOPIC | TIMER_TOPIC | TRANSACTION_HALF_TOPIC)
 }
 
@@ -222,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_have_rocketmqs_words() {
+    fn name_errors_match_rocketmq() {
         assert_eq!(remark(""), "The specified topic is blank.");
         assert_eq!(remark(" \t"), "The specified topic is blank.");
         assert_eq!(
@@ -255,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_name_is_quoted_in_part() {
+    fn an_invalid_name_is_truncated_in_the_error() {
         let text = remark(&"ü".repeat(100_000));
         assert!(text.len() < 2000, "{}", text.len());
     }

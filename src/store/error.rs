@@ -21,9 +21,14 @@ pub enum StoreError {
     Log(#[from] quorumlog_raft::log::ReadError),
     /// The bytes in the log differ from the bytes that were written.
     #[error("the record at position {position} is damaged: {what}")]
-    Damaged { position: Position, what: String },
+    Damaged {
+        /// Log position of the record.
+        position: Position,
+        /// Description of the damage.
+        what: String,
+    },
     /// A lookup by key reached its limit of examined messages without a match.
-    #[error("too many messages share the hash of this key: ask for a shorter time")]
+    #[error("too many messages share the hash of this key: narrow the time range")]
     TooManyKeys,
 }
 

@@ -11,7 +11,7 @@ use super::persist::checkpoint;
 use super::persist::checkpointer::{Checkpointer, Job};
 use super::persist::shared::Shared;
 use super::state::State;
-use super::state::apply::{EntryContext, Grown};
+use super::state::apply::{EntryContext, GrownQueue};
 
 /// Applies committed entries to the store, in log order.
 ///
@@ -22,7 +22,7 @@ pub struct Machine {
     checkpointer: Checkpointer,
     pub(super) restored: Option<AppliedMark>,
     /// Queues that grew in the current entry. The field exists to reuse the allocation.
-    grown: Vec<Grown>,
+    grown: Vec<GrownQueue>,
 }
 
 impl Machine {
@@ -61,8 +61,8 @@ impl StateMachine for Machine {
             // Skipping the entry would make this replica differ from the replicas that can decode
             // it.
             Err(error) => panic!(
-                "committed entry {} at position {} cannot be applied by this program: {error}. \
-                 Its checksum is right: it was written by a newer version, or this is a bug",
+                "committed entry {} at position {} cannot be applied by this version: {error}. \
+                 The entry's checksum is valid, so a different version wrote it, or this is a bug",
                 entry.id, entry.payload_position
             ),
         };
@@ -73,10 +73,10 @@ impl StateMachine for Machine {
         let trimmed = (state.metadata.trimmed > trimmed).then_some(Job::Trimmed);
         drop(state);
         if let Some(job) = sealed.or(trimmed) {
-            self.checkpointer.hand_over(job);
+            self.checkpointer.submit(job);
         }
         if let Some(listener) = self.shared.arrivals.get() {
-            for Grown { topic, queue, end } in self.grown.drain(..) {
+            for GrownQueue { topic, queue, end } in self.grown.drain(..) {
                 listener.arrived(&topic, queue, end);
             }
         }
@@ -89,7 +89,7 @@ impl StateMachine for Machine {
         finish(&mut state, entry);
         drop(state);
         if let Some(job) = sealed {
-            self.checkpointer.hand_over(job);
+            self.checkpointer.submit(job);
         }
     }
 }
@@ -103,7 +103,7 @@ fn begin(state: &mut State, entry: &Committed) -> Option<Job> {
     }
     assert!(
         entry.segment >= state.segment,
-        "entry {} is in the segment at {}, but the one at {} has been begun",
+        "entry {} is in the segment at position {}, which precedes the active segment at {}",
         entry.id,
         entry.segment,
         state.segment

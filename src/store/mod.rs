@@ -52,9 +52,9 @@ pub use self::persist::files::replace_file;
 pub use self::read::handle::{ReadLimits, ReadOutcome, Store, Wait};
 pub use self::read::key_lookup::KeyQuery;
 pub use self::read::stats::QueueLag;
-pub use self::read::trim::WaitingQueue;
+pub use self::read::trim::PendingQueue;
+pub use self::state::pending::Half;
 pub use self::state::sessions::OPEN_NUMBERS_MAX;
-pub use self::state::waiting::Half;
 pub use arriving::MessageArrivingListener;
 pub use error::StoreError;
 pub use machine::Machine;
@@ -99,11 +99,11 @@ impl Store {
         let checkpoints = dir.join("checkpoint");
         let mut state = persist::restore::restore(&*env.files, &*log, &checkpoints)
             .map_err(StoreError::io(&dir))?;
-        let (tables, cached_routes) = match env.writer {
+        let (route_cache, cached_routes) = match env.writer {
             WriterMode::Thread => RouteCache::open(&dir),
             WriterMode::Task => (None, CachedRoutes::default()),
         };
-        if tables.is_some() && state.mark.is_some() {
+        if route_cache.is_some() && state.mark.is_some() {
             state.changes = state::changes::Changes::all();
         }
         let shared = Arc::new(Shared::new(
@@ -113,7 +113,7 @@ impl Store {
             checkpoints,
             cached_routes,
         ));
-        let checkpointer = Checkpointer::start(shared.clone(), tables, env.writer)
+        let checkpointer = Checkpointer::start(shared.clone(), route_cache, env.writer)
             .map_err(StoreError::io(&dir))?;
         let machine = Machine::new(shared.clone(), checkpointer);
         Ok((Store { shared }, machine))
@@ -126,12 +126,12 @@ impl Store {
     /// Panics if a listener is already set.
     pub fn set_arriving_listener(&self, listener: Arc<dyn MessageArrivingListener>) {
         let first = self.shared.arrivals.set(listener).is_ok();
-        assert!(first, "a second listener for arrivals");
+        assert!(first, "the listener for new messages is already set");
     }
 
     /// Fault injection: applies a command on this node only, without the log.
     #[cfg(feature = "sabotage")]
-    pub(crate) fn keep_here(&self, command: Command) {
+    pub(crate) fn apply_locally(&self, command: Command) {
         let mut state = self.shared.write();
         state.command(command);
     }

@@ -17,7 +17,7 @@ use crate::cluster::request::Request;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::message::Record;
-use crate::protocol::names::is_waiting_topic;
+use crate::protocol::names::is_pending_topic;
 use crate::protocol::request::QueryMessage;
 use crate::store::{KeyKind, KeyQuery, ReadLimits, Store, StoreError};
 
@@ -163,7 +163,7 @@ async fn look_up(
 /// no consumer group appears to have consumed the message.
 fn with_destination_topic(message: Bytes) -> Bytes {
     let record = Record::stored(&message);
-    if is_waiting_topic(record.topic()) {
+    if is_pending_topic(record.topic()) {
         record.in_real_topic(i64::MAX, record.properties().0)
     } else {
         message

@@ -152,7 +152,7 @@ fn commit(node: &Node, args: &CommitOffsetRequest) -> Result<Prepared, Refusal> 
     // Fault injection: breaks the invariant that a committed offset survives a node failure.
     #[cfg(feature = "sabotage")]
     if sabotage::on(Sabotage::OffsetLocal) {
-        node.store.keep_here(key.command(offset));
+        node.store.apply_locally(key.command(offset));
         return Ok(ClientResponse::Done.into());
     }
     // The Go client commits -1 for queues that it never consumed.

@@ -54,7 +54,7 @@ struct Target<'a> {
 /// Adds a command that creates the system topic for delayed, timer or half messages if `messages`
 /// needs that topic and it is missing.
 pub fn ensure_pending_topic(node: &Node, messages: &Messages, ensure: &mut Vec<Command>) {
-    if names::is_waiting_topic(&messages.topic) && node.store.topic(&messages.topic).is_none() {
+    if names::is_pending_topic(&messages.topic) && node.store.topic(&messages.topic).is_none() {
         ensure.push(Command::EnsureTopic(match messages.topic.as_str() {
             names::SCHEDULE_TOPIC => delay_topic(&node.config),
             topic => TopicConfig::plain(topic, 1, PERM_READ_WRITE),
@@ -331,7 +331,7 @@ fn finish(node: &Node, _: &Request, write: &Write, outcome: WriteOutcome) -> Out
         } => {
             // A deduplicated retry reports the queue of the stored copy. A pending message reports
             // its target queue, because its queue in the system topic is internal.
-            let queue = if names::is_waiting_topic(&messages.topic) {
+            let queue = if names::is_pending_topic(&messages.topic) {
                 messages.queue
             } else {
                 queue

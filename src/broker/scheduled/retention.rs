@@ -181,7 +181,7 @@ enum Moved {
 async fn move_waiting(node: &Node, before: Position, log_bytes: u64) -> Result<Moved, Refusal> {
     loop {
         let (mut moves, host) = (Vec::new(), node.address());
-        for waiting in node.store.waiting_queues(PIPELINE.messages_max) {
+        for waiting in node.store.pending_queues(PIPELINE.messages_max) {
             let read = node.blocking(move |store| {
                 store.messages_at_offsets(
                     waiting.topic,

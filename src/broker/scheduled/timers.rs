@@ -49,7 +49,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 /// Delivers one batch of due timer messages. Returns `true` if more messages may be due.
 async fn deliver_due(node: &Node) -> Result<bool, Refusal> {
-    if node.store.waiting_timers() == 0 {
+    if node.store.pending_timers() == 0 {
         return Ok(false);
     }
     // A follower also scans, to advance its cursor. Otherwise, on becoming the leader, it would
@@ -104,7 +104,7 @@ async fn recall(node: &Node, request: &RecallRequest) -> Result<Prepared, Refusa
         return Err(failed(Cause::TopicNotFound, &why));
     }
     let handle = handle_of(request)?;
-    let waited = node.store.is_waiting(PendingMessage::Timer(handle.offset));
+    let waited = node.store.is_pending(PendingMessage::Timer(handle.offset));
     let offset = if waited {
         handle.offset
     } else {

@@ -82,7 +82,7 @@ fn add_node_keys(node: &Node, table: &mut BTreeMap<String, String>) {
     let nodes = node.store.nodes().into_iter();
     let nodes = nodes.map(|node| format!("{}={}", NodeName(node.node), node.address));
     put("raftAddresses", nodes.collect::<Vec<_>>().join(";"));
-    put("timerCongestNum", node.store.waiting_timers().to_string());
+    put("timerCongestNum", node.store.pending_timers().to_string());
     put(
         "openTransactions",
         node.store.open_transactions("").1.to_string(),

@@ -8,7 +8,7 @@ use chrono::{DateTime, SecondsFormat};
 use crate::cli::client::{self, ServerArgs};
 use quorumlog::client::{ClientError, Connection, StoredMessage, resolves_to};
 use quorumlog::protocol::message::{Record, parse_offset_message_id, property};
-use quorumlog::protocol::names::is_waiting_topic;
+use quorumlog::protocol::names::is_pending_topic;
 
 #[derive(clap::Args, Debug)]
 #[command(
@@ -122,7 +122,7 @@ async fn current_location(
     message: StoredMessage,
 ) -> Result<Vec<StoredMessage>, ClientError> {
     let record = message.record();
-    if !is_waiting_topic(record.topic()) {
+    if !is_pending_topic(record.topic()) {
         return Ok(vec![message]);
     }
     let id = record.properties().hot().unique_key.unwrap_or_default();
@@ -140,7 +140,7 @@ fn describe(message: &Record<'_>) -> String {
         |time| time.to_rfc3339_opts(SecondsFormat::Millis, true),
     );
     let id = properties.value(property::UNIQ_KEY).unwrap_or("none");
-    if is_waiting_topic(topic) {
+    if is_pending_topic(topic) {
         return format!(
             "stored at {time}, then recalled, rolled back or discarded: position {position}, unique id {id}"
         );

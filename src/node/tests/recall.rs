@@ -70,10 +70,10 @@ async fn a_recall_of_a_message_moved_by_retention_is_busy_and_succeeds_on_retry(
     busy.shutdown_background();
     let is_busy = |refusal: &_| matches!(refusal, Some(Refusal::Busy(_)));
     assert!(refusals.iter().all(is_busy), "{refusals:?}");
-    assert_eq!(node.store.waiting_timers(), 1);
+    assert_eq!(node.store.pending_timers(), 1);
 
     let again = client.call(RECALL, &fields, "").await;
     assert_eq!(again.header.code, 0, "{:?}", again.header.remark);
-    assert_eq!(node.store.waiting_timers(), 0);
+    assert_eq!(node.store.pending_timers(), 0);
     node.cluster.group.shutdown().await;
 }

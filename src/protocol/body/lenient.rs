@@ -42,7 +42,7 @@ impl Scalar {
 
     /// Returns the ordinal of an enum value that is given by name or by ordinal, if it is in
     /// `names`.
-    pub(super) fn into_place(self, names: &[&str]) -> Option<usize> {
+    pub(super) fn into_ordinal(self, names: &[&str]) -> Option<usize> {
         let place = match self {
             Scalar::Null => None,
             Scalar::Number(number) => usize::try_from(number).ok(),
@@ -72,7 +72,7 @@ impl Visitor<'_> for ScalarVisitor {
     type Value = Scalar;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text or a number")
+        f.write_str("a string or a number")
     }
 
     fn visit_unit<E: Error>(self) -> Result<Scalar, E> {

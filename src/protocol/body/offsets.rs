@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_is_read_only_when_it_is_whole() {
+    fn a_truncated_offset_table_is_rejected() {
         let table = r#"{{"brokerName":"b}","queueId":0,"topic":"t"}:5,{"brokerName":"b","queueId":1,"topic":"t"}:-1}"#;
         let body = format!(r#"{{"consumerTable":{{}},"messageQueueTable":{table}}}"#);
         assert_eq!(read_table(body.as_bytes()).as_deref(), Some(table));

@@ -124,7 +124,9 @@ pub fn json<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, B
     let error = |why: String| BodyError { what, why };
     if body.len() > JSON_BYTES_MAX {
         let len = body.len();
-        return Err(error(format!("{len} bytes; allowed are {JSON_BYTES_MAX}")));
+        return Err(error(format!(
+            "{len} bytes exceed the limit of {JSON_BYTES_MAX}"
+        )));
     }
     // A derived deserializer would accept a list in place of an object.
     if body.trim_ascii_start().first() == Some(&b'[') {
@@ -237,18 +239,18 @@ impl WireConsumer {
         let subscriptions = self.subscription_data_set.0.into_iter();
         Ok(ConsumerData {
             group: self.group_name.into_text(),
-            consume_type: match self.consume_type.into_place(&CONSUME_TYPES) {
+            consume_type: match self.consume_type.into_ordinal(&CONSUME_TYPES) {
                 Some(0) => ConsumeType::Actively,
                 Some(2) => ConsumeType::Pop,
                 _ => ConsumeType::Passively,
             },
-            message_model: match self.message_model.into_place(&MESSAGE_MODELS) {
+            message_model: match self.message_model.into_ordinal(&MESSAGE_MODELS) {
                 Some(0) => MessageModel::Broadcasting,
                 _ => MessageModel::Clustering,
             },
             consume_from_where: self
                 .consume_from_where
-                .into_place(&CONSUME_FROM)
+                .into_ordinal(&CONSUME_FROM)
                 .unwrap_or(0) as i32,
             subscriptions: subscriptions
                 .map(WireSubscription::checked)

@@ -35,7 +35,7 @@ fn a_java_heartbeat_is_read() {
 }
 
 #[test]
-fn a_cpp_heartbeat_with_numbers_for_enums_and_texts_for_numbers_is_read() {
+fn a_cpp_heartbeat_with_numeric_enums_and_quoted_numbers_is_parsed() {
     let body = br#"{"clientID":"903-127.0.0.1@DEFAULT","consumerDataSet":[{"consumeFromWhere":4,"consumeType":0,"groupName":"CG","messageModel":0,"subscriptionDataSet":[{"subString":"*","subVersion":"1795980212541","topic":"%RETRY%CG"},{"codeSet":[0],"subString":"A","subVersion":"1795980212541","tagsSet":["A"],"topic":"T1"}]}],"producerDataSet":[{"groupName":"PG"}]}
 "#;
     let heartbeat = Heartbeat::parse(body).unwrap();
@@ -70,7 +70,7 @@ fn absent_and_null_members_of_a_heartbeat_are_empty() {
 }
 
 #[test]
-fn what_is_no_heartbeat_is_an_error_that_says_where() {
+fn a_malformed_heartbeat_fails_with_its_location() {
     for body in [
         &b""[..],
         b"no json",
@@ -139,7 +139,7 @@ fn text(body: Vec<u8>) -> String {
 }
 
 #[test]
-fn a_route_is_rocketmqs_in_its_standard_form() {
+fn a_route_matches_rocketmqs_standard_json() {
     let addresses = [(0, "10.0.0.1:10911"), (1, "10.0.0.2:10911")];
     assert_eq!(
         text(topic_route(&[broker("broker-a", &addresses)])),
@@ -155,7 +155,7 @@ fn routes_do_not_depend_on_the_order_of_brokers() {
 }
 
 #[test]
-fn lists_and_tables_are_rocketmqs() {
+fn lists_and_tables_match_rocketmq() {
     let queue = MessageQueue {
         broker_name: "b".into(),
         queue_id: 0,
@@ -188,7 +188,7 @@ fn lists_and_tables_are_rocketmqs() {
 }
 
 #[test]
-fn a_body_that_is_refused_names_its_field() {
+fn a_body_error_names_the_field() {
     use crate::protocol::pop::{BatchAcks, QueryAssignment, SetRequestMode};
     let refused = [
         (

@@ -140,7 +140,7 @@ struct Table<'a> {
 ///
 /// Panics if `body` contains a map whose keys are neither strings nor numbers.
 pub fn json(body: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(body).expect("texts, numbers and maps with such keys can be written")
+    serde_json::to_vec(body).expect("all map keys are strings or numbers")
 }
 
 /// Returns the response body of `LOCK_BATCH_MQ`.

@@ -24,7 +24,7 @@ fn decoded(mut bytes: BytesMut) -> Frame {
 }
 
 #[test]
-fn both_header_forms_of_rocketmq_say_the_same() {
+fn json_and_binary_headers_decode_alike() {
     for (serialize_type, header) in [(0, JSON.as_bytes()), (1, BINARY)] {
         let frame = decoded(framed(serialize_type, header, b"x"));
         assert_eq!(frame.header.code, 105);
@@ -40,7 +40,7 @@ fn both_header_forms_of_rocketmq_say_the_same() {
 }
 
 #[test]
-fn a_reply_is_rocketmqs_with_our_version_and_ext_fields() {
+fn a_reply_matches_rocketmq_except_for_version_and_ext_fields() {
     let mut out = BytesMut::new();
     Reply::new(0)
         .answering(7)
@@ -51,7 +51,7 @@ fn a_reply_is_rocketmqs_with_our_version_and_ext_fields() {
 }
 
 #[test]
-fn every_ext_field_of_a_reply_is_a_text() {
+fn every_ext_field_of_a_reply_is_a_string() {
     let mut out = BytesMut::new();
     Reply::new(19)
         .answering(-1)
@@ -76,7 +76,7 @@ fn the_head_of_a_reply_counts_the_body_that_follows_it() {
 }
 
 #[test]
-fn a_long_remark_is_cut_between_characters() {
+fn a_long_remark_is_truncated_at_a_character_boundary() {
     let mut out = BytesMut::new();
     let remark = format!("a{}", "ü".repeat(5000));
     Reply::new(1)
@@ -144,7 +144,7 @@ fn other_protocols_are_refused_at_once() {
 }
 
 #[test]
-fn nothing_is_reserved_for_an_announced_length() {
+fn a_declared_length_allocates_nothing() {
     let mut buffer = BytesMut::with_capacity(64);
     buffer.put_u32(FRAME_BYTES_MAX as u32 - 4);
     buffer.put_u32(1 << 20);
@@ -162,7 +162,7 @@ fn the_longest_frame_is_accepted() {
 }
 
 #[test]
-fn a_whole_frame_has_no_bytes_behind_it_and_lacks_none() {
+fn decode_whole_rejects_trailing_and_missing_bytes() {
     let frame = framed(0, JSON.as_bytes(), b"x").freeze();
     assert!(Frame::decode_whole(frame.clone()).is_ok());
     let cut = frame.slice(..frame.len() - 1);
@@ -230,7 +230,7 @@ fn decode_in_pieces(stream: &[u8], sizes: &[usize]) -> Result<Vec<Frame>, FrameE
 
 proptest! {
     #[test]
-    fn what_is_written_is_read_back((reply, body) in any_frames()) {
+    fn frames_round_trip((reply, body) in any_frames()) {
         let mut out = BytesMut::new();
         reply.encode(&mut out);
         encode_request(reply.code, reply.opaque, 2, &reply.ext, &body, &mut out);
@@ -286,7 +286,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_frame_waits_for_its_rest((reply, _) in any_frames(), cut in any::<prop::sample::Index>()) {
+    fn a_partial_frame_needs_more_bytes((reply, _) in any_frames(), cut in any::<prop::sample::Index>()) {
         let mut out = BytesMut::new();
         reply.encode(&mut out);
         out.truncate(cut.index(out.len()));
@@ -296,7 +296,7 @@ proptest! {
     }
 
     #[test]
-    fn noise_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..300), length in 0u8..200) {
+    fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), length in 0u8..200) {
         // Use a valid prefix, so that decoding gets past the length.
         let mut stream = vec![0, 0, 0, length, bytes.first().copied().unwrap_or(0) & 1, 0, 0];
         stream.extend(&bytes);

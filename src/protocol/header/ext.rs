@@ -208,7 +208,7 @@ impl Ext {
         match span {
             Span::Source { start, end } => {
                 std::str::from_utf8(&self.source[start as usize..end as usize])
-                    .expect("spans into the buffer are checked when they are made")
+                    .expect("spans are validated as UTF-8 when they are created")
             }
             Span::Owned { start, end } => &self.owned[start as usize..end as usize],
         }
@@ -231,13 +231,13 @@ impl<'a> FieldValue<'a> {
         plain_number(self.ext.bytes_of(self.span))
             .and_then(|number| i32::try_from(number).ok())
             .or_else(|| self.text().parse().ok())
-            .ok_or_else(|| FieldError::unreadable(field, "number of 32 bits", self.text()))
+            .ok_or_else(|| FieldError::unreadable(field, "32-bit integer", self.text()))
     }
 
     pub(crate) fn i64(self, field: &'static str) -> Result<i64, FieldError> {
         plain_number(self.ext.bytes_of(self.span))
             .or_else(|| self.text().parse().ok())
-            .ok_or_else(|| FieldError::unreadable(field, "number of 64 bits", self.text()))
+            .ok_or_else(|| FieldError::unreadable(field, "64-bit integer", self.text()))
     }
 
     pub(crate) fn bool(self, field: &'static str) -> Result<bool, FieldError> {

@@ -96,7 +96,7 @@ impl<'a> Reader<'a> {
         plain_number(&self.source[token.start..token.end])
             .and_then(|number| i32::try_from(number).ok())
             .or_else(|| self.str_of(token).trim().parse().ok())
-            .ok_or_else(|| self.scanner.error("a number of 32 bits before here"))
+            .ok_or_else(|| self.scanner.error("a 32-bit integer before this byte"))
     }
 
     fn language(&mut self) -> Result<u8, ScanError> {
@@ -131,7 +131,9 @@ impl<'a> Reader<'a> {
         if !self.scanner.take(b'{') {
             return match self.scanner.value()? {
                 Value::Null => Ok(()),
-                _ => Err(self.scanner.error("an object of ext fields before here")),
+                _ => Err(self
+                    .scanner
+                    .error("an object of ext fields before this byte")),
             };
         }
         self.header.ext = Ext::within(self.source.clone());
@@ -171,7 +173,7 @@ impl<'a> Reader<'a> {
         } else {
             Err(self
                 .scanner
-                .error("a string without broken escapes before here"))
+                .error("a string with valid escapes before this byte"))
         }
     }
 
@@ -186,7 +188,7 @@ impl<'a> Reader<'a> {
         } else {
             Err(self
                 .scanner
-                .error("a string without broken escapes before here"))
+                .error("a string with valid escapes before this byte"))
         }
     }
 }

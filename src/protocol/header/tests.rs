@@ -59,7 +59,7 @@ fn missing_and_null_members_are_zero_or_absent() {
 }
 
 #[test]
-fn numbers_may_be_texts_and_languages_numbers() {
+fn quoted_numbers_and_numeric_languages_are_accepted() {
     let header =
         read(r#"{"code":"310","opaque":"-7","flag":2,"version":"513","language":9}"#).unwrap();
     assert_eq!((header.code, header.opaque, header.flag), (310, -7, 2));
@@ -87,7 +87,7 @@ fn the_last_of_two_equal_names_wins() {
 }
 
 #[test]
-fn unknown_members_are_skipped_with_all_that_is_in_them() {
+fn unknown_nested_members_are_skipped() {
     let header = read(
         r#"{"x":[1,{"y":[]},"]}\"",null,true,-1.5e+3,{}],"cod\u0065":5,"z":{"a":{"b":[[[]]]},"c":""}}"#,
     )
@@ -96,7 +96,7 @@ fn unknown_members_are_skipped_with_all_that_is_in_them() {
 }
 
 #[test]
-fn values_that_are_no_scalars_are_kept_as_their_text() {
+fn non_scalar_values_are_kept_as_literal_text() {
     let header = read(r#"{"extFields":{"a":{"b":[1, 2]},"c":[ ],"d":-1.50,"e":null}}"#).unwrap();
     let fields: Vec<_> = header.ext.iter().collect();
     assert_eq!(
@@ -106,7 +106,7 @@ fn values_that_are_no_scalars_are_kept_as_their_text() {
 }
 
 #[test]
-fn escapes_stand_for_what_json_says() {
+fn json_escapes_are_decoded() {
     let header = read(
         r#"{"remark":"\"\\\/\b\f\n\r\t\u0041\u00e9\ud83d\ude00","extFields":{"k\u0001":"TAGS\u0001A\u0002"}}"#,
     )
@@ -117,7 +117,7 @@ fn escapes_stand_for_what_json_says() {
 }
 
 #[test]
-fn a_surrogate_alone_is_replaced() {
+fn an_unpaired_surrogate_is_replaced() {
     for (escaped, wanted) in [
         (r"\ud83d", "\u{fffd}"),
         (r"a\ude00b", "a\u{fffd}b"),
@@ -132,7 +132,7 @@ fn a_surrogate_alone_is_replaced() {
 }
 
 #[test]
-fn what_is_not_utf8_is_replaced() {
+fn invalid_utf8_is_replaced() {
     let header = read_bytes(b"{\"remark\":\"a\xffb\",\"extFields\":{\"k\":\"\xc3\"}}").unwrap();
     assert_eq!(header.remark.unwrap().as_str(), "a\u{fffd}b");
     assert_eq!(header.ext.text("k"), Some("\u{fffd}"));
@@ -283,7 +283,7 @@ fn a_binary_header_is_read() {
 }
 
 #[test]
-fn a_binary_header_cut_anywhere_is_an_error() {
+fn a_truncated_binary_header_is_an_error() {
     let bytes = binary(b"remark", &[(b"name", b"value")]);
     for end in 0..bytes.len() {
         assert!(read_binary(bytes[..end].to_vec().into()).is_err(), "{end}");
@@ -367,7 +367,7 @@ fn serde_accepts(bytes: &[u8]) -> bool {
 
 proptest! {
     #[test]
-    fn the_scanner_reads_what_serde_json_reads(header in any_header(), pretty: bool) {
+    fn the_scanner_agrees_with_serde_json(header in any_header(), pretty: bool) {
         let text = if pretty {
             serde_json::to_string_pretty(&header)
         } else {
@@ -393,7 +393,7 @@ proptest! {
     }
 
     #[test]
-    fn a_changed_header_is_read_where_serde_json_reads_it(
+    fn a_mutated_header_is_accepted_if_serde_json_accepts_it(
         header in any_header(),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
         end in any::<prop::sample::Index>(),
@@ -414,7 +414,7 @@ proptest! {
     }
 
     #[test]
-    fn written_strings_are_what_serde_json_reads(text: String) {
+    fn serde_json_decodes_the_encoded_strings(text: String) {
         let mut out = bytes::BytesMut::new();
         write_string(&mut out, &text);
         let read: String = serde_json::from_slice(&out).unwrap();
@@ -422,7 +422,7 @@ proptest! {
     }
 
     #[test]
-    fn noise_is_no_header_and_no_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn random_header_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = read_json(Bytes::from(bytes.clone()));
         if let Ok(header) = read_binary(Bytes::from(bytes)) {
             prop_assert_eq!(header.ext.iter().count(), header.ext.len());

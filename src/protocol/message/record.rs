@@ -8,7 +8,7 @@ use super::properties::Properties;
 use super::{
     PROPERTIES_BYTES_MAX, SYS_FLAG_BORN_HOST_V6, SYS_FLAG_STORE_HOST_V6, TOPIC_BYTES_MAX, property,
 };
-use crate::protocol::names::is_waiting_topic;
+use crate::protocol::names::is_pending_topic;
 
 /// Magic of a record with a one-byte topic length.
 const MAGIC_V1: u32 = 0xDAA3_20A7;
@@ -69,7 +69,7 @@ pub struct NewRecord<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// The input ends at the given byte offset, inside a record.
-    #[error("record cut short at byte {0}")]
+    #[error("the record is truncated at byte {0}")]
     Short(usize),
     /// The magic number is unknown.
     #[error("bad magic {0:#010x}")]
@@ -221,7 +221,7 @@ impl<'a> Record<'a> {
     ///
     /// Panics if `message` is not a valid record.
     pub fn stored(message: &'a [u8]) -> Record<'a> {
-        Record::parse(message).expect("a message that was read is a record")
+        Record::parse(message).expect("the store returns only valid records")
     }
 
     /// Returns the length of the record in bytes.
@@ -323,7 +323,7 @@ impl<'a> Record<'a> {
     /// Returns the destination topic of a pending message, and [`Record::topic`] for other
     /// messages.
     pub fn real_topic(&self) -> &'a str {
-        if is_waiting_topic(self.topic) {
+        if is_pending_topic(self.topic) {
             self.properties()
                 .value(property::REAL_TOPIC)
                 .unwrap_or_default()

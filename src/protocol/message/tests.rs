@@ -56,7 +56,7 @@ fn encoded(record: &NewRecord<'_>) -> Vec<u8> {
 }
 
 #[test]
-fn a_record_filled_in_is_the_one_that_rocketmq_writes() {
+fn a_filled_in_record_matches_rocketmq() {
     let mut bytes = encoded(&sample());
     fill_in(&mut bytes, 5, 1000, host("10.0.0.1:10911"));
     assert_eq!(bytes, hex(RECORD));
@@ -82,7 +82,7 @@ fn every_field_of_rocketmqs_record_is_read() {
 }
 
 #[test]
-fn ids_are_the_ones_that_rocketmq_prints() {
+fn message_ids_match_rocketmq() {
     let id = offset_message_id(host("10.0.0.1:10911"), 1000);
     assert_eq!(id, "0A00000100002A9F00000000000003E8");
     assert_eq!(
@@ -119,7 +119,7 @@ fn ipv6_flags_of_a_client_do_not_reach_the_record() {
 }
 
 #[test]
-fn a_topic_above_127_bytes_takes_the_second_layout() {
+fn a_topic_above_127_bytes_uses_the_v2_format() {
     for (len, magic) in [
         (127, 0xDAA3_20A7u32),
         (128, 0xDAA3_20AB),
@@ -149,7 +149,7 @@ fn properties_above_the_limit_are_not_written() {
 }
 
 #[test]
-fn a_damaged_record_is_refused_by_the_field_that_is_wrong() {
+fn a_record_error_names_the_invalid_field() {
     let good = hex(RECORD);
     let with = |at: usize, bytes: &[u8]| {
         let mut record = good.clone();
@@ -187,7 +187,7 @@ fn a_damaged_record_is_refused_by_the_field_that_is_wrong() {
 }
 
 #[test]
-fn records_stop_at_the_first_that_is_none() {
+fn decoding_stops_at_the_first_invalid_record() {
     let mut bytes = [hex(RECORD), hex(RECORD)].concat();
     let body = Bytes::from(bytes.clone());
     assert_eq!(records(&body).into_iter().flatten().count(), 2);
@@ -226,7 +226,7 @@ fn odd_properties_are_read_as_rocketmq_does() {
 }
 
 #[test]
-fn a_property_is_appended_behind_a_text_without_its_last_separator() {
+fn appending_a_property_adds_a_missing_separator() {
     let mut text = b"A\x01b".to_vec();
     push_property(&mut text, "B", "c\u{1}\u{2}d");
     push_property(&mut text, "C", "e");
@@ -250,7 +250,7 @@ fn tags_codes_are_javas_hash_codes() {
 }
 
 #[test]
-fn a_batch_body_has_at_least_one_message_and_no_cut_one() {
+fn an_empty_or_truncated_batch_is_rejected() {
     assert_eq!(split_batch(&[]), Err(RecordError::Short(0)));
     let mut body = Vec::new();
     let item = BatchItem {
@@ -276,7 +276,7 @@ fn a_batch_body_has_at_least_one_message_and_no_cut_one() {
 }
 
 #[test]
-fn what_is_no_offset_id_is_told_apart() {
+fn invalid_offset_ids_are_rejected() {
     for id in [
         "",
         "0A00000100002A9F00000000000003E",
@@ -338,7 +338,7 @@ fn any_word() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn a_record_is_read_as_it_was_written(
+    fn records_round_trip(
         topic in "[%|a-zA-Z0-9_-]{1,255}",
         numbers in any::<[i32; 4]>(),
         times in any::<[i64; 4]>(),
@@ -387,7 +387,7 @@ proptest! {
     }
 
     #[test]
-    fn a_changed_or_cut_record_never_panics(
+    fn a_mutated_or_truncated_record_never_panics(
         body in prop::collection::vec(any::<u8>(), 0..50),
         at in any::<prop::sample::Index>(),
         byte: u8,
@@ -407,7 +407,7 @@ proptest! {
     }
 
     #[test]
-    fn noise_is_split_without_a_panic(noise in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn splitting_random_bytes_never_panics(noise in prop::collection::vec(any::<u8>(), 0..200)) {
         // Use small lengths, so that decoding gets past the first length.
         let small: Vec<u8> = noise.iter().map(|byte| byte % 3).collect();
         for bytes in [&noise, &small] {
@@ -425,7 +425,7 @@ proptest! {
     }
 
     #[test]
-    fn a_batch_is_split_into_what_it_was_made_of(
+    fn batches_round_trip(
         items in prop::collection::vec(
             (any::<i32>(), prop::collection::vec(any::<u8>(), 0..50), prop::collection::vec(any::<u8>(), 0..50)),
             1..10,
@@ -459,7 +459,7 @@ proptest! {
     }
 
     #[test]
-    fn hot_properties_are_the_ones_that_a_search_finds(
+    fn hot_properties_match_individual_lookups(
         pairs in prop::collection::vec(
             (prop::sample::select(vec!["TAGS", "UNIQ_KEY", "DELAY", "KEYS"]), "[a-c]{0,2}"),
             0..8,
@@ -489,7 +489,7 @@ proptest! {
     }
 
     #[test]
-    fn an_offset_id_leads_back_to_its_place(ip: u32, port: u16, position in 0..=i64::MAX as u64) {
+    fn offset_ids_round_trip(ip: u32, port: u16, position in 0..=i64::MAX as u64) {
         let host = SocketAddrV4::new(ip.into(), port);
         let id = offset_message_id(host, position);
         prop_assert_eq!(parse_offset_message_id(&id), Some((host, position)));

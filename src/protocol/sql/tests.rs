@@ -10,7 +10,7 @@ fn matches(text: &str) -> bool {
 }
 
 #[test]
-fn an_expression_is_true_false_or_neither() {
+fn an_expression_is_true_false_or_unknown() {
     let true_ones = "a = 5; a = '5'; a <> 6; a>=5; a <= 5L; 4 < a; a > (-1); a < b; f > 1.; f = .15e1; big > 4000000000; \
         s = 'it''s'; t = TRUE; s = false; a between 5 AND 6; a NOT BETWEEN 6 AND b; TAGS in ('B', 'A'); a NOT IN ('6'); \
         x IS NULL; a IS NOT NULL; s CONTAINS 't'; s STARTSWITH 'it'; s NOT ENDSWITH 'it'; x = 1 OR a = 5; x = y; \
@@ -35,7 +35,7 @@ fn an_expression_is_true_false_or_neither() {
 }
 
 #[test]
-fn a_refusal_says_what_was_expected() {
+fn a_syntax_error_lists_the_expected_tokens() {
     for (text, words) in [
         ("", "a property"),
         ("a >", "column 4"),
@@ -59,7 +59,7 @@ fn a_refusal_says_what_was_expected() {
 }
 
 #[test]
-fn the_largest_expressions_are_taken() {
+fn expressions_at_the_limits_are_accepted() {
     assert!(matches(&format!(
         "{}a=5{}",
         "(b=7 AND ".repeat(64),

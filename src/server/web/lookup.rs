@@ -78,7 +78,7 @@ fn all_copies(node: &Node, message: Bytes) -> Result<Vec<Bytes>, StoreError> {
 
 fn describe(node: &Node, record: &Record<'_>) -> Value {
     let held = PendingMessage::of(record).map(|waiting| match waiting {
-        _ if !node.store.is_waiting(waiting) => "recalled, rolled back or discarded",
+        _ if !node.store.is_pending(waiting) => "recalled, rolled back or discarded",
         PendingMessage::Half(_) => "waiting for its transaction to commit",
         _ => "waiting for its delivery time",
     });

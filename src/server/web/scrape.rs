@@ -371,7 +371,7 @@ fn waiting(out: &mut Series, node: &Node) {
     out.put(
         "rocketmq_timing_messages",
         &in_storage(OTHER),
-        store.waiting_timers() as f64,
+        store.pending_timers() as f64,
     );
     if let Ok((due, late_ms)) = store.overdue_timers(now_ms) {
         out.put("rocketmq_timer_dequeue_lag", STORAGE, due as f64);

@@ -15,7 +15,7 @@ const VERSION: u8 = 2;
 pub(crate) enum CodecError {
     #[error("no version byte")]
     Empty,
-    #[error("encoding version {found} is not known (this program knows {VERSION})")]
+    #[error("unsupported encoding version {found} (expected {VERSION})")]
     Version { found: u8 },
     #[error("not a valid value: {0}")]
     Value(String),

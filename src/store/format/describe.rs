@@ -3,7 +3,7 @@
 use super::command::Command;
 use super::entry::RECORD_PREFIX_BYTES;
 use super::pending::PendingMessage;
-use super::unit::{EntryOp, EntryOpError, EntryOps, Placed};
+use super::unit::{EntryOp, EntryOpError, EntryOps, PlacedRecord};
 use crate::protocol::message::Record;
 
 /// One decoded operation of an entry payload.
@@ -14,7 +14,7 @@ pub enum Described<'a> {
     /// The delivery of a pending message.
     Delivery {
         /// The pending message that the delivery ends.
-        waiting: PendingMessage,
+        pending: PendingMessage,
         /// The copy that is stored in its place.
         record: Record<'a>,
     },
@@ -37,9 +37,9 @@ pub fn describe(payload: &[u8]) -> Result<Vec<Described<'_>>, String> {
                 .collect::<Result<Vec<_>, _>>()
                 .map(Described::Send),
             EntryOp::Delivery {
-                waiting, record, ..
+                pending, record, ..
             } => Ok(Described::Delivery {
-                waiting,
+                pending,
                 record: checked(payload, record)?,
             }),
             EntryOp::Command { at, bytes } => super::codec::decode(bytes)
@@ -50,8 +50,8 @@ pub fn describe(payload: &[u8]) -> Result<Vec<Described<'_>>, String> {
 }
 
 /// Returns the record if both its CRC32C and the CRC32 of its body match.
-fn checked<'a>(payload: &'a [u8], placed: Placed<'a>) -> Result<Record<'a>, String> {
-    let Placed { at, record } = placed;
+fn checked<'a>(payload: &'a [u8], placed: PlacedRecord<'a>) -> Result<Record<'a>, String> {
+    let PlacedRecord { at, record } = placed;
     let damaged = |what: &str| format!("payload byte {at}: {what}");
     let bytes = &payload[at..at + record.len()];
     let prefix = &payload[at - RECORD_PREFIX_BYTES..at];
@@ -103,13 +103,13 @@ mod tests {
     }
 
     #[test]
-    fn all_units_are_described() {
+    fn all_operations_are_described() {
         let payload = payload();
         let units = describe(&payload).unwrap();
         assert!(matches!(&units[0], Described::Send(records) if records.len() == 2));
         assert!(matches!(
             &units[1],
-            Described::Delivery { waiting: PendingMessage::Delayed { level: 3, offset: 7 }, record } if record.topic() == "T"
+            Described::Delivery { pending: PendingMessage::Delayed { level: 3, offset: 7 }, record } if record.topic() == "T"
         ));
         assert!(
             matches!(&units[2], Described::Command(Command::DeleteTopic { name }) if name == "X")
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn any_changed_byte_of_a_record_is_noticed() {
+    fn a_corrupted_record_body_is_detected() {
         let good = payload();
         let start = memchr::memmem::find(&good, b"body").unwrap();
         for at in start..start + 4 {

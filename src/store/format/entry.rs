@@ -32,9 +32,9 @@ pub(crate) const SEND_NUMBERED: u8 = 2;
 const SEND_ID_BYTES: usize = 32;
 
 /// Minimum size of a buffer allocation. Consecutive small entries share one allocation.
-const PIECE_BYTES: usize = 64 * 1024;
+const ALLOCATION_BYTES: usize = 64 * 1024;
 /// Maximum size of a speculative allocation, which is 1.25 times the size of the previous entry.
-const PIECE_BYTES_MAX: usize = 512 * 1024;
+const ALLOCATION_BYTES_MAX: usize = 512 * 1024;
 
 /// Builds the payload of one log entry from a sequence of operations.
 pub struct EntryBuilder {
@@ -96,8 +96,11 @@ impl EntryBuilder {
     /// # Panics
     ///
     /// Panics if the entry already has an operation.
-    pub fn begins_at(&mut self, time_ms: i64) {
-        assert!(self.units == 0, "the entry has begun");
+    pub fn set_timestamp(&mut self, time_ms: i64) {
+        assert!(
+            self.units == 0,
+            "the timestamp must be set before the first operation"
+        );
         self.time_ms = time_ms;
     }
 
@@ -111,9 +114,7 @@ impl EntryBuilder {
     /// Panics if `records` is empty or spans several queues, because apply could not decode the
     /// operation. Also panics if [`NewRecord::encode`] does.
     pub fn push_send(&mut self, records: &[NewRecord<'_>], deduplicate: bool, id: Option<&SendId>) {
-        let first = records
-            .first()
-            .expect("a send unit has at least one record");
+        let first = records.first().expect("a send has at least one record");
         let content = records
             .iter()
             .map(|record| RECORD_PREFIX_BYTES + record.encoded_len())
@@ -134,7 +135,7 @@ impl EntryBuilder {
         for record in records {
             assert!(
                 record.topic == first.topic && record.queue_id == first.queue_id,
-                "one send unit for {}/{} and {}/{}",
+                "one send spans the queues {}/{} and {}/{}",
                 first.topic,
                 first.queue_id,
                 record.topic,
@@ -150,14 +151,14 @@ impl EntryBuilder {
     ///
     /// Apply stores the copy only if the message is still pending. A delayed message must also be
     /// the next message of its level.
-    pub fn push_delivery(&mut self, waiting: PendingMessage, bytes: u32, record: &NewRecord<'_>) {
-        let (kind, offset) = match waiting {
+    pub fn push_delivery(&mut self, pending: PendingMessage, bytes: u32, record: &NewRecord<'_>) {
+        let (kind, offset) = match pending {
             PendingMessage::Delayed { offset, .. } => (KIND_DELIVERY, offset),
             PendingMessage::Timer(offset) => (KIND_TIMER_DELIVERY, offset),
             PendingMessage::Half(offset) => (KIND_HALF_DELIVERY, offset),
         };
         let start = self.begin(kind, 16 + RECORD_PREFIX_BYTES + record.encoded_len());
-        if let PendingMessage::Delayed { level, .. } = waiting {
+        if let PendingMessage::Delayed { level, .. } = pending {
             self.buffer.put_u32_le(level);
         }
         self.buffer.put_i64_le(offset);
@@ -176,7 +177,7 @@ impl EntryBuilder {
 
     /// Removes the last operation. `len` is the value of [`EntryBuilder::len`] before that
     /// operation was added.
-    pub fn take_back(&mut self, len: usize) {
+    pub fn remove_last(&mut self, len: usize) {
         self.buffer.truncate(len);
         self.units -= 1;
     }
@@ -211,9 +212,11 @@ impl EntryBuilder {
     fn begin(&mut self, kind: u8, content: usize) -> usize {
         let wanted = PAYLOAD_HEADER_BYTES + UNIT_HEADER_BYTES + content;
         if self.buffer.is_empty() {
-            let expected = (self.last_bytes / 4 * 5).min(PIECE_BYTES_MAX).max(wanted);
+            let expected = (self.last_bytes / 4 * 5)
+                .min(ALLOCATION_BYTES_MAX)
+                .max(wanted);
             if self.buffer.capacity() < expected {
-                self.buffer = BytesMut::with_capacity(expected.max(PIECE_BYTES));
+                self.buffer = BytesMut::with_capacity(expected.max(ALLOCATION_BYTES));
             }
             self.buffer.put_u8(PAYLOAD_VERSION);
             self.buffer.put_u32_le(0);
@@ -321,7 +324,7 @@ pub(crate) fn encode_outcomes(outcomes: &[WriteOutcome]) -> Bytes {
 
 /// The result of an entry cannot be decoded. The cause is a bug or a different format version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the result of an entry cannot be read: {0}")]
+#[error("cannot decode the result of a log entry: {0}")]
 pub struct OutcomeError(pub String);
 
 /// Decodes the outcomes of an entry's operations, in order.
@@ -334,10 +337,10 @@ pub fn decode_outcomes(result: &Bytes) -> Result<Vec<WriteOutcome>, OutcomeError
     if rest.is_empty() {
         return Ok(Vec::new()); // The entry had no operations.
     }
-    let short = |_| OutcomeError(format!("cut short at {} bytes", result.len()));
+    let short = |_| OutcomeError(format!("truncated at {} bytes", result.len()));
     match rest.try_get_u8().map_err(short)? {
         OUTCOMES_VERSION => {}
-        other => return Err(OutcomeError(format!("version {other} is not known"))),
+        other => return Err(OutcomeError(format!("unsupported version {other}"))),
     }
     let mut outcomes = Vec::new();
     while rest.has_remaining() {
@@ -357,14 +360,14 @@ pub fn decode_outcomes(result: &Bytes) -> Result<Vec<WriteOutcome>, OutcomeError
             OUTCOME_COMMAND => {
                 let length = rest.try_get_u32_le().map_err(short)? as usize;
                 let Some((content, behind)) = rest.split_at_checked(length) else {
-                    return Err(OutcomeError(format!("cut short at {} bytes", result.len())));
+                    return Err(OutcomeError(format!("truncated at {} bytes", result.len())));
                 };
                 rest = behind;
                 WriteOutcome::Command(
                     codec::decode(content).map_err(|error| OutcomeError(error.to_string()))?,
                 )
             }
-            other => return Err(OutcomeError(format!("tag {other} is not known"))),
+            other => return Err(OutcomeError(format!("unknown tag {other}"))),
         });
     }
     Ok(outcomes)

@@ -6,8 +6,11 @@ use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC
 /// Identifies a current or former pending message by its queue offset in its system topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PendingMessage {
+    /// A message with a delay level.
     Delayed {
+        /// Delay level, starting at 1.
         level: u32,
+        /// Queue offset in the level's queue.
         offset: i64,
     },
     /// A timer message.

@@ -23,23 +23,23 @@ pub(crate) struct EntryOpError {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum EntryOpErrorKind {
-    #[error("cut short")]
+    #[error("the data is truncated")]
     Short,
-    #[error("payload version {0} is not known")]
+    #[error("unsupported payload version {0}")]
     Version(u8),
-    #[error("unit kind {0} is not known")]
+    #[error("unknown operation kind {0}")]
     Kind(u8),
-    #[error("flags {0:#04x} are not known")]
+    #[error("unknown send flags {0:#04x}")]
     Flags(u8),
-    #[error("a send unit without records")]
+    #[error("a send has no records")]
     NoRecords,
-    #[error("{0} bytes behind the last unit or record")]
+    #[error("{0} trailing bytes after the last operation or record")]
     Trailing(usize),
-    #[error("a record that cannot be read: {0}")]
+    #[error("invalid record: {0}")]
     Record(RecordError),
-    #[error("a command that cannot be read: {0}")]
+    #[error("invalid command: {0}")]
     Command(super::codec::CodecError),
-    #[error("records of more than one queue in one unit")]
+    #[error("a send has records of more than one queue")]
     MixedQueues,
 }
 
@@ -52,10 +52,10 @@ pub(crate) enum EntryOp<'a> {
         records: Records<'a>,
     },
     Delivery {
-        waiting: PendingMessage,
+        pending: PendingMessage,
         /// Record length of the pending message.
         bytes: u32,
-        record: Placed<'a>,
+        record: PlacedRecord<'a>,
     },
     /// An encoded command, which starts at byte `at` of the payload.
     Command { at: usize, bytes: &'a [u8] },
@@ -63,7 +63,7 @@ pub(crate) enum EntryOp<'a> {
 
 /// A record and its byte offset in the payload.
 #[derive(Clone, Copy)]
-pub(crate) struct Placed<'a> {
+pub(crate) struct PlacedRecord<'a> {
     pub at: usize,
     pub record: Record<'a>,
 }
@@ -178,7 +178,7 @@ pub(crate) struct Records<'a> {
 }
 
 impl<'a> Iterator for Records<'a> {
-    type Item = Result<Placed<'a>, EntryOpError>;
+    type Item = Result<PlacedRecord<'a>, EntryOpError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.done {
@@ -251,25 +251,25 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    fn record(&mut self) -> Result<Placed<'a>, EntryOpError> {
+    fn record(&mut self) -> Result<PlacedRecord<'a>, EntryOpError> {
         self.take(RECORD_PREFIX_BYTES)?;
         let at = self.at;
         let record = Record::parse(&self.bytes[at..])
             .map_err(|error| self.error_at(at, EntryOpErrorKind::Record(error)))?;
         self.take(record.len())?;
-        Ok(Placed { at, record })
+        Ok(PlacedRecord { at, record })
     }
 
     fn delivery(
         &mut self,
         at_offset: impl FnOnce(i64) -> PendingMessage,
     ) -> Result<EntryOp<'a>, EntryOpError> {
-        let waiting = at_offset(self.u64()? as i64);
+        let pending = at_offset(self.u64()? as i64);
         let bytes = self.u32()?;
         let record = self.record()?;
         self.expect_end()?;
         Ok(EntryOp::Delivery {
-            waiting,
+            pending,
             bytes,
             record,
         })

@@ -18,7 +18,7 @@ use quorumlog_raft::env::LogFile;
 use super::key_item::{KeyItem, WantedKeys};
 use super::queue_item::{IndexEntry, IndexRange, QueueKey, TimerItem};
 
-pub(crate) const ENDING: &str = ".index";
+pub(crate) const SUFFIX: &str = ".index";
 const MAGIC: [u8; 8] = *b"QLINDEX\n";
 const VERSION: u32 = 4;
 const HEADER_BYTES: usize = 72;
@@ -156,7 +156,7 @@ impl<T: Value> Table<T> {
 }
 
 pub(crate) fn path(dir: &Path, segment: Position) -> PathBuf {
-    dir.join(format!("{segment:020}{ENDING}"))
+    dir.join(format!("{segment:020}{SUFFIX}"))
 }
 
 /// Encodes an index file. The encoding is deterministic.
@@ -183,7 +183,8 @@ pub(crate) fn encode(segment: Position, end: Position, content: SealedContent) -
     bytes.put_u64_le(segment);
     bytes.put_u64_le(end);
     for count in counts {
-        bytes.put_u32_le(u32::try_from(count).expect("a segment holds fewer"));
+        bytes
+            .put_u32_le(u32::try_from(count).expect("a segment has fewer than 2^32 index entries"));
     }
     bytes.put_i64_le(sealed_ms);
     bytes.put_u64_le(keys.first().map_or(u64::MAX, |key| key.hash));
@@ -273,10 +274,10 @@ impl IndexFile {
     pub(crate) fn open(source: Source, segment: Position, end: Position) -> io::Result<IndexFile> {
         let mut header = source.read(0, HEADER_BYTES - CRC_BYTES)?;
         if header.split_to(MAGIC.len()) != MAGIC[..] || header.get_u32_le() != VERSION {
-            return Err(damaged("no index of this version"));
+            return Err(damaged("the index file has an unsupported format"));
         }
         if (header.get_u64_le(), header.get_u64_le()) != (segment, end) {
-            return Err(damaged("made for another segment"));
+            return Err(damaged("the index file belongs to another segment"));
         }
         let rows = Table::<Row>::new(HEADER_BYTES, header.get_u32_le() as usize);
         let items = Table::<IndexEntry>::new(rows.end(), header.get_u32_le() as usize);

@@ -19,7 +19,7 @@ pub enum KeyKind {
 
 /// Overflow key, which is indexed in place of the keys beyond the limit per message. Every lookup
 /// also searches for the overflow key. No real key is empty.
-pub(crate) const FURTHER_KEYS: &str = "";
+pub(crate) const OVERFLOW_KEY: &str = "";
 
 /// Index entry for one key of one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ impl WantedKeys {
     ) -> WantedKeys {
         let seconds = |ms: i64| (ms / 1000).clamp(0, i64::from(u32::MAX)) as u32;
         WantedKeys {
-            hashes: [key, FURTHER_KEYS].map(|key| match topic {
+            hashes: [key, OVERFLOW_KEY].map(|key| match topic {
                 Some(topic) => {
                     let hash = hash(TopicBits::of(topic), kind, key);
                     hash..=hash
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_found_in_its_topic_and_in_all() {
+    fn a_key_matches_with_and_without_its_topic() {
         let item = KeyItem {
             hash: hash(TopicBits::of("orders"), KeyKind::Key, "k1"),
             position: 7,
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_is_told_by_its_segment() {
+    fn a_position_is_reconstructed_from_its_segment() {
         for segment in [0, 5, (7 << 32) - 10] {
             for position in [segment, segment + 9, segment + (2 << 30)] {
                 let item = KeyItem {

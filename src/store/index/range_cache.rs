@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use super::queue_item::{IndexRange, QueueKey};
 
 /// Maximum number of cached ranges. A range has at most 4 KiB.
-const RUNS: usize = 1024;
+const RANGES_MAX: usize = 1024;
 
 /// The queue and the first offset of a range.
 type Key = (QueueKey, i64);
@@ -24,12 +24,12 @@ impl RangeCache {
     }
 
     /// Inserts a range, and evicts the oldest range if the cache is full.
-    pub(crate) fn keep(&self, queue: QueueKey, run: &IndexRange) {
+    pub(crate) fn insert(&self, queue: QueueKey, run: &IndexRange) {
         let (runs, order) = &mut *self.0.lock();
         if runs.insert((queue, run.first), run.clone()).is_none() {
             order.push_back((queue, run.first));
         }
-        if order.len() > RUNS
+        if order.len() > RANGES_MAX
             && let Some(oldest) = order.pop_front()
         {
             runs.remove(&oldest);

@@ -22,7 +22,7 @@ use crate::store::state::dedup::Window;
 use crate::store::state::queue::Queue;
 use crate::store::state::{Metadata, State, Topic};
 
-pub(crate) const ENDING: &str = ".ckpt";
+pub(crate) const SUFFIX: &str = ".ckpt";
 const MAGIC: [u8; 8] = *b"QLCHECK\n";
 /// Format version. A checkpoint cannot be rebuilt once the log before it is purged, so after a
 /// release every new version must still read the previous one.
@@ -36,7 +36,7 @@ struct TopicRow<'a> {
 }
 
 pub(crate) fn path(dir: &Path, end: Position) -> PathBuf {
-    dir.join(format!("{end:020}{ENDING}"))
+    dir.join(format!("{end:020}{SUFFIX}"))
 }
 
 /// Encodes the checkpoint file of `state`.
@@ -78,7 +78,7 @@ pub(crate) fn read(files: &dyn Files, dir: &Path, end: Position) -> io::Result<C
     let found = mark.map(|mark| Checkpoint { mark, bytes });
     found
         .filter(|found| found.mark.end == end)
-        .ok_or_else(|| damaged("made for another position"))
+        .ok_or_else(|| damaged("the checkpoint belongs to another log position"))
 }
 
 /// Decodes the state in a checkpoint. The list of sealed segments is left empty.
@@ -87,7 +87,8 @@ pub(crate) fn decode(checkpoint: Checkpoint) -> io::Result<State> {
     let (metadata, rows): (Metadata, Vec<TopicRow<'_>>) = codec::decode(body).map_err(damaged)?;
     let mut state = State {
         metadata,
-        window: Window::decode(window).ok_or_else(|| damaged("the window is cut"))?,
+        window: Window::decode(window)
+            .ok_or_else(|| damaged("the deduplication window is truncated"))?,
         segment: checkpoint.mark.end,
         mark: Some(checkpoint.mark),
         ..State::default()
@@ -110,16 +111,16 @@ fn split(bytes: &[u8]) -> io::Result<[&[u8]; 3]> {
         Some((checked, crc)) if crc32c::crc32c(checked) == u32::from_le_bytes(*crc) => {
             Fields(checked)
         }
-        _ => return Err(damaged("its CRC is wrong")),
+        _ => return Err(damaged("checksum mismatch")),
     };
     if (fields.array(), fields.u32()) != (Some(MAGIC), Some(VERSION)) {
-        return Err(damaged("a checkpoint of another version of this program"));
+        return Err(damaged("the checkpoint has an unsupported format version"));
     }
     let mut part = || {
         let length = fields.u64().and_then(|length| usize::try_from(length).ok());
         length
             .and_then(|length| fields.take(length))
-            .ok_or_else(|| damaged("cut short"))
+            .ok_or_else(|| damaged("the data is truncated"))
     };
     Ok([part()?, part()?, fields.0])
 }

@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_secs(3);
 const CHECKED_BYTES: usize = 1 << 20;
 /// Maximum number of unwritten checkpoints in memory. Older checkpoints are dropped, and rebuilt
 /// from the log when needed.
-const WAITING_MAX: usize = 4;
+const QUEUED_MAX: usize = 4;
 
 pub(crate) enum Job {
     /// A segment was sealed. The bytes are the checkpoint at its end.
@@ -46,14 +46,14 @@ pub(crate) enum Checkpointer {
 impl Checkpointer {
     pub(crate) fn start(
         shared: Arc<Shared>,
-        tables: Option<RouteCache>,
+        route_cache: Option<RouteCache>,
         mode: WriterMode,
     ) -> io::Result<Checkpointer> {
         let first = shared.log.first_position();
         let mut worker = Worker {
             shared,
-            tables,
-            waiting: VecDeque::new(),
+            route_cache,
+            queued: VecDeque::new(),
             purged: first,
             removed: first,
             checked: first,
@@ -72,7 +72,7 @@ impl Checkpointer {
 
     /// Submits a job. Does not block, except in the simulation. The caller must not hold the state
     /// lock.
-    pub(crate) fn hand_over(&mut self, job: Job) {
+    pub(crate) fn submit(&mut self, job: Job) {
         match self {
             // A send error can be ignored: a panic in the thread aborts the process.
             Checkpointer::Thread(running) => drop(running.as_ref().map(|(jobs, _)| jobs.send(job))),
@@ -88,7 +88,7 @@ impl Drop for Checkpointer {
         {
             drop(jobs);
             if thread.join().is_err() {
-                tracing::error!("the thread that writes checkpoints had panicked");
+                tracing::error!("the checkpointer thread panicked");
             }
         }
     }
@@ -96,9 +96,9 @@ impl Drop for Checkpointer {
 
 pub(crate) struct Worker {
     shared: Arc<Shared>,
-    tables: Option<RouteCache>,
+    route_cache: Option<RouteCache>,
     /// Segments whose files are not written yet, oldest first.
-    waiting: VecDeque<(Arc<Sealed>, Option<Bytes>)>,
+    queued: VecDeque<(Arc<Sealed>, Option<Bytes>)>,
     /// Positions up to which a purge was requested, index and checkpoint files were removed, and
     /// the scrub has advanced.
     purged: Position,
@@ -115,13 +115,15 @@ impl Worker {
             let job = jobs.recv_timeout(PAUSE);
             let stops = matches!(job, Err(RecvTimeoutError::Disconnected));
             self.work(job.into_iter().chain(jobs.try_iter()));
-            self.write_tables();
+            self.write_route_cache();
             if stops {
                 return;
             }
             if checked.elapsed() >= PAUSE && !self.failing {
-                if let Err(error) = self.check_some() {
-                    tracing::warn!("a damaged file cannot be made again yet: {error}");
+                if let Err(error) = self.scrub_step() {
+                    tracing::warn!(
+                        "cannot rebuild a damaged index or checkpoint file yet: {error}"
+                    );
                 }
                 checked = Instant::now();
             }
@@ -131,14 +133,14 @@ impl Worker {
     fn work(&mut self, jobs: impl Iterator<Item = Job>) {
         for job in jobs {
             if let Job::Sealed(sealed, checkpoint) = job {
-                self.waiting.push_back((sealed, Some(checkpoint)));
+                self.queued.push_back((sealed, Some(checkpoint)));
             }
-            if let Some((_, overtaken)) = self.waiting.iter_mut().nth_back(WAITING_MAX) {
+            if let Some((_, overtaken)) = self.queued.iter_mut().nth_back(QUEUED_MAX) {
                 *overtaken = None;
             }
         }
         let written = self
-            .write_waiting()
+            .write_queued()
             .map_err(StoreError::io(&self.shared.checkpoints));
         let done = self.purge().and(written);
         if let Err(error) = &done
@@ -151,15 +153,15 @@ impl Worker {
         self.failing = done.is_err();
     }
 
-    fn write_waiting(&mut self) -> io::Result<()> {
+    fn write_queued(&mut self) -> io::Result<()> {
         let writing = self.shared.writing();
-        while let Some((sealed, checkpoint)) = self.waiting.front() {
+        while let Some((sealed, checkpoint)) = self.queued.front() {
             self.shared.write_index(sealed, &writing)?;
             if let Some(checkpoint) = checkpoint {
                 self.shared
                     .write_checkpoint(sealed.end, checkpoint, &writing)?;
             }
-            self.waiting.pop_front();
+            self.queued.pop_front();
         }
         Ok(())
     }
@@ -182,12 +184,12 @@ impl Worker {
         let first = shared.log.first_position();
         if first > self.removed {
             let (_writing, dir) = (shared.writing(), shared.log.dir());
-            keep_only(&*shared.files, &dir, index_file::ENDING, first..)
+            keep_only(&*shared.files, &dir, index_file::SUFFIX, first..)
                 .and_then(|()| {
                     keep_only(
                         &*shared.files,
                         &shared.checkpoints,
-                        checkpoint::ENDING,
+                        checkpoint::SUFFIX,
                         first + 1..,
                     )
                 })
@@ -199,7 +201,7 @@ impl Worker {
 
     /// Scrubs the files of the next few segments, and the snapshot after the last segment. Reading
     /// a damaged file rebuilds it.
-    fn check_some(&mut self) -> Result<(), StoreError> {
+    fn scrub_step(&mut self) -> Result<(), StoreError> {
         let sealed = self.shared.read().sealed.clone();
         let (shared, mut bytes) = (&self.shared, 0);
         for segment in &sealed[sealed.partition_point(|segment| segment.first < self.checked)..] {
@@ -221,17 +223,19 @@ impl Worker {
             .map_err(StoreError::io(&shared.log.dir()))
     }
 
-    fn write_tables(&mut self) {
-        let Some(tables) = &self.tables else { return };
+    fn write_route_cache(&mut self) {
+        let Some(route_cache) = &self.route_cache else {
+            return;
+        };
         let changes = std::mem::take(&mut self.shared.write().changes);
         if changes.is_empty() {
             return;
         }
         // The read lock delays apply while the rows are copied, which may be a whole table.
         let rows = self.shared.read().changed_rows(&changes);
-        if let Err(error) = tables.write(&rows) {
-            tracing::warn!("the tables are no longer written: {error}");
-            self.tables = None;
+        if let Err(error) = route_cache.write(&rows) {
+            tracing::warn!("the route cache is disabled after a write error: {error}");
+            self.route_cache = None;
         }
     }
 }

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use quorumlog_raft::env::Files;
 
 /// Suffix of a file that is being written. Such a file may be removed after a restart.
-pub(crate) const UNFINISHED: &str = ".tmp";
+pub(crate) const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// Reads a whole file into memory.
 pub(crate) fn read_file(files: &dyn Files, path: &Path) -> io::Result<BytesMut> {
@@ -52,7 +52,7 @@ pub(crate) fn keep_only(
     for name in files.list(dir)? {
         if let Some((position, rest)) = name.split_once(ending)
             && let Ok(position) = position.parse()
-            && (rest == UNFINISHED || (rest.is_empty() && !kept.contains(&position)))
+            && (rest == TEMPORARY_SUFFIX || (rest.is_empty() && !kept.contains(&position)))
         {
             files.remove(&dir.join(name))?;
         }
@@ -62,7 +62,7 @@ pub(crate) fn keep_only(
 
 fn unfinished(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(UNFINISHED);
+    name.push(TEMPORARY_SUFFIX);
     PathBuf::from(name)
 }
 

@@ -22,8 +22,8 @@ pub(crate) fn restore(files: &dyn Files, log: &dyn LogBytes, dir: &Path) -> io::
     let (first, segments) = (log.first_position(), log.segments());
     let active = segments.last().map_or(first, |segment| segment.0);
     // Later files belong to a truncated part of the log, whose positions will be reused.
-    keep_only(files, dir, checkpoint::ENDING, first + 1..=active)?;
-    keep_only(files, &log.dir(), index_file::ENDING, first..active)?;
+    keep_only(files, dir, checkpoint::SUFFIX, first + 1..=active)?;
+    keep_only(files, &log.dir(), index_file::SUFFIX, first..active)?;
     let mut state = newest_state(files, log, dir, active)?;
     let kept = state.metadata.trimmed + 1..=state.applied_end();
     let sealed = segments
@@ -50,14 +50,16 @@ pub(crate) fn newest_state(
         match checkpoint::read(files, dir, at).and_then(checkpoint::decode) {
             Ok(state) => return Ok(state),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => tracing::warn!("the checkpoint at position {at} is not used: {error}"),
+            Err(error) => {
+                tracing::warn!("skipping the unusable checkpoint at position {at}: {error}")
+            }
         }
     }
     match log.snapshot()? {
         Some(snapshot) => checkpoint::decode(snapshot),
         None if log.first_position() == 0 => Ok(State::default()),
         None => Err(io::Error::other(
-            "the log's beginning is deleted, and there is no snapshot of it",
+            "the start of the log has been purged, and its snapshot is missing",
         )),
     }
 }

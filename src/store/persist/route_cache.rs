@@ -114,7 +114,7 @@ impl RouteCache {
         let path = dir.join("tables");
         let mark = dir.join("tables.busy");
         let first = if mark.exists() {
-            Err("the process before this one ended, or failed, while it used them".to_string())
+            Err("the previous process stopped or failed while using the cache".to_string())
         } else {
             RouteCache::try_open(&path, &mark)
         };
@@ -127,13 +127,13 @@ impl RouteCache {
             path.display()
         );
         if let Err(error) = remove(&path) {
-            tracing::warn!("{}: {error}: there are no tables", path.display());
+            tracing::warn!("{}: {error}; running without a route cache", path.display());
             return (None, CachedRoutes::default());
         }
         match RouteCache::try_open(&path, &mark) {
             Ok((tables, cached_routes)) => (Some(tables), cached_routes),
             Err(error) => {
-                tracing::warn!("{}: {error}: there are no tables", path.display());
+                tracing::warn!("{}: {error}; running without a route cache", path.display());
                 (None, CachedRoutes::default())
             }
         }
@@ -198,7 +198,7 @@ fn marked<T>(mark: &Path, work: impl FnOnce() -> Result<T, sled::Error>) -> Resu
     std::fs::write(mark, b"").map_err(|error| error.to_string())?;
     let done = match catch_unwind(AssertUnwindSafe(work)) {
         Ok(done) => done.map_err(|error| error.to_string())?,
-        Err(_) => return Err("a panic".to_string()),
+        Err(_) => return Err("sled panicked".to_string()),
     };
     std::fs::remove_file(mark).map_err(|error| error.to_string())?;
     Ok(done)

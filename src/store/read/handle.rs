@@ -48,13 +48,30 @@ pub enum ReadOutcome {
         max: i64,
     },
     /// Messages were examined, but none matched the filter.
-    NoneMatched { next: i64, min: i64, max: i64 },
+    NoneMatched {
+        /// Queue offset at which the next read continues.
+        next: i64,
+        /// First offset of the queue.
+        min: i64,
+        /// Offset that the queue's next message will get.
+        max: i64,
+    },
     /// The requested offset is the end of the queue.
-    AtEnd { min: i64, max: i64 },
+    AtEnd {
+        /// First offset of the queue.
+        min: i64,
+        /// Offset that the queue's next message will get.
+        max: i64,
+    },
     /// The queue does not exist or never held a message.
     Empty,
     /// The requested offset is before the start or beyond the end of the queue.
-    OutOfRange { min: i64, max: i64 },
+    OutOfRange {
+        /// First offset of the queue.
+        min: i64,
+        /// Offset that the queue's next message will get.
+        max: i64,
+    },
     /// The data is not in memory. Repeat the read with [`Wait::Yes`] on a thread that may block.
     WouldBlock,
 }

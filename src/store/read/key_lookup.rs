@@ -115,10 +115,10 @@ impl Shared {
                 if !query.fits(&record) {
                     continue;
                 }
-                if let Some(waiting) = PendingMessage::of(&record)
-                    && !self.read().is_waiting(waiting)
+                if let Some(pending) = PendingMessage::of(&record)
+                    && !self.read().is_pending(pending)
                 {
-                    ended.push(waiting);
+                    ended.push(pending);
                     continue;
                 }
                 bytes += message.len();
@@ -127,10 +127,11 @@ impl Shared {
                 }
                 found.push(message);
             }
-            match all {
-                true => {}
-                false if found.is_empty() => return Err(StoreError::TooManyKeys),
-                false => break,
+            if !all {
+                if found.is_empty() {
+                    return Err(StoreError::TooManyKeys);
+                }
+                break;
             }
         }
         found.reverse();

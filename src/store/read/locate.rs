@@ -92,7 +92,7 @@ impl Shared {
         })?;
         let Some(row) = found else { return Ok(None) };
         let run = self.with_index(&sealed[at], |index| index.run(&row, offset))?;
-        Ok(run.inspect(|run| self.runs.keep(key, run)))
+        Ok(run.inspect(|run| self.runs.insert(key, run)))
     }
 
     /// Returns the offsets of a queue's messages in the segment that starts at `segment`. May block

@@ -40,7 +40,7 @@ impl Shared {
             self.log.suspect(position);
             return Err(StoreError::Damaged {
                 position,
-                what: "its CRC or its size is wrong".to_string(),
+                what: "checksum or length mismatch".to_string(),
             });
         }
         self.message_at_offset(topic, queue, offset, store_host)
@@ -88,8 +88,8 @@ impl Shared {
         queue: i32,
         offset: i64,
     ) -> Result<Option<i64>, StoreError> {
-        let nobody = SocketAddrV4::new(std::net::Ipv4Addr::UNSPECIFIED, 0);
-        let Some(bytes) = self.message_at_offset(topic, queue, offset, nobody)? else {
+        let no_host = SocketAddrV4::new(std::net::Ipv4Addr::UNSPECIFIED, 0);
+        let Some(bytes) = self.message_at_offset(topic, queue, offset, no_host)? else {
             return Ok(None);
         };
         Ok(Record::parse(&bytes).ok().map(|record| record.store_ms()))

@@ -380,17 +380,19 @@ fn spans(mut picks: &[Pick]) -> Vec<&[Pick]> {
 /// Verifies that `bytes` is a CRC followed by a record of the given queue, and returns the record.
 pub(crate) fn check<'a>(bytes: &'a [u8], topic: &str, queue: i32) -> Result<&'a [u8], String> {
     let Some((prefix, record)) = bytes.split_first_chunk::<RECORD_PREFIX_BYTES>() else {
-        return Err("cut short".to_string());
+        return Err("the data is truncated".to_string());
     };
     let (expected, found) = (u32::from_le_bytes(*prefix), crc32c::crc32c(record));
     // Fault injection: skips the check, so a damaged record is served.
     if expected != found && !sabotage::on(Sabotage::RecordUnchecked) {
-        return Err(format!("its CRC32C is {found:#010x}, not {expected:#010x}"));
+        return Err(format!(
+            "the CRC32C is {found:#010x}, expected {expected:#010x}"
+        ));
     }
     let parsed = Record::parse(record).map_err(|error| error.to_string())?;
     if parsed.len() != record.len() || parsed.topic() != topic || parsed.queue_id() != queue {
         return Err(format!(
-            "it is of {}/{} with {} bytes, not of {topic}/{queue} with {}",
+            "found a record of {}/{} with {} bytes, expected {topic}/{queue} with {} bytes",
             parsed.topic(),
             parsed.queue_id(),
             parsed.len(),

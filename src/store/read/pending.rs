@@ -8,17 +8,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::store::format::pending::PendingMessage;
 use crate::store::index::queue_item::TimerItem;
 use crate::store::index::sealed::Sealed;
-use crate::store::state::waiting::Half;
+use crate::store::state::pending::Half;
 use crate::store::{Store, StoreError};
 
 impl Store {
     /// Returns whether the message has been neither delivered nor discarded.
-    pub fn is_waiting(&self, waiting: PendingMessage) -> bool {
-        self.shared.read().is_waiting(waiting)
+    pub fn is_pending(&self, pending: PendingMessage) -> bool {
+        self.shared.read().is_pending(pending)
     }
 
     /// Returns the number of pending timer messages.
-    pub fn waiting_timers(&self) -> u64 {
+    pub fn pending_timers(&self) -> u64 {
         self.shared.read().metadata.timers.len()
     }
 

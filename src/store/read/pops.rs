@@ -1,5 +1,5 @@
 //! Applies POP commands and answers POP queries. Keeps a group's consumer offset at its oldest
-//! unacknowledged message. The rules for a single queue are in [`crate::store::state::popped`].
+//! unacknowledged message. The rules for a single queue are in `state::popped`.
 
 use std::borrow::Cow;
 use std::ops::Range;

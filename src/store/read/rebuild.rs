@@ -45,12 +45,15 @@ impl Shared {
         let writing = self.writing();
         let found = attempt().or_else(|error| {
             tracing::warn!(
-                "an index file is made again from the log: {}: {error}",
+                "rebuilding the index file {} from the log: {error}",
                 path.display()
             );
             sealed.set_unwritten(self.replay_to(sealed.end)?.1.unwritten());
             if let Err(error) = self.write_index(sealed, &writing) {
-                tracing::warn!("{} stays in memory: {error}", path.display());
+                tracing::warn!(
+                    "cannot write the index file {}, keeping the index in memory: {error}",
+                    path.display()
+                );
             }
             attempt().map_err(StoreError::io(&path))
         });
@@ -62,7 +65,7 @@ impl Shared {
     pub(crate) fn checkpoint_at(&self, end: Position) -> Result<Checkpoint, StoreError> {
         let read = || checkpoint::read(&*self.files, &self.checkpoints, end);
         read().or_else(|error| {
-            tracing::warn!("the checkpoint at position {end} is made again from the log: {error}");
+            tracing::warn!("rebuilding the checkpoint at position {end} from the log: {error}");
             let writing = self.writing();
             let bytes = checkpoint::encode(&self.replay_to(end)?.0);
             let written = self.write_checkpoint(end, &bytes, &writing);

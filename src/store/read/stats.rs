@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::protocol::message::{Record, property};
-use crate::protocol::names::{TIMER_TOPIC, is_waiting_topic};
+use crate::protocol::names::{TIMER_TOPIC, is_pending_topic};
 use crate::store::index::index_file::IndexFile;
 use crate::store::state::counts::{Count, Kind, Stored};
 use crate::store::state::queue::Queue;
@@ -16,7 +16,7 @@ use crate::store::{Store, StoreError};
 
 /// Upper limit of the reported number of overdue timers.
 const OVERDUE_MAX: usize = 10_000;
-const NOBODY: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
+const NO_HOST: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
 
 /// The progress of a consumer group in one queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ impl Store {
     /// Panics if called twice.
     pub fn count_while(&self, leads: impl Fn() -> bool + Send + Sync + 'static) {
         let first = self.shared.counts.set(Box::new(leads)).is_ok();
-        assert!(first, "a second rule for counting");
+        assert!(first, "the statistics are already enabled");
     }
 
     /// Returns the statistics of each topic that has counted messages, sorted by topic name.
@@ -119,7 +119,7 @@ impl Store {
             .read()
             .topics
             .iter()
-            .filter(|topic| !is_waiting_topic(&topic.name))
+            .filter(|topic| !is_pending_topic(&topic.name))
         {
             let plain = topic.delivered.values().fold(topic.stored, Stored::without);
             let kinds = topic.delivered.iter().chain([(&Kind::Plain, &plain)]);
@@ -179,7 +179,7 @@ impl Store {
     pub fn overdue_timers(&self, now_ms: i64) -> Result<(usize, i64), StoreError> {
         let due = self.due_timers(now_ms, OVERDUE_MAX)?;
         let first = self
-            .messages_at_offsets(TIMER_TOPIC, 0, &due, 0, NOBODY)?
+            .messages_at_offsets(TIMER_TOPIC, 0, &due, 0, NO_HOST)?
             .pop();
         let due_ms = first.and_then(|first| {
             Record::stored(&first)
@@ -198,7 +198,7 @@ impl Store {
         // The cached message remains the oldest until it is deleted. The search below reads an
         // index block for each queue.
         if let Some(message) =
-            self.message_at(self.shared.oldest.load(Ordering::Relaxed), NOBODY)?
+            self.message_at(self.shared.oldest.load(Ordering::Relaxed), NO_HOST)?
         {
             return Ok(Some(Record::stored(&message).store_ms()));
         }
@@ -231,7 +231,7 @@ impl Store {
         for positions in of_sealed.chain(of_active) {
             for position in positions?.unwrap_or_default() {
                 // The message's topic may have been deleted.
-                if let Some(message) = self.message_at(position, NOBODY)? {
+                if let Some(message) = self.message_at(position, NO_HOST)? {
                     self.shared.oldest.store(position, Ordering::Relaxed);
                     return Ok(Some(Record::stored(&message).store_ms()));
                 }

@@ -15,7 +15,7 @@ use crate::store::state::State;
 use crate::store::{Store, StoreError};
 
 /// A queue of a system topic that contains pending messages.
-pub struct WaitingQueue {
+pub struct PendingQueue {
     /// Name of the system topic.
     pub topic: &'static str,
     /// Queue id.
@@ -25,12 +25,12 @@ pub struct WaitingQueue {
 }
 
 impl State {
-    fn waiting_queues(&self, limit: usize) -> Vec<WaitingQueue> {
+    fn pending_queues(&self, limit: usize) -> Vec<PendingQueue> {
         let mut all = Vec::new();
         let mut add = |topic, queue, offsets: &mut dyn Iterator<Item = i64>| {
             let offsets = Vec::from_iter(offsets.take(limit));
             if !offsets.is_empty() {
-                all.push(WaitingQueue {
+                all.push(PendingQueue {
                     topic,
                     queue,
                     offsets,
@@ -90,11 +90,11 @@ impl State {
             .range(..halves)
             .map(|(offset, _)| PendingMessage::Half(*offset));
         for gone in Vec::from_iter(timers.chain(halves)) {
-            self.end_waiting(gone, 0);
+            self.remove_pending(gone, 0);
         }
         // The lengths of purged messages are unknown. They stay in the count until a trim finds
         // no pending message.
-        if self.waiting_queues(1).is_empty() {
+        if self.pending_queues(1).is_empty() {
             self.metadata.pending_bytes = 0;
         }
         CommandOutcome::Done
@@ -137,8 +137,8 @@ impl Store {
 
     /// Returns the queues that contain pending messages, each with up to `limit` of its oldest
     /// offsets.
-    pub fn waiting_queues(&self, limit: usize) -> Vec<WaitingQueue> {
-        self.shared.read().waiting_queues(limit)
+    pub fn pending_queues(&self, limit: usize) -> Vec<PendingQueue> {
+        self.shared.read().pending_queues(limit)
     }
 
     /// Returns the total record length of all pending messages.
@@ -190,10 +190,10 @@ impl Store {
     pub fn trim_up_to(&self, mut wanted: Position) -> Result<Option<Command>, StoreError> {
         // List the segments first: a message that becomes pending later cannot be in them.
         let sealed = self.shared.read().sealed.clone();
-        for waiting in self.waiting_queues(1) {
+        for pending in self.pending_queues(1) {
             let position =
                 self.shared
-                    .position_of(waiting.topic, waiting.queue, waiting.offsets[0])?;
+                    .position_of(pending.topic, pending.queue, pending.offsets[0])?;
             wanted = wanted.min(position.unwrap_or(0));
         }
         let Some(last) = sealed.iter().rfind(|sealed| sealed.end <= wanted) else {

@@ -10,22 +10,22 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 use smallvec::SmallVec;
 
 use super::counts::Kind;
-use super::dedup::{Key, KeyOf, StoredAt};
+use super::dedup::{Key, KeyHasher, StoredAt};
 use super::keys::Keys;
 use super::queue::Queue;
 use super::{State, Topic};
 use crate::protocol::message::{Record, property, tags_code};
-use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC, is_waiting_topic};
+use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC, is_pending_topic};
 use crate::store::format::codec;
 use crate::store::format::command::Command;
 use crate::store::format::entry::{OutcomeWriter, WriteOutcome};
 use crate::store::format::pending::PendingMessage;
 use crate::store::format::send_id::SendId;
-use crate::store::format::unit::{EntryOp, EntryOpError, EntryOpErrorKind, EntryOps, Placed};
+use crate::store::format::unit::{EntryOp, EntryOpError, EntryOpErrorKind, EntryOps, PlacedRecord};
 use crate::store::index::queue_item::{IndexEntry, TimerItem};
 
 /// A queue to which an entry added messages, and its new end offset.
-pub(crate) struct Grown {
+pub(crate) struct GrownQueue {
     pub topic: Arc<str>,
     pub queue: i32,
     pub end: i64,
@@ -36,7 +36,7 @@ pub(crate) struct EntryContext<'a> {
     /// Log position of the payload's first byte.
     pub payload_position: Position,
     /// The queues that grew, each listed once, in the order of their first message.
-    pub grown: &'a mut Vec<Grown>,
+    pub grown: &'a mut Vec<GrownQueue>,
 }
 
 impl State {
@@ -67,10 +67,10 @@ impl State {
                     records,
                 } => self.send_once(id, deduplicate, records, context)?,
                 EntryOp::Delivery {
-                    waiting,
+                    pending,
                     bytes,
                     record,
-                } => self.deliver(waiting, bytes, record, context)?,
+                } => self.deliver(pending, bytes, record, context)?,
                 EntryOp::Command { at, bytes } => {
                     let command: Command = codec::decode(bytes).map_err(|error| EntryOpError {
                         at,
@@ -86,14 +86,14 @@ impl State {
 
     fn deliver<'a>(
         &mut self,
-        waiting: PendingMessage,
+        pending: PendingMessage,
         bytes: u32,
-        record: Placed<'a>,
+        record: PlacedRecord<'a>,
         context: &mut EntryContext<'_>,
     ) -> Result<WriteOutcome, EntryOpError> {
-        let is_next = match waiting {
+        let is_next = match pending {
             PendingMessage::Delayed { level, offset } => self.next_delivery(level) == offset,
-            PendingMessage::Timer(_) | PendingMessage::Half(_) => self.is_waiting(waiting),
+            PendingMessage::Timer(_) | PendingMessage::Half(_) => self.is_pending(pending),
         };
         if !is_next {
             return Ok(WriteOutcome::NotNext);
@@ -107,7 +107,7 @@ impl State {
             && self.counts
             && let Some(topic) = self.topics.by_name_mut(topic)
         {
-            let kind = match waiting {
+            let kind = match pending {
                 PendingMessage::Delayed { .. } => Kind::Delayed,
                 PendingMessage::Timer(_) => Kind::Timer,
                 PendingMessage::Half(_) => Kind::Transaction,
@@ -119,13 +119,13 @@ impl State {
                 .add(std::iter::once(length));
         }
         if is_stored || sabotage::on(Sabotage::DueDropped) {
-            self.end_waiting(waiting, bytes);
+            self.remove_pending(pending, bytes);
         }
         Ok(outcome)
     }
 
     /// Registers a newly stored timer or half message as pending. Such messages are never batched.
-    fn begin_waiting(&mut self, record: &Record<'_>, offset: i64) {
+    fn add_pending(&mut self, record: &Record<'_>, offset: i64) {
         match record.topic() {
             TIMER_TOPIC => {
                 let due_ms = record
@@ -146,7 +146,7 @@ impl State {
         &mut self,
         id: Option<SendId>,
         deduplicate: bool,
-        records: impl Iterator<Item = Result<Placed<'a>, EntryOpError>>,
+        records: impl Iterator<Item = Result<PlacedRecord<'a>, EntryOpError>>,
         context: &mut EntryContext<'_>,
     ) -> Result<WriteOutcome, EntryOpError> {
         let Some(id) = id else {
@@ -156,7 +156,7 @@ impl State {
             return Ok(known);
         }
         let outcome = self.send(deduplicate, records, context)?;
-        self.metadata.sessions.keep(&id, &outcome);
+        self.metadata.sessions.record(&id, &outcome);
         Ok(outcome)
     }
 
@@ -164,10 +164,10 @@ impl State {
     fn send<'a>(
         &mut self,
         deduplicate: bool,
-        mut records: impl Iterator<Item = Result<Placed<'a>, EntryOpError>>,
+        mut records: impl Iterator<Item = Result<PlacedRecord<'a>, EntryOpError>>,
         context: &mut EntryContext<'_>,
     ) -> Result<WriteOutcome, EntryOpError> {
-        let first = records.next().expect("a unit has at least one record")?;
+        let first = records.next().expect("a send has at least one record")?;
         let position = context.payload_position + first.at as u64;
         let Some(topic) = self.topics.by_name_mut(first.record.topic()) else {
             return Ok(WriteOutcome::NoSuchTopic);
@@ -176,14 +176,14 @@ impl State {
         if !topic.has_queue(queue_id) {
             return Ok(WriteOutcome::NoSuchQueue);
         }
-        let recognised = deduplicate && topic.deduplicates;
+        let deduplicate = deduplicate && topic.deduplicates;
         let records = std::iter::once(Ok(first)).chain(records);
         let payload = context.payload_position;
-        self.keys.begin_unit();
-        let (items, key) = gather(
+        self.keys.begin_operation();
+        let (items, key) = index_records(
             topic,
             queue_id,
-            recognised,
+            deduplicate,
             records,
             payload,
             &mut self.keys,
@@ -191,7 +191,7 @@ impl State {
         // Fault injection: ignores the deduplication key, so a retry is stored twice.
         let key = key.filter(|_| !sabotage::on(Sabotage::NoDeduplication));
         if let Some(place) = key.and_then(|key| self.window.find(&key)) {
-            self.keys.forget_unit();
+            self.keys.discard_operation();
             return Ok(WriteOutcome::Stored {
                 queue: place.queue,
                 queue_offset: place.queue_offset,
@@ -203,7 +203,7 @@ impl State {
             topic.stored.add(items.iter().map(|item| item.length));
             self.stored.add(items.iter().map(|item| item.length));
         }
-        if is_waiting_topic(&topic.name) {
+        if is_pending_topic(&topic.name) {
             let bytes = items.iter().map(|item| u64::from(item.length));
             self.metadata.pending_bytes += bytes.sum::<u64>();
         }
@@ -213,7 +213,7 @@ impl State {
         let queue_offset = queue.next();
         items.into_iter().for_each(|item| queue.push(item));
         context.grew(&topic.name, queue_id, queue);
-        self.begin_waiting(&first.record, queue_offset);
+        self.add_pending(&first.record, queue_offset);
         if let Some(key) = key {
             let place = StoredAt {
                 queue: queue_id,
@@ -235,18 +235,18 @@ impl State {
 ///
 /// Also returns the send's deduplication key if `deduplicate` is set and every record has a
 /// `UNIQ_KEY`.
-fn gather<'a>(
+fn index_records<'a>(
     topic: &Topic,
     queue_id: i32,
-    recognised: bool,
-    records: impl Iterator<Item = Result<Placed<'a>, EntryOpError>>,
+    deduplicate: bool,
+    records: impl Iterator<Item = Result<PlacedRecord<'a>, EntryOpError>>,
     payload_position: Position,
     keys: &mut Keys,
 ) -> Result<(SmallVec<[IndexEntry; 1]>, Option<Key>), EntryOpError> {
     let mut items = SmallVec::new();
-    let mut key = recognised.then(|| KeyOf::send_to(&topic.name, topic.incarnation));
+    let mut key = deduplicate.then(|| KeyHasher::send_to(&topic.name, topic.incarnation));
     for placed in records {
-        let Placed { at, record } = placed?;
+        let PlacedRecord { at, record } = placed?;
         if record.queue_id() != queue_id || record.topic() != &*topic.name {
             return Err(EntryOpError {
                 at,
@@ -267,7 +267,7 @@ fn gather<'a>(
             tags: tags_code(hot.tags) as i32,
         });
     }
-    Ok((items, key.map(KeyOf::finish)))
+    Ok((items, key.map(KeyHasher::finish)))
 }
 
 impl EntryContext<'_> {
@@ -281,7 +281,7 @@ impl EntryContext<'_> {
             return;
         }
         queue.grown_by = (self.payload_position, self.grown.len());
-        self.grown.push(Grown {
+        self.grown.push(GrownQueue {
             topic: topic.clone(),
             queue: queue_id,
             end,

@@ -81,7 +81,7 @@ impl State {
             } => self.unlock(&group, &client, &queues),
             Command::AnnounceNode(info) => {
                 self.changes.nodes.add(info.node);
-                self.note_settings(&info);
+                self.audit_settings(&info);
                 self.metadata.nodes.insert(info.node, info);
                 CommandOutcome::Done
             }
@@ -126,11 +126,11 @@ impl State {
         }
     }
 
-    fn discard(&mut self, waiting: PendingMessage, bytes: u32) -> CommandOutcome {
-        if !self.is_waiting(waiting) {
+    fn discard(&mut self, pending: PendingMessage, bytes: u32) -> CommandOutcome {
+        if !self.is_pending(pending) {
             return CommandOutcome::Gone;
         }
-        self.end_waiting(waiting, bytes);
+        self.remove_pending(pending, bytes);
         CommandOutcome::Done
     }
 
@@ -145,7 +145,7 @@ impl State {
 
     /// Adds an audit line for each durability setting that differs from the node's last
     /// announcement.
-    fn note_settings(&mut self, info: &NodeInfo) {
+    fn audit_settings(&mut self, info: &NodeInfo) {
         let Some(before) = self.metadata.nodes.get(&info.node) else {
             return;
         };
@@ -154,11 +154,11 @@ impl State {
             let Some(was) = known.get(key).filter(|was| *was != now) else {
                 continue;
             };
-            self.note_change(&format!("{} {key}: {was} -> {now}", NodeName(info.node)));
+            self.audit_change(&format!("{} {key}: {was} -> {now}", NodeName(info.node)));
         }
     }
 
-    fn note_change(&mut self, change: &str) {
+    fn audit_change(&mut self, change: &str) {
         let at = DateTime::from_timestamp_millis(self.metadata.now_ms).unwrap_or_default();
         let changes = &mut self.metadata.setting_changes;
         if changes.len() == SETTING_CHANGES_MAX {
@@ -180,7 +180,7 @@ impl State {
             };
             if was != now {
                 let [was, now] = [was, now].map(|value| value.unwrap_or("as in the files".into()));
-                self.note_change(&format!("by request {key}: {was} -> {now}"));
+                self.audit_change(&format!("by request {key}: {was} -> {now}"));
             }
         }
         CommandOutcome::Done
@@ -201,7 +201,7 @@ impl State {
         self.metadata.first_offset = first;
         for topic in self.topics.iter_mut() {
             let queues = topic.queues.values_mut();
-            queues.for_each(|queue| queue.go_on_at(first));
+            queues.for_each(|queue| queue.continue_at(first));
         }
         CommandOutcome::Done
     }
@@ -227,11 +227,11 @@ impl State {
         let incarnation = self.metadata.next_incarnation;
         self.metadata.next_incarnation += 1;
         let mut topic = Topic::new(config, incarnation);
-        let ended_topics = &mut self.metadata.ended_topics;
-        let ended = ended_topics
+        let tombstones = &mut self.metadata.tombstones;
+        let ended = tombstones
             .iter()
             .position(|ended| ended.name == *topic.name);
-        if let Some(ended) = ended.and_then(|ended| ended_topics.remove(ended)) {
+        if let Some(ended) = ended.and_then(|ended| tombstones.remove(ended)) {
             let queues = ended.ends.into_iter();
             topic.queues = queues
                 .map(|(queue, end)| {
@@ -249,7 +249,7 @@ impl State {
         let Some(topic) = self.topics.remove(name) else {
             return CommandOutcome::Done;
         };
-        self.remember_ends(&topic);
+        self.add_tombstone(&topic);
         self.metadata.popped.remove(name);
         self.metadata.request_modes.remove(name);
         self.changes.topics.add(name.to_string());
@@ -268,18 +268,18 @@ impl State {
         CommandOutcome::Done
     }
 
-    fn remember_ends(&mut self, topic: &Topic) {
+    fn add_tombstone(&mut self, topic: &Topic) {
         let ends = topic.queues.iter().map(|(&id, queue)| (id, queue.next()));
         let ends: Vec<_> = ends.filter(|(_, end)| *end > 0).collect();
         if ends.is_empty() {
             return;
         }
-        if self.metadata.ended_topics.len() == TOMBSTONES_MAX {
-            self.metadata.ended_topics.pop_front();
+        if self.metadata.tombstones.len() == TOMBSTONES_MAX {
+            self.metadata.tombstones.pop_front();
         }
         let name = topic.name.to_string();
         self.metadata
-            .ended_topics
+            .tombstones
             .push_back(TopicTombstone { name, ends });
     }
 

@@ -3,7 +3,7 @@
 //! 1. Apply computes a key for each send that asks for deduplication. The key hashes the topic and
 //!    its incarnation, and each message's `UNIQ_KEY` and body.
 //! 2. If the key is in the window, apply stores nothing and returns the offsets of the first copy.
-//! 3. Otherwise apply stores the send and inserts the key. A key is evicted after [`WINDOW_MS`], or
+//! 3. Otherwise apply stores the send and inserts the key. A key is evicted after `WINDOW_MS`, or
 //!    earlier if the window holds [`WINDOW_KEYS`] newer keys.
 //!
 //! The window depends only on the entries and their timestamps, and checkpoints include it. Every
@@ -33,12 +33,12 @@ const STEP_MS: i64 = 15_000;
 pub(crate) struct Key([u64; 2]);
 
 /// Computes a [`Key`] incrementally, one message at a time.
-pub(crate) struct KeyOf(u128);
+pub(crate) struct KeyHasher(u128);
 
-impl KeyOf {
+impl KeyHasher {
     /// Starts a key. `incarnation` distinguishes the topic from a deleted topic of the same name.
-    pub(crate) fn send_to(topic: &str, incarnation: u64) -> KeyOf {
-        KeyOf(xxh3_128_with_seed(topic.as_bytes(), incarnation))
+    pub(crate) fn send_to(topic: &str, incarnation: u64) -> KeyHasher {
+        KeyHasher(xxh3_128_with_seed(topic.as_bytes(), incarnation))
     }
 
     /// Adds one message to the key.
@@ -52,13 +52,13 @@ impl KeyOf {
         body_crc: u32,
         body: &[u8],
         sender: Ipv4Addr,
-    ) -> KeyOf {
-        let sender = is_of_go(unique_key).then(|| sender.to_bits());
+    ) -> KeyHasher {
+        let sender = is_from_go_client(unique_key).then(|| sender.to_bits());
         let rest = u128::from(body_crc) << 64
             | u128::from(crc32c::crc32c(body)) << 32
             | u128::from(sender.unwrap_or(0));
         let parts = [self.0, xxh3_128(unique_key.as_bytes()), rest];
-        KeyOf(xxh3_128(parts.map(u128::to_le_bytes).as_flattened()))
+        KeyHasher(xxh3_128(parts.map(u128::to_le_bytes).as_flattened()))
     }
 
     pub(crate) fn finish(self) -> Key {
@@ -71,7 +71,7 @@ impl KeyOf {
 /// An id consists of the local IP address, the process id, four random bytes, a timestamp and a
 /// counter, in hex. The Go client leaves the random bytes zero, so containers on different machines
 /// can generate the same id.
-fn is_of_go(unique_key: &str) -> bool {
+fn is_from_go_client(unique_key: &str) -> bool {
     unique_key.len() == 32 && unique_key.get(12..20) == Some("00000000")
 }
 
@@ -142,14 +142,14 @@ impl Window {
             if self.clock_ms - slot.at_ms <= WINDOW_MS {
                 break;
             }
-            self.forget_oldest();
+            self.evict_oldest();
         }
     }
 
     /// Inserts a key that is not in the window.
     pub(crate) fn insert(&mut self, key: Key, place: StoredAt) {
         if self.next - self.oldest == WINDOW_KEYS as u64 {
-            self.forget_oldest();
+            self.evict_oldest();
         }
         let index = Self::slot(self.next);
         let slot = Slot {
@@ -169,7 +169,7 @@ impl Window {
         });
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         let index = Self::slot(self.oldest) as u32;
         let hash = self.slots[index as usize].key.0[0];
         if let Ok(found) = self.by_key.find_entry(hash, |&slot| slot == index) {
@@ -237,7 +237,7 @@ mod tests {
 
     fn key(number: u64) -> Key {
         let unique_key = format!("{number:032X}");
-        KeyOf::send_to("orders", 1)
+        KeyHasher::send_to("orders", 1)
             .with(&unique_key, 7, b"", Ipv4Addr::LOCALHOST)
             .finish()
     }
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_begins_anew_forgets_nothing_that_is_retried() {
+    fn a_clock_jump_does_not_evict_recent_keys() {
         const DAY_MS: i64 = 86_400_000;
         let mut window = Window::new();
         window.advance(10 * DAY_MS);
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_key_goes_when_the_window_is_full() {
+    fn a_full_window_evicts_the_oldest_key() {
         let mut window = Window::new();
         for number in 0..WINDOW_KEYS as u64 + 10 {
             window.insert(key(number), place(number));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_comes_back_from_its_bytes_wherever_the_ring_stood() {
+    fn a_window_round_trips_after_the_ring_wraps() {
         let mut window = Window::new();
         for number in 0..WINDOW_KEYS as u64 + 1_000 {
             window.advance(number as i64 / 4);
@@ -346,10 +346,10 @@ mod tests {
     }
 
     #[test]
-    fn topic_incarnation_and_every_message_count() {
+    fn the_key_depends_on_topic_incarnation_and_every_message() {
         let key = |topic, incarnation, messages: &[(&str, u32)]| {
-            let begun = KeyOf::send_to(topic, incarnation);
-            let with = |key: KeyOf, &(unique_key, crc): &(&str, u32)| {
+            let begun = KeyHasher::send_to(topic, incarnation);
+            let with = |key: KeyHasher, &(unique_key, crc): &(&str, u32)| {
                 key.with(unique_key, crc, b"", Ipv4Addr::LOCALHOST)
             };
             messages.iter().fold(begun, with).finish()

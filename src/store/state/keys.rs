@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorumlog_raft::Position;
 
 use crate::protocol::message::{HotProperties, Record};
-use crate::store::index::key_item::{FURTHER_KEYS, KeyItem, KeyKind, TopicBits, WantedKeys, hash};
+use crate::store::index::key_item::{KeyItem, KeyKind, OVERFLOW_KEY, TopicBits, WantedKeys, hash};
 
 /// Maximum number of keys indexed per message. Without a limit, a few bytes of properties could
 /// take many times their size in memory.
@@ -33,20 +33,20 @@ pub(crate) struct Keys {
     full: Chunks,
     last: Vec<KeyItem>,
     /// Length of `last` before the current operation.
-    before_unit: usize,
+    before_operation: usize,
 }
 
 impl Keys {
-    pub(crate) fn begin_unit(&mut self) {
+    pub(crate) fn begin_operation(&mut self) {
         if self.last.len() >= CHUNK_KEYS {
             self.close_chunk();
         }
-        self.before_unit = self.last.len();
+        self.before_operation = self.last.len();
     }
 
     /// Removes the keys of the current operation, which is a duplicate.
-    pub(crate) fn forget_unit(&mut self) {
-        self.last.truncate(self.before_unit);
+    pub(crate) fn discard_operation(&mut self) {
+        self.last.truncate(self.before_operation);
     }
 
     /// Indexes the keys and the tag of a message. A pending message is indexed under its
@@ -62,7 +62,7 @@ impl Keys {
         };
         for (number, key) in hot.all_keys().take(KEYS_MAX + 1).enumerate() {
             let further = number == KEYS_MAX;
-            push(KeyKind::Key, if further { FURTHER_KEYS } else { key });
+            push(KeyKind::Key, if further { OVERFLOW_KEY } else { key });
         }
         if let Some(tag) = hot.tags {
             push(KeyKind::Tag, tag);

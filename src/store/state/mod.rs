@@ -9,12 +9,12 @@ pub(super) mod changes;
 pub mod counts;
 pub(super) mod dedup;
 pub(super) mod keys;
+pub(super) mod pending;
 pub mod popped;
 pub(super) mod queue;
 pub(super) mod resets;
 pub(super) mod sessions;
 pub(super) mod settings;
-pub(super) mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,11 +28,11 @@ use self::changes::Changes;
 use self::counts::{Kind, Stored};
 use self::dedup::Window;
 use self::keys::Keys;
+use self::pending::{OpenTransactions, PendingTimers};
 use self::popped::Popped;
 use self::queue::Queue;
 use self::sessions::Sessions;
 use self::settings::Settings;
-use self::waiting::{OpenTransactions, WaitingTimers};
 use super::format::command::{
     NodeInfo, QueueId, RequestMode, SubscriptionGroupConfig, TopicConfig,
 };
@@ -65,7 +65,7 @@ impl Topic {
             name: Arc::from(name),
             deduplicates: !(names::is_retry_topic(name)
                 || names::is_dlq_topic(name)
-                || names::is_waiting_topic(name)),
+                || names::is_pending_topic(name)),
             config,
             incarnation,
             queues: BTreeMap::new(),
@@ -118,7 +118,7 @@ impl Topics {
             }
         };
         let before = self.by_name.insert(name, slot);
-        assert!(before.is_none(), "a topic was added that was there");
+        assert!(before.is_none(), "the inserted topic already exists");
     }
 
     pub(crate) fn remove(&mut self, name: &str) -> Option<Topic> {
@@ -177,7 +177,7 @@ pub(crate) struct Metadata {
     pub locks: BTreeMap<String, BTreeMap<QueueId, Lock>>,
     /// The next queue offset to deliver, by delay level.
     pub delay_progress: BTreeMap<u32, i64>,
-    pub timers: WaitingTimers,
+    pub timers: PendingTimers,
     pub halves: OpenTransactions,
     /// Total record length of all pending messages. The state does not keep the length of each
     /// message, so the entry that ends a pending message carries that length.
@@ -205,7 +205,7 @@ pub(crate) struct Metadata {
     /// First offset of the current epoch. No new message gets a lower offset.
     pub first_offset: i64,
     /// Tombstones of deleted topics, oldest first, at most [`TOMBSTONES_MAX`].
-    pub ended_topics: VecDeque<TopicTombstone>,
+    pub tombstones: VecDeque<TopicTombstone>,
 }
 
 /// Each epoch starts its queue offsets at a multiple of this value, above any offset that the
@@ -276,8 +276,8 @@ impl State {
     }
 
     /// Returns whether the message has been neither delivered nor discarded.
-    pub(crate) fn is_waiting(&self, waiting: PendingMessage) -> bool {
-        match waiting {
+    pub(crate) fn is_pending(&self, pending: PendingMessage) -> bool {
+        match pending {
             PendingMessage::Delayed { level, offset } => offset >= self.next_delivery(level),
             PendingMessage::Timer(offset) => self.metadata.timers.contains(offset),
             PendingMessage::Half(offset) => self.metadata.halves.all().contains_key(&offset),
@@ -285,9 +285,9 @@ impl State {
     }
 
     /// Marks a pending message, whose record is `bytes` long, as delivered or discarded.
-    pub(crate) fn end_waiting(&mut self, waiting: PendingMessage, bytes: u32) {
+    pub(crate) fn remove_pending(&mut self, pending: PendingMessage, bytes: u32) {
         self.metadata.pending_bytes = self.metadata.pending_bytes.saturating_sub(bytes.into());
-        match waiting {
+        match pending {
             PendingMessage::Delayed { level, offset } => {
                 self.metadata.delay_progress.insert(level, offset + 1);
             }

@@ -20,7 +20,12 @@ pub enum Available {
     /// Previously popped messages are due for redelivery. The offsets are ascending.
     Again(Vec<i64>),
     /// Messages that were never popped are available.
-    New { from: i64, count: usize },
+    New {
+        /// Offset of the first new message.
+        from: i64,
+        /// Maximum number of messages to take.
+        count: usize,
+    },
     /// Nothing is available before this log time, unless a message arrives or is acknowledged.
     NotBefore(i64),
 }
@@ -48,7 +53,7 @@ pub(crate) struct Popped {
     attempt: Option<String>,
     /// Whether the last pop was a redelivery. New messages and redeliveries alternate, so that a
     /// message that always fails does not block the queue.
-    gave_again: bool,
+    last_was_redelivery: bool,
 }
 
 impl Popped {
@@ -95,7 +100,7 @@ impl Popped {
             .take(POP_MESSAGES_MAX);
         let mut again: Vec<i64> = visible.map(|(_, offset)| *offset).collect();
         again.sort_unstable();
-        if count > 0 && (again.is_empty() || self.gave_again) {
+        if count > 0 && (again.is_empty() || self.last_was_redelivery) {
             return Available::New {
                 from: self.next,
                 count,
@@ -124,7 +129,7 @@ impl Popped {
             return vec![None; take.offsets.len()];
         }
         self.next = take.new.map_or(self.next, |(_, next)| next);
-        self.gave_again = take.new.is_none();
+        self.last_was_redelivery = take.new.is_none();
         self.orderly = pop.orderly;
         self.attempt.clone_from(&pop.attempt);
         let give = |&offset: &i64| {

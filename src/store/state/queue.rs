@@ -95,8 +95,11 @@ impl Queue {
     /// # Panics
     ///
     /// Panics if the queue has a message in the active segment.
-    pub(crate) fn go_on_at(&mut self, first: i64) {
-        assert!(self.active.is_empty(), "an epoch begins within a segment");
+    pub(crate) fn continue_at(&mut self, first: i64) {
+        assert!(
+            self.active.is_empty(),
+            "an epoch must begin before any message of its segment"
+        );
         let touching = self.gaps.pop_if(|gap| gap.end == self.next);
         self.gaps
             .push(touching.map_or(self.next, |gap| gap.start)..first);

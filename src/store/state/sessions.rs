@@ -30,7 +30,7 @@ pub const OPEN_NUMBERS_MAX: u64 = 65_536;
 
 /// The recorded outcome of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Kept {
+enum RecordedOutcome {
     Stored {
         queue: i32,
         queue_offset: i64,
@@ -45,7 +45,7 @@ struct Session {
     id: u64,
     lowest: u64,
     /// Outcomes by sequence number, starting at `lowest`.
-    outcomes: VecDeque<Option<Kept>>,
+    outcomes: VecDeque<Option<RecordedOutcome>>,
 }
 
 /// The open session of each node.
@@ -96,40 +96,42 @@ impl Sessions {
     }
 
     /// Records the outcome of a send for which [`Sessions::outcome_of`] returned `None`.
-    pub(crate) fn keep(&mut self, send: &SendId, outcome: &WriteOutcome) {
-        let session = self.find(send.session).expect("it was looked up before");
+    pub(crate) fn record(&mut self, send: &SendId, outcome: &WriteOutcome) {
+        let session = self
+            .find(send.session)
+            .expect("outcome_of found the session");
         let at = (send.number - session.lowest) as usize;
         if session.outcomes.len() <= at {
             session.outcomes.resize(at + 1, None);
         }
-        session.outcomes[at] = Some(Kept::of(outcome));
+        session.outcomes[at] = Some(RecordedOutcome::of(outcome));
     }
 }
 
-impl Kept {
-    fn of(outcome: &WriteOutcome) -> Kept {
+impl RecordedOutcome {
+    fn of(outcome: &WriteOutcome) -> RecordedOutcome {
         match *outcome {
             WriteOutcome::Stored {
                 queue,
                 queue_offset,
                 position,
                 ..
-            } => Kept::Stored {
+            } => RecordedOutcome::Stored {
                 queue,
                 queue_offset,
                 position,
             },
-            WriteOutcome::NoSuchTopic => Kept::NoSuchTopic,
-            WriteOutcome::NoSuchQueue => Kept::NoSuchQueue,
-            ref other => unreachable!("a send ended as {other:?}"),
+            WriteOutcome::NoSuchTopic => RecordedOutcome::NoSuchTopic,
+            WriteOutcome::NoSuchQueue => RecordedOutcome::NoSuchQueue,
+            ref other => unreachable!("unexpected outcome of a send: {other:?}"),
         }
     }
 }
 
-impl From<Kept> for WriteOutcome {
-    fn from(kept: Kept) -> WriteOutcome {
+impl From<RecordedOutcome> for WriteOutcome {
+    fn from(kept: RecordedOutcome) -> WriteOutcome {
         match kept {
-            Kept::Stored {
+            RecordedOutcome::Stored {
                 queue,
                 queue_offset,
                 position,
@@ -139,8 +141,8 @@ impl From<Kept> for WriteOutcome {
                 position,
                 duplicate: true,
             },
-            Kept::NoSuchTopic => WriteOutcome::NoSuchTopic,
-            Kept::NoSuchQueue => WriteOutcome::NoSuchQueue,
+            RecordedOutcome::NoSuchTopic => WriteOutcome::NoSuchTopic,
+            RecordedOutcome::NoSuchQueue => WriteOutcome::NoSuchQueue,
         }
     }
 }
@@ -176,7 +178,7 @@ mod tests {
             let known = sessions.outcome_of(&send, now_ms);
             known.unwrap_or_else(|| {
                 let outcome = stored(offset, false);
-                sessions.keep(&send, &outcome);
+                sessions.record(&send, &outcome);
                 outcome
             })
         };
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_comes_late_opens_nothing() {
+    fn a_stale_open_session_command_is_ignored() {
         let mut sessions = Sessions::default();
         for (id, replaces, open) in [
             (10, None, 10),

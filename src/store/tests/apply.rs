@@ -39,7 +39,7 @@ fn queue_offsets_count_from_zero_without_holes() {
 }
 
 #[test]
-fn a_message_for_no_topic_or_no_queue_is_not_stored() {
+fn a_message_for_a_missing_topic_or_queue_is_not_stored() {
     let mut node = node();
     assert_eq!(
         node.send(&Message::new("nothing", 0, "m")),
@@ -74,7 +74,7 @@ fn an_existing_topic_is_replaced_by_put_and_kept_by_ensure() {
 }
 
 #[test]
-fn a_deleted_topic_takes_everything_with_it_but_its_ends() {
+fn deleting_a_topic_keeps_only_its_end_offsets() {
     let mut node = node();
     node.command(Command::PutTopic(topic("bills", 1)));
     node.command(Command::PutGroup(SubscriptionGroupConfig::new("g")));
@@ -109,7 +109,7 @@ fn a_deleted_topic_takes_everything_with_it_but_its_ends() {
 }
 
 #[test]
-fn a_retry_gets_the_places_of_the_first_one() {
+fn a_retry_gets_the_offsets_of_the_first_copy() {
     let mut node = node();
     let message = Message::new("orders", 0, "m").key("K");
     let (offset, position, _) = stored(node.send(&message));
@@ -138,7 +138,7 @@ fn a_retry_gets_the_places_of_the_first_one() {
 }
 
 #[test]
-fn a_batch_is_known_by_all_of_its_records() {
+fn a_batch_is_deduplicated_by_all_of_its_records() {
     let mut node = node();
     let batch = |records| Message::new("orders", 0, "m").key("K").batch(records);
     // The second and third batches start like the previous batch, and their new messages must be
@@ -158,7 +158,7 @@ fn a_batch_is_known_by_all_of_its_records() {
 
 /// A producer may reuse an id with thousands of different bodies within the window.
 #[test]
-fn bodies_of_one_crc_are_two_messages() {
+fn bodies_with_equal_crc32_are_not_duplicates() {
     let mut node = node();
     // The bodies differ by the CRC32 polynomial, so their CRCs are equal.
     let bodies = [[0; 5], [0x41, 0x06, 0x71, 0xDB, 0x01]];
@@ -175,7 +175,7 @@ fn bodies_of_one_crc_are_two_messages() {
 
 /// Go clients in two containers can generate the same id.
 #[test]
-fn another_clients_message_is_no_retry() {
+fn equal_go_ids_from_different_clients_are_not_duplicates() {
     let mut node = node();
     let from = |sender: &str| {
         let sender = sender.parse().unwrap();
@@ -203,7 +203,7 @@ fn a_duplicate_within_one_entry_is_found() {
 }
 
 #[test]
-fn brokers_own_topics_are_never_deduplicated() {
+fn internal_topics_are_never_deduplicated() {
     let mut node = node();
     for name in ["%RETRY%g", "%DLQ%g", "SCHEDULE_TOPIC_XXXX"] {
         node.command(Command::PutTopic(topic(name, 1)));
@@ -215,7 +215,7 @@ fn brokers_own_topics_are_never_deduplicated() {
 }
 
 #[test]
-fn a_delayed_message_is_delivered_once_and_in_turn() {
+fn a_delayed_message_is_delivered_once_and_in_order() {
     let mut node = node();
     let message = Message::new("orders", 0, "m").key("K");
     let deliver = |node: &mut Node, message: &Message, offset| {
@@ -288,7 +288,7 @@ fn a_lock_is_held_until_35_seconds_pass_without_renewal() {
 
 /// The expired locks of an inactive group must not stay in memory.
 #[test]
-fn locks_of_groups_that_ask_no_more_go_once_expired() {
+fn expired_locks_of_inactive_groups_are_removed() {
     let mut node = node();
     node.now_ms = 1_000;
     node.command(lock_for("gone", "a", "orders", &[0, 1]));
@@ -315,7 +315,7 @@ fn the_locks_of_one_command_share_the_name_of_their_client() {
 
 /// After a majority restarts, the time since the last renewal is unknown.
 #[test]
-fn a_time_that_begins_anew_ends_no_lock() {
+fn renewed_locks_survive_a_clock_jump() {
     let mut node = node();
     node.now_ms = 1_000;
     node.command(lock("a", "orders", &[0]));
@@ -330,7 +330,7 @@ fn a_time_that_begins_anew_ends_no_lock() {
 
 /// Running consumers cannot distinguish a deleted topic from a new topic of the same name.
 #[test]
-fn a_topic_that_is_made_again_goes_on_where_the_old_one_ended() {
+fn a_recreated_topic_continues_at_the_old_end_offsets() {
     let mut node = node();
     for _ in 0..3 {
         node.send(&Message::new("orders", 1, "old"));
@@ -439,7 +439,7 @@ impl MessageArrivingListener for Heard {
 }
 
 #[test]
-fn each_queue_that_grew_is_told_once_per_entry() {
+fn the_listener_is_called_once_per_grown_queue_and_entry() {
     let mut node = node();
     let heard = Arc::new(Heard::default());
     node.store.set_arriving_listener(heard.clone());
@@ -465,7 +465,7 @@ fn a_committed_entry_that_cannot_be_read_stops_the_node() {
 }
 
 #[test]
-fn entries_without_a_payload_only_move_the_mark() {
+fn empty_entries_only_advance_the_applied_mark() {
     let mut node = node();
     let entry = node.log.append(bytes::Bytes::new());
     node.machine.advance(&entry);

@@ -49,9 +49,9 @@ fn describe(payload: &[u8]) -> Result<Vec<String>, unit::EntryOpError> {
                 text
             }
             EntryOp::Delivery {
-                waiting, record, ..
+                pending, record, ..
             } => format!(
-                "deliver {waiting:?} {}",
+                "deliver {pending:?} {}",
                 String::from_utf8_lossy(record.record.body())
             ),
             EntryOp::Command { bytes, .. } => format!("{:?}", codec::decode::<Command>(bytes)),
@@ -61,7 +61,7 @@ fn describe(payload: &[u8]) -> Result<Vec<String>, unit::EntryOpError> {
 }
 
 #[test]
-fn units_come_back_as_they_were_pushed() {
+fn operations_round_trip() {
     let expected = [
         "send None true orders/3 one".to_string(),
         "send Some((7, 5, 3, 900)) true orders/1 many orders/1 many#1 orders/1 many#2".to_string(),
@@ -75,7 +75,7 @@ fn units_come_back_as_they_were_pushed() {
 }
 
 #[test]
-fn records_stand_behind_their_own_crc() {
+fn each_record_is_preceded_by_its_crc() {
     let payload = payload();
     let mut seen = 0;
     for unit in EntryOps::new(&payload).unwrap() {
@@ -107,7 +107,7 @@ fn a_builder_is_empty_after_its_payload_was_taken() {
 }
 
 #[test]
-fn a_payload_cut_at_any_byte_is_an_error() {
+fn a_truncated_payload_is_an_error() {
     let payload = payload();
     for length in 0..payload.len() {
         assert!(describe(&payload[..length]).is_err(), "{length} bytes");
@@ -133,7 +133,7 @@ fn a_payload_with_any_byte_changed_does_not_panic() {
 }
 
 #[test]
-#[should_panic(expected = "one send unit for orders/3 and orders/4")]
+#[should_panic(expected = "one send spans the queues orders/3 and orders/4")]
 fn records_of_two_queues_never_make_one_unit() {
     let message = Message::new("orders", 3, "a");
     let record = |queue_id| crate::protocol::message::NewRecord {
@@ -154,7 +154,7 @@ fn records_of_two_queues_never_make_one_unit() {
 }
 
 #[test]
-fn outcomes_come_back_as_they_were_written() {
+fn outcomes_round_trip() {
     let stored = |duplicate| WriteOutcome::Stored {
         queue: 5,
         queue_offset: 1 << 40,

@@ -35,7 +35,7 @@ fn read_on(node: &Node, mut from: i64) -> Vec<i64> {
 }
 
 #[test]
-fn a_queue_goes_on_beyond_all_that_the_old_master_gave_out() {
+fn a_new_epoch_continues_above_the_old_masters_offsets() {
     let mut node = Node::new(1 << 20);
     for name in ["orders", "unused"] {
         node.command(Command::PutTopic(topic(name, 1)));

@@ -76,7 +76,7 @@ fn a_message_is_found_by_each_of_its_keys_wherever_its_segment_is() {
 }
 
 #[test]
-fn time_and_size_limit_what_is_found() {
+fn time_and_size_limits_apply_to_key_lookups() {
     let mut node = Node::new(1_500);
     node.command(Command::PutTopic(topic("orders", 1)));
     for second in 1..=40 {
@@ -98,7 +98,7 @@ fn time_and_size_limit_what_is_found() {
 }
 
 #[test]
-fn a_waiting_message_is_found_until_the_delivered_one_is() {
+fn a_lookup_finds_the_pending_message_and_then_its_delivered_copy() {
     let mut node = Node::new(1_500);
     node.command(Command::PutTopic(topic("orders", 1)));
     node.command(Command::PutTopic(topic(SCHEDULE_TOPIC, 3)));
@@ -117,7 +117,7 @@ fn a_waiting_message_is_found_until_the_delivered_one_is() {
 }
 
 #[test]
-fn nothing_is_found_of_deleted_topics_and_repeated_sends() {
+fn lookups_omit_deleted_topics_and_duplicate_sends() {
     let mut node = Node::new(1 << 20);
     let create = Command::PutTopic(topic("orders", 1));
     let name = "orders".to_string();
@@ -154,7 +154,7 @@ fn a_message_with_very_many_keys_is_found_by_all_of_them() {
 /// A producer can choose keys with equal hashes. Collisions may slow a lookup or make it fail, but
 /// must not cause a wrong result.
 #[test]
-fn many_messages_with_the_same_hash_hide_none_in_silence() {
+fn hash_collisions_never_hide_a_message_without_an_error() {
     const WANTED: &str = "abcdefghijklmn";
     const SAME_HASH: &str = "ijmk`hki`kajmn";
     let mut node = Node::new(1 << 20);

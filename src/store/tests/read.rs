@@ -52,7 +52,7 @@ fn records_are_filled_in() {
 }
 
 #[test]
-fn a_read_outside_the_queue_says_where_the_queue_is() {
+fn an_out_of_range_read_returns_the_queue_bounds() {
     let mut node = node(1 << 20);
     assert!(matches!(node.read("orders", 0, 0), ReadOutcome::Empty));
     assert!(matches!(node.read("nothing", 0, 7), ReadOutcome::Empty));
@@ -70,7 +70,7 @@ fn a_read_outside_the_queue_says_where_the_queue_is() {
 }
 
 #[test]
-fn limits_hold_but_for_the_first_message() {
+fn read_limits_apply_except_to_the_first_message() {
     let mut node = node(1 << 20);
     for _ in 0..10 {
         stored(node.send(&Message::new("orders", 0, "0123456789")));
@@ -130,7 +130,7 @@ fn messages_that_do_not_match_are_skipped() {
 }
 
 #[test]
-fn one_read_looks_at_a_bounded_number_of_messages() {
+fn a_read_examines_a_bounded_number_of_messages() {
     let mut node = node(1 << 30);
     for _ in 0..5 {
         stored(node.send(&Message::new("orders", 0, "m").batch(1_000)));
@@ -171,7 +171,7 @@ fn a_read_by_properties_keeps_its_limits_and_skips_no_match() {
 }
 
 #[test]
-fn neighbouring_records_are_read_at_once() {
+fn adjacent_records_share_one_log_read() {
     let mut node = node(1 << 30);
     for number in 0..64 {
         stored(node.send(&Message::new("orders", number % 2, "m")));
@@ -186,7 +186,7 @@ fn neighbouring_records_are_read_at_once() {
 }
 
 #[test]
-fn records_far_apart_are_read_one_by_one_and_long_rows_in_pieces() {
+fn distant_records_and_long_spans_use_separate_log_reads() {
     let mut node = node(1 << 30);
     let far = "x".repeat(8 * 1024);
     for _ in 0..4 {
@@ -229,7 +229,7 @@ fn a_read_never_spans_two_segments() {
 }
 
 #[test]
-fn a_read_that_would_wait_says_so() {
+fn an_uncached_read_returns_would_block() {
     let mut node = node(300);
     for _ in 0..20 {
         stored(node.send(&Message::new("orders", 0, "m")));
@@ -284,7 +284,7 @@ fn a_damaged_record_is_never_returned() {
 }
 
 #[test]
-fn only_positions_of_messages_find_one() {
+fn only_the_start_of_a_record_is_a_valid_position() {
     let mut node = node(600);
     // A body that contains a valid record and CRC is not a message.
     let mut inner = EntryBuilder::new();

@@ -64,7 +64,7 @@ fn boundaries(node: &Node) -> Vec<u64> {
 }
 
 #[test]
-fn a_restart_goes_on_from_the_last_segment_boundary() {
+fn a_restart_resumes_at_the_last_segment_boundary() {
     let node = node();
     let boundaries = boundaries(&node);
     assert_eq!(node.paths(".ckpt").len(), boundaries.len());
@@ -94,7 +94,7 @@ fn a_damaged_checkpoint_falls_back_to_an_older_one_then_to_the_beginning() {
 }
 
 #[test]
-fn any_byte_of_a_checkpoint_counts() {
+fn any_corruption_of_a_checkpoint_is_detected() {
     let node = node();
     let newest = node.paths(".ckpt").pop().unwrap();
     let whole = node.file_bytes(&newest);
@@ -120,7 +120,7 @@ fn any_byte_of_a_checkpoint_counts() {
 }
 
 #[test]
-fn missing_and_damaged_index_files_are_made_again_as_they_were() {
+fn missing_and_damaged_index_files_are_rebuilt_identically() {
     let mut node = node();
     let (state, messages) = (node.state_bytes(), everything(&node));
     let indexes = node.paths(".index");
@@ -157,7 +157,7 @@ fn missing_and_damaged_index_files_are_made_again_as_they_were() {
 }
 
 #[test]
-fn any_byte_of_an_index_file_counts() {
+fn any_corruption_of_an_index_file_is_detected() {
     let node = node();
     let path = node.paths(".index").swap_remove(1);
     let (first, end) = node.log.segments()[1];
@@ -177,7 +177,7 @@ fn any_byte_of_an_index_file_counts() {
 }
 
 #[test]
-fn files_that_are_damaged_while_running_are_made_again_by_whoever_reads_them() {
+fn readers_rebuild_files_that_are_damaged_at_run_time() {
     let (expected, node) = (everything(&node()), node());
     let paths = node.paths("");
     let contents = || Vec::from_iter(paths.iter().map(|path| node.file_bytes(path)));
@@ -231,7 +231,7 @@ fn a_segment_with_many_messages_of_a_queue_is_read_block_by_block() {
 }
 
 #[test]
-fn a_full_disk_costs_checkpoints_and_nothing_else() {
+fn a_full_disk_only_delays_checkpoints_and_index_files() {
     let mut node = Node::new(2_000);
     node.command(Command::PutTopic(topic("orders", 1)));
     node.files.set_full(true);

@@ -41,7 +41,7 @@ fn read(store: &Store, from: i64) -> (Bytes, i64) {
 }
 
 #[test]
-fn what_the_thread_has_written_is_found_by_the_next_start() {
+fn a_restart_uses_the_files_of_the_checkpointer_thread() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = FakeLog::new(10_000);
     log.dir = dir.path().join("log");

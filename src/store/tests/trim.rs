@@ -41,7 +41,7 @@ fn trim(node: &mut Node, wanted: u64) -> u64 {
 }
 
 #[test]
-fn all_replicas_forget_the_same_messages_and_their_files() {
+fn all_replicas_trim_the_same_messages_and_files() {
     let mut node = node();
     stored(node.send(&Message::new("quiet", 0, "only")));
     let positions = fill(&mut node, 100);
@@ -91,7 +91,7 @@ fn all_replicas_forget_the_same_messages_and_their_files() {
 }
 
 #[test]
-fn a_message_that_waits_is_not_forgotten() {
+fn a_pending_message_is_not_trimmed() {
     for (name, waiting) in [
         (
             SCHEDULE_TOPIC,
@@ -117,7 +117,7 @@ fn a_message_that_waits_is_not_forgotten() {
             message.with_records(|records| entry.push_delivery(waiting, 0, &records[0]))
         });
         assert!(trim(&mut node, u64::MAX) > position, "{name}");
-        assert_eq!(node.store.waiting_queues(9)[0].offsets, [1], "{name}");
+        assert_eq!(node.store.pending_queues(9)[0].offsets, [1], "{name}");
     }
 }
 
@@ -141,7 +141,7 @@ fn a_clock_that_jumps_makes_messages_older_by_one_step() {
 }
 
 #[test]
-fn a_pop_goes_on_with_what_is_there() {
+fn a_pop_continues_at_the_first_retained_message() {
     let mut node = node();
     fill(&mut node, 50);
     let (group, topic) = ("g".to_string(), "busy".to_string());
@@ -197,7 +197,7 @@ fn each_of_many_queues_is_found_in_the_few_segments_that_it_has_messages_in() {
 }
 
 #[test]
-fn a_log_that_was_purged_without_its_trim_goes_on() {
+fn retention_recovers_when_a_purge_outlives_its_trim_entry() {
     let mut node = node();
     for name in [SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC] {
         stored(node.send(&Message::new(name, 0, "waits").real_topic("quiet")));
@@ -214,7 +214,7 @@ fn a_log_that_was_purged_without_its_trim_goes_on() {
 }
 
 #[test]
-fn lag_and_age_count_only_messages_that_are_there() {
+fn lag_and_age_count_only_retained_messages() {
     let mut node = node();
     assert_eq!(node.store.earliest_store_time().unwrap(), None);
     node.command(Command::PutGroup(SubscriptionGroupConfig::new("g")));

@@ -98,7 +98,7 @@ impl Node {
 
     pub fn commit(&mut self, build: impl FnOnce(&mut EntryBuilder)) -> Vec<WriteOutcome> {
         let mut builder = EntryBuilder::new();
-        builder.begins_at(self.now_ms);
+        builder.set_timestamp(self.now_ms);
         build(&mut builder);
         let entry = self.log.append(builder.take());
         entry::decode_outcomes(&self.machine.apply(&entry)).unwrap()

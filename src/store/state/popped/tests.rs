@@ -44,7 +44,7 @@ fn after(first: &Pop) -> Popped {
 }
 
 #[test]
-fn a_pop_gets_what_the_table_says() {
+fn available_messages_depend_on_time_order_and_attempt() {
     let table = [
         // The pop, the end of the queue, and the expected result.
         (pop(100), 2, NotBefore(101)),
@@ -72,7 +72,7 @@ fn a_pop_gets_what_the_table_says() {
 }
 
 #[test]
-fn what_two_pops_have_read_is_given_to_one() {
+fn only_one_of_two_concurrent_pops_gets_a_message() {
     let mut popped = after(&pop(0));
     assert_eq!(popped.take(&pop(0), &new(0, 3)), [None; 3]);
     assert!(popped.acknowledge(1, 0));
@@ -82,7 +82,7 @@ fn what_two_pops_have_read_is_given_to_one() {
 }
 
 #[test]
-fn a_message_that_always_fails_holds_up_no_others() {
+fn a_message_that_always_fails_does_not_block_the_queue() {
     let mut popped = after(&pop(0));
     popped.take(&pop(101), &again(&[0, 1]));
     assert_eq!(popped.available(&pop(500), 3), New { from: 2, count: 1 });
@@ -90,7 +90,7 @@ fn a_message_that_always_fails_holds_up_no_others() {
 }
 
 #[test]
-fn the_offset_of_the_group_stays_before_what_is_not_acknowledged() {
+fn the_committed_offset_stops_at_the_first_unacknowledged_message() {
     let mut popped = after(&pop(0));
     popped.acknowledge(1, 0);
     assert_eq!(popped.committed(), 0);
@@ -100,7 +100,7 @@ fn the_offset_of_the_group_stays_before_what_is_not_acknowledged() {
 }
 
 #[test]
-fn an_old_receipt_disturbs_no_later_delivery() {
+fn an_old_receipt_does_not_disturb_a_later_delivery() {
     for (second, is_acknowledged) in [(pop(101), true), (orderly(101, "a"), false)] {
         let mut popped = after(&pop(0));
         popped.take(&second, &again(&[0]));
@@ -110,7 +110,7 @@ fn an_old_receipt_disturbs_no_later_delivery() {
 }
 
 #[test]
-fn a_suspended_delivery_and_a_repeated_attempt_are_no_retries() {
+fn suspended_deliveries_and_repeated_attempts_do_not_count_as_retries() {
     let mut popped = after(&orderly(0, "a"));
     assert_eq!(
         popped.take(&orderly(1, "a"), &again(&[0, 1])),

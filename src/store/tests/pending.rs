@@ -34,7 +34,7 @@ fn restart_from_checkpoint(mut node: Node) -> Node {
 }
 
 #[test]
-fn timers_are_due_in_the_order_of_their_times_wherever_they_lie() {
+fn timers_are_due_in_time_order_across_segments() {
     // A segment holds more than one index block of timers.
     let mut node = node(300_000);
     let mut waiting = Vec::new();
@@ -59,12 +59,12 @@ fn timers_are_due_in_the_order_of_their_times_wherever_they_lie() {
         }
         assert!(node.store.due_timers(now_ms, 300).unwrap().is_empty());
         node = restart_from_checkpoint(node);
-        assert_eq!(node.store.waiting_timers(), waiting.len() as u64);
+        assert_eq!(node.store.pending_timers(), waiting.len() as u64);
     }
 }
 
 #[test]
-fn the_first_outcome_of_a_waiting_message_counts() {
+fn only_the_first_outcome_of_a_pending_message_applies() {
     type Kind = (
         &'static str,
         fn(i64) -> PendingMessage,
@@ -133,7 +133,8 @@ fn pending_bytes_are_exact_through_moves_deliveries_and_restarts() {
         }
     };
     let discard = |command| move |entry: &mut EntryBuilder| entry.push_command(&command);
-    let steps: [(&dyn Fn(&mut EntryBuilder), u32); 6] = [
+    type Step<'a> = (&'a dyn Fn(&mut EntryBuilder), u32);
+    let steps: [Step<'_>; 6] = [
         (
             &delivery(PendingMessage::Timer(1), metadata, TIMER_TOPIC),
             0,
@@ -172,7 +173,7 @@ fn one_node_gets_each_check() {
 }
 
 #[test]
-fn what_is_popped_outlives_a_restart_but_no_reset_of_the_offset() {
+fn pop_state_survives_a_restart_but_not_an_offset_commit() {
     let mut node = node(1_000);
     node.command(Command::PutGroup(SubscriptionGroupConfig::new("g")));
     node.send(&Message::new("orders", 0, "m").batch(3));

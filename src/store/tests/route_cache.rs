@@ -47,7 +47,7 @@ fn cached_topics(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn topics_and_nodes_are_warm_after_a_restart() {
+fn topics_and_nodes_are_cached_across_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = node_with_everything();
     write(&node, dir.path());
@@ -61,7 +61,7 @@ fn topics_and_nodes_are_warm_after_a_restart() {
 }
 
 #[test]
-fn a_whole_table_replaces_what_was_there() {
+fn a_full_write_replaces_all_rows() {
     let dir = tempfile::tempdir().unwrap();
     write(&node_with_everything(), dir.path());
     let mut other = Node::new(1 << 20);
@@ -72,7 +72,7 @@ fn a_whole_table_replaces_what_was_there() {
 }
 
 #[test]
-fn tables_that_cannot_be_opened_are_begun_anew() {
+fn an_unreadable_cache_is_recreated() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("tables"), b"not a directory").unwrap();
     let (tables, cached_routes) = RouteCache::open(dir.path());
@@ -94,7 +94,7 @@ fn tables_that_cannot_be_opened_are_begun_anew() {
 }
 
 #[test]
-fn tables_whose_opening_ended_the_process_are_begun_anew() {
+fn a_cache_that_crashed_the_process_is_recreated() {
     let dir = tempfile::tempdir().unwrap();
     write(&node_with_everything(), dir.path());
     std::fs::write(dir.path().join("tables.busy"), b"").unwrap();

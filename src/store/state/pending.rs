@@ -13,9 +13,9 @@ use crate::protocol::message::{Record, property};
 
 /// Bitmap of the queue offsets of pending timer messages.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct WaitingTimers(RoaringTreemap);
+pub(crate) struct PendingTimers(RoaringTreemap);
 
-impl WaitingTimers {
+impl PendingTimers {
     pub(crate) fn insert(&mut self, offset: i64) {
         self.0.insert(offset as u64);
     }
