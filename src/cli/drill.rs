@@ -6,20 +6,21 @@
 
 mod modes;
 mod plan;
+mod report;
 mod stage;
 mod terminal;
 mod watching;
 
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
-use quorumlog_chaos::drill::report::{Drill, Place, Report, Target, VERSION, Verdict};
-use quorumlog_chaos::drill::{Group, Kind, PROBE_TIMEOUT, Settings};
+use quorumlog_chaos::drill::report::{Target, Verdict};
+use quorumlog_chaos::drill::{Kind, PROBE_TIMEOUT, Settings};
 
-use super::{CliError, CliResult};
+use self::report::{Clock, create_output_dir, finish, places};
+use super::CliResult;
 
 #[derive(Subcommand, Debug)]
 pub(super) enum DrillCommand {
@@ -140,87 +141,4 @@ fn perform(command: DrillCommand) -> CliResult {
         seed: args.seed,
     };
     finish(&clock, target, drills, &args.out)
-}
-
-/// Writes the report files, prints the summary, and returns the exit code for the verdict.
-fn finish(clock: &Clock, target: Target, drills: Vec<Drill>, out: &Path) -> CliResult {
-    let report = Report {
-        version: VERSION,
-        tool: format!("quorumlog {}", env!("CARGO_PKG_VERSION")),
-        command: command_line(),
-        begun_ms: clock.wall_ms,
-        took_ms: (clock.started.elapsed().as_secs_f64() * 1000.0).round(),
-        target,
-        verdict: Verdict::of(drills.iter().map(|drill| drill.verdict)),
-        drills,
-    };
-    report
-        .write(out)
-        .map_err(|error| CliError::new(error.to_string()))?;
-    print_line(format_args!("{}", terminal::summary(&report)));
-    print_line(format_args!(
-        "report: {}",
-        out.join("report.html").display()
-    ));
-    Ok(ExitCode::from(report.verdict.exit_code()))
-}
-
-fn command_line() -> String {
-    let mut words = std::env::args();
-    let program = words.next().unwrap_or_default();
-    let name = Path::new(&program)
-        .file_name()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .into_owned();
-    std::iter::once(name)
-        .chain(words)
-        .collect::<Vec<_>>()
-        .join(" ")
-}
-
-fn create_output_dir(out: &Path) -> Result<(), CliError> {
-    std::fs::create_dir_all(out).map_err(|error| {
-        CliError::new(format!(
-            "cannot create {}: {error}. Choose another directory with --out",
-            out.display()
-        ))
-    })
-}
-
-fn places<'a>(nodes: impl Iterator<Item = (&'a String, std::net::SocketAddr)>) -> Vec<Place> {
-    nodes
-        .map(|(name, address)| Place {
-            name: name.clone(),
-            address: address.to_string(),
-        })
-        .collect()
-}
-
-fn places_of(group: &Group) -> Vec<Place> {
-    places(group.nodes().iter().map(|node| (&node.name, node.address)))
-}
-
-/// The start time of a command on the monotonic clock and on the wall clock.
-struct Clock {
-    started: Instant,
-    wall_ms: u64,
-}
-
-impl Clock {
-    fn start() -> Clock {
-        let since = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
-        Clock {
-            started: Instant::now(),
-            wall_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX),
-        }
-    }
-}
-
-/// Prints a line and ignores write errors: a drill must undo its faults even if its output is
-/// closed.
-fn print_line(line: std::fmt::Arguments<'_>) {
-    let _ = writeln!(std::io::stdout(), "{line}");
 }

@@ -11,10 +11,10 @@ use hdrhistogram::Histogram;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::args::ConsumeArgs;
 use super::procs;
-use super::report::{Latency, Report};
+use super::report::{Latency, Report, progress};
 use super::target::{Finder, Target};
-use super::{ConsumeArgs, progress};
 use crate::cli::{CliError, CliResult};
 use quorumlog::protocol::codes::{request, response};
 use quorumlog::protocol::frame::{Frame, encode_request};

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use super::DiskArgs;
+use super::args::DiskArgs;
 use super::report::Latency;
 use crate::cli::{CliError, CliResult};
 

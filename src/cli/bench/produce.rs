@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use super::args::ProduceArgs;
 use super::load::{Plan, Tally, drive};
 use super::procs;
-use super::report::{Latency, Report};
+use super::report::{Latency, Report, progress};
 use super::target::{Finder, Target};
-use super::{ProduceArgs, progress};
 use crate::cli::{CliError, CliResult};
 
 /// The time to wait for outstanding responses after the last request.

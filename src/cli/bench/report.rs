@@ -1,8 +1,10 @@
-//! The result of a benchmark run, as text or as one JSON object.
+//! The result of a benchmark run, as text or as one JSON object, and the progress bar.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
 use super::procs::Usage;
@@ -134,6 +136,16 @@ impl Report {
             _ => println!("{}", self.text()),
         }
     }
+}
+
+/// Creates a progress bar with `length` steps, which is drawn only on a terminal.
+pub(super) fn progress(length: u64, template: &str) -> ProgressBar {
+    let bar = ProgressBar::new(length);
+    if let Ok(style) = ProgressStyle::with_template(template) {
+        bar.set_style(style);
+    }
+    bar.enable_steady_tick(Duration::from_millis(200));
+    bar
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::Common;
+use super::args::Common;
 use crate::cli::CliError;
 use crate::cli::client::{RequestError, call_first};
 use quorumlog::client::{BrokerData, QueueData, TopicRoute};

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use quorumlog_chaos::drill::modes::{self, MODES};
 use tokio::runtime::Builder;
 
-use super::print_line;
+use super::terminal::print_line;
 use crate::cli::{CliError, CliResult, runtime, table};
 
 pub(super) fn run() -> CliResult {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use quorumlog_chaos::drill::{ExternalCluster, Kind};
 
-use super::print_line;
+use super::terminal::print_line;
 use crate::cli::CliError;
 
 /// Reads the cluster file and prints the plan. Returns the cluster only if `yes` confirms the plan.

@@ -14,7 +14,8 @@ use quorumlog_chaos::drill::{
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{places_of, print_line, terminal};
+use super::report::places_of;
+use super::terminal::{self, print_line};
 use crate::cli::{CliError, runtime};
 
 const NODES: usize = 3;

@@ -1,10 +1,17 @@
 //! Terminal output of drill reports.
 
 use std::fmt::Write as _;
+use std::io::Write as _;
 
 use quorumlog_chaos::drill::report::{Drill, Report, Run, Verdict};
 
 use crate::cli::table;
+
+/// Prints a line and ignores write errors: a drill must undo its faults even if its output is
+/// closed.
+pub(super) fn print_line(line: std::fmt::Arguments<'_>) {
+    let _ = writeln!(std::io::stdout(), "{line}");
+}
 
 /// Returns the label of a verdict.
 fn word(verdict: Verdict) -> &'static str {

@@ -8,7 +8,8 @@ use quorumlog_chaos::drill::report::{Target, Verdict};
 use quorumlog_chaos::drill::{Settings, Watch, watch};
 use tokio::runtime::Builder;
 
-use super::{Clock, create_output_dir, finish, places, print_line, terminal};
+use super::report::{Clock, create_output_dir, finish, places};
+use super::terminal::{self, print_line};
 use crate::cli::{CliError, CliResult, runtime};
 
 #[derive(Args, Debug)]

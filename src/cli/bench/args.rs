@@ -1,0 +1,99 @@
+//! Command-line options of the `bench` subcommands.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+/// The options that `produce` and `consume` share.
+#[derive(Args, Debug)]
+pub(super) struct Common {
+    /// Name server addresses
+    #[arg(
+        long,
+        value_name = "HOST:PORT[;HOST:PORT]",
+        default_value = "127.0.0.1:9876"
+    )]
+    pub(super) namesrv: String,
+    /// Connect to this broker instead of using a name server
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "namesrv")]
+    pub(super) broker: Option<String>,
+    /// The topic; `produce` creates it if it does not exist
+    #[arg(long, default_value = "BenchTopic")]
+    pub(super) topic: String,
+    /// Number of queues of a new topic; also assumed if --broker cannot report the topic's route
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    pub(super) queues: u32,
+    /// Number of connections
+    #[arg(long, short = 'c', default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=4096))]
+    pub(super) connections: u32,
+    /// Process ids of the brokers, to report their CPU time and memory
+    #[arg(long, value_delimiter = ',', value_name = "PID,PID")]
+    pub(super) pids: Vec<u32>,
+    /// Print the result as one JSON object
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct ProduceArgs {
+    #[command(flatten)]
+    pub(super) common: Common,
+    /// Requests in flight on each connection
+    #[arg(long, short = 'i', default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    pub(super) in_flight: u32,
+    /// Size of a message body, in bytes
+    #[arg(long, short = 's', default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=4_194_304))]
+    pub(super) size: u32,
+    /// Messages per request; more than 1 uses batch sends (SEND_BATCH_MESSAGE)
+    #[arg(long, short = 'b', default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    pub(super) batch: u32,
+    /// Send timer messages with delays between one hour and three days
+    #[arg(long, conflicts_with = "batch")]
+    pub(super) timers: bool,
+    /// Give each connection N topics of its own (TOPIC-0, TOPIC-1, ...); requires
+    /// autoCreateTopicEnable
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub(super) topics_each: Option<u32>,
+    /// Duration of the measurement, in seconds
+    #[arg(long, short = 'd', default_value_t = 10.0, value_parser = seconds)]
+    pub(super) duration: f64,
+    /// Duration of the warm-up before the measurement, in seconds
+    #[arg(long, default_value_t = 2.0, value_parser = seconds)]
+    pub(super) warm_up: f64,
+    /// Number of load generator threads
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
+    pub(super) threads: u32,
+}
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct ConsumeArgs {
+    #[command(flatten)]
+    pub(super) common: Common,
+    /// Maximum number of messages per pull
+    #[arg(long, short = 'n', default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    pub(super) messages: u32,
+    /// Time limit in seconds; the run ends earlier when the backlog is consumed
+    #[arg(long, short = 'd', default_value_t = 60.0, value_parser = seconds)]
+    pub(super) duration: f64,
+}
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct DiskArgs {
+    /// A directory on the disk to measure; the test file is removed afterwards
+    #[arg(long, default_value = ".")]
+    pub(super) dir: PathBuf,
+    /// Duration of each of the two measurements, in seconds
+    #[arg(long, short = 'd', default_value_t = 3.0, value_parser = seconds)]
+    pub(super) duration: f64,
+    /// Print the result as one JSON object
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+/// Parses a number of seconds, from zero to one day.
+fn seconds(text: &str) -> Result<f64, String> {
+    match text.parse::<f64>() {
+        Ok(number) if (0.0..=86_400.0).contains(&number) => Ok(number),
+        _ => Err("expected a number of seconds from 0 to 86400".to_string()),
+    }
+}
