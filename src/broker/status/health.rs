@@ -62,6 +62,8 @@ pub struct NodeReport {
     pub refused: Vec<RefusalCount>,
     /// The time since the node started during which the group accepted no messages.
     pub seconds_without_writes: f64,
+    /// Whether the node is configured as a master or a slave, without automatic failover.
+    pub master_slave: bool,
     /// The name of the Raft group.
     pub group: String,
     /// Whether the node has caught up with the log since its start.

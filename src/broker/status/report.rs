@@ -12,6 +12,7 @@ use crate::api::{ClientRequest, ClientResponse, NodeReportRequest, Refusal, Requ
 use crate::broker::context::node::Node;
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
+use crate::config::BrokerRole;
 use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 use crate::protocol::permission::PERM_READ_WRITE;
@@ -114,6 +115,10 @@ pub(crate) async fn of_node(node: &Node) -> NodeReport {
         messages_out: node.traffic.served_total().messages,
         refused: cluster.stats.refusals(),
         seconds_without_writes: cluster.stats.unwritable().as_secs_f64(),
+        master_slave: node
+            .config
+            .role
+            .is_some_and(|role| role != BrokerRole::Learner),
         group: status.group.clone(),
         ready: status.ready,
         appended: status.appended,

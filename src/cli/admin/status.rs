@@ -210,6 +210,15 @@ fn follow_a_master(nodes: &[NodeStatus]) -> bool {
     roles.next().is_some_and(is_slave) && roles.all(is_slave)
 }
 
+/// Returns the node's role in the terms of its replication mode.
+fn role_name(node: &NodeReport) -> &str {
+    match node.role.as_str() {
+        "leader" if node.master_slave => "master",
+        "learner" if node.master_slave => "slave",
+        role => role,
+    }
+}
+
 fn state(own: &NodeReport, leader: Option<&NodeReport>) -> &'static str {
     match leader {
         Some(leader) if !has_majority(leader) => "no majority",
@@ -220,6 +229,7 @@ fn state(own: &NodeReport, leader: Option<&NodeReport>) -> &'static str {
                 "catching up"
             }
         }
+        _ if own.master_slave => "no master",
         _ => "no leader",
     }
 }
@@ -242,7 +252,7 @@ fn row(node: &NodeStatus, leader: Option<&NodeReport>) -> Vec<String> {
     vec![
         own.name.clone(),
         node.address.clone(),
-        own.role.clone(),
+        role_name(own).to_string(),
         state(own, leader).to_string(),
         own.term.to_string(),
         own.leader.clone().unwrap_or("none".to_string()),
@@ -271,8 +281,11 @@ fn leader_lines(leader: &NodeReport) -> String {
         None => format!("lease duration {} ms", leader.lease_ms),
     };
     let mut text = format!(
-        "group {}: {} is the leader in term {}, {lease}\n",
-        leader.group, leader.name, leader.term
+        "group {}: {} is the {} in term {}, {lease}\n",
+        leader.group,
+        leader.name,
+        role_name(leader),
+        leader.term
     );
     for replica in &leader.replicas {
         let matched = replica
@@ -392,6 +405,20 @@ group G: n1 is the leader in term 7, lease valid (last quorum response 12 ms ago
 unreachable: h:3 cannot be reached: connection refused
 "
         );
+    }
+
+    #[test]
+    fn master_slave_mode_is_shown_in_its_own_terms() {
+        let pair = |report: &str| report.replace(r#""group""#, r#""master_slave":true,"group""#);
+        let slave = pair(FOLLOWER).replace("follower", "learner");
+        let text = render(&[node("h:2", &pair(LEADER)), node("h:1", &slave)]);
+        for expected in [
+            "h:1      slave ",
+            "h:2      master ",
+            "n1 is the master in term 7",
+        ] {
+            assert!(text.contains(expected), "{text}");
+        }
     }
 
     #[test]
