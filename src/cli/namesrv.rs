@@ -11,7 +11,8 @@ use quorumlog::server::{listener, name_server};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct NamesrvArgs {
-    /// RocketMQ's namesrv.conf; listenPort (9876 without), bindAddress, adminWhitelist and proxyProtocolFrom are read from it
+    /// A RocketMQ namesrv.conf. The supported keys include listenPort (default 9876), bindAddress,
+    /// adminWhitelist and proxyProtocolFrom
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
     config: Option<PathBuf>,
 }
