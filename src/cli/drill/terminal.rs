@@ -17,7 +17,7 @@ pub(super) fn print_line(line: std::fmt::Arguments<'_>) {
 fn word(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Held => "held",
-        Verdict::Broken => "BROKEN",
+        Verdict::Broken => "VIOLATED",
         Verdict::Unjudged => "INCONCLUSIVE",
         Verdict::Skipped => "SKIP",
     }
@@ -38,7 +38,7 @@ pub(super) fn run_line(run: &Run, of: u32) -> String {
         }
     }
     if let Some(problem) = &run.problem {
-        let _ = write!(line, ", BROKEN: {problem}");
+        let _ = write!(line, ", VIOLATED: {problem}");
     }
     line
 }
@@ -156,7 +156,7 @@ mod tests {
         };
         assert_eq!(
             run_line(&run, 5),
-            "2/5  n1 (leader), first write after 412 ms, BROKEN: n1 does not come back"
+            "2/5  n1 (leader), first write after 412 ms, VIOLATED: n1 does not come back"
         );
     }
 }
