@@ -69,7 +69,7 @@ pub enum Refusal {
     /// The local state lacks what was requested, but a node with newer state may have it. Holds
     /// the outcome to return if no other node has it. The router resolves this variant, so it is
     /// never forwarded. It must stay the last variant, because serde skips it.
-    #[error("not found in this node's state")]
+    #[error("the requested item is not in this node's state")]
     #[serde(skip)]
     NotHere(Box<Outcome>),
 }

@@ -35,7 +35,7 @@ pub(super) fn run(args: &NamesrvArgs) -> CliResult {
         tokio::select! {
             () = name_server::serve(socket, port, access) => Err(CliError::new("the name server can no longer accept connections. Restart it")),
             reason = stop.recv() => {
-                tracing::info!("stopped: {reason}");
+                tracing::info!("the name server was asked to stop, and is exiting: {reason}");
                 Ok(ExitCode::SUCCESS)
             }
         }

@@ -96,7 +96,7 @@ fn raise_descriptor_limit() {
         ..limit
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(%error, "cannot raise the limit of open files from {:?}", limit.current);
+        tracing::warn!(%error, "cannot raise the limit of open files from {:?}; this limit restricts the number of client connections (ulimit -n)", limit.current);
     }
 }
 
@@ -122,7 +122,7 @@ async fn serve(config: Config, args: &ServeArgs) -> Result<Exit, CliError> {
             started.map_err(|error| CliError::new(error.to_string()))?
         }
         reason = stop.recv() => {
-            tracing::info!("stopped while starting: {reason}");
+            tracing::info!("the broker was asked to stop before startup finished, and is exiting: {reason}");
             return Ok(Exit::Stop);
         }
         _ = restart.recv() => return Ok(Exit::Restart),

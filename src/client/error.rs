@@ -21,7 +21,7 @@ pub enum ClientError {
     #[error("no response within {0:?}")]
     Timeout(Duration),
     /// The server responded with a code other than `SUCCESS`.
-    #[error("code {code}: {remark}")]
+    #[error("the server responded with code {code}: {remark}")]
     Code {
         /// A code from [`crate::protocol::codes::response`].
         code: i32,

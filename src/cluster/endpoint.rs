@@ -38,7 +38,9 @@ impl Audience {
             (Audience::Admin, Principal::Anonymous(address)) => format!(
                 "{address} may not administer this server: send the request from the server's own machine, or add the address to adminWhitelist in its configuration"
             ),
-            (Audience::Admin | Audience::Node, _) => "the caller may not use this request".into(),
+            (Audience::Admin | Audience::Node, _) => {
+                "the caller is not permitted to send this request".into()
+            }
         };
         Err(Cause::Forbidden.refusal(message))
     }

@@ -517,7 +517,7 @@ fn deliver(result: &Bytes, writes: Vec<Option<Queued>>, acknowledged: AckStatus)
     let outcomes = match decode_outcomes(result) {
         Ok(outcomes) => outcomes,
         Err(error) => {
-            tracing::error!(%error, "an entry was applied but its outcomes cannot be read");
+            tracing::error!(%error, "internal error: a log entry was applied, but its outcomes cannot be decoded; its writes are reported as unknown");
             let error = Refusal::Unknown(error.to_string());
             return fail(writes.into_iter().flatten().collect(), &error);
         }

@@ -34,7 +34,7 @@ pub(super) async fn run(node: Arc<Node>, server: String, name: BrokerName) {
     while group.view().borrow().role != Role::Stopped {
         let Err(error) = stay_registered(&node, &connector, &server, name, &mut logged).await;
         if logged.as_ref() != Some(&error) {
-            tracing::warn!(%server, reason = %error, "not registered with the name server (namesrvAddr)");
+            tracing::warn!(%server, reason = %error, "this broker is not registered with the name server (namesrvAddr); retrying");
             logged = Some(error);
         }
         sleep(RETRY_INTERVAL).await;

@@ -188,7 +188,10 @@ impl RoleFiles {
         if expanded.await.is_ok()
             && let Err(error) = self.files.remove(&self.role)
         {
-            tracing::warn!("{} cannot be removed: {error}", self.role.display());
+            tracing::warn!(
+                "cannot remove the obsolete master/slave role file {}: {error}. The broker continues as a voter; delete the file manually",
+                self.role.display()
+            );
         }
     }
 

@@ -18,7 +18,7 @@ const OUTAGE_MIN: Duration = ms(250);
 async fn change_voter(run: &mut Run, change: &str, at: usize, steps: usize) -> Result {
     let begun = |run: &Run| -> usize {
         let logs = run.cluster.iter().flat_map(|node| node.log_text());
-        logs.map(|log| log.matches("changing the members").count())
+        logs.map(|log| log.matches("changing the group's membership").count())
             .sum()
     };
     let goal = begun(run) + steps;

@@ -204,6 +204,6 @@ pub enum StartError {
     #[error("{0}")]
     State(String),
     /// The Raft core or one of the startup steps failed.
-    #[error("raft core: {0}")]
+    #[error("cannot start the Raft node: {0}")]
     Core(String),
 }

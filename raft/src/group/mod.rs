@@ -495,11 +495,11 @@ impl Group {
         match timeout(STOP_TIMEOUT, inner.log.close()).await {
             Ok(Ok(())) => tracing::info!(node = %NodeName(inner.config.node), "stopped"),
             Ok(Err(error)) => {
-                tracing::warn!(node = %NodeName(inner.config.node), %error, "cannot close the log")
+                tracing::warn!(node = %NodeName(inner.config.node), %error, "cannot close the log cleanly during shutdown; the next start will recover it")
             }
             Err(_) => tracing::warn!(
                 node = %NodeName(inner.config.node),
-                "closing the log timed out: the disk is too slow"
+                "closing the log timed out: the disk is too slow. The next start will recover the log"
             ),
         }
     }

@@ -120,7 +120,7 @@ impl Group {
                 )));
             }
         };
-        tracing::info!(node = %name, votes, "changing the members");
+        tracing::info!(node = %name, votes, "changing the group's membership");
         let changed = self.inner.raft.change_membership(change, false).await;
         changed.map_err(not_yet)?;
         Err(not_yet("a membership change is in progress"))
@@ -146,7 +146,8 @@ impl Group {
         // behind.
         let known = inner.view.borrow().voters.clone();
         let members = settled.filter(|members| members.voter_ids().eq(known));
-        let members = members.ok_or_else(|| not_yet("the last change is not committed yet"))?;
+        let members = members
+            .ok_or_else(|| not_yet("the previous membership change is not committed yet"))?;
         Ok(Situation {
             leader: self.node(),
             voters: members.voter_ids().collect(),

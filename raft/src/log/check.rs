@@ -213,7 +213,7 @@ impl Log {
                     })
                 })
                 .await?;
-                self.note_repair(&options.dir.join(name), "a slot");
+                self.note_repair(&options.dir.join(name), "one of the file's two slots");
             }
         }
         let own = Identity {
@@ -225,7 +225,7 @@ impl Log {
             .blocking(move || identity::repair(&*files, &path, &own))
             .await?
         {
-            self.note_repair(&options.dir.join(NODE_ID), "a copy");
+            self.note_repair(&options.dir.join(NODE_ID), "one copy of the node identity");
         }
         Ok(())
     }

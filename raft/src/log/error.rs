@@ -52,7 +52,7 @@ pub enum OpenError {
     },
     /// Data that was known to be durable is damaged or missing.
     #[error(
-        "{path}: entry {entry} at byte {offset} is damaged, before the durable position \
+        "{path}: {entry} at byte {offset} is damaged, before the durable position \
          {durable}; the log was not truncated. Restore this file from a backup, or wipe the data \
          directory while all other nodes are up, so that this node resyncs from them"
     )]
@@ -61,7 +61,7 @@ pub enum OpenError {
         path: PathBuf,
         /// Byte offset of the entry in the file.
         offset: u64,
-        /// Description of the entry, for the message.
+        /// Description of the damaged entry or metadata, for the message.
         entry: String,
         /// Position up to which the log was known to be durable.
         durable: Position,

@@ -212,7 +212,7 @@ fn small_files(dir: &Path, files: &dyn Files, report: &mut Report) -> Option<Pos
             &dir.join("snapshot.0"),
             0,
             None,
-            "damaged or missing, and so is snapshot.1",
+            "this snapshot copy is damaged or missing, and so is snapshot.1",
         ));
     }
     newest

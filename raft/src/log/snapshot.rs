@@ -46,9 +46,11 @@ impl Shared {
                 .is_none_or(|copy| copy.mark != newest.mark)
             {
                 match self.write_snapshot(&[name], &newest) {
-                    Ok(()) => tracing::warn!("{name} was restored from the other snapshot copy"),
+                    Ok(()) => tracing::warn!(
+                        "{name} was damaged, missing or outdated, and was restored from the other snapshot copy"
+                    ),
                     Err(error) => {
-                        tracing::warn!(%error, "cannot restore {name} from the other snapshot copy")
+                        tracing::warn!(%error, "cannot restore {name} from the other snapshot copy, so only one copy is usable; check the disk")
                     }
                 }
             }

@@ -114,7 +114,7 @@ async fn set_voter(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let (Some(id), Ok(Some(votes))) = (ext.text("node").and_then(node_id), ext.bool("votes"))
     else {
         return Err(invalid(
-            "node must be a dLegerSelfId such as n3, and votes must be true or false",
+            "the field node must be a dLegerSelfId such as n3, and the field votes must be true or false",
         ));
     };
     if node.config.controllers.is_some() || node.config.role.is_some() {
@@ -178,7 +178,9 @@ async fn remove_slaves(node: &Node, request: &Request) -> Result<Reply, Refusal>
         let known = id.parse().ok().and_then(|id| node_of(node, id));
         let slave = known.ok_or_else(|| invalid(format!("no broker has the id {id}")))?;
         if !living && !unreachable.contains(&slave) {
-            return Err(invalid(format!("broker {id} is alive")));
+            return Err(invalid(format!(
+                "broker {id} is alive: stop it before you remove it"
+            )));
         }
         let removed = node.cluster.group.remove_learner(slave).await;
         removed.map_err(|why| invalid(format!("broker {id}: {why}")))?;

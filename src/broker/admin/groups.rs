@@ -120,7 +120,7 @@ fn requested_group(
             Some(("-", key)) => attributes.remove(key),
             _ => {
                 return Err(format!(
-                    "attribute {} begins with neither + nor -",
+                    "attribute {} must begin with + (set) or - (delete)",
                     truncate_for_remark(&key)
                 ));
             }

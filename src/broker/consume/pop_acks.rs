@@ -51,7 +51,8 @@ fn acknowledge_batch(
         pop_ms: ack.pop_ms,
     });
     let receipts: Vec<Receipt> = receipts.collect();
-    let mut refusal = Cause::InvalidReceipt.refusal("acks is empty");
+    let mut refusal =
+        Cause::InvalidReceipt.refusal("the batch of acknowledgements (acks) is empty");
     for receipt in &receipts {
         match check(node, request, receipt) {
             Ok(()) => return Ok(Command::Acknowledge(receipts).into()),

@@ -213,7 +213,7 @@ async fn discard(node: &Node, offsets: Vec<i64>) -> Result<(), Refusal> {
             group,
             id,
             checks,
-            "moving a transaction that was neither committed nor rolled back to {TRANSACTION_GIVEN_UP_TOPIC}"
+            "giving up on a transaction: moving a message that was neither committed nor rolled back to {TRANSACTION_GIVEN_UP_TOPIC}"
         );
         let mut delivery = Delivery::of(&record);
         push_checks(&mut delivery.properties, checks);

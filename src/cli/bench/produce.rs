@@ -53,7 +53,7 @@ pub(super) fn run(args: &ProduceArgs) -> CliResult {
     for thread in threads {
         let part = thread
             .join()
-            .map_err(|_| CliError::new("a thread of the generator panicked"))??;
+            .map_err(|_| CliError::new("a thread of the load generator panicked"))??;
         tally.merge(&part);
     }
     let report = report(args, &targets, &tally, &window);
@@ -93,9 +93,9 @@ fn connections(
         let _ = tokio::time::timeout_at(until, local).await;
     });
     drop(runtime);
-    Rc::try_unwrap(tally)
-        .map(RefCell::into_inner)
-        .map_err(|_| CliError::new("a connection of the generator outlived its thread"))
+    Rc::try_unwrap(tally).map(RefCell::into_inner).map_err(|_| {
+        CliError::new("internal error: a connection of the load generator outlived its thread")
+    })
 }
 
 /// The duration of the measured interval, and process samples from its start and its end.

@@ -287,12 +287,12 @@ fn clocks(times: &[i64], is_synchronised: Option<bool>) -> Finding {
         (Some(ms @ CLOCKS_APART_MS..), _) => {
             (false, format!("the nodes' clocks are {ms} ms apart"))
         }
-        (_, Some(false)) => (false, "not synchronised".into()),
+        (_, Some(false)) => (false, "this machine's clock is not synchronised".into()),
         (Some(_), _) => (
             true,
             "the nodes' clocks are less than a second apart".into(),
         ),
-        (None, Some(true)) => (true, "synchronised".into()),
+        (None, Some(true)) => (true, "this machine's clock is synchronised".into()),
         (None, None) => (
             false,
             "timedatectl does not report whether the clock is synchronised".into(),

@@ -28,7 +28,7 @@ impl<N: Send + Sync> Router<N> {
             Ok(PeerRequest::Write(command)) => return self.write_for_peer(from, command).await,
             Ok(PeerRequest::Time) => return PeerAnswer::Time(self.cluster.clock.peer_time()),
             Err(error) => {
-                tracing::warn!(from = %NodeName(from), %error, "malformed forwarded request");
+                tracing::warn!(from = %NodeName(from), %error, "rejected a malformed request from a peer; check that all nodes run the same version");
                 return PeerAnswer::NotServed;
             }
         };

@@ -267,13 +267,16 @@ fn batch_ack(body: &[u8]) -> Result<BatchAckRequest, Refusal> {
     };
     let (mut acks, mut count) = (Vec::new(), 0);
     for ack in batch.acks.unwrap_or_default() {
-        let not_base64 = || Cause::Malformed.refusal("the field b is not valid Base64");
+        let not_base64 = || {
+            Cause::Malformed
+                .refusal("the bit set of a batch acknowledgement (field b) is not valid Base64")
+        };
         let offsets = ack.offsets().ok_or_else(not_base64)?;
         let offsets: Vec<i64> = offsets.take(UNACKNOWLEDGED_MAX + 1).collect();
         count += offsets.len().max(1);
         if count > UNACKNOWLEDGED_MAX {
             return Err(Cause::InvalidParameter.refusal(format!(
-                "acks names more than {UNACKNOWLEDGED_MAX} messages: send smaller batches"
+                "the batch of acknowledgements names more than {UNACKNOWLEDGED_MAX} messages: send smaller batches"
             )));
         }
         acks.push(QueueAck {

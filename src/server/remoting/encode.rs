@@ -99,7 +99,9 @@ impl Encoder {
             ClientResponse::Locked(queues) => success.with_body(locked_queues(&queues)),
             ClientResponse::Admin(reply) => *reply,
             ClientResponse::DeliveryRate(_) | ClientResponse::NodeReport(_) => {
-                self.refusal(Cause::Failed.refusal("the leader's response is of the wrong type"))
+                self.refusal(Cause::Failed.refusal(
+                    "internal error: the leader's response does not match the type of the request",
+                ))
             }
         }
     }

@@ -67,7 +67,7 @@ pub async fn dead_core(run: &mut Run) -> Result {
     run.measurement_ms("the node exited after its core failed", begun.elapsed());
     drop(injected);
     let log = run.cluster[leader].log_text()?;
-    let logged_cause = log.contains("quorumlog stops: ");
+    let logged_cause = log.contains("quorumlog stops because of a fatal error: ");
     run.require(
         status.code().is_some_and(|code| code != 0) && logged_cause,
         || format!("n{leader}, whose log failed, exited with {status}; logged the cause: {logged_cause}"),

@@ -233,7 +233,11 @@ impl DiskSpace {
         now.refuse_messages = last.update(free, reserve).refuse_messages;
         if now.refuse_messages != last.refuse_messages {
             if now.refuse_messages {
-                tracing::warn!(free, reserve, "writes refused: the disk is nearly full")
+                tracing::warn!(
+                    free,
+                    reserve,
+                    "writes refused: the disk is nearly full. Free disk space, or lower fileReservedTime"
+                )
             } else {
                 tracing::info!(free, reserve, "writes accepted again: the disk has space")
             }

@@ -94,7 +94,7 @@ impl Install {
             .filter(|whole| whole.mark.id == part.id)
             .ok_or("the snapshot is damaged")?;
         if let Err(error) = self.save(whole).await {
-            tracing::warn!(%error, "cannot save the leader's snapshot");
+            tracing::warn!(%error, "cannot save the leader's snapshot, so this node cannot catch up; check the disk");
             return Err(error.to_string());
         }
         self.saved.send_replace(true);

@@ -195,7 +195,7 @@ impl Fetcher {
                 // After an error, drop the report. The next reader that finds the damage reports it
                 // again.
                 let is_done = repaired.await.unwrap_or_else(|error| {
-                    tracing::warn!(segment = first, %error, "cannot repair a segment");
+                    tracing::warn!(segment = first, %error, "cannot repair a damaged log segment; the repair is retried when the damage is found again");
                     true
                 });
                 if is_done {

@@ -28,7 +28,7 @@ pub(crate) async fn small_files(log: Log) {
             }
         };
         if let Err(error) = checked.await {
-            tracing::warn!(%error, "cannot check the log's metadata files");
+            tracing::warn!(%error, "cannot check the log's metadata files for damage; if this repeats, check the disk");
         }
         sleep(PAUSE_MIN).await;
     }
@@ -44,7 +44,7 @@ pub(crate) async fn segments(log: Log) {
             if let Err(error) = segment(&log, first).await
                 && log.segment_of(first) == Some(first)
             {
-                tracing::warn!(segment = first, %error, "cannot scrub a segment");
+                tracing::warn!(segment = first, %error, "cannot scrub a log segment (verify its checksums); if this repeats, check the disk");
             }
         }
         took = begun.elapsed();

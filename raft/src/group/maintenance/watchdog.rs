@@ -26,7 +26,7 @@ const HANGS_AFTER: Duration = Duration::from_secs(60);
 /// Returns the handler that logs the reason of a fatal error and exits with status 70.
 pub fn exit_process() -> OnFatal {
     Box::new(|reason| {
-        let text = format!("quorumlog stops: {reason}");
+        let text = format!("quorumlog stops because of a fatal error: {reason}");
         tracing::error!("{text}");
         // Standard error may be a file on the full disk. Then only the exit status reports the
         // failure.

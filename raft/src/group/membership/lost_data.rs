@@ -169,7 +169,7 @@ impl LostDataGuard {
                 match self.log.mark_resynced().await {
                     Ok(()) => self.log_resynced(may_bootstrap),
                     Err(error) => {
-                        tracing::error!(node = %NodeName(self.node), %error, "cannot remove the resync marker (the file `unfilled`)");
+                        tracing::error!(node = %NodeName(self.node), %error, "cannot remove the resync marker (the file `unfilled`), so this node's voting stays restricted. Check the disk, then restart the node");
                         return;
                     }
                 }

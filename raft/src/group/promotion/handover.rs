@@ -64,7 +64,9 @@ impl Handover {
             .await
             .map_err(|error| error.to_string())?;
         if answer.vote_granted {
-            tracing::info!("handing over to a promoted slave, which has all messages");
+            tracing::info!(
+                "handing over the master role to a promoted slave, which has all messages"
+            );
             self.later_epoch.send_replace(true);
         }
         raft.runtime_config().elect(!*self.later_epoch.borrow());

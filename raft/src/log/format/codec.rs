@@ -110,9 +110,9 @@ pub(crate) fn encode_frame(record: &Record, group: u32) -> [u8; FRAME_BYTES] {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
     /// The frame is all zeros, as in preallocated space that was never written.
-    #[error("only zeros")]
+    #[error("the entry contains only zeros")]
     Zero,
-    #[error("invalid magic number")]
+    #[error("the entry has an invalid magic number")]
     Magic,
     #[error("incomplete entry: {have} of {need} bytes")]
     Short { have: u64, need: u64 },
@@ -128,9 +128,11 @@ pub(crate) enum FrameError {
     Group,
     #[error("the entry was written for position {0}")]
     Position(Position),
-    #[error("the entry is {found}, expected index {index}")]
+    #[error("the stored entry is out of sequence: its id is {found}, expected index {index}")]
     Index { found: EntryId, index: u64 },
-    #[error("the entry expects previous term {found}, but the previous entry has term {expected}")]
+    #[error(
+        "the stored entry breaks the sequence of terms: it records previous term {found}, but the entry before it in the log has term {expected}"
+    )]
     Chain { found: u64, expected: u64 },
 }
 

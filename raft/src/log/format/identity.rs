@@ -59,7 +59,7 @@ pub(crate) fn read(files: &dyn Files, path: &Path) -> Result<Option<Identity>, O
         None => Err(OpenError::Damaged {
             path: path.to_path_buf(),
             offset: 0,
-            entry: "identity".to_string(),
+            entry: "the node identity".to_string(),
             durable: 0,
         }),
     }

@@ -35,7 +35,7 @@ impl PurgedFile {
             None => Err(OpenError::Damaged {
                 path: path.to_path_buf(),
                 offset: 0,
-                entry: "purge watermark".to_string(),
+                entry: "the purge watermark".to_string(),
                 durable: 0,
             }),
         }

@@ -101,7 +101,7 @@ pub(crate) fn find(
             // If both marks are damaged, the durable position is unknown and nothing may be
             // truncated.
             found.mark = header::read_mark(&block)
-                .ok_or_else(|| damaged(&path, "durable marks", header.first))?;
+                .ok_or_else(|| damaged(&path, "the pair of durable marks", header.first))?;
         }
         len = file.len().map_err(io)?;
         found.all.push(Arc::new(Segment::new(dir, header)));
@@ -142,7 +142,7 @@ fn read_header(
             found,
             known: header::VERSION,
         }),
-        _ => Err(damaged(path, "header", 0)),
+        _ => Err(damaged(path, "the segment header", 0)),
     }
 }
 
@@ -253,7 +253,7 @@ fn check_beginning(path: &Path, header: &Header, purged: Option<Purged>) -> Resu
     } else {
         Err(damaged(
             path,
-            "in the preceding segment (file missing)",
+            "the log (the preceding segment file is missing)",
             header.first,
         ))
     }
@@ -276,7 +276,7 @@ fn check_neighbours(before: &Segment, len: u64, header: &Header) -> Result<(), O
         return Err(OpenError::Damaged {
             path: before.path.clone(),
             offset: len.min(HEADER_BYTES + before.header.capacity),
-            entry: "after the last one (part of the log is missing)".to_string(),
+            entry: "the log (the part after this segment is missing)".to_string(),
             durable: header.first,
         });
     }

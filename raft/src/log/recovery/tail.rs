@@ -108,7 +108,7 @@ pub(crate) fn recover(
             Stop::Empty | Stop::Bad => OpenError::Damaged {
                 path,
                 offset,
-                entry,
+                entry: format!("entry {entry}"),
                 durable: mark.position,
             },
         });

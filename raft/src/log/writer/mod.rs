@@ -395,7 +395,7 @@ impl Writer {
     fn poison(&mut self, error: &io::Error, rest: Vec<Job>) {
         let text = error.to_string();
         let kind = error.kind();
-        tracing::error!(error = %text, "writing the log failed; no further writes are accepted");
+        tracing::error!(error = %text, "writing the log failed; no further writes are accepted. Check the disk, then restart the node");
         self.shared.state.lock().failed = Some(text.clone());
         let again = || io::Error::new(kind, text.clone());
         for done in self.pending.dones.drain(..) {

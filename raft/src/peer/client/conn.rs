@@ -163,10 +163,11 @@ impl Conn {
         let mut answer = self.register()?;
         let frame = Conn::frame(&answer, kind, head, &[])
             .map_err(|error| RequestError::NotSent(error.to_string()))?;
-        self.lanes
-            .control
-            .try_send(frame.into())
-            .map_err(|_| RequestError::NotSent("the control lane is full or closed".into()))?;
+        self.lanes.control.try_send(frame.into()).map_err(|_| {
+            RequestError::NotSent(
+                "the connection's queue of control messages is full or closed".into(),
+            )
+        })?;
         let frame = answer.receive().await.map_err(RequestError::NoAnswer)?;
         accepted(frame)
     }

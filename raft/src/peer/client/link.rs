@@ -369,7 +369,7 @@ impl Dialer {
         if failure != logged {
             tracing::warn!(
                 node = %NodeName(self.hello.to), address = %*self.address.borrow(), reason = %failure,
-                "peer not connected"
+                "peer not connected; retrying"
             );
         }
         failure

@@ -279,7 +279,11 @@ impl Session {
         if stream > current {
             self.stream = None;
             let Ok(turn) = self.streams.clone().try_acquire_owned() else {
-                let busy = small(Kind::Failed, id, b"still processing earlier streams")?;
+                let busy = small(
+                    Kind::Failed,
+                    id,
+                    b"this node is still processing earlier append streams",
+                )?;
                 let _ = self.lanes.control.try_send(busy);
                 return Ok(());
             };
