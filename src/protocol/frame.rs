@@ -48,10 +48,10 @@ pub enum FrameError {
     #[error("a frame of {0} bytes exceeds the limit of {FRAME_BYTES_MAX}")]
     TooLong(u64),
     /// The declared frame length is too small for the header length field.
-    #[error("frame of {0} bytes cannot hold a header")]
+    #[error("a frame of {0} bytes is too short to hold a header")]
     TooShort(u64),
     /// The declared header length exceeds the frame.
-    #[error("header of {header} bytes in a frame of {frame}")]
+    #[error("a header of {header} bytes does not fit in its frame of {frame} bytes")]
     HeaderTooLong {
         /// Declared length of the header.
         header: usize,
@@ -62,10 +62,10 @@ pub enum FrameError {
     #[error("unknown header serialize type {0}")]
     SerializeType(u8),
     /// The header is malformed.
-    #[error("header cannot be read: {0}")]
+    #[error("the frame header cannot be read: {0}")]
     Header(String),
     /// The input of [`Frame::decode_whole`] is not exactly one frame.
-    #[error("{found} bytes where one whole frame was expected")]
+    #[error("expected exactly one whole frame, but found {found} bytes")]
     NotWhole {
         /// Length of the input.
         found: usize,

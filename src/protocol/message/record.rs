@@ -72,10 +72,10 @@ pub enum RecordError {
     #[error("the record is truncated at byte {0}")]
     Short(usize),
     /// The magic number is unknown.
-    #[error("bad magic {0:#010x}")]
+    #[error("the record has an invalid magic number {0:#010x}")]
     Magic(u32),
     /// The named field has an invalid value.
-    #[error("field {0} is out of bounds")]
+    #[error("the record's field {0} is out of bounds")]
     Field(&'static str),
 }
 

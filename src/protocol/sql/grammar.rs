@@ -82,7 +82,7 @@ peg::parser! {
             = quiet! {
                 sign:$(['+' | '-']?) _ digits:$(['0'..='9' | '.']+ (['e' | 'E'] ['+' | '-']? ['0'..='9']+)?) ['l' | 'L']? _
                     {? number(&[sign, digits].concat()) }
-            } / expected!("a number of 64 bits")
+            } / expected!("a 64-bit number")
 
         rule key(key: &'static str)
             = quiet! { word:word() {? word.eq_ignore_ascii_case(key).then_some(()).ok_or(key) } } / expected!(key)

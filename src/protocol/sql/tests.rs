@@ -44,7 +44,7 @@ fn a_syntax_error_lists_the_expected_tokens() {
         ("a BETWEEN 2 AND 1", "lower bound"),
         ("a IN (1)", "column 7"),
         ("a = 'b", "column 7"),
-        ("a = 99999999999999999999", "64 bits"),
+        ("a = 99999999999999999999", "64-bit"),
         ("(a = 1", "\")\""),
         ("a = 1 b = 2", "AND"),
         ("a LIKE 'b%'", "STARTSWITH"),

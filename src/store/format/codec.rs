@@ -13,11 +13,11 @@ const VERSION: u8 = 2;
 /// A decoding error. The cause is a bug, corruption or a newer format, so a retry cannot help.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CodecError {
-    #[error("no version byte")]
+    #[error("the encoded value is empty: it has no version byte")]
     Empty,
     #[error("unsupported encoding version {found} (expected {VERSION})")]
     Version { found: u8 },
-    #[error("not a valid value: {0}")]
+    #[error("the encoded value is malformed: {0}")]
     Value(String),
 }
 

@@ -15,7 +15,7 @@ use super::send_id::SendId;
 
 /// A payload decoding error, with its byte offset in the payload.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("payload byte {at}: {what}")]
+#[error("cannot decode the payload of a log entry at byte {at}: {what}")]
 pub(crate) struct EntryOpError {
     pub at: usize,
     pub what: EntryOpErrorKind,
@@ -35,9 +35,9 @@ pub(crate) enum EntryOpErrorKind {
     NoRecords,
     #[error("{0} trailing bytes after the last operation or record")]
     Trailing(usize),
-    #[error("invalid record: {0}")]
+    #[error("invalid message record: {0}")]
     Record(RecordError),
-    #[error("invalid command: {0}")]
+    #[error("invalid state machine command: {0}")]
     Command(super::codec::CodecError),
     #[error("a send has records of more than one queue")]
     MixedQueues,

@@ -88,7 +88,7 @@ impl Drop for Checkpointer {
         {
             drop(jobs);
             if thread.join().is_err() {
-                tracing::error!("the checkpointer thread panicked");
+                tracing::error!("the checkpointer thread panicked; the next start may take longer");
             }
         }
     }
