@@ -122,7 +122,8 @@ pub struct QueryOffsetRequest {
     pub topic: String,
     /// The queue id.
     pub queue: i32,
-    /// Whether a group without an offset may start at the first message of a recent queue.
+    /// Whether a group without an offset may start at the first message of a queue that has only
+    /// recent messages.
     pub may_start_at_first: bool,
 }
 

@@ -66,9 +66,9 @@ pub enum Refusal {
     /// The write was proposed, but its outcome is unknown. It may still be applied, at most once.
     #[error("{0}")]
     Unknown(String),
-    /// The local state lacks what was requested, but a node with newer state may have it. Holds
-    /// the outcome to return if no other node has it. The router resolves this variant, so it is
-    /// never forwarded. It must stay the last variant, because serde skips it.
+    /// The local state lacks the requested item, but a node with newer state may have it. Holds the
+    /// outcome to return if no other node has it. The router resolves this variant, so it is never
+    /// forwarded. It must stay the last variant, because serde skips it.
     #[error("the requested item is not in this node's state")]
     #[serde(skip)]
     NotHere(Box<Outcome>),

@@ -36,8 +36,8 @@ pub(super) struct ServeArgs {
         value_name = "HOST:PORT[;HOST:PORT]"
     )]
     name_servers: Option<String>,
-    /// Let a node with an empty data directory vote and bootstrap the group without waiting for
-    /// all other nodes. Messages that only the emptied or unreachable nodes stored are lost
+    /// Let a node with an empty data directory vote and bootstrap the group without waiting for all
+    /// other nodes. Messages that only the wiped or unreachable nodes stored are lost
     #[arg(long)]
     accept_empty: bool,
     /// Let a master start without waiting for unreachable slaves. If such a slave was promoted, or

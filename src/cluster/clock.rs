@@ -157,7 +157,8 @@ mod tests {
             wall_ms,
         };
         let table: [(_, _, &[PeerTime], _); 9] = [
-            // Is leader, voters, peer responses, expected. The local system time is 500.
+            // Columns: whether this node is the leader, voters, peer responses, expected result.
+            // The local system time is 500.
             (true, 1, &[], InitialTime::FromSystemClocks(500)),
             (true, 3, &[], InitialTime::Undecided),
             (

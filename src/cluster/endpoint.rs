@@ -63,9 +63,10 @@ pub enum Placement {
     /// The leader, while it holds the lease.
     FreshRead,
     /// `FreshRead`, but without a majority the receiving node returns its last known state with a
-    /// remark. `mqadmin` prints a lag of 0 if any request behind the lag is refused.
+    /// remark. Otherwise `mqadmin` would print a consumer lag of 0, as it does when any request
+    /// needed to compute the lag is refused.
     FreshOrLastKnown,
-    /// The leader, for a handler that waits and then proposes by itself. The response needs no
+    /// The leader, for a handler that waits and then proposes its own write. The response needs no
     /// lease, because it is based on a committed entry.
     Leader,
     /// The leader, which proposes the handler's write.

@@ -41,7 +41,8 @@ use crate::api::{Caller, ClientRequest, ClientResponse, Refusal};
 use crate::config::Config;
 use crate::store::{Command, Store};
 
-/// The polling intervals for this node's [`Freshness`]: normally, and while it is uncertain.
+/// The polling interval for this node's [`Freshness`]. `UNCERTAIN_INTERVAL` applies while the
+/// freshness is uncertain.
 const FRESHNESS_INTERVAL: Duration = Duration::from_secs(1);
 const UNCERTAIN_INTERVAL: Duration = Duration::from_millis(20);
 /// Requests stop waiting for a leader once a majority has been unreachable for this long.
@@ -404,7 +405,7 @@ mod tests {
 
     #[test]
     fn the_majority_is_lost_with_half_of_the_voters() {
-        // Number of voters, unreachable nodes, expected. Node 9 is a learner.
+        // Columns: number of voters, unreachable nodes, expected result. Node 9 is a learner.
         for (count, gone, expected) in [
             (0, vec![], false),
             (1, vec![9], false),

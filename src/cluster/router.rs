@@ -273,7 +273,8 @@ impl<N: Send + Sync> Pending<N> {
             }
             Ok(Some((outcome, applied))) => {
                 if !is_write {
-                    // Raise the index before responding: the client's next read may be local.
+                    // Raise the monotonic read index before responding: the client's next read may
+                    // be local.
                     forwarding.raise_monotonic_read_index(applied);
                 }
                 if granted < wanted {

@@ -10,7 +10,8 @@ use crate::protocol::message::{NewRecord, Record};
 use crate::protocol::names;
 use crate::store::{Command, EntryBuilder, PendingMessage, SendId};
 
-/// A prepared write. It is kept until its outcome is known, because the response depends on both.
+/// A prepared write. It is kept until its outcome is known, because the response depends on both
+/// the write and the outcome.
 pub struct Write {
     /// Idempotent commands that create missing topics and groups. Each is proposed before `change`.
     pub first: Vec<Command>,

@@ -46,7 +46,7 @@ impl MembershipConfig {
     }
 }
 
-/// Reads the membership. Without DLedger keys, returns a group of one that is named `broker_name`.
+/// Reads the membership. Without DLedger keys, returns a single-node group named `broker_name`.
 pub(super) fn read(
     source: &Source<'_>,
     broker_name: &str,

@@ -104,7 +104,7 @@ fn register_request(node: &Node, registration: &Registration) -> Request {
         .with("enableActingMaster", false)
         .with("compressed", false)
         .with(ALL_TOPICS, true)
-        // 0 disables the checksum test.
+        // A body checksum of 0 makes the name server skip its verification.
         .with("bodyCrc32", 0)
         .with_body(registration.body(node.store.applied_index(), node.wall_ms()))
 }

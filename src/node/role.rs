@@ -35,7 +35,7 @@ const ROLE_FILE: &str = "brokerRole";
 /// Contains the node ids of [`RoleHistory::lost_slaves`], separated by spaces.
 const LOST_SLAVES_FILE: &str = "lostSlaves";
 
-/// How long a master that can acknowledge writes by itself waits for its slaves at startup.
+/// How long a master that can acknowledge writes without a slave waits for its slaves at startup.
 const SLAVE_WAIT: Duration = Duration::from_secs(30);
 /// How long a master waits with `--alone`: just enough for running slaves to respond.
 const SLAVE_WAIT_ALONE: Duration = Duration::from_secs(2);
@@ -195,7 +195,7 @@ impl RoleFiles {
         }
     }
 
-    /// Records `lost`, and removes each slave from the record when that slave connects.
+    /// Records the `lost` slaves, and removes each slave from the record when that slave connects.
     pub(super) async fn track_lost_slaves(self, group: Group, mut lost: BTreeSet<NodeId>) {
         loop {
             let ids: Vec<String> = lost.iter().map(NodeId::to_string).collect();

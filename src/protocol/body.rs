@@ -29,7 +29,7 @@ pub const JSON_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The default expression type of a subscription.
 pub const EXPRESSION_TAG: &str = "TAG";
 
-/// HEART_BEAT 34.
+/// The body of a client heartbeat (`HEART_BEAT`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// The client's id.
@@ -110,7 +110,7 @@ pub struct MessageQueue {
     pub topic: String,
 }
 
-/// LOCK_BATCH_MQ 41 and UNLOCK_BATCH_MQ 42.
+/// The body of a request to lock or unlock queues (`LOCK_BATCH_MQ`, `UNLOCK_BATCH_MQ`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockBatch {
     /// The group whose locks are requested.
@@ -121,7 +121,8 @@ pub struct LockBatch {
     pub queues: Vec<MessageQueue>,
 }
 
-/// CHECK_CLIENT_CONFIG 46: the subscription to be checked, if there is one.
+/// The body of `CHECK_CLIENT_CONFIG`, with which a client asks the broker to validate a
+/// subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckClientConfig {
     /// Consumer group.

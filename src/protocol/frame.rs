@@ -180,7 +180,8 @@ impl Frame {
     }
 }
 
-/// A reply being built. The code has no default on purpose.
+/// A response frame that is being built. There is no default response code, so that no handler
+/// reports success by accident.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
     /// Response code.

@@ -13,8 +13,8 @@ impl LogRateLimit {
         LogRateLimit(Mutex::new(None))
     }
 
-    /// Returns `Some(n)` if the caller may log now, where `n` messages were suppressed since the
-    /// last.
+    /// Returns `Some(n)` if the caller may log now, where `n` is the number of log messages that
+    /// were suppressed since the last allowed message.
     pub(super) fn allow(&self) -> Option<u64> {
         let mut state = self.0.lock();
         let now = Instant::now();

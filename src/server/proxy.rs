@@ -1,4 +1,4 @@
-//! The PROXY protocol (v1 and v2), with which a load balancer passes on the client's address.
+//! The PROXY protocol (v1 and v2), with which a load balancer forwards the client's address.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct Counts {
     /// Process crashes.
     pub crashes: u64,
-    /// Power losses, including those that follow a disk failure.
+    /// Power losses, including power losses after a disk failure.
     pub power_losses: u64,
     /// Graceful shutdowns.
     pub stops: u64,

@@ -376,7 +376,7 @@ fn violations_in_elections_and_progress_are_detected() {
             set(table, "raftReady", "false");
         });
     });
-    // A leader lacks what was committed in an earlier term.
+    // A leader lacks an entry that was committed in an earlier term.
     breaks(&[LeaderCompleteness], |h, _| {
         h.remove(|what| *what == What::Heal || is_dump(what));
         let at = h.first(|event| matches!(event.what, What::Obs { .. }));
@@ -391,7 +391,7 @@ fn violations_in_elections_and_progress_are_detected() {
     });
     // Committed entries never become durable on the followers.
     breaks(&[Quorum], |h, _| never_durable(h));
-    // The same, but one follower was wiped.
+    // Entries that never become durable are no violation if a follower was wiped.
     breaks(&[], |h, _| {
         never_durable(h);
         h.insert(0, start(WIPE, &[(NODE, "n1")], FaultResult::Installed));
@@ -452,7 +452,7 @@ fn violations_in_log_dumps_are_detected() {
     });
     // A durable entry is missing.
     breaks(&[Durable], |h, _| h.cut("n1", 1));
-    // The same, but the disk was wiped.
+    // A missing durable entry is no violation if the disk was wiped.
     breaks(&[], |h, _| {
         h.cut("n1", 1);
         let at = h.first(|event| is_dump(&event.what));
@@ -507,12 +507,12 @@ fn recovery_and_bounds() {
         options.limits.fds = Some(40);
         options.limits.terms_per_minute = Some(2);
     });
-    // One file descriptor too many.
+    // A node exceeds the limit of file descriptors by one.
     breaks(&[Bounded], |h, options| {
         h.views(0, |_, table| set(table, "procFds", 41));
         options.limits.fds = Some(40);
     });
-    // One term too many.
+    // The run exceeds the limit of terms by one.
     breaks(&[Bounded], |_, options| {
         options.limits.terms_per_minute = Some(1)
     });

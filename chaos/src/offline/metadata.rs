@@ -1,5 +1,5 @@
 //! Parsers for the metadata files `node.id`, `vote` and `purged`, and for the durable marks in
-//! segment headers. Votes, purge points and marks are each stored in two checksummed slots.
+//! segment headers. Votes, purge points and durable marks are each stored in two checksummed slots.
 
 use std::path::Path;
 

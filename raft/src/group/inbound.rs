@@ -226,7 +226,7 @@ fn admit<R: Send + 'static, T: Send + 'static>(
     (admitted.boxed(), rejection.boxed())
 }
 
-/// The previous and the last log id of an append request.
+/// The log id that precedes the entries of an append request, and the id of its last entry.
 struct Range {
     previous: Option<crate::storage::entry::RaftLogId>,
     last: Option<crate::storage::entry::RaftLogId>,

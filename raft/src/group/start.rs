@@ -330,7 +330,8 @@ async fn accept_empty_directory(config: &RaftConfig, log: &Log) -> Result<(), St
         }
         return Ok(());
     }
-    // A log that has entries and the marker was truncated or is being resynced, so it is not new.
+    // A log that has both entries and the resync marker was truncated or is being resynced, so it
+    // is not new.
     let is_new = config.is_sole_voter() && !config.requests_promotion() && log.appended().is_none();
     if !(config.accept_empty || is_new) {
         return Ok(());
@@ -410,7 +411,7 @@ fn identity(config: &RaftConfig) -> Identity {
     Identity {
         group: config.group.clone(),
         node: config.node,
-        // Only needs to differ from the previous run's value.
+        // The incarnation id only needs to differ from that of the previous process.
         incarnation: random::thread_rng().next_u64(),
         lease: config.timers.election_max,
         accepts_unknown_nodes: config.is_learner() || config.peers.len() == 1,

@@ -110,7 +110,8 @@ impl Log {
         state.generation == held.generation && state.holds(&held.segment)
     }
 
-    /// Durably overwrites damaged entries with proven copies. Fails if `held` is no longer valid.
+    /// Durably overwrites damaged entries with copies that are proven to equal the originals. Fails
+    /// if `held` is no longer valid.
     pub async fn patch(&self, held: &Held, entries: Proven) -> io::Result<()> {
         self.submit_repair(held, Repair::Entries(held.extent.clone(), entries))
             .await?;

@@ -67,7 +67,8 @@ pub struct SegmentReport {
     pub entries: u64,
     /// True for every segment except the last.
     pub sealed: bool,
-    /// The newest durable mark in the header; `None` when both slots are damaged.
+    /// The newest durable mark (the position up to which the log was fsynced) in the header; `None`
+    /// when both slots are damaged.
     pub mark: Option<Mark>,
 }
 

@@ -151,7 +151,7 @@ impl Log {
         let _ = self.push(Job::Prepare);
     }
 
-    /// Position after the last appended entry.
+    /// Returns the position after the last appended entry.
     pub fn end_position(&self) -> Position {
         self.shared.state.lock().end
     }
@@ -214,7 +214,8 @@ impl Log {
         Ok(self.snapshot_mark().map(|mark| mark.members))
     }
 
-    /// Records the last committed entry. It is persisted with the next durable mark.
+    /// Records the last committed entry. It is persisted when the writer next updates the durable
+    /// mark in the segment header.
     pub fn set_committed(&self, committed: Option<EntryId>) {
         self.shared.state.lock().committed = committed;
     }

@@ -60,7 +60,7 @@ impl Shared {
 }
 
 impl Log {
-    /// Returns the applied mark of the durable snapshot.
+    /// Returns the last entry and the membership that the durable snapshot includes.
     pub fn snapshot_mark(&self) -> Option<AppliedMark> {
         self.shared.snapshots.mark.lock().clone()
     }

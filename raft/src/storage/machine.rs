@@ -1,8 +1,8 @@
 //! Adapter that implements openraft's state machine trait on top of the caller's [`StateMachine`],
 //! and publishes the apply progress.
 //!
-//! openraft sees only a snapshot's applied mark. The log stores the snapshot's bytes, and a
-//! snapshot is installed only at startup.
+//! openraft sees only a snapshot's applied mark, that is, its last entry and its membership. The
+//! log stores the snapshot's bytes, and a snapshot is installed only at startup.
 
 use std::io;
 
@@ -34,7 +34,7 @@ pub(crate) struct AppliedAt {
     pub position: Position,
 }
 
-/// The applied mark of a snapshot; `None` if nothing was applied.
+/// The last entry and the membership that a snapshot includes; `None` if nothing was applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotData(pub Option<AppliedMark>);
 

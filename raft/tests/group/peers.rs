@@ -146,7 +146,7 @@ async fn a_call_error_reports_whether_the_call_may_have_been_executed() {
     // Node 2 is running, but responds after the deadline.
     let late = call(2, b"sleep 2000", 200).await;
     assert!(matches!(late, Err(CallError::NoAnswer(_))), "{late:?}");
-    // The same applies to a call to the local node.
+    // A call to the local node also fails if the response is late.
     let late = call(1, b"sleep 2000", 200).await;
     assert!(matches!(late, Err(CallError::NoAnswer(_))), "{late:?}");
     // The peer stops during the call, which must fail before its deadline.

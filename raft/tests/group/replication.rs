@@ -120,7 +120,7 @@ async fn a_partitioned_follower_rejoins_without_a_new_term() {
     let term = cluster.group(leader).view().borrow().term;
     let follower = (1..=3).find(|node| *node != leader).unwrap();
     cluster.cuts.isolate(follower);
-    // Several election timeouts.
+    // Wait for several election timeouts.
     sleep(Duration::from_millis(1500)).await;
     cluster.write(leader, b"2").await.unwrap();
     cluster.cuts.heal();

@@ -239,7 +239,8 @@ mod tests {
     fn a_group_without_an_offset_starts_at_the_first_message_of_young_queues_only() {
         use KnownOffset::{Offset, Unknown, UnknownNotZero};
         const RECENT: u64 = 400;
-        // Stored offset, setZeroIfNotFound, first offset if untrimmed, its distance, expected.
+        // Columns: stored offset, setZeroIfNotFound, first offset if untrimmed, distance of the
+        // first message from the end of the log, expected result.
         let cases = [
             (Some(7), None, Some(0), Some(0), Offset(7)),
             (Some(7), Some(false), None, None, Offset(7)),

@@ -295,7 +295,8 @@ impl<'a> Plan<'a> {
     }
 
     /// Initializes missing consumer offsets as RocketMQ does. A new group starts at the first
-    /// message if `start_at_first` is set or the queue is young, and otherwise at the last message.
+    /// message if `start_at_first` is set or the queue has only recent messages, and otherwise at
+    /// the last message.
     async fn ensure_offsets(&self, start_at_first: bool) -> Result<(), Refusal> {
         let (store, PopSource { group, topic, .. }) = (&self.node.store, self.source);
         let new = self.queues.clone().filter(|&queue| {

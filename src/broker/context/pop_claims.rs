@@ -12,7 +12,7 @@ use super::long_poll::{ANY_QUEUE, LongPolls};
 use crate::api::PopSource;
 use crate::store::state::popped::Available;
 
-/// Group and topic.
+/// The consumer group and the topic that a claim belongs to.
 type Key = (String, String);
 /// A FIFO queue of equivalent long polls. Only the poll that holds the lock checks for messages.
 pub type WaitQueue = Arc<tokio::sync::Mutex<()>>;

@@ -20,7 +20,7 @@ const KEPT: [(u64, usize); 3] = [(1, 7), (60, 7), (360, 25)];
 /// The number of counter shards. Threads use different shards to avoid lock contention.
 const SHARDS: usize = 64;
 
-/// Group and topic.
+/// The consumer group and the topic whose deliveries are counted.
 pub type Consumed = (Arc<str>, Arc<str>);
 
 /// The counter for which a rate is computed.
@@ -33,7 +33,7 @@ pub enum RateKey<'a> {
     /// Timer messages that were delivered or recalled.
     TimersEnded,
     Topic(&'a str),
-    /// Group and topic.
+    /// The consumer group and the topic whose deliveries are counted.
     Group(&'a str, &'a str),
 }
 

@@ -92,7 +92,7 @@ fn handle_of(request: &RecallRequest) -> Result<RecallHandle, Refusal> {
     handle.ok_or_else(|| failed(Cause::IllegalOperation, "recallHandle is invalid"))
 }
 
-/// Validates a recall, and prepares its log entry if the message is still pending.
+/// Validates a recall, and prepares its log entry if the timer message is still pending.
 async fn recall(node: &Node, request: &RecallRequest) -> Result<Prepared, Refusal> {
     if !node.live().timers.recall {
         let why = "operation is forbidden: set recallMessageEnable=true on all nodes";

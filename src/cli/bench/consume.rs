@@ -214,7 +214,8 @@ async fn read_queues(
             else {
                 continue;
             };
-            // A separate statement, so that the borrow is not held across the `await` below.
+            // This is a separate statement, so that the borrow is not held across the `await`
+            // below.
             let outcome = handle_response(queue, &frame, &mut tally.borrow_mut())?;
             match outcome {
                 PullOutcome::Messages(read) => bar.inc(read),

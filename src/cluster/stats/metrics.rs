@@ -50,7 +50,8 @@ pub struct Call {
 pub enum Event {
     /// A timer message was stored. The value is the time until it is due.
     TimerSet,
-    /// A transaction was committed. The value is the age of its half message, as for a rollback.
+    /// A transaction was committed. For a commit and for a rollback, the value is the age of the
+    /// half message.
     Commit,
     Rollback,
     DeadLetter,

@@ -156,7 +156,8 @@ pub fn consumer_ids(ids: &[String]) -> Vec<u8> {
 }
 
 impl TopicRoute {
-    /// Encodes the body of a route reply. Some older clients cannot parse quoted broker ids.
+    /// Encodes the body of a route reply. Pass `false` as `quoted_ids` for older clients, which
+    /// cannot parse quoted broker ids.
     pub fn encode(&self, quoted_ids: bool) -> Vec<u8> {
         let body = topic_route(&self.brokers);
         if quoted_ids {
@@ -166,7 +167,8 @@ impl TopicRoute {
     }
 }
 
-/// Body of a reply to 105: compact, keys quoted, names sorted.
+/// Returns the response body of `GET_ROUTEINFO_BY_TOPIC`, with quoted broker ids and sorted by
+/// broker name.
 pub fn topic_route(brokers: &[RouteBroker]) -> Vec<u8> {
     let mut sorted: Vec<&RouteBroker> = brokers.iter().collect();
     sorted.sort_by(|a, b| a.name.cmp(&b.name));

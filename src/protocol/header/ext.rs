@@ -116,8 +116,8 @@ impl Ext {
             .map(|field| (self.str_of(field.name), self.str_of(field.value)))
     }
 
-    /// As [`Ext::iter`], with the names as bytes: comparing them needs no check of their UTF-8. The
-    /// values are checked when they are asked for.
+    /// Like [`Ext::iter`], but yields the names as bytes, which can be compared without UTF-8
+    /// validation. A value is validated only when the caller reads it.
     pub(crate) fn raw_fields(&self) -> impl Iterator<Item = (&[u8], FieldValue<'_>)> {
         self.fields.iter().map(|field| {
             let value = FieldValue {

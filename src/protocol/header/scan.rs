@@ -116,7 +116,9 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Consumes the next value. An object or array is consumed as a whole.
+    /// Consumes the next JSON value, and returns its type and its byte range in the text. An object
+    /// or array is validated but not parsed: it is returned as one [`Value::Literal`] that spans
+    /// its brackets.
     pub(super) fn value(&mut self) -> Result<Value, ScanError> {
         self.skip_space();
         let start = self.at;

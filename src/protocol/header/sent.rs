@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Initial capacity, which fits the fields of a send response.
 const FIELDS_BYTES: usize = 256;
 
-/// Ext fields as JSON: `"name":"value"`, separated by commas. Values are JSON strings, always.
+/// Ext fields as JSON: `"name":"value"`, separated by commas. Every value is a JSON string.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SentExt(Vec<u8>);
 

@@ -78,8 +78,8 @@ impl Condition {
             Condition::Not(inner) => inner.truth(values)?.map(|truth| !truth),
             Condition::Compare(left, ways, right) => {
                 match (left.value(values), right.value(values)) {
-                    // Unlike in SQL, RocketMQ's `=` is unknown only if just the left side is
-                    // missing.
+                    // Unlike in SQL, RocketMQ's `=` has a result if the right side is missing: it
+                    // is true if the left side is missing too, and false otherwise.
                     (left, None) if *ways == EQUAL => Some(left.is_none()),
                     (Some(Value::Text(left)), Some(Value::Text(right))) if *ways == EQUAL => {
                         Some(left == right)

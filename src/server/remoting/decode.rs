@@ -129,7 +129,7 @@ pub fn decode(frame: Frame) -> Result<ClientRequest, Refusal> {
         }),
         RequestKind::Lock => ClientRequest::Lock(LockRequest(LockBatch::parse(body)?)),
         RequestKind::Unlock => ClientRequest::Unlock(UnlockRequest(LockBatch::parse(body)?)),
-        // No request code denotes the last two: only peers send them.
+        // `DeliveryRate` and `NodeReport` have no request code, because only peers send them.
         RequestKind::Admin(_) | RequestKind::DeliveryRate | RequestKind::NodeReport => {
             ClientRequest::Admin(Box::new(frame))
         }

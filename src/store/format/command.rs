@@ -260,7 +260,8 @@ pub enum Command {
         queue: QueueId,
         /// Target of the reset. The command has no effect if another reset has replaced that reset.
         offset: i64,
-        /// `false` if the consumer has been notified, `true` if it has reached the offset.
+        /// `false` if the consumer has only been notified of the reset, `true` if it has reached
+        /// the new offset.
         arrived: bool,
     },
     /// Deletes all messages before a log position.

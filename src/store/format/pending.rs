@@ -20,7 +20,8 @@ pub enum PendingMessage {
 }
 
 impl PendingMessage {
-    /// Identifies a filled-in record. Returns `None` if the record is in an ordinary topic.
+    /// Identifies the pending message in a record whose queue offset has been filled in. Returns
+    /// `None` if the record is in an ordinary topic.
     pub fn of(record: &Record<'_>) -> Option<PendingMessage> {
         let offset = record.queue_offset();
         match record.topic() {

@@ -28,7 +28,8 @@ const BLOCK: usize = 256;
 
 /// The data from which the index of a newly sealed segment is encoded.
 pub(crate) struct SealedContent {
-    /// The group's running time when the segment was sealed. Retention measures age from it.
+    /// The group's running time (log time without clock jumps and outages) when the segment was
+    /// sealed, in ms. Retention measures age from it.
     pub sealed_ms: i64,
     /// For each queue: its key, its next offset at the start of the segment, and its entries.
     pub queues: Vec<(QueueKey, i64, Vec<IndexEntry>)>,
@@ -400,7 +401,8 @@ impl IndexFile {
         if times.end() < wanted_times.start() || wanted_times.end() < times.start() {
             return Ok(found);
         }
-        // The overflow key has the smallest hashes, and few segments contain it.
+        // The overflow key, which stands for the keys beyond a message's limit, has the smallest
+        // hashes, and few segments contain it.
         for hashes in wanted
             .hashes
             .iter()

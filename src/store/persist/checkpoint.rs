@@ -104,8 +104,8 @@ pub(crate) fn decode(checkpoint: Checkpoint) -> io::Result<State> {
     Ok(state)
 }
 
-/// Verifies a checkpoint file, and splits it into the applied mark, the metadata and the
-/// deduplication window.
+/// Verifies a checkpoint file, and splits it into the apply progress (last entry and membership),
+/// the metadata and the deduplication window.
 fn split(bytes: &[u8]) -> io::Result<[&[u8]; 3]> {
     let mut fields = match bytes.split_last_chunk() {
         Some((checked, crc)) if crc32c::crc32c(checked) == u32::from_le_bytes(*crc) => {

@@ -99,8 +99,9 @@ pub(crate) struct Worker {
     route_cache: Option<RouteCache>,
     /// Segments whose files are not written yet, oldest first.
     queued: VecDeque<(Arc<Sealed>, Option<Bytes>)>,
-    /// Positions up to which a purge was requested, index and checkpoint files were removed, and
-    /// the scrub has advanced.
+    /// The position up to which a log purge was requested. `removed` is the position up to which
+    /// index and checkpoint files were deleted, and `checked` is the position that the scrub has
+    /// reached.
     purged: Position,
     removed: Position,
     checked: Position,

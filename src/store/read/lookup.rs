@@ -18,8 +18,9 @@ const RECORD_BYTES_MAX: usize = BODY_BYTES_MAX + PROPERTIES_BYTES_MAX + 65_535 +
 const RECORD_BYTES_MIN: usize = 91;
 
 impl Shared {
-    /// Returns the filled-in record that starts at `position`, if any. The position may come from a
-    /// client, so the bytes there count as a record only if the queue's index points to them.
+    /// Returns the record that starts at `position`, if any, with its queue offset, position and
+    /// store host filled in. The position may come from a client, so the bytes there count as a
+    /// record only if the queue's index points to them.
     pub(crate) fn message_at(
         &self,
         position: Position,

@@ -279,7 +279,8 @@ impl Shared {
         Ok(Some(records.freeze()))
     }
 
-    /// Returns the filled-in record at a queue offset. May block on disk I/O.
+    /// Returns the record at a queue offset, with its queue offset, position and store host filled
+    /// in. May block on disk I/O.
     pub(crate) fn message_at_offset(
         &self,
         topic: &str,

@@ -12,7 +12,8 @@ use crate::store::state::pending::Half;
 use crate::store::{Store, StoreError};
 
 impl Store {
-    /// Returns whether the message has been neither delivered nor discarded.
+    /// Returns whether a delayed, timer or half message is still pending, that is, neither
+    /// delivered to its destination topic nor discarded.
     pub fn is_pending(&self, pending: PendingMessage) -> bool {
         self.shared.read().is_pending(pending)
     }

@@ -138,8 +138,8 @@ impl Shared {
     }
 }
 
-/// Applies one scanned entry. `end` is the end of the entry's segment: the applied mark is used
-/// only after the whole segment has been replayed.
+/// Applies one scanned entry. `end` is the end of the entry's segment: the recorded apply progress
+/// is used only after the whole segment has been replayed.
 fn replay(state: &mut State, entry: ScannedEntry, end: Position) -> Result<(), StoreError> {
     let before = state
         .mark

@@ -162,7 +162,8 @@ impl Store {
         self.shared.read().stored
     }
 
-    /// Returns the counted number of timer messages that were delivered, recalled or moved.
+    /// Returns the number of timer messages that were delivered, recalled or moved by retention, as
+    /// counted in this node's statistics.
     pub fn timers_ended(&self) -> Count {
         Count {
             messages: self.shared.read().timers_ended,

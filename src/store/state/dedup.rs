@@ -86,7 +86,7 @@ pub(crate) struct StoredAt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Slot {
     key: Key,
-    /// The window's clock when the key was added.
+    /// The time on the deduplication window's clock at which the key was added.
     at_ms: i64,
     place: StoredAt,
 }

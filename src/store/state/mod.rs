@@ -275,7 +275,8 @@ impl State {
         queue.map_or(next, |queue| queue.skip_gap(next))
     }
 
-    /// Returns whether the message has been neither delivered nor discarded.
+    /// Returns whether a delayed, timer or half message is still pending, that is, neither
+    /// delivered to its destination topic nor discarded.
     pub(crate) fn is_pending(&self, pending: PendingMessage) -> bool {
         match pending {
             PendingMessage::Delayed { level, offset } => offset >= self.next_delivery(level),

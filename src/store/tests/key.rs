@@ -177,13 +177,13 @@ fn hash_collisions_never_hide_a_message_without_an_error() {
         stored(node.send(&further.clone().batch(100)));
     }
     check(&node, false);
-    // Neither do messages that repeat one key many times.
+    // Messages that repeat one key many times do not hide a direct match either.
     let same = hides.keys(&[SAME_HASH; 16].join(" "));
     stored(node.send(&same.clone().batch(50)));
     check(&node, false);
     stored(node.send(&same.batch(50)));
     check(&node, true);
-    // The same holds in an index file.
+    // The lookup gives the same result when the keys are in an index file.
     for _ in 0..2 {
         let filler = Message::new("orders", 0, &"x".repeat(1 << 20));
         stored(node.send(&filler.at(9_000)));

@@ -54,7 +54,7 @@ async fn bind_address_applies_to_every_listener() {
         ("namesrv", "", 1),
         // The client port, its VIP port, the name server and the peer port.
         ("serve", "haListenPort=PEER", 4),
-        // The same, and the write front with its VIP port.
+        // The ports above, plus the write front and its VIP port.
         (
             "serve",
             "enableDLegerCommitLog=true\ndLegerGroup=g\ndLegerPeers=n0-localhost:PEER\ndLegerSelfId=n0",

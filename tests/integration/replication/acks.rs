@@ -207,7 +207,7 @@ async fn admin_requests_report_the_in_sync_set() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let gone = format!("n{} (not connected)", (at + 1) % cluster.len());
-    crate::common::pair::until("the change is told with its reason", async || {
+    crate::common::pair::until("the change is reported with its reason", async || {
         leader.runtime_info().await.expect("an answer")["inSyncChanges"].contains(&gone)
     })
     .await;

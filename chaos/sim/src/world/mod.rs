@@ -25,7 +25,7 @@ use crate::trace::Trace;
 
 /// Simulated time per step.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
-/// Delay before a node that exited by itself is restarted.
+/// Delay before a node that exited without being killed is restarted.
 const RESTART_AFTER_MS: u64 = 300;
 /// A healed group must acknowledge this many sends within `SERVES_WITHIN_MS`.
 const ACKS_AFTER_HEALING: u64 = 20;

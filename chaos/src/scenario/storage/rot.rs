@@ -57,7 +57,8 @@ fn flip(rng: &mut Rng, store: &Path, earlier: &[Flip]) -> Result<Flip> {
         let (kind, mut paths) = kinds.swap_remove(rng.below(kinds.len()));
         let path = paths.swap_remove(rng.below(paths.len()));
         let mut bytes = fs_err::read(&path).unwrap_or_default();
-        // Target headers and marks explicitly, because they are too small to be hit by chance.
+        // Target segment headers and durable marks explicitly, because they are too small to be hit
+        // by chance.
         if kind.ends_with(".seg") && rng.below(4) == 0 {
             bytes.truncate(damage::HEADER_BYTES as usize);
         }

@@ -17,7 +17,7 @@ const TORN: usize = 3;
 /// The messages of each queue.
 type Messages = Vec<Vec<Got>>;
 
-/// One tear to try.
+/// One simulated torn write to test recovery with.
 #[derive(Clone, Copy, Debug)]
 struct Trial {
     how: Tear,

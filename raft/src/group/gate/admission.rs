@@ -1,5 +1,5 @@
-//! The gate's decisions as pure functions, a short-lived cache of the last positive decision, and
-//! the disk space thresholds.
+//! The decisions of the gate (admission control for writes and lease reads) as pure functions, a
+//! short-lived cache of the last positive decision, and the disk space thresholds.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -159,7 +159,8 @@ impl SpaceLevel {
         }
     }
 
-    /// Returns the most demanding kind of write that may be proposed, if any.
+    /// Returns the kind of write with the highest free space requirement that may still be
+    /// proposed, if any.
     pub(crate) fn accepts(self) -> Option<WriteKind> {
         match (self.refuse_messages, self.refuse_proposals) {
             (false, _) => Some(WriteKind::Messages),

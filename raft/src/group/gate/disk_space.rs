@@ -54,8 +54,8 @@ pub(crate) struct DiskSpace {
 struct Disks {
     voters: usize,
     own_full: bool,
-    /// Number of other voters that recently reported a full disk. `free` counts those that reported
-    /// space.
+    /// Number of other voters that recently reported a full disk. `free` counts the other voters
+    /// that reported free space.
     full: usize,
     free: usize,
 }

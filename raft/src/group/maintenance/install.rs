@@ -58,8 +58,8 @@ impl Install {
     }
 
     async fn save(&self, snapshot: Checkpoint) -> std::io::Result<()> {
-        // A learner lacks messages until it has caught up, so the marker blocks its promotion. A
-        // voter needs no marker, because it could not win an election.
+        // A learner lacks messages until it has caught up, so the resync marker blocks its
+        // promotion. A voter needs no marker, because it could not win an election.
         if self.is_learner {
             self.log.mark_needs_resync().await?;
         }

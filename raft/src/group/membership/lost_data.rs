@@ -151,8 +151,8 @@ impl LostDataGuard {
         self.others.lock().clone()
     }
 
-    /// Polls the peers until this node has resynced. If the marker cannot be removed, returns with
-    /// the restrictions still in force.
+    /// Polls the peers until this node has resynced. If the resync marker cannot be removed,
+    /// returns with the restrictions still in force.
     pub async fn run(&self) {
         let mut target = None;
         let mut before: Option<Others> = None;

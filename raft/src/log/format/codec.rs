@@ -72,7 +72,7 @@ impl Record {
         framed(self.payload.len())
     }
 
-    /// Position after the last byte.
+    /// Returns the position after the entry's last byte.
     pub fn end(&self) -> Position {
         self.position + self.framed()
     }
@@ -143,7 +143,7 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// Framed length, in bytes.
+    /// Returns the length of the frame and its payload, in bytes.
     pub fn framed(&self) -> u64 {
         framed(self.payload_len as usize)
     }

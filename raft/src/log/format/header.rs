@@ -16,7 +16,8 @@ const MAGIC: &[u8; 8] = b"QLSEGMNT";
 pub(crate) const VERSION: u32 = 2;
 const FIXED: usize = 72;
 const MARK_MAGIC: u32 = 0x514c_4d31;
-/// Each header and mark has its own block, so a bad block or a torn write damages only one.
+/// Each header copy and each durable mark has its own block, so a bad block or a torn write damages
+/// only one.
 const HEADER_OFFSETS: [u64; 2] = [0, 3 * BLOCK];
 const MARK_OFFSETS: [u64; 2] = [BLOCK, 2 * BLOCK];
 
@@ -166,7 +167,7 @@ pub(crate) fn read_block(file: &dyn LogFile) -> io::Result<BytesMut> {
 }
 
 /// Returns the writes (file offset, bytes) that restore every damaged header copy and durable mark.
-/// `mark` is the newest mark, if the caller has it in memory.
+/// `mark` is the newest durable mark, if the caller has it in memory.
 pub(crate) fn repair_writes(
     file: &dyn LogFile,
     header: &Header,

@@ -57,7 +57,7 @@ impl Scanner {
         }
     }
 
-    /// Position of the next entry.
+    /// Returns the position of the next entry.
     pub fn position(&self) -> Position {
         self.expected.position
     }

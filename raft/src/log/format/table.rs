@@ -92,7 +92,7 @@ impl Table {
         Some(self.first + u64::from(*self.offsets.get(at)?))
     }
 
-    /// The last entry of each term among `from..=to`, oldest first.
+    /// Returns the last entry of each term among the indexes `from..=to`, oldest first.
     pub fn last_of_terms(&self, from: u64, to: u64) -> Vec<EntryId> {
         let mut found = Vec::new();
         for (at, (term, first)) in self.terms.iter().enumerate() {

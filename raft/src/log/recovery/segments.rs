@@ -98,7 +98,7 @@ pub(crate) fn find(
             None => check_beginning(&path, &header, purged)?,
         }
         if is_last {
-            // If both marks are damaged, the durable position is unknown and nothing may be
+            // If both durable marks are damaged, the durable position is unknown and nothing may be
             // truncated.
             found.mark = header::read_mark(&block)
                 .ok_or_else(|| damaged(&path, "the pair of durable marks", header.first))?;
@@ -197,7 +197,8 @@ fn recover_last(files: &dyn Files, found: &mut Segments) -> Result<(), OpenError
     Ok(())
 }
 
-/// Rewrites the header blocks and the entries beyond the durable mark. The caller must fsync.
+/// Rewrites the header blocks and the entries beyond the durable mark (the position up to which the
+/// log is known to be fsynced). The caller must fsync.
 ///
 /// After a failed fsync in the previous process, the kernel treats those pages as clean: they are
 /// readable, but no fsync writes them.

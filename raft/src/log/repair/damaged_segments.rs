@@ -54,8 +54,8 @@ impl DamagedSegments {
         self.max_wait_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// Returns the delays that a reader should sleep. The iterator ends when the segment is
-    /// repaired or the maximum wait is reached.
+    /// Returns the delays that a reader should sleep between its attempts to read a damaged
+    /// segment. The iterator ends when the segment is repaired or the maximum wait is reached.
     pub(crate) fn pauses(&self, segment: Position) -> impl Iterator<Item = Duration> {
         let continues = move |count: &u64| {
             count * POLL_INTERVAL_MS < self.max_wait_ms.load(Ordering::Relaxed)

@@ -44,7 +44,7 @@ pub(crate) struct Shared {
 pub(crate) struct Snapshots {
     /// Held while the snapshot files are read or written.
     pub copies: Mutex<()>,
-    /// Applied mark of the durable snapshot.
+    /// The last entry and the membership that the durable snapshot includes.
     pub mark: Mutex<Option<AppliedMark>>,
     /// The checkpoint that the state machine has requested as the next snapshot.
     pub wanted: watch::Sender<Option<Checkpoint>>,

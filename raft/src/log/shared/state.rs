@@ -96,13 +96,13 @@ impl State {
         after.checked_sub(1)
     }
 
-    /// Whether the segment is still in the log.
+    /// Returns whether the segment is still in the log.
     pub fn holds(&self, segment: &Arc<Segment>) -> bool {
         let at = self.segment_of(segment.header.first);
         at.is_some_and(|at| Arc::ptr_eq(&self.segments[at], segment))
     }
 
-    /// Position after the last entry of the segment at `at`.
+    /// Returns the position after the last entry of `segments[at]`.
     pub fn segment_end(&self, at: usize) -> Position {
         self.segments
             .get(at + 1)

@@ -17,7 +17,7 @@ async fn crashed() -> FaultyFiles {
     let log = open(&files, BIG).expect("opens");
     vote_in(&log, 1).await;
     append_all(&log, 1, 0, &["00", "01", "02"]).await;
-    // An idle period in simulated time makes the writer update the mark.
+    // An idle period in simulated time makes the writer update the durable mark.
     tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     append_all(&log, 1, 3, &["03", "04", "05"]).await;
     files.fork()

@@ -459,7 +459,7 @@ async fn an_idle_log_updates_its_durable_mark() {
     files.power_cycle();
     let log = open(&files, BIG).expect("opens again");
     assert_eq!(log.committed(), Some(EntryId { term: 1, index: 2 }));
-    // Losing an entry before the mark is damage now, not a torn tail.
+    // Losing an entry before the durable mark is damage now, not a torn tail.
     log.close().await.expect("closes");
     let mut bytes = files.bytes(&segment_path(0)).expect("the segment");
     bytes[16384 + 2 * 58..].fill(0);

@@ -46,7 +46,8 @@ async fn opening_on_a_nearly_full_disk_preallocates_as_much_as_possible() {
     assert_eq!(len(), whole - left / 2);
 }
 
-/// After a failed fsync, the marks may exist only in the page cache and must be rewritten.
+/// After a failed fsync, a segment's durable marks (the header records of how much of the log is
+/// fsynced) may exist only in the page cache. A repeated truncation must write them again.
 #[tokio::test(start_paused = true)]
 async fn a_truncation_repeated_after_a_failed_fsync_leaves_no_mark_beyond_the_end() {
     for seed in 0..20 {

@@ -1,4 +1,5 @@
-//! The active segment, which receives appends, and its durable mark.
+//! The active segment, which receives appends, and its durable mark: the header record of how much
+//! of the log has been fsynced.
 
 use std::io;
 use std::sync::Arc;

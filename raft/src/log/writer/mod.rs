@@ -262,7 +262,8 @@ impl Writer {
         active.unmarked_groups += 1;
         let unmarked = self.durable.1.saturating_sub(active.mark.position);
         if active.unmarked_groups >= MARK_EVERY_GROUPS || unmarked >= MARK_EVERY_BYTES {
-            // The mark needs no fsync of its own, because the fsync of this batch covers it.
+            // The durable mark needs no fsync of its own, because the fsync of this batch covers
+            // it.
             let committed = self.shared.state.lock().committed;
             let known = if sabotage::on(Sabotage::MarkAhead) {
                 // Fault injection: marks unsynced data as durable, so a torn tail looks like

@@ -286,7 +286,7 @@ async fn watch(control: &mpsc::Sender<Outgoing>, progress: &Progress) -> String 
         if idle >= PING_EVERY
             && let Ok(ping) = OutFrame::new(Kind::Ping, 0, &[], &[])
         {
-            // If the lane is full, the responses to its frames serve the same purpose.
+            // If the control lane is full, the responses to its queued frames replace the ping.
             let _ = control.try_send(ping.into());
         }
     }

@@ -32,7 +32,8 @@ const MAX_HEADER_BYTES: u64 = 4 << 10;
 const MAX_MEMBERS_BYTES: u64 = 64 << 10;
 /// Maximum number of entries in one request. A leader sends at most 300.
 const MAX_ENTRIES: usize = 4096;
-/// Bytes of an entry in the table: term 8, index 8, kind 1, payload length 4.
+/// Length in bytes of one row of an append request's entry table: term 8, index 8, kind 1, payload
+/// length 4.
 const ENTRY_HEADER_BYTES: usize = 21;
 
 const BLANK: u8 = 0;

@@ -18,7 +18,8 @@ fn encode(record: &Record) -> Vec<u8> {
     bytes
 }
 
-/// Decodes an entry in the same two steps as a segment scan.
+/// Decodes an entry as a segment scan does: reads the entry's length from its frame, then verifies
+/// and decodes that many bytes.
 fn scan(bytes: Vec<u8>) -> Result<Record, FrameError> {
     let bytes = Bytes::from(bytes);
     let head = decode_head(&bytes, bytes.len() as u64)?;
