@@ -128,7 +128,7 @@ impl Acks {
             cache.at = now;
             cache.in_sync = self.group.in_sync(&InSync {
                 behind_max: self.policy.behind_max,
-                unreachable_after: self.policy.silent_max,
+                unreachable_after: self.policy.unreachable_after,
             });
             // The leader is always in its own in-sync set, so an empty set means another role.
             let leads = !cache.in_sync.is_empty();
@@ -148,7 +148,7 @@ impl Acks {
     ///
     /// Returns the refusal, and for how long too few replicas have been in sync.
     pub fn check(&self) -> Result<(), (Refusal, Duration)> {
-        if !self.policy.is_asked_for {
+        if !self.policy.is_enabled {
             return Ok(());
         }
         let required_min = self.policy.in_sync_min;

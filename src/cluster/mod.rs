@@ -99,7 +99,7 @@ impl Cluster {
         let time = clock.clone();
         let acks = Arc::new(Acks::new(group.clone(), config.acks));
         tokio::spawn(acks.clone().watch());
-        let policy = config.acks.is_asked_for.then(|| acks.clone());
+        let policy = config.acks.is_enabled.then(|| acks.clone());
         let now_ms = Box::new(move || time.now_ms());
         let cluster = Cluster {
             proposer: Proposer::new(group.clone(), now_ms, policy),

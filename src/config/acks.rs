@@ -15,7 +15,7 @@ const IN_FLIGHT_BYTES: u64 = 8 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AckPolicy {
     /// Whether the configuration requires more than one replica. If false, a commit is sufficient.
-    pub is_asked_for: bool,
+    pub is_enabled: bool,
     /// The number of replicas that must store a message.
     pub copies: Copies,
     /// The minimum number of in-sync replicas. With fewer, a message is refused before it is
@@ -25,7 +25,7 @@ pub struct AckPolicy {
     pub behind_max: u64,
     /// The time without a response after which a replica is out of sync
     /// (`haMaxTimeSlaveNotCatchup`).
-    pub silent_max: Duration,
+    pub unreachable_after: Duration,
     /// The time that a committed message waits for the additional replicas (`slaveTimeout`).
     pub wait: Duration,
 }
@@ -33,11 +33,11 @@ pub struct AckPolicy {
 impl Default for AckPolicy {
     fn default() -> AckPolicy {
         AckPolicy {
-            is_asked_for: false,
+            is_enabled: false,
             copies: Copies::Exactly(1),
             in_sync_min: 1,
             behind_max: 256 << 20,
-            silent_max: Duration::from_secs(15),
+            unreachable_after: Duration::from_secs(15),
             wait: Duration::from_secs(3),
         }
     }
@@ -97,17 +97,17 @@ pub(super) fn read_master_slave(
         .any(|key| source.value(key).is_some());
     let total = source.optional_number("totalReplicas")?;
     let policy = policy(source, total.unwrap_or(usize::MAX), 1, warnings)?;
-    if is_sync && is_counted && !policy.is_asked_for {
+    if is_sync && is_counted && !policy.is_enabled {
         let text = "waits for no slave, because inSyncReplicas is 1: set inSyncReplicas=2, or remove both inSyncReplicas and totalReplicas";
         warnings.push(source.warn("brokerRole", text));
     }
-    if source.value("brokerRole") == Some("ASYNC_MASTER") && policy.is_asked_for {
+    if source.value("brokerRole") == Some("ASYNC_MASTER") && policy.is_enabled {
         let text = "is overridden by inSyncReplicas: sends wait for that number of replicas";
         warnings.push(source.warn("brokerRole", text));
     }
     Ok(if is_sync && !is_counted {
         AckPolicy {
-            is_asked_for: true,
+            is_enabled: true,
             copies: Copies::Exactly(2),
             in_sync_min: 1,
             ..policy
@@ -181,7 +181,7 @@ fn policy(
             "has no effect in controller mode: see minInSyncReplicas and allAckInSyncStateSet";
         warnings.push(source.warn("enableAutoInSyncReplicas", text));
     }
-    let is_asked_for = keys.in_sync.max(keys.min_in_sync) > 1 || keys.all;
+    let is_enabled = keys.in_sync.max(keys.min_in_sync) > 1 || keys.all;
     let behind_max: u64 = source.number("haMaxGapNotInSync")?;
     if behind_max < IN_FLIGHT_BYTES {
         let text = format!(
@@ -190,11 +190,11 @@ fn policy(
         warnings.push(source.warn("haMaxGapNotInSync", &text));
     }
     Ok(AckPolicy {
-        is_asked_for,
+        is_enabled,
         copies,
         in_sync_min,
         behind_max: behind_max.max(IN_FLIGHT_BYTES),
-        silent_max: source.millis("haMaxTimeSlaveNotCatchup")?,
+        unreachable_after: source.millis("haMaxTimeSlaveNotCatchup")?,
         wait: source.millis("slaveTimeout")?,
     })
 }

@@ -36,7 +36,7 @@ pub struct MembershipConfig {
 
 impl MembershipConfig {
     /// Returns a membership that contains only the given node. Node 1 is named `n0`.
-    pub fn alone(name: &str, node: u64, address: String) -> MembershipConfig {
+    pub(crate) fn single_node(name: &str, node: u64, address: String) -> MembershipConfig {
         MembershipConfig {
             name: name.to_string(),
             node,
@@ -79,7 +79,7 @@ pub(super) fn read(
                 ));
             }
         }
-        return Ok(MembershipConfig::alone(
+        return Ok(MembershipConfig::single_node(
             broker_name,
             1,
             SINGLE_BROKER_ADDRESS.to_string(),

@@ -168,11 +168,13 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("flushIntervalCommitLog", number("ms", 1, 60_000), Fixed("500"),
             "The interval between fsyncs with `ASYNC_FLUSH`."),
         key("totalReplicas", REPLICAS, Unset,
-            "The number of replicas. It is used only to validate the next two keys. With it, \
-             `SYNC_MASTER` waits for a slave only if `inSyncReplicas` requires one."),
+            "The number of replicas, as an upper bound for `inSyncReplicas` and \
+             `minInSyncReplicas`. If it is set, `SYNC_MASTER` waits for a slave only if \
+             `inSyncReplicas` requires one."),
         key("inSyncReplicas", REPLICAS, Fixed("1"),
             "The replicas, including the leader, that must store a message. A majority of the \
-             voters is always required. See [modes](modes.md)."),
+             voters is always required. `SYNC_MASTER` waits for one slave if neither this key nor \
+             `totalReplicas` is set. See [modes](modes.md)."),
         key("enableAutoInSyncReplicas", Flag, Fixed("false"),
             "Lowers `inSyncReplicas` to the number of in-sync replicas. No effect in controller \
              mode."),

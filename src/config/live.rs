@@ -15,7 +15,7 @@ use crate::protocol::names::TRACE_TOPIC;
 const VALUE_BYTES_MAX: usize = 128;
 
 /// Configuration values as text, by key.
-pub type Values = BTreeMap<String, String>;
+pub(crate) type Values = BTreeMap<String, String>;
 
 /// Parses the properties text of an `updateBrokerConfig` request. An empty value removes an earlier
 /// run-time change.
@@ -24,7 +24,7 @@ pub type Values = BTreeMap<String, String>;
 ///
 /// Returns a message for the operator if any key cannot be changed at run time, or if any value is
 /// invalid.
-pub fn read_changes(text: &str) -> Result<Values, String> {
+pub(crate) fn read_changes(text: &str) -> Result<Values, String> {
     let asked = properties::parse(text)
         .map_err(|line| format!("line {line} contains an invalid escape sequence"))?;
     let changes: Values = asked
@@ -70,7 +70,7 @@ fn parse_values(values: &Values) -> Result<Config, String> {
 }
 
 /// Formats values as a Java properties file, with non-ASCII characters escaped.
-pub fn as_properties(values: &Values) -> String {
+pub(crate) fn as_properties(values: &Values) -> String {
     let escaped = |unit: u16| match u8::try_from(unit) {
         Ok(plain @ b' '..=b'~') if plain != b'\\' => char::from(plain).to_string(),
         _ => format!("\\u{unit:04x}"),
@@ -98,7 +98,7 @@ fn delay_level(delay: &Duration) -> String {
 }
 
 /// Builds [`Values`] from pairs of a key and a displayable value.
-pub fn values(rows: &[(&str, &dyn Display)]) -> Values {
+pub(crate) fn values(rows: &[(&str, &dyn Display)]) -> Values {
     rows.iter()
         .map(|(key, value)| (key.to_string(), value.to_string()))
         .collect()
@@ -110,7 +110,7 @@ impl Config {
     /// # Errors
     ///
     /// Returns a message for the operator if a value is invalid.
-    pub fn changed(&self, changes: &Values) -> Result<Config, String> {
+    pub(crate) fn changed(&self, changes: &Values) -> Result<Config, String> {
         let mut values = self.values_of_requests();
         values.extend(self.values_of_retention());
         values.extend(changes.clone());
@@ -131,7 +131,7 @@ impl Config {
 
     /// Returns the effective values, including defaults. They contain no secrets, so any client may
     /// read them.
-    pub fn values(&self) -> Values {
+    pub(crate) fn values(&self) -> Values {
         let written = self
             .durability_settings
             .iter()
@@ -226,7 +226,7 @@ impl Config {
             ),
             ("diskMaxUsedSpaceRatio", &keys.expired_percent),
             ("diskSpaceCleanForciblyRatio", &keys.forced_percent),
-            ("cleanFileForciblyEnable", &keys.forces),
+            ("cleanFileForciblyEnable", &keys.force_enabled),
             ("diskSpaceWarningLevelRatio", &keys.refused_percent),
             ("cleanResourceInterval", &keys.interval.as_millis()),
             ("catchUpBytesPerSecond", &keys.catch_up_rate),
@@ -275,9 +275,9 @@ impl Config {
 
     /// Returns the `brokerRole` that RocketMQ would report for this node, given whether it
     /// currently leads.
-    pub fn role(&self, leads: bool) -> &'static str {
+    pub(crate) fn role(&self, leads: bool) -> &'static str {
         match leads {
-            true if self.role == Some(BrokerRole::Master) && !self.acks.is_asked_for => {
+            true if self.role == Some(BrokerRole::Master) && !self.acks.is_enabled => {
                 "ASYNC_MASTER"
             }
             true => "SYNC_MASTER",

@@ -10,7 +10,7 @@ mod durability_settings;
 mod group;
 mod keys;
 mod kinds;
-pub mod live;
+pub(crate) mod live;
 mod network;
 mod node;
 mod operations;

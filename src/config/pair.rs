@@ -79,7 +79,7 @@ pub(super) fn group(
         Some(port) => port,
         None => source.number::<u16>("listenPort")?.saturating_add(1),
     };
-    Ok(MembershipConfig::alone(
+    Ok(MembershipConfig::single_node(
         broker_name,
         1,
         format!("{host}:{port}"),

@@ -18,7 +18,7 @@ pub struct RetentionConfig {
     /// (`diskSpaceCleanForciblyRatio`).
     pub forced_percent: u8,
     /// Whether disk usage may cause the deletion of unexpired segments (`cleanFileForciblyEnable`).
-    pub forces: bool,
+    pub force_enabled: bool,
     /// The disk usage above which sends are refused (`diskSpaceWarningLevelRatio`).
     pub refused_percent: u8,
     /// The maximum size of the log in bytes, if there is a limit (`fileReservedBytes`).
@@ -36,7 +36,7 @@ pub(super) fn read(source: &Source<'_>) -> Result<RetentionConfig, ConfigError> 
         delete_hours: delete_hours(source)?,
         expired_percent: source.number("diskMaxUsedSpaceRatio")?,
         forced_percent: source.number("diskSpaceCleanForciblyRatio")?,
-        forces: source.flag("cleanFileForciblyEnable")?,
+        force_enabled: source.flag("cleanFileForciblyEnable")?,
         refused_percent: source.number("diskSpaceWarningLevelRatio")?,
         bytes: source.optional_number("fileReservedBytes")?,
         interval: source.millis("cleanResourceInterval")?,

@@ -90,7 +90,7 @@ pub(super) fn plan_start(
             // If every write needs a slave's acknowledgement, the operator has chosen consistency
             // over availability, and the master waits without a limit.
             let acks = &config.acks;
-            let acks_alone = !acks.is_asked_for || matches!(acks.copies, Copies::AtMost(_));
+            let acks_alone = !acks.is_enabled || matches!(acks.copies, Copies::AtMost(_));
             StartRole::SoleVoter(wait(acks_alone.then_some(SLAVE_WAIT)))
         }
     }
@@ -133,7 +133,7 @@ pub(super) async fn identify(
         }
     };
     let address = config.group.peers[&config.group.node].clone();
-    config.group = MembershipConfig::alone(&group, node, address);
+    config.group = MembershipConfig::single_node(&group, node, address);
     Ok(())
 }
 

@@ -39,7 +39,7 @@ fn forced(keys: &RetentionConfig, disk_percent: u8, ends: &[Position], end: Posi
         .bytes
         .map_or(0, |kept| ends.partition_point(|at| end - at >= kept));
     // Delete 1 % of the segments per round, and then measure disk usage again.
-    let by_disk = if keys.forces && disk_percent > keys.forced_percent {
+    let by_disk = if keys.force_enabled && disk_percent > keys.forced_percent {
         ends.len().div_ceil(100)
     } else {
         0
@@ -133,7 +133,7 @@ async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
         .write(&command, Instant::now() + REPLY_WITHIN)
         .await?;
     let position = node.store.trimmed();
-    if position >= oldest && keys.forces && disk_percent > keys.forced_percent {
+    if position >= oldest && keys.force_enabled && disk_percent > keys.forced_percent {
         tracing::warn!(
             position,
             disk_percent,

@@ -325,7 +325,7 @@ fn redundant_and_risky_settings_cause_warnings() {
 
 #[test]
 fn a_policy_can_require_more_replicas_than_a_majority() {
-    for (lines, is_asked_for, copies, in_sync_min) in [
+    for (lines, is_enabled, copies, in_sync_min) in [
         ("", false, Copies::Exactly(1), 1),
         ("inSyncReplicas=3", true, Copies::Exactly(3), 3),
         (
@@ -339,7 +339,7 @@ fn a_policy_can_require_more_replicas_than_a_majority() {
         let text = format!("{GROUP}{lines}\nhaMaxGapNotInSync=9000000\n");
         let config = Config::parse(&text, "b.conf").unwrap();
         let expected = AckPolicy {
-            is_asked_for,
+            is_enabled,
             copies,
             in_sync_min,
             behind_max: 9_000_000,
