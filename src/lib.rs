@@ -16,6 +16,8 @@
 //!
 //! The replicated log is the crate `quorumlog-raft`. The CLI is part of the binary.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 pub mod api;
 pub mod broker;
 pub mod client;

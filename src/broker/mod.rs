@@ -7,7 +7,7 @@
 mod admin;
 mod consume;
 pub mod context;
-pub mod naming;
+pub(crate) mod naming;
 mod produce;
 mod scheduled;
 pub mod status;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use quorumlog_raft::Group;
 
-pub use self::consume::heartbeat::connection_closed;
+pub(crate) use self::consume::heartbeat::connection_closed;
 use self::context::long_poll::LongPolls;
 use self::context::node::Node;
 use crate::cluster::endpoint::Endpoints;
@@ -26,7 +26,7 @@ use crate::config::Config;
 use crate::store::Store;
 
 /// Returns the table of all endpoints that a node serves.
-pub fn endpoints() -> Endpoints<Node> {
+pub(crate) fn endpoints() -> Endpoints<Node> {
     let broker = [
         produce::send::ENDPOINTS,
         produce::reply::ENDPOINTS,
@@ -61,7 +61,7 @@ pub fn endpoints() -> Endpoints<Node> {
 
 /// Creates the broker on a running Raft group and spawns its background tasks on the current
 /// runtime. The caller must then put the router into the group's peer slot and open the listeners.
-pub fn start(
+pub(crate) fn start(
     config: Config,
     group: Group,
     store: Store,

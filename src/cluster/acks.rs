@@ -38,7 +38,7 @@ const CHANGES_MAX: usize = 8;
 
 /// The replicas that the policy currently requires for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequiredAcks {
+pub(crate) enum RequiredAcks {
     /// This number of replicas, including the leader.
     Copies(usize),
     AllInSync,
@@ -50,7 +50,7 @@ pub enum RequiredAcks {
 ///
 /// `in_sync` is the number of in-sync replicas including the leader. `waits` is the message's
 /// `WAIT` property. The result does not account for the Raft majority, which always applies.
-pub fn required_acks(
+pub(crate) fn required_acks(
     copies: Copies,
     in_sync_min: usize,
     in_sync: usize,
@@ -66,7 +66,7 @@ pub fn required_acks(
 }
 
 /// Enforces the acknowledgement policy on the leader.
-pub struct Acks {
+pub(crate) struct Acks {
     group: Group,
     policy: AckPolicy,
     cache: Mutex<InSyncCache>,

@@ -28,7 +28,7 @@ use tokio::sync::SetOnce;
 use crate::store::Store;
 
 /// An estimator of log time.
-pub struct Clock {
+pub(crate) struct Clock {
     system: Arc<dyn env::Clock>,
     store: Store,
     /// Log time minus the machine's monotonic time (`boot_ms`), in ms.
@@ -38,7 +38,7 @@ pub struct Clock {
 
 /// A node's response to a peer's request for the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PeerTime {
+pub(crate) struct PeerTime {
     /// Log time in ms since the Unix epoch, if the node knows it.
     state_ms: Option<i64>,
     wall_ms: i64,

@@ -18,7 +18,7 @@ use crate::store::{Command, WriteOutcome};
 
 /// The callers that an endpoint is meant for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Audience {
+pub(crate) enum Audience {
     /// Producers and consumers. Open to every caller.
     Client,
     /// Tools that only read. Open to every caller.
@@ -48,7 +48,7 @@ impl Audience {
 
 /// The node that serves a request, and the consistency that the node must provide.
 #[derive(Clone, Copy, Debug)]
-pub enum Placement {
+pub(crate) enum Placement {
     /// The receiving node, in any state.
     ThisNode,
     /// All nodes, because each knows only its own clients. Their responses are merged.
@@ -74,18 +74,18 @@ pub enum Placement {
 }
 
 /// Merges the responses of the nodes that succeeded. The list is not empty.
-pub type Merge = fn(Vec<ClientResponse>) -> ClientResponse;
+pub(crate) type Merge = fn(Vec<ClientResponse>) -> ClientResponse;
 /// Serves a read. The future is dropped when the client disconnects.
-pub type Read<N> = for<'a> fn(&'a N, &'a Request) -> BoxFuture<'a, Outcome>;
+pub(crate) type Read<N> = for<'a> fn(&'a N, &'a Request) -> BoxFuture<'a, Outcome>;
 /// Validates a request and builds its write.
-pub type Prepare<N> = fn(&N, &Request) -> Result<Prepared, Refusal>;
+pub(crate) type Prepare<N> = fn(&N, &Request) -> Result<Prepared, Refusal>;
 /// Like [`Prepare`], for a handler that must read messages first.
-pub type ReadAndPrepare<N> =
+pub(crate) type ReadAndPrepare<N> =
     for<'a> fn(&'a N, &'a Request) -> BoxFuture<'a, Result<Prepared, Refusal>>;
 /// Converts the result of an applied write into the request's outcome.
-pub type Finish<N> = fn(&N, &Request, &Write, WriteOutcome) -> Outcome;
+pub(crate) type Finish<N> = fn(&N, &Request, &Write, WriteOutcome) -> Outcome;
 /// Decides what the client receives for a refusal. `None` ends the request without a response.
-pub type Refuse<N> = fn(&N, &Request, Refusal) -> Option<Outcome>;
+pub(crate) type Refuse<N> = fn(&N, &Request, Refusal) -> Option<Outcome>;
 
 /// Adapts the future of an admin handler, which returns a remoting reply, to [`Read`].
 pub(crate) fn admin_read<'a>(
@@ -104,7 +104,7 @@ pub(crate) fn done<N>(_: &N, _: &Request, _: &Write, _: WriteOutcome) -> Outcome
     clippy::large_enum_variant,
     reason = "almost every value is the large variant"
 )]
-pub enum Prepared {
+pub(crate) enum Prepared {
     /// The write to propose.
     Write(Write),
     /// The response to a request that needs no write.
@@ -130,7 +130,7 @@ impl From<Command> for Prepared {
 }
 
 /// The functions that serve an endpoint.
-pub enum Handler<N> {
+pub(crate) enum Handler<N> {
     /// The router proposes nothing for this request.
     Read(Read<N>),
     /// A write that is prepared without waiting, so it keeps the order of its connection.
@@ -140,7 +140,7 @@ pub enum Handler<N> {
 }
 
 /// One row of the endpoint table.
-pub struct Endpoint<N> {
+pub(crate) struct Endpoint<N> {
     /// The kind of request that the endpoint serves.
     pub kind: RequestKind,
     /// The node that serves the request.
@@ -221,7 +221,7 @@ impl<N> Endpoint<N> {
 type Table<N> = HashMap<RequestKind, &'static Endpoint<N>, foldhash::fast::FixedState>;
 
 /// All endpoints of a server, by listener and kind of request.
-pub struct Endpoints<N: 'static> {
+pub(crate) struct Endpoints<N: 'static> {
     broker: Table<N>,
     name_server: Table<N>,
 }
@@ -272,6 +272,7 @@ impl<N> Endpoints<N> {
     }
 
     /// Returns all endpoints, in no particular order.
+    #[cfg(test)]
     pub fn all(&self) -> impl Iterator<Item = &'static Endpoint<N>> {
         self.broker.values().copied()
     }

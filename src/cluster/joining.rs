@@ -24,7 +24,7 @@ const SLEW_INTERVAL: Duration = Duration::from_secs(1);
 const SKEW_WARNING_MS: i64 = 5_000;
 
 /// Performs the startup steps, and then keeps slewing the clock. Never returns.
-pub async fn run(cluster: Cluster) {
+pub(crate) async fn run(cluster: Cluster) {
     let mut view = cluster.group.view();
     while !learn_time(&cluster).await {
         wait_for_change(&mut view, RETRY_DELAY).await;

@@ -7,18 +7,18 @@
 //! Two invariants hold throughout: no write is acknowledged before it is committed, and a write
 //! whose outcome is unknown is never reported as refused.
 
-pub mod acks;
+pub(crate) mod acks;
 mod barrier;
 mod clock;
-pub mod endpoint;
+pub(crate) mod endpoint;
 mod forwarding;
-pub mod joining;
+pub(crate) mod joining;
 pub mod proposer;
-pub mod request;
+pub(crate) mod request;
 pub mod router;
 mod session;
 pub mod stats;
-pub mod write;
+pub(crate) mod write;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,13 +61,15 @@ const CATCH_UP_BACKOFF: Duration = Duration::from_secs(2);
 pub struct Cluster {
     /// The Raft group.
     pub group: Group,
+    /// The queue through which the leader proposes writes.
     pub proposer: Proposer,
-    pub acks: Arc<Acks>,
+    pub(crate) acks: Arc<Acks>,
     /// The send and availability statistics of this node.
-    pub stats: Arc<Stats>,
+    pub(crate) stats: Arc<Stats>,
     forwarding: Arc<Forwarding>,
+    /// The replicated state.
     pub store: Store,
-    pub clock: Arc<Clock>,
+    pub(crate) clock: Arc<Clock>,
     session: Arc<Session>,
     slave_read: bool,
     /// Whether this node registers with external name servers (`namesrvAddr`).
@@ -80,7 +82,7 @@ pub struct Cluster {
 
 /// Whether this node's state is current enough to report that a queue has no new message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Freshness {
+pub(crate) enum Freshness {
     /// This node is the leader with a valid lease, or a follower that serves reads and has reached
     /// the monotonic read index.
     Current,
@@ -93,7 +95,7 @@ pub enum Freshness {
 
 impl Cluster {
     /// Creates the handle and spawns its background tasks on the current runtime.
-    pub fn new(config: &Config, group: Group, store: Store) -> Cluster {
+    pub(crate) fn new(config: &Config, group: Group, store: Store) -> Cluster {
         let (outdated, receiver) = watch::channel(false);
         let clock = Arc::new(Clock::new(group.env().clock.clone(), store.clone()));
         let time = clock.clone();
@@ -128,12 +130,12 @@ impl Cluster {
     }
 
     /// Returns this node's id.
-    pub fn node(&self) -> NodeId {
+    pub(crate) fn node(&self) -> NodeId {
         self.group.node()
     }
 
     /// Returns whether this node is the leader and may propose a write of this kind now.
-    pub fn accepts(&self, write_kind: WriteKind) -> bool {
+    pub(crate) fn accepts(&self, write_kind: WriteKind) -> bool {
         self.gate(write_kind).is_ok()
     }
 
@@ -143,14 +145,14 @@ impl Cluster {
     ///
     /// Returns the refusal that a send would receive from the Raft group or the acknowledgement
     /// policy.
-    pub fn check_accepts_sends(&self) -> Result<(), Refusal> {
+    pub(crate) fn check_accepts_sends(&self) -> Result<(), Refusal> {
         self.gate(WriteKind::Messages)?;
         self.acks.check().map_err(|(refusal, _)| refusal)
     }
 
     /// Returns whether the group appears to accept sends: this node accepts them as the leader, or
     /// it is connected to the leader.
-    pub fn can_write(&self) -> bool {
+    pub(crate) fn can_write(&self) -> bool {
         let leader = self.group.view().borrow().leader;
         match leader {
             Some(leader) if leader == self.node() => self.check_accepts_sends().is_ok(),
@@ -180,7 +182,7 @@ impl Cluster {
     /// # Errors
     ///
     /// Returns the last refusal at the deadline, or the first refusal that is not retryable.
-    pub async fn write(&self, command: &Command, deadline: Instant) -> Result<u64, Refusal> {
+    pub(crate) async fn write(&self, command: &Command, deadline: Instant) -> Result<u64, Refusal> {
         let mut view = self.group.view();
         loop {
             let leader = view.borrow_and_update().leader;
@@ -215,7 +217,7 @@ impl Cluster {
     /// # Errors
     ///
     /// Returns a refusal if the entry is not committed and applied locally by `deadline`.
-    pub async fn read_barrier(&self, deadline: Instant) -> Result<(), Refusal> {
+    pub(crate) async fn read_barrier(&self, deadline: Instant) -> Result<(), Refusal> {
         let write = async {
             loop {
                 let left = || deadline.saturating_duration_since(Instant::now());
@@ -243,13 +245,13 @@ impl Cluster {
 
     /// Sends a request to all reachable peers, and returns the responses that arrive within 500 ms.
     /// Refusals are omitted.
-    pub async fn ask_others(&self, request: &Request) -> Vec<ClientResponse> {
+    pub(crate) async fn ask_others(&self, request: &Request) -> Vec<ClientResponse> {
         let outcomes = (self.forwarding).ask_others(request, Instant::now() + PEER_QUERY_TIMEOUT);
         outcomes.await.into_iter().flatten().collect()
     }
 
     /// Like [`Cluster::ask_others`], for a request that this node sends on its own behalf.
-    pub async fn ask_peers(&self, body: ClientRequest) -> Vec<ClientResponse> {
+    pub(crate) async fn ask_peers(&self, body: ClientRequest) -> Vec<ClientResponse> {
         self.ask_others(&Request::new(body, Caller::NODE, Instant::now()))
             .await
     }
@@ -261,7 +263,7 @@ impl Cluster {
 
     /// Returns whether this node may serve pulls as a follower: `slaveReadEnable` is set, and the
     /// node has replayed its log since it started.
-    pub fn follower_serves(&self) -> bool {
+    pub(crate) fn follower_serves(&self) -> bool {
         self.slave_read && self.has_replayed()
     }
 
@@ -272,14 +274,14 @@ impl Cluster {
     }
 
     /// Returns whether this node has been unable to reach a majority of the voters for a second.
-    pub fn has_lost_majority(&self) -> bool {
+    pub(crate) fn has_lost_majority(&self) -> bool {
         let unreachable = self.group.unreachable_peers(LOST_AFTER);
         leave_no_majority(&unreachable, &self.group.view().borrow().voters)
     }
 
     /// Returns whether so many voters are known to be stopped that no leader can exist. A
     /// partitioned node cannot know this, so it returns `false`.
-    pub fn is_without_majority(&self) -> bool {
+    pub(crate) fn is_without_majority(&self) -> bool {
         let stopped = self.group.stopped(LOST_AFTER);
         leave_no_majority(&stopped, &self.group.view().borrow().voters)
     }
@@ -308,7 +310,7 @@ impl Cluster {
     }
 
     /// Returns whether this node's state is current.
-    pub fn freshness(&self) -> Freshness {
+    pub(crate) fn freshness(&self) -> Freshness {
         match self.group.lease_read() {
             Ok(()) => Freshness::Current,
             Err(LogRefusal::NoLease { .. } | LogRefusal::NotReady) => Freshness::Uncertain,
@@ -324,7 +326,7 @@ impl Cluster {
     }
 
     /// Waits at most `limit` for this node's state to be current, and returns whether it is.
-    pub async fn becomes_current(&self, limit: Duration) -> bool {
+    pub(crate) async fn becomes_current(&self, limit: Duration) -> bool {
         let until = Instant::now() + limit;
         loop {
             match self.freshness() {
@@ -336,7 +338,7 @@ impl Cluster {
     }
 
     /// Resolves when this node must end its long polls because its state may be stale.
-    pub async fn becomes_outdated(&self) {
+    pub(crate) async fn becomes_outdated(&self) {
         let mut outdated = self.outdated.clone();
         if outdated.wait_for(|outdated| *outdated).await.is_err() {
             std::future::pending::<()>().await;
@@ -387,7 +389,7 @@ async fn watch_freshness(cluster: Cluster, outdated: watch::Sender<bool>) {
 
 /// Waits for the Raft view to change, for at most `limit`. The limit lets callers poll conditions
 /// that are not part of the view, such as the lease, peer connections and disk space.
-pub async fn wait_for_change(view: &mut watch::Receiver<View>, limit: Duration) {
+pub(crate) async fn wait_for_change(view: &mut watch::Receiver<View>, limit: Duration) {
     if let Ok(Err(_)) = timeout(limit, view.changed()).await {
         // The group has stopped. Sleep, or the caller's retry loop would spin.
         sleep(limit).await;

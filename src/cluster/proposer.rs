@@ -36,7 +36,7 @@ const BATCH_WRITES: usize = 1024;
 const ENCODED_WRITE_BYTES_MAX: usize = MAX_PAYLOAD_BYTES - BATCH_BYTES;
 /// The maximum size of the records of one send, in bytes. The send handler checks this limit so
 /// that it can return a specific error.
-pub const WRITE_BYTES_MAX: usize = 17 * 1024 * 1024;
+pub(crate) const WRITE_BYTES_MAX: usize = 17 * 1024 * 1024;
 const _: () = assert!(WRITE_BYTES_MAX < ENCODED_WRITE_BYTES_MAX);
 /// The maximum number of bytes that wait to be proposed. Further writes are refused as busy.
 const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -53,12 +53,12 @@ trait Log: Send + Sync + 'static {
 }
 
 /// Returns log time, in ms since the Unix epoch.
-pub type NowMs = Box<dyn Fn() -> i64 + Send + Sync>;
+pub(crate) type NowMs = Box<dyn Fn() -> i64 + Send + Sync>;
 type Outcome = BoxFuture<'static, Result<Done, ProposeError>>;
 type Callback = Box<dyn FnOnce(Result<Written, Refusal>) + Send>;
 
 /// The outcome of an applied write, with its replication status.
-pub struct Written {
+pub(crate) struct Written {
     pub outcome: WriteOutcome,
     pub acknowledged: AckStatus,
 }
@@ -176,7 +176,7 @@ impl Batch {
 
 impl Proposer {
     /// Creates a proposer and spawns its driver task on the current runtime.
-    pub fn new(group: Group, now_ms: NowMs, acks: Option<Arc<Acks>>) -> Proposer {
+    pub(crate) fn new(group: Group, now_ms: NowMs, acks: Option<Arc<Acks>>) -> Proposer {
         Proposer::over(Arc::new(group), now_ms, acks)
     }
 
@@ -196,7 +196,7 @@ impl Proposer {
     }
 
     /// Sets the histogram that records the seconds from each entry's proposal to its result.
-    pub fn time_commits(&self, seconds: &Histogram) {
+    pub(crate) fn time_commits(&self, seconds: &Histogram) {
         self.shared.commits.get_or_init(|| seconds.clone());
     }
 
@@ -206,7 +206,7 @@ impl Proposer {
     /// If a deadline passes before its batch is proposed, the whole batch is refused. If it passes
     /// afterwards, the outcome of that write is unknown. `done` runs on the calling thread or on a
     /// runtime task, and must not block.
-    pub fn submit(
+    pub(crate) fn submit(
         &self,
         write: Write,
         id: Option<SendId>,
@@ -226,8 +226,9 @@ impl Proposer {
         self.enqueue(write_kind, waits, deadline, write, encode, done);
     }
 
-    /// Like [`Proposer::submit`], for the single write that `encode` appends. The acknowledgement
-    /// policy does not apply. `kept` is passed to `encode` and then to `done`.
+    /// Queues the single write that `encode` appends, and calls `done` exactly once with the result.
+    /// `kept` is passed to `encode` and then to `done`, which must not block. The acknowledgement
+    /// policy does not apply.
     pub fn put<K: Send + 'static>(
         &self,
         write_kind: WriteKind,
@@ -325,6 +326,11 @@ impl Proposer {
 
     /// Queues a command and returns a future for its outcome. The command is queued before this
     /// method returns, so commands enter the log in call order even if their futures are spawned.
+    ///
+    /// # Errors
+    ///
+    /// The future resolves to a refusal if the command was not proposed, or to
+    /// [`Refusal::Unknown`] if it was proposed but not applied by `deadline`.
     pub fn command(
         &self,
         deadline: Instant,

@@ -13,10 +13,10 @@ use crate::store::SendId;
 
 /// The default time from the arrival of a request to its response. It is below the clients'
 /// default timeout of 3 s.
-pub const REPLY_WITHIN: Duration = Duration::from_millis(2600);
+pub(crate) const REPLY_WITHIN: Duration = Duration::from_millis(2600);
 
 /// A decoded request on its way through the router and a handler.
-pub struct Request {
+pub(crate) struct Request {
     /// The operation and its arguments.
     pub body: ClientRequest,
     /// The original sender, also if a peer forwarded the request.
@@ -99,7 +99,7 @@ impl Request {
 
 /// The result of a request that a peer forwarded to this node.
 #[derive(Debug, PartialEq)]
-pub enum PeerReply {
+pub(crate) enum PeerReply {
     /// This node served the request.
     Served(Outcome),
     /// This node cannot serve the request now and has changed nothing.
@@ -109,7 +109,7 @@ pub enum PeerReply {
 }
 
 /// The destination of a request's outcome. Dropping it ends the request without a response.
-pub enum ReplyTo {
+pub(crate) enum ReplyTo {
     /// A client that is connected to this node.
     Client(Box<dyn Responder>),
     /// The peer that forwarded the request.

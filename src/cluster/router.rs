@@ -5,7 +5,7 @@
 //! The router is generic over the handlers' node type, so it does not depend on the broker.
 
 pub(super) mod decision;
-pub mod peer_slot;
+pub(crate) mod peer_slot;
 mod peers;
 mod reads;
 mod writes;
@@ -83,7 +83,7 @@ enum Forwarded {
 
 impl<N: Send + Sync> Router<N> {
     /// Creates a router. `write_hold` is `writeHoldTimeout`.
-    pub fn new(
+    pub(crate) fn new(
         node: Arc<N>,
         cluster: Cluster,
         endpoints: Endpoints<N>,
@@ -102,18 +102,18 @@ impl<N: Send + Sync> Router<N> {
     }
 
     /// Returns the send and availability statistics of this node.
-    pub fn stats(&self) -> &Arc<Stats> {
+    pub(crate) fn stats(&self) -> &Arc<Stats> {
         &self.cluster.stats
     }
 
     /// Returns the endpoint table.
-    pub fn endpoints(&self) -> &Endpoints<N> {
+    pub(crate) fn endpoints(&self) -> &Endpoints<N> {
         &self.endpoints
     }
 
     /// Starts processing a request, without blocking. Requests start in call order, which preserves
     /// the order of a connection's writes. The outcome goes to `reply_to`.
-    pub fn handle(self: &Arc<Self>, mut request: Request, reply_to: ReplyTo) {
+    pub(crate) fn handle(self: &Arc<Self>, mut request: Request, reply_to: ReplyTo) {
         let endpoint = match self.endpoints.admit(&request) {
             Ok(endpoint) => endpoint,
             Err(refusal) => return reply_to.send(Err(refusal)),

@@ -30,7 +30,7 @@ const MARGIN: Duration = Duration::from_millis(100);
 /// lagging or isolated.
 const OPENS_WITHIN: Duration = Duration::from_secs(3);
 
-pub struct Session {
+pub(crate) struct Session {
     numbers: Mutex<SequenceNumbers>,
     started: Instant,
 }
@@ -54,7 +54,7 @@ struct SequenceNumbers {
 }
 
 /// The sequence number of a send in progress. Dropping the value closes the number.
-pub struct OpenSequenceNumber {
+pub(crate) struct OpenSequenceNumber {
     session: Arc<Session>,
     pub send: SendId,
 }

@@ -12,19 +12,20 @@ use crate::store::{Command, EntryBuilder, PendingMessage, SendId};
 
 /// A prepared write. It is kept until its outcome is known, because the response depends on both
 /// the write and the outcome.
-pub struct Write {
+pub(crate) struct Write {
     /// Idempotent commands that create missing topics and groups. Each is proposed before `change`.
     pub first: Vec<Command>,
     /// The change to the replicated state.
     pub change: Change,
     /// A value whose destructor runs when the outcome of the write is known.
+    #[expect(dead_code, reason = "held only for its destructor")]
     pub guard: Option<Box<dyn Send>>,
     /// The transaction that the write ends. Metrics count it once the write is applied.
     pub ends: Option<Box<TransactionEnd>>,
 }
 
 /// The labels of the metrics for a committed or rolled back transaction.
-pub struct TransactionEnd {
+pub(crate) struct TransactionEnd {
     /// Whether the transaction is committed.
     pub commits: bool,
     /// The real topic of the half message.
@@ -34,7 +35,7 @@ pub struct TransactionEnd {
 }
 
 /// A change to the replicated state.
-pub enum Change {
+pub(crate) enum Change {
     /// The messages of a send.
     Messages(Messages),
     /// A pending message, its record length, and the copy that replaces it.
@@ -44,7 +45,7 @@ pub enum Change {
 }
 
 /// The messages of one request. They all go to the same queue.
-pub struct Messages {
+pub(crate) struct Messages {
     /// The topic that stores the messages. For a pending message this is a system topic.
     pub topic: CompactString,
     /// The record fields that all messages share. Its topic, flag, properties and body are unused.
@@ -62,7 +63,7 @@ pub struct Messages {
 }
 
 /// The fields that differ between the messages of a batch.
-pub struct Message {
+pub(crate) struct Message {
     /// The application-defined flag.
     pub flag: i32,
     /// The encoded properties, as they will be stored.

@@ -15,4 +15,4 @@ pub mod pop;
 pub mod recall;
 pub mod request;
 pub mod sql;
-pub mod unsupported;
+pub(crate) mod unsupported;

@@ -9,13 +9,13 @@ use super::body::{MessageModel, MessageQueue};
 /// The body of `BATCH_ACK_MESSAGE`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct BatchAcks {
+pub(crate) struct BatchAcks {
     pub acks: Option<Vec<BatchAck>>,
 }
 
 /// The acknowledged messages of one pop from one queue.
 #[derive(Debug, Deserialize)]
-pub struct BatchAck {
+pub(crate) struct BatchAck {
     #[serde(rename = "c", alias = "consumerGroup")]
     pub group: String,
     #[serde(rename = "t", alias = "topic")]
@@ -70,7 +70,7 @@ pub struct RequestMode {
 /// The body of `SET_MESSAGE_REQUEST_MODE`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct SetRequestMode {
+pub(crate) struct SetRequestMode {
     pub topic: String,
     pub consumer_group: String,
     pub mode: Option<Mode>,
@@ -97,14 +97,14 @@ pub struct QueryAssignment {
 /// The response to `QUERY_ASSIGNMENT`. If the list is absent, the client keeps its current queues.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Assignments {
+pub(crate) struct Assignments {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_queue_assignments: Option<Vec<Assignment>>,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Assignment {
+pub(crate) struct Assignment {
     pub message_queue: MessageQueue,
     pub mode: Mode,
 }

@@ -7,7 +7,7 @@ use super::header::{Ext, FieldError};
 
 /// The fields of `QUERY_MESSAGE`.
 #[derive(Clone, Debug)]
-pub struct QueryMessage<'a> {
+pub(crate) struct QueryMessage<'a> {
     /// The topic to search. An empty name searches all topics, which is a quorumlog extension.
     pub topic: &'a str,
     pub key: &'a str,
@@ -26,19 +26,25 @@ pub struct QueryMessage<'a> {
 pub struct CreateTopic<'a> {
     /// The topic name. A missing field is read as empty, and the handler rejects it as blank.
     pub topic: &'a str,
+    /// The number of queues that consumers read.
     pub read_queue_nums: i32,
+    /// The number of queues that producers write to.
     pub write_queue_nums: i32,
+    /// The permission bits of RocketMQ's `PermName`.
     pub perm: i32,
+    /// The bits of RocketMQ's `TopicSysFlag`.
     pub topic_sys_flag: i32,
+    /// Whether the topic is marked as ordered.
     pub order: bool,
     /// Whether `topicFilterType` is `MULTI_TAG`.
     pub multi_tag: bool,
+    /// The attribute changes, as comma-separated `+key=value` and `-key` items.
     pub attributes: &'a str,
 }
 
 /// The fields of `INVOKE_BROKER_TO_RESET_OFFSET`.
 #[derive(Clone, Debug)]
-pub struct ResetOffset<'a> {
+pub(crate) struct ResetOffset<'a> {
     pub group: &'a str,
     pub topic: &'a str,
     /// The store time to reset to, in ms since the Unix epoch. A negative value means the end of
@@ -67,6 +73,11 @@ impl<'a> QueryMessage<'a> {
 }
 
 impl<'a> CreateTopic<'a> {
+    /// Reads the fields from a request header.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a required field is missing or a field cannot be parsed.
     pub fn read(ext: &'a Ext) -> Result<CreateTopic<'a>, FieldError> {
         let multi_tag = match ext.text("topicFilterType") {
             None | Some("SINGLE_TAG") => false,

@@ -83,7 +83,7 @@ impl Handler for Routed {
 }
 
 /// Serves a listener until the node stops or the socket fails permanently.
-pub async fn serve(socket: TcpListener, listener: Listener, router: Arc<Router<Node>>) {
+pub(crate) async fn serve(socket: TcpListener, listener: Listener, router: Arc<Router<Node>>) {
     serve_with(socket, Arc::new(Routed { listener, router }), LIMITS).await;
 }
 

@@ -10,4 +10,4 @@ mod log_rate_limit;
 pub mod name_server;
 mod proxy;
 pub mod remoting;
-pub mod web;
+pub(crate) mod web;

@@ -13,7 +13,7 @@ use crate::protocol::body::{MessageModel, MessageQueue};
 use crate::protocol::names;
 use crate::protocol::pop::{Mode, QueryAssignment, RequestMode};
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::QueryAssignment,
     Placement::FreshRead,
     Audience::Client,

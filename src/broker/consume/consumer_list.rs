@@ -10,7 +10,7 @@ use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::request::Request;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::ConsumerList,
     Placement::EachNode(|responses| ClientResponse::Consumers(union(responses))),
     Audience::Client,
@@ -39,7 +39,7 @@ fn union(responses: Vec<ClientResponse>) -> Vec<String> {
 
 /// Returns the sorted client ids of a group's members on all reachable nodes. The calls to the
 /// peers count against the forwarding limit on behalf of the caller of `request`.
-pub async fn all_members(node: &Node, request: &Request, group: &str) -> Vec<String> {
+pub(crate) async fn all_members(node: &Node, request: &Request, group: &str) -> Vec<String> {
     let body = ClientRequest::ConsumerList(ConsumerListRequest {
         group: truncate_for_remark(group).to_string(),
     });

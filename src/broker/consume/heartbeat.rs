@@ -20,7 +20,7 @@ use crate::protocol::body::{CheckClientConfig, EXPRESSION_TAG, Heartbeat, Messag
 use crate::protocol::names;
 use crate::store::Command;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
         RequestKind::Heartbeat,
         Placement::ThisNode,
@@ -186,7 +186,7 @@ fn unlock_all(node: &Node, group: &str, client: &str) {
 }
 
 /// Removes the registrations of a closed connection and notifies the affected consumer groups.
-pub fn connection_closed(node: &Node, connection_id: u64) {
+pub(crate) fn connection_closed(node: &Node, connection_id: u64) {
     let changed = node.clients.closed(connection_id);
     notify_members_changed(node, &changed);
 }
@@ -202,7 +202,7 @@ fn check_client_config(node: &Node, check: &CheckClientConfig) -> Outcome {
 }
 
 /// Periodically removes the clients whose heartbeats have stopped. Never returns.
-pub async fn expire_clients(node: Arc<Node>) {
+pub(crate) async fn expire_clients(node: Arc<Node>) {
     let mut scan = interval(SCAN_INTERVAL);
     scan.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

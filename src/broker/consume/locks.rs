@@ -16,7 +16,7 @@ use crate::protocol::body::{LockBatch, MessageQueue};
 use crate::store::format::command::QueueId;
 use crate::store::{Command, CommandOutcome, WriteOutcome};
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::write(
         RequestKind::Lock,
         WriteKind::State,

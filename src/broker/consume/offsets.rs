@@ -16,7 +16,7 @@ use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::store::{CommandOutcome, WriteOutcome};
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
         RequestKind::QueryOffset,
         Placement::FreshRead,

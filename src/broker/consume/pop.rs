@@ -34,7 +34,7 @@ use crate::store::format::pop::{Pop, PopSelection};
 use crate::store::state::popped::Available;
 use crate::store::{Command, CommandOutcome, ReadLimits, ReadOutcome, Wait};
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
         RequestKind::Pop,
         Placement::Leader,

@@ -17,7 +17,7 @@ use crate::cluster::write::{Change, Write};
 use crate::store::format::pop::Receipt;
 use crate::store::{Command, CommandOutcome, WriteOutcome};
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     endpoint(RequestKind::Ack, |node, request| {
         acknowledge(node, request, request.payload())
     }),

@@ -16,13 +16,13 @@ const INVISIBLE_MAX_MS: i64 = 7 * 86_400_000;
 const OFFSET_SPAN_MAX: i64 = 1 << 16;
 
 /// A message that was granted to a pop.
-pub struct PoppedMessage {
+pub(crate) struct PoppedMessage {
     pub message: Bytes,
     /// The number of earlier deliveries of the message to the group.
     pub retries: i32,
 }
 
-pub fn limits(requested: i32) -> Result<ReadLimits, Refusal> {
+pub(crate) fn limits(requested: i32) -> Result<ReadLimits, Refusal> {
     match usize::try_from(requested) {
         Ok(messages_max @ 1..=POP_MESSAGES_MAX) => Ok(ReadLimits {
             messages_max,
@@ -34,7 +34,7 @@ pub fn limits(requested: i32) -> Result<ReadLimits, Refusal> {
     }
 }
 
-pub fn invisible_ms(requested: i64) -> Result<i64, Refusal> {
+pub(crate) fn invisible_ms(requested: i64) -> Result<i64, Refusal> {
     match requested {
         0..=INVISIBLE_MAX_MS => Ok(requested),
         _ => Err(Cause::InvalidParameter.refusal(format!(
@@ -46,7 +46,11 @@ pub fn invisible_ms(requested: i64) -> Result<i64, Refusal> {
 /// Builds the selection of one queue for the `Pop` command. Messages beyond [`OFFSET_SPAN_MAX`] are
 /// removed from `messages` and left for the next pop. `new` is the scanned offset range if the
 /// messages were never popped.
-pub fn select(queue: i32, messages: &mut Vec<Bytes>, new: Option<(i64, i64)>) -> PopSelection {
+pub(crate) fn select(
+    queue: i32,
+    messages: &mut Vec<Bytes>,
+    new: Option<(i64, i64)>,
+) -> PopSelection {
     let mut offsets: Vec<i64> = messages
         .iter()
         .map(|message| Record::stored(message).queue_offset())
@@ -64,7 +68,7 @@ pub fn select(queue: i32, messages: &mut Vec<Bytes>, new: Option<(i64, i64)>) ->
 
 /// Builds the response to a pop. `messages` is grouped by queue, and `remaining` is the number of
 /// messages that the group has not popped yet.
-pub fn response(pop: &Pop, messages: &[PoppedMessage], remaining: i64) -> ClientResponse {
+pub(crate) fn response(pop: &Pop, messages: &[PoppedMessage], remaining: i64) -> ClientResponse {
     let mut records = BytesMut::new();
     for PoppedMessage { message, retries } in messages {
         let start = records.len();

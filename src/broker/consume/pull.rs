@@ -25,14 +25,14 @@ use crate::store::format::command::QueueId;
 use crate::store::{Command, ReadLimits, ReadOutcome, SubscriptionGroupConfig};
 
 /// The time limit of a pull, not counting its long poll.
-pub const TIME_LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(5);
 /// The size of the largest request that may long-poll, in bytes. A waiting request stays in memory.
-pub const LONG_POLL_REQUEST_BYTES_MAX: usize = 128 * 1024;
+pub(crate) const LONG_POLL_REQUEST_BYTES_MAX: usize = 128 * 1024;
 /// The extra time that an empty pull waits for the node's state to become current. A lapsed lease
 /// is usually renewed within this time.
 const FRESHNESS_WAIT: Duration = Duration::from_millis(300);
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::Pull,
     Placement::SlaveRead,
     Audience::Client,

@@ -17,7 +17,7 @@ const REPLY_BYTES_MIN: i64 = 256 * 1024;
 const REPLY_BYTES_MAX: i64 = 4 * 1024 * 1024;
 
 /// Converts the result of a read that started at offset `from` into a response.
-pub fn response(outcome: ReadOutcome, from: i64) -> PullResponse {
+pub(crate) fn response(outcome: ReadOutcome, from: i64) -> PullResponse {
     let mut found = Bytes::new();
     let (status, next, min, max) = match outcome {
         ReadOutcome::Found {
@@ -53,7 +53,7 @@ pub fn response(outcome: ReadOutcome, from: i64) -> PullResponse {
 }
 
 /// Validates the group, the topic and the queue of a pull, in RocketMQ's order.
-pub fn check(
+pub(crate) fn check(
     pull: &PullRequest,
     group: Option<SubscriptionGroupConfig>,
     topic: Option<TopicConfig>,
@@ -65,7 +65,7 @@ pub fn check(
 }
 
 /// Checks that the group and the topic exist and that both permit consumption.
-pub fn check_access(
+pub(crate) fn check_access(
     group_name: &str,
     topic_name: &str,
     group: Option<SubscriptionGroupConfig>,
@@ -95,7 +95,11 @@ pub fn check_access(
     Ok((group, topic))
 }
 
-pub fn check_queue(queue: i32, topic: &TopicConfig, peer: SocketAddr) -> Result<(), Refusal> {
+pub(crate) fn check_queue(
+    queue: i32,
+    topic: &TopicConfig,
+    peer: SocketAddr,
+) -> Result<(), Refusal> {
     if u32::try_from(queue).is_ok_and(|queue| queue < topic.read_queues) {
         return Ok(());
     }
@@ -111,7 +115,7 @@ pub fn check_queue(queue: i32, topic: &TopicConfig, peer: SocketAddr) -> Result<
 /// A message count below 1 counts as 1, because the Go pull consumer sends such values. A forwarded
 /// pull gets the minimum byte limit, because the responses to thousands of forwarded pulls share
 /// one peer connection.
-pub fn limits(pull: &PullRequest, forwarded: bool) -> ReadLimits {
+pub(crate) fn limits(pull: &PullRequest, forwarded: bool) -> ReadLimits {
     let requested = pull.max_bytes.filter(|_| !forwarded);
     let bytes = requested.unwrap_or(REPLY_BYTES_MIN);
     ReadLimits {

@@ -18,7 +18,7 @@ const FIXED: [&str; 2] = ["queue.type", "cleanup.policy"];
 const LITE_MINUTES_MAX: i64 = 43_200;
 
 /// Parses a topic's stored attributes, which are comma-separated `+key=value` pairs.
-pub fn read(kept: &str) -> BTreeMap<&str, &str> {
+pub(crate) fn read(kept: &str) -> BTreeMap<&str, &str> {
     kept.split(',')
         .filter_map(|part| part.strip_prefix('+')?.split_once('='))
         .collect()
@@ -30,7 +30,7 @@ pub fn read(kept: &str) -> BTreeMap<&str, &str> {
 /// # Errors
 ///
 /// Returns the remark for the client if a change is malformed, repeated or not allowed.
-pub fn changed(before: Option<&str>, requested: &str) -> Result<String, String> {
+pub(crate) fn changed(before: Option<&str>, requested: &str) -> Result<String, String> {
     let (mut kept, mut named) = (read(before.unwrap_or_default()), BTreeSet::new());
     for part in requested
         .split(',')

@@ -15,13 +15,9 @@ use std::time::Duration;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::{Instant, timeout_at};
 
-use self::bounds::check_bounds;
-pub use self::bounds::{
-    ClientsError, GROUPS_PER_CLIENT_MAX, NAME_BYTES_MAX, REGISTRATIONS_MAX, TOPICS_PER_GROUP_MAX,
-    check_name,
-};
-pub use self::group::Channel;
-use self::group::{Member, MemberConnection};
+pub(crate) use self::bounds::{ClientsError, check_name};
+use self::bounds::{GROUPS_PER_CLIENT_MAX, check_bounds};
+use self::group::{Channel, Member, MemberConnection};
 use self::state::{Kind, Registration, State, registrations_of};
 use super::subscription::Registered;
 use crate::api::{ClientChannel, Outcome, Sdk, ServerCommand};
@@ -29,10 +25,10 @@ use crate::protocol::body::{ConsumerData, Heartbeat, MessageModel, Subscription}
 
 /// The time without a heartbeat after which a registration is removed (RocketMQ's
 /// `CHANNEL_EXPIRED_TIMEOUT`).
-pub const EXPIRE_AFTER: Duration = Duration::from_secs(120);
+pub(crate) const EXPIRE_AFTER: Duration = Duration::from_secs(120);
 
 /// A group member with the open connection that carried its latest heartbeat.
-pub struct Connected<C = Arc<dyn ClientChannel>> {
+pub(crate) struct Connected<C = Arc<dyn ClientChannel>> {
     pub id: String,
     pub channel: C,
     pub version: Sdk,
@@ -53,7 +49,7 @@ fn connected<C: Channel>(members: Option<&BTreeMap<String, Member<C>>>) -> Vec<C
 }
 
 /// The connected clients of this node.
-pub struct Clients<C = Arc<dyn ClientChannel>> {
+pub(crate) struct Clients<C = Arc<dyn ClientChannel>> {
     state: RwLock<State<C>>,
 }
 

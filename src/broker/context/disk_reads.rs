@@ -32,7 +32,7 @@ enum Requester {
 }
 
 /// The scheduler of blocking disk reads.
-pub struct DiskReads {
+pub(crate) struct DiskReads {
     mode: WriterMode,
     running: Arc<Semaphore>,
     waiting: AtomicUsize,

@@ -7,13 +7,13 @@ use crate::store::StoreError;
 const REMARK_NAME_BYTES_MAX: usize = 512;
 
 /// Truncates a client-supplied name for use in a remark. Valid names are never truncated.
-pub fn truncate_for_remark(name: &str) -> &str {
+pub(crate) fn truncate_for_remark(name: &str) -> &str {
     let end = name.floor_char_boundary(REMARK_NAME_BYTES_MAX);
     &name[..end]
 }
 
 /// Logs a failed read of the store for the operator, and converts it into a refusal.
-pub fn unreadable(error: StoreError) -> Refusal {
+pub(crate) fn unreadable(error: StoreError) -> Refusal {
     tracing::error!(%error, "cannot read messages from a queue");
     Cause::Failed.refusal(error.to_string())
 }

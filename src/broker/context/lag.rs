@@ -2,12 +2,12 @@
 
 use super::node::Node;
 use crate::protocol::body::MessageModel;
-pub use crate::store::QueueLag;
+use crate::store::QueueLag;
 
 impl Node {
     /// Returns a group's lag in every queue of the topics in which it has an offset or a
     /// subscription, sorted by topic and queue.
-    pub fn lag_of(&self, group: &str) -> Vec<QueueLag> {
+    pub(crate) fn lag_of(&self, group: &str) -> Vec<QueueLag> {
         let mut topics = self.store.topics_of(group);
         // Broadcasting consumers store their offsets locally, so their lag is unknown.
         let connected = self.clients.consumer(group);
@@ -24,7 +24,7 @@ impl Node {
 
     /// Returns a group's lag in each queue of a topic. Messages that were pulled from this node but
     /// not committed count as in flight.
-    pub fn lag_in(&self, group: &str, topic: &str) -> Vec<QueueLag> {
+    pub(crate) fn lag_in(&self, group: &str, topic: &str) -> Vec<QueueLag> {
         let mut queues = self.store.lag(group, topic);
         // Without a connected consumer, pulled messages are not in flight: they will be
         // redelivered.

@@ -12,13 +12,13 @@ use tokio::sync::futures::Notified;
 use crate::store::MessageArrivingListener;
 
 /// The maximum number of long polls on one node. Further requests do not wait for messages.
-pub const LONG_POLLS_MAX: usize = 100_000;
+pub(crate) const LONG_POLLS_MAX: usize = 100_000;
 /// The queue id that denotes all queues of a topic.
-pub const ANY_QUEUE: i32 = -1;
+pub(crate) const ANY_QUEUE: i32 = -1;
 
 /// The long polls of this node, by topic and queue.
 #[derive(Default)]
-pub struct LongPolls {
+pub(crate) struct LongPolls {
     state: Mutex<State>,
 }
 
@@ -62,7 +62,7 @@ impl MessageArrivingListener for LongPolls {
 }
 
 /// One registered long poll. Dropping the value unregisters it.
-pub struct LongPoll {
+pub(crate) struct LongPoll {
     polls: Arc<LongPolls>,
     key: QueueKey,
     grown: Arc<Notify>,
@@ -84,11 +84,13 @@ impl LongPolls {
     }
 
     /// Returns the number of registered long polls.
+    #[cfg(test)]
     pub fn len(&self) -> usize {
         self.lock().registered
     }
 
     /// Returns whether no long poll is registered.
+    #[cfg(test)]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

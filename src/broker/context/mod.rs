@@ -1,15 +1,15 @@
 //! State and helpers that all handlers share: the node, its clients, long polls and disk reads.
 
 pub(super) mod attributes;
-pub mod clients;
+pub(crate) mod clients;
 pub(super) mod disk_reads;
 pub(super) mod errors;
-pub mod lag;
-pub mod long_poll;
+pub(crate) mod lag;
+pub(crate) mod long_poll;
 pub mod node;
 pub(super) mod offset_commits;
 pub(super) mod pop_claims;
 pub(super) mod read_replica;
 pub(super) mod subscription;
 pub(super) mod topic_settings;
-pub mod traffic;
+pub(crate) mod traffic;

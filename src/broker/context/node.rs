@@ -39,27 +39,27 @@ const CONCURRENT_COMMANDS_MAX: usize = 64;
 
 /// The state of one broker node, shared by all handlers and background tasks.
 pub struct Node {
-    /// The configuration from the file, without run-time changes. See [`Node::live`].
+    /// The configuration from the file, without run-time changes. `Node::live` includes them.
     pub config: Config,
     /// A cache of the run-time changes and the configuration that results from them.
     live: RwLock<(Values, Arc<Config>)>,
     /// Access to the Raft group and to the other nodes.
     pub cluster: Cluster,
     /// The replicated state.
-    pub store: Store,
-    pub clients: Arc<Clients>,
-    pub long_polls: Arc<LongPolls>,
-    pub pop_claims: PopClaims,
-    pub disk_reads: DiskReads,
-    pub offset_commits: Arc<OffsetCommits>,
-    pub traffic: Arc<Traffic>,
+    pub(crate) store: Store,
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) long_polls: Arc<LongPolls>,
+    pub(crate) pop_claims: PopClaims,
+    pub(crate) disk_reads: DiskReads,
+    pub(crate) offset_commits: Arc<OffsetCommits>,
+    pub(crate) traffic: Arc<Traffic>,
     /// Locked while a runtime info request reads message ages, so a hung disk blocks at most one
     /// thread.
-    pub age_read_lock: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) age_read_lock: Arc<tokio::sync::Mutex<()>>,
     /// Whether retention cannot free space because most of the log consists of pending messages.
-    pub retention_blocked: AtomicBool,
+    pub(crate) retention_blocked: AtomicBool,
     /// The start time of this node, in ms since the Unix epoch.
-    pub boot_ms: i64,
+    pub(crate) boot_ms: i64,
     /// Becomes `true` when shutdown begins.
     stops: watch::Sender<bool>,
     /// The round-robin counter for sends that let the broker choose the queue.
@@ -67,7 +67,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(config: Config, cluster: Cluster, long_polls: Arc<LongPolls>) -> Node {
+    pub(crate) fn new(config: Config, cluster: Cluster, long_polls: Arc<LongPolls>) -> Node {
         let boot_ms = cluster.group.env().clock.wall_ms();
         Node {
             live: RwLock::new((Values::new(), Arc::new(config.clone()))),
@@ -89,7 +89,7 @@ impl Node {
     }
 
     /// Returns the configuration including the changes made with `updateBrokerConfig`.
-    pub fn live(&self) -> Arc<Config> {
+    pub(crate) fn live(&self) -> Arc<Config> {
         let known = self.live.read();
         let changed_values = self
             .store
@@ -107,12 +107,12 @@ impl Node {
     }
 
     /// Begins shutdown: long polls end, connections close and the listeners stop accepting.
-    pub fn stop_serving(&self) {
+    pub(crate) fn stop_serving(&self) {
         self.stops.send_replace(true);
     }
 
     /// Resolves when shutdown has begun.
-    pub async fn stopping(&self) {
+    pub(crate) async fn stopping(&self) {
         // The wait cannot fail, because `self` owns the sender.
         let _ = self.stops.subscribe().wait_for(|stops| *stops).await;
     }
@@ -122,7 +122,7 @@ impl Node {
     /// The id is normally 0. Shortly after a leader change, clients may have stale routes in which
     /// 0 is the old leader. With `slaveReadEnable`, the result is then this node's own broker id,
     /// or the new leader's id if this node is stopping.
-    pub fn suggested_broker(&self) -> u64 {
+    pub(crate) fn suggested_broker(&self) -> u64 {
         let view = self.cluster.group.view();
         let view = view.borrow();
         if !self.config.slave_read
@@ -139,34 +139,34 @@ impl Node {
     }
 
     /// Returns the advertised broker address, which is the store host in messages and message ids.
-    pub fn address(&self) -> SocketAddrV4 {
+    pub(crate) fn address(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.config.broker_ip, self.config.listen_port)
     }
 
     /// Returns this node's id in the Raft group.
-    pub fn id(&self) -> NodeId {
+    pub(crate) fn id(&self) -> NodeId {
         self.config.group.node
     }
 
     /// Returns log time in ms since the Unix epoch. Store times and due times use this clock.
-    pub fn now_ms(&self) -> i64 {
+    pub(crate) fn now_ms(&self) -> i64 {
         self.cluster.clock.now_ms()
     }
 
     /// Returns this machine's system time in ms since the Unix epoch, for display only.
-    pub fn wall_ms(&self) -> i64 {
+    pub(crate) fn wall_ms(&self) -> i64 {
         self.cluster.group.env().clock.wall_ms()
     }
 
     /// Returns the next queue id below `queues`, in round-robin order.
-    pub fn next_queue(&self, queues: u32) -> i32 {
+    pub(crate) fn next_queue(&self, queues: u32) -> i32 {
         let count = self.round_robin.fetch_add(1, Ordering::Relaxed);
         (count % queues.max(1)) as i32
     }
 
     /// Runs `work` on a blocking thread. Returns [`Refusal::Busy`] if the task panics or is
     /// cancelled.
-    pub async fn blocking<T: Send + 'static>(
+    pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Store) -> T + Send + 'static,
     ) -> Result<T, Refusal> {
@@ -178,14 +178,14 @@ impl Node {
 
     /// Returns whether every client has had time to send this node a heartbeat. This is always true
     /// for a single broker.
-    pub fn knows_all_clients(&self) -> bool {
+    pub(crate) fn knows_all_clients(&self) -> bool {
         let group = &self.cluster.group;
         self.config.group.peers.len() == 1 || !group.changed_within(CLIENTS_KNOWN_AFTER)
     }
 
     /// Returns a consumer group's settings, or the defaults if the group may be created
     /// automatically. Does not create the group.
-    pub fn group_or_new(&self, name: &str) -> Result<SubscriptionGroupConfig, Refusal> {
+    pub(crate) fn group_or_new(&self, name: &str) -> Result<SubscriptionGroupConfig, Refusal> {
         if let Some(group) = self.store.group(name) {
             return Ok(group);
         }
@@ -199,13 +199,13 @@ impl Node {
         Ok(SubscriptionGroupConfig::new(name))
     }
 
-    pub fn may_create_group(&self, group: &str) -> bool {
+    pub(crate) fn may_create_group(&self, group: &str) -> bool {
         let allowed = self.live().auto_create_group || names::is_system_group(group);
         allowed && names::check_group(group).is_ok()
     }
 
     /// Creates a consumer group if it is missing and may be created automatically.
-    pub async fn ensure_group(&self, group: &str, request: &Request) -> Result<(), Refusal> {
+    pub(crate) async fn ensure_group(&self, group: &str, request: &Request) -> Result<(), Refusal> {
         if self.store.group(group).is_some() || !self.may_create_group(group) {
             return Ok(());
         }
@@ -216,7 +216,11 @@ impl Node {
     }
 
     /// Creates the missing consumer groups and their missing retry topics.
-    pub async fn create_groups(&self, groups: &[String], deadline: Instant) -> Result<(), Refusal> {
+    pub(crate) async fn create_groups(
+        &self,
+        groups: &[String],
+        deadline: Instant,
+    ) -> Result<(), Refusal> {
         let mut commands = Vec::new();
         for group in groups {
             let config = self.store.group(group).unwrap_or_else(|| {
@@ -239,14 +243,14 @@ impl Node {
 
     /// Returns the number of delay queues. This includes levels that were removed from the
     /// configuration, because they may still hold pending messages.
-    pub fn delay_queues(&self) -> u32 {
+    pub(crate) fn delay_queues(&self) -> u32 {
         let topic = self.store.topic(names::SCHEDULE_TOPIC);
         topic.map_or(0, |topic| topic.write_queues)
     }
 }
 
 /// Runs a queue read on the current task if the data is cached, and otherwise on a blocking thread.
-pub async fn read_queue(
+pub(crate) async fn read_queue(
     node: &Node,
     request: &Request,
     read: impl Fn(Wait) -> Result<ReadOutcome, StoreError> + Send + 'static,

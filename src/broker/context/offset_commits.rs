@@ -18,7 +18,7 @@ use crate::store::{Command, EntryBuilder};
 
 /// The consumer group and the queue that an offset belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct OffsetKey {
+pub(crate) struct OffsetKey {
     pub group: String,
     pub topic: String,
     pub queue: i32,
@@ -35,7 +35,7 @@ impl OffsetKey {
     }
 }
 
-pub struct OffsetCommits {
+pub(crate) struct OffsetCommits {
     cluster: Cluster,
     /// Offsets from pulls are proposed under this lock, which fixes their order in the log.
     table: Mutex<Table>,
@@ -52,7 +52,7 @@ struct InFlight {
 }
 
 /// Marks a commit as in flight until the value is dropped.
-pub struct InFlightCommit {
+pub(crate) struct InFlightCommit {
     commits: Arc<OffsetCommits>,
     key: OffsetKey,
 }

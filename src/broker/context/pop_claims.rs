@@ -15,10 +15,10 @@ use crate::store::state::popped::Available;
 /// The consumer group and the topic that a claim belongs to.
 type Key = (String, String);
 /// A FIFO queue of equivalent long polls. Only the poll that holds the lock checks for messages.
-pub type WaitQueue = Arc<tokio::sync::Mutex<()>>;
+pub(crate) type WaitQueue = Arc<tokio::sync::Mutex<()>>;
 
 #[derive(Default)]
-pub struct PopClaims(Mutex<BTreeMap<Key, Pops>>);
+pub(crate) struct PopClaims(Mutex<BTreeMap<Key, Pops>>);
 
 #[derive(Default)]
 struct Pops {
@@ -30,7 +30,7 @@ struct Pops {
 }
 
 /// The queues that one pop has claimed. Dropping the value releases them.
-pub struct Claim<'a> {
+pub(crate) struct Claim<'a> {
     registry: &'a PopClaims,
     long_polls: &'a LongPolls,
     key: Key,

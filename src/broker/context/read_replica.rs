@@ -17,14 +17,14 @@ static MEMORY_BYTES: LazyLock<u64> =
 
 impl Node {
     /// Returns the number of bytes at the end of the log that are assumed to be in the page cache.
-    pub fn recent_bytes(&self) -> u64 {
+    pub(crate) fn recent_bytes(&self) -> u64 {
         *MEMORY_BYTES / 100 * self.config.in_memory_percent
     }
 
     /// Returns the broker id for the next pull of a consumer at `offset`: the group's `brokerId`,
     /// or its `whichBrokerWhenConsumeSlowly` if the pull would read from the disk. Falls back to
     /// the leader if no suitable follower serves reads.
-    pub fn broker_for(
+    pub(crate) fn broker_for(
         &self,
         group: &SubscriptionGroupConfig,
         topic: &str,

@@ -10,11 +10,11 @@ use crate::protocol::sql::Sql;
 
 /// The maximum length of a filter expression, in bytes. Expressions stay in memory while their
 /// group is connected or their pull waits.
-pub const EXPRESSION_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const EXPRESSION_BYTES_MAX: usize = 64 * 1024;
 
 /// This node's registration of a group's subscription to a topic.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Registered {
+pub(crate) struct Registered {
     /// Whether at least one consumer of the group is connected.
     pub group: bool,
     /// Whether the group consumes in broadcasting mode.
@@ -26,7 +26,7 @@ pub struct Registered {
 
 /// A subscription from a heartbeat, with its cached filter.
 #[derive(Clone, Debug, PartialEq)]
-pub struct SubscriptionData {
+pub(crate) struct SubscriptionData {
     pub data: Subscription,
     /// Compiled by the first pull that needs the filter, and shared by all later pulls.
     filter: OnceLock<Result<Filter, Refusal>>,
@@ -55,7 +55,7 @@ impl SubscriptionData {
 }
 
 /// Compiles a filter expression. An empty type means `TAG`. `sql` is `enablePropertyFilter`.
-pub fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, Refusal> {
+pub(crate) fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, Refusal> {
     let compiled = match expression_type {
         _ if text.len() > EXPRESSION_BYTES_MAX => Err(format!(
             "an expression may have at most {EXPRESSION_BYTES_MAX} bytes, but this one has {}",
@@ -90,7 +90,7 @@ pub fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, R
 /// served with its own expression if it has one, because a Java client raises the version at a
 /// rebalance and may skip the heartbeat. An empty expression counts as absent, because the Go
 /// client sends one with every pull.
-pub fn filter_of(
+pub(crate) fn filter_of(
     pull: &PullRequest,
     registered: &Registered,
     broadcast_enable: bool,
@@ -136,7 +136,11 @@ pub fn filter_of(
 ///
 /// A recently restarted leader would otherwise reject whole groups until their next heartbeat. This
 /// is safe only for tag filters of Java clients, which check the tags again on their side.
-pub fn may_serve_unfiltered(refusal: &Refusal, pull: &PullRequest, language: Language) -> bool {
+pub(crate) fn may_serve_unfiltered(
+    refusal: &Refusal,
+    pull: &PullRequest,
+    language: Language,
+) -> bool {
     let is_unknown = matches!(
         refusal.cause(),
         Some(Cause::SubscriptionNotFound | Cause::SubscriptionOutdated)

@@ -29,7 +29,7 @@ pub(crate) fn settings(topic: &TopicConfig) -> TopicSettings {
 
 /// Returns the configured template topic (`TBW102`) if `name` denotes it and
 /// `autoCreateTopicEnable` is set.
-pub fn template(name: &str, config: &Config) -> Option<TopicConfig> {
+pub(crate) fn template(name: &str, config: &Config) -> Option<TopicConfig> {
     let perm = PERM_READ_WRITE | PERM_INHERIT;
     (name == names::AUTO_CREATE_TOPIC && config.auto_create_topic)
         .then(|| TopicConfig::plain(name, config.default_topic_queues, perm))

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::store::Store;
 use crate::store::state::counts::Count;
 
-pub const SAMPLE_EVERY: Duration = Duration::from_secs(10);
+pub(crate) const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 /// The resolutions of the history, as (stride in samples, samples kept). The rows cover a minute,
 /// an hour and a day.
 const KEPT: [(u64, usize); 3] = [(1, 7), (60, 7), (360, 25)];
@@ -21,11 +21,11 @@ const KEPT: [(u64, usize); 3] = [(1, 7), (60, 7), (360, 25)];
 const SHARDS: usize = 64;
 
 /// The consumer group and the topic whose deliveries are counted.
-pub type Consumed = (Arc<str>, Arc<str>);
+pub(crate) type Consumed = (Arc<str>, Arc<str>);
 
 /// The counter for which a rate is computed.
 #[derive(Clone, Copy, Debug)]
-pub enum RateKey<'a> {
+pub(crate) enum RateKey<'a> {
     Stored,
     Served,
     /// Pulls that found nothing.
@@ -72,14 +72,14 @@ struct History([VecDeque<(Instant, Arc<Sample>)>; KEPT.len()]);
 
 /// The message totals at the start of a local calendar day.
 #[derive(Clone, Copy, Default)]
-pub struct DayStart {
+pub(crate) struct DayStart {
     /// The number of the local day; 0 before the first sample.
     day: i32,
     pub stored: u64,
     pub served: u64,
 }
 
-pub struct Traffic {
+pub(crate) struct Traffic {
     missed: AtomicU64,
     longest_read_ms: AtomicU64,
     /// The totals at the start of yesterday and of today.

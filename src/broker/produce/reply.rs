@@ -15,7 +15,7 @@ use crate::cluster::request::Request;
 use crate::protocol::message::{Properties, property, push_property};
 use crate::protocol::names::REGION;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::Reply,
     Placement::NodeOfClient,
     Audience::Client,

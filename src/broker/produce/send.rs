@@ -32,7 +32,7 @@ use crate::protocol::recall::RecallHandle;
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
 use crate::store::{Command, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::write(
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::write(
     RequestKind::Send,
     WriteKind::Messages,
     Audience::Client,
@@ -53,7 +53,7 @@ struct Target<'a> {
 
 /// Adds a command that creates the system topic for delayed, timer or half messages if `messages`
 /// needs that topic and it is missing.
-pub fn ensure_pending_topic(node: &Node, messages: &Messages, ensure: &mut Vec<Command>) {
+pub(crate) fn ensure_pending_topic(node: &Node, messages: &Messages, ensure: &mut Vec<Command>) {
     if names::is_pending_topic(&messages.topic) && node.store.topic(&messages.topic).is_none() {
         ensure.push(Command::EnsureTopic(match messages.topic.as_str() {
             names::SCHEDULE_TOPIC => delay_topic(&node.config),
@@ -162,7 +162,7 @@ fn group_of_retry(
 
 /// Returns the name of a group's dead-letter topic. Adds a command to `ensure` if the topic is
 /// missing.
-pub fn ensure_dlq(
+pub(crate) fn ensure_dlq(
     node: &Node,
     group: &SubscriptionGroupConfig,
     ensure: &mut Vec<Command>,

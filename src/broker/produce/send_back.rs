@@ -16,7 +16,7 @@ use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
 use crate::store::{Command, SubscriptionGroupConfig, TopicConfig, WriteOutcome};
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     RequestKind::SendBack,
     WriteKind::Messages,
     Audience::Client,

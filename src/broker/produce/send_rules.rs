@@ -30,7 +30,7 @@ const VERSION_WITH_MAX_RECONSUME: i32 = 121;
 const QUEUES_MAX: u32 = 1024;
 
 /// Checks that the topic name is valid and that clients may send to the topic.
-pub fn check_topic(topic: &str) -> Result<(), Refusal> {
+pub(crate) fn check_topic(topic: &str) -> Result<(), Refusal> {
     if let Err(problem) = names::check_topic(topic) {
         return Err(Cause::InvalidParameter.refusal(problem.to_string()));
     }
@@ -49,7 +49,7 @@ pub fn check_topic(topic: &str) -> Result<(), Refusal> {
 ///
 /// Returns [`Cause::TopicNotFound`] if `auto_create` is off or no template has the inherit
 /// permission.
-pub fn topic_to_create(
+pub(crate) fn topic_to_create(
     send: &SendRequest,
     template: Option<&TopicConfig>,
     group: Option<&SubscriptionGroupConfig>,
@@ -79,7 +79,7 @@ pub fn topic_to_create(
 
 /// The result of resolving the queue id of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum QueueChoice {
+pub(crate) enum QueueChoice {
     Queue(i32),
     /// The broker chooses the queue.
     Any,
@@ -90,7 +90,11 @@ pub enum QueueChoice {
 
 /// Resolves the queue id of a send. A write front advertises only queue 0, which maps to a queue
 /// that depends on the front's node. The fronts of a group therefore write to different queues.
-pub fn choose_queue(requested: i32, front: Option<NodeId>, topic: &TopicConfig) -> QueueChoice {
+pub(crate) fn choose_queue(
+    requested: i32,
+    front: Option<NodeId>,
+    topic: &TopicConfig,
+) -> QueueChoice {
     if topic.write_queues == 0 {
         return QueueChoice::Closed;
     }
@@ -109,7 +113,7 @@ pub fn choose_queue(requested: i32, front: Option<NodeId>, topic: &TopicConfig) 
 
 /// Returns whether a message for a retry topic has exhausted its retries and must go to the
 /// dead-letter topic. RocketMQ compares with `>` for a send and with `>=` for a send-back.
-pub fn is_exhausted(
+pub(crate) fn is_exhausted(
     send: &SendRequest,
     client_version: i32,
     group: &SubscriptionGroupConfig,
@@ -118,7 +122,7 @@ pub fn is_exhausted(
 }
 
 /// Returns the retry limit: the client's `maxReconsumeTimes` if it applies, otherwise the group's.
-pub fn retry_limit(
+pub(crate) fn retry_limit(
     requested: Option<i32>,
     client_version: i32,
     group: &SubscriptionGroupConfig,
@@ -130,7 +134,7 @@ pub fn retry_limit(
 
 /// The client-supplied properties that affect how a message is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Scanned<'a> {
+pub(crate) struct Scanned<'a> {
     pub unique_key: Option<&'a str>,
     pub delay: Option<&'a str>,
     /// Whether a `TIMER_*` property requests a delivery time.
@@ -142,7 +146,7 @@ pub struct Scanned<'a> {
     pub waits: bool,
 }
 
-pub fn scan(properties: &[u8]) -> Scanned<'_> {
+pub(crate) fn scan(properties: &[u8]) -> Scanned<'_> {
     let mut found = Scanned {
         unique_key: None,
         delay: None,
@@ -169,7 +173,10 @@ pub fn scan(properties: &[u8]) -> Scanned<'_> {
 
 /// Parses the `DELAY` property. Returns a level from 1 to the highest configured level, or `None`
 /// if the message is not delayed.
-pub fn delay_level(delay: Option<&str>, levels: &[Duration]) -> Result<Option<u32>, Refusal> {
+pub(crate) fn delay_level(
+    delay: Option<&str>,
+    levels: &[Duration],
+) -> Result<Option<u32>, Refusal> {
     let Some(text) = delay else { return Ok(None) };
     let level: i64 = text.trim().parse().map_err(|_| {
         let remark = format!("the property DELAY must be a number, but is {text:?}");
@@ -181,7 +188,7 @@ pub fn delay_level(delay: Option<&str>, levels: &[Duration]) -> Result<Option<u3
 
 /// The condition that a pending message waits for before it is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hold<'a> {
+pub(crate) enum Hold<'a> {
     Level(u32),
     Timer {
         due_ms: i64,
@@ -196,7 +203,7 @@ pub enum Hold<'a> {
 ///
 /// `arrived_ms` is a lower bound of the arrival time. It is the same on every retry of the send, so
 /// all copies agree on whether a delivery time has already passed.
-pub fn hold<'a>(
+pub(crate) fn hold<'a>(
     send: &'a SendRequest,
     found: &Scanned<'_>,
     config: &Config,
@@ -294,7 +301,10 @@ fn timer(
 
 /// Checks the size of a half message's stored properties and the limits on open transactions, which
 /// occupy memory. The pair holds the open transactions of the group and of all groups.
-pub fn check_half(properties: &[u8], (of_group, of_all): (usize, usize)) -> Result<(), Refusal> {
+pub(crate) fn check_half(
+    properties: &[u8],
+    (of_group, of_all): (usize, usize),
+) -> Result<(), Refusal> {
     let limit = PROPERTIES_BYTES_MAX - CHECKS_BYTES;
     if properties.len() > limit {
         let remark = format!(
@@ -312,7 +322,7 @@ pub fn check_half(properties: &[u8], (of_group, of_all): (usize, usize)) -> Resu
 }
 
 /// Rejects transactional and timer messages in a batch, which would deliver them immediately.
-pub fn check_not_held(found: &Scanned<'_>, sys_flag: i32) -> Result<(), Refusal> {
+pub(crate) fn check_not_held(found: &Scanned<'_>, sys_flag: i32) -> Result<(), Refusal> {
     if !is_half(found, sys_flag) && !found.timer {
         return Ok(());
     }
@@ -321,7 +331,7 @@ pub fn check_not_held(found: &Scanned<'_>, sys_flag: i32) -> Result<(), Refusal>
 }
 
 /// Checks a body against `max` bytes (`maxMessageSize`).
-pub fn check_body(body: &[u8], max: usize) -> Result<(), Refusal> {
+pub(crate) fn check_body(body: &[u8], max: usize) -> Result<(), Refusal> {
     let remark = match body.len() {
         0 => "the message is illegal: its body is empty".to_string(),
         len if len > max => {
@@ -333,7 +343,7 @@ pub fn check_body(body: &[u8], max: usize) -> Result<(), Refusal> {
 }
 
 /// Checks the length of a properties string, either as received or as it will be stored.
-pub fn check_properties(properties: &[u8]) -> Result<(), Refusal> {
+pub(crate) fn check_properties(properties: &[u8]) -> Result<(), Refusal> {
     if properties.len() <= PROPERTIES_BYTES_MAX {
         return Ok(());
     }
@@ -346,7 +356,7 @@ pub fn check_properties(properties: &[u8]) -> Result<(), Refusal> {
 
 /// Checks the messages of a batch, and rejects delayed, timer and transactional messages. Returns
 /// whether any message was pulled from a broker before.
-pub fn check_batch(
+pub(crate) fn check_batch(
     topic: &str,
     items: &[BatchItem<'_>],
     max: usize,
@@ -376,7 +386,7 @@ pub fn check_batch(
 }
 
 /// Rejects a delay level on a batch or on one of its messages.
-pub fn check_not_delayed(found: &Scanned<'_>, levels: &[Duration]) -> Result<(), Refusal> {
+pub(crate) fn check_not_delayed(found: &Scanned<'_>, levels: &[Duration]) -> Result<(), Refusal> {
     if delay_level(found.delay, levels)?.is_none() {
         return Ok(());
     }
@@ -385,7 +395,7 @@ pub fn check_not_delayed(found: &Scanned<'_>, levels: &[Duration]) -> Result<(),
 }
 
 /// Checks the size of a batch in the log. Record headers can make it much larger than the request.
-pub fn check_stored_bytes<'a>(
+pub(crate) fn check_stored_bytes<'a>(
     records: impl ExactSizeIterator<Item = NewRecord<'a>>,
 ) -> Result<(), Refusal> {
     let count = records.len();
@@ -401,7 +411,7 @@ pub fn check_stored_bytes<'a>(
 }
 
 /// The real topic and queue of a message, and the condition that delays its delivery there.
-pub struct Destination<'a> {
+pub(crate) struct Destination<'a> {
     pub topic: &'a str,
     pub queue: i32,
     pub hold: Option<Hold<'a>>,
@@ -409,7 +419,7 @@ pub struct Destination<'a> {
 
 /// Returns the properties to store: the client's, the broker's, and the real destination of a
 /// pending message. `clear_delay` removes the `DELAY` property.
-pub fn stored_properties(
+pub(crate) fn stored_properties(
     properties: &str,
     unique_key: &str,
     cluster: &str,
@@ -453,7 +463,7 @@ pub fn stored_properties(
 
 /// Removes the `POP_CK` property. With a stale receipt, a POP consumer would acknowledge the wrong
 /// message.
-pub fn without_receipt(properties: Bytes) -> Bytes {
+pub(crate) fn without_receipt(properties: Bytes) -> Bytes {
     if Properties(&properties).value(property::POP_CK).is_none() {
         return properties;
     }
@@ -468,7 +478,7 @@ pub fn without_receipt(properties: Bytes) -> Bytes {
 }
 
 /// Appends the delivery condition and the real topic and queue of a pending message.
-pub fn push_hold(out: &mut Vec<u8>, destination: &Destination<'_>) {
+pub(crate) fn push_hold(out: &mut Vec<u8>, destination: &Destination<'_>) {
     match destination.hold {
         None => return,
         Some(Hold::Level(level)) => push_property(out, property::DELAY, &level.to_string()),
@@ -498,7 +508,7 @@ impl<'a> Destination<'a> {
 /// Retry, dead-letter and pending messages are exempt, and so are `pulled` messages that a consumer
 /// resends. They may keep the key of an earlier message, so an equal key does not imply a
 /// duplicate.
-pub fn deduplicates(destination: &Destination<'_>, pulled: bool, config: &Config) -> bool {
+pub(crate) fn deduplicates(destination: &Destination<'_>, pulled: bool, config: &Config) -> bool {
     config.deduplicate
         && !pulled
         && destination.hold.is_none()

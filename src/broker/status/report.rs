@@ -17,7 +17,7 @@ use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 use crate::protocol::permission::PERM_READ_WRITE;
 
-pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
+pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::NodeReport,
     Placement::ThisNode,
     Audience::Node,

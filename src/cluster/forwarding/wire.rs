@@ -20,7 +20,7 @@ const HEADER_BYTES_TYPICAL: usize = 512;
 /// A request from one node to another. The sender encodes references, and the receiver decodes
 /// owned values.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum PeerRequest<R = ClientRequest, C = Command> {
+pub(crate) enum PeerRequest<R = ClientRequest, C = Command> {
     /// Serve a request as if its caller had sent it to the receiving node.
     Forward(R, Forwarded),
     /// Propose a command.
@@ -31,7 +31,7 @@ pub enum PeerRequest<R = ClientRequest, C = Command> {
 
 /// The routing state of a forwarded request. The fields mirror those of `Request`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Forwarded {
+pub(crate) struct Forwarded {
     pub caller: Caller,
     pub id: Option<SendId>,
     pub is_retry: bool,
@@ -42,7 +42,7 @@ pub struct Forwarded {
 
 /// The response to a [`PeerRequest`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum PeerAnswer {
+pub(crate) enum PeerAnswer {
     /// The request was served. The outcome reflects no entry after log index `applied`.
     Served {
         applied: u64,
@@ -61,7 +61,7 @@ pub enum PeerAnswer {
 
 /// A peer's message cannot be decoded, usually because the nodes run different versions.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WireError {
+pub(crate) enum WireError {
     #[error("the peer's message is truncated after {0} bytes")]
     Short(usize),
     #[error("the peer uses forwarding format {0}, but this node uses format {VERSION}")]

@@ -10,7 +10,7 @@ use super::Router;
 use crate::cluster::forwarding::wire::PeerAnswer;
 
 /// The Raft group's handler for peer calls. It rejects calls as not served until a router is set.
-pub struct PeerSlot<N: 'static>(Arc<OnceLock<Weak<Router<N>>>>);
+pub(crate) struct PeerSlot<N: 'static>(Arc<OnceLock<Weak<Router<N>>>>);
 
 impl<N> PeerSlot<N> {
     /// Directs peer calls to `router`. Only the first call has an effect.

@@ -19,7 +19,7 @@ use crate::protocol::names;
 use crate::store::{CommandOutcome, WriteOutcome};
 
 /// The label for topics and groups beyond the series limit. It is not a valid topic or group name.
-pub const OTHER: &str = "(other)";
+pub(crate) const OTHER: &str = "(other)";
 
 /// The histogram buckets of RocketMQ's metrics.
 const CALL_MS: &[f64] = &[1., 3., 5., 7., 10., 100., 1000., 2000., 3000.];
@@ -39,7 +39,7 @@ const ENDS_MAX: usize = 1024;
 
 /// The labels of a request latency: the remoting codes and the type of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Call {
+pub(crate) struct Call {
     pub request: i32,
     pub response: i32,
     pub long_polling: bool,
@@ -47,7 +47,7 @@ pub struct Call {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Event {
+pub(crate) enum Event {
     /// A timer message was stored. The value is the time until it is due.
     TimerSet,
     /// A transaction was committed. For a commit and for a rollback, the value is the age of the
@@ -58,10 +58,10 @@ pub enum Event {
 }
 
 /// The labels of an event: its type, its topic, and its consumer group or an empty string.
-pub type EventLabels = (Event, String, String);
+pub(crate) type EventLabels = (Event, String, String);
 
 /// The histograms that the metrics endpoint exports.
-pub struct Metrics {
+pub(crate) struct Metrics {
     /// The address of the metrics listener.
     pub address: SocketAddr,
     /// The latency of log fsyncs, in seconds.
@@ -78,7 +78,7 @@ pub struct Metrics {
 }
 
 /// A fixed-size, insert-only hash table of histograms, which needs no lock.
-pub struct Histograms<K>(Box<[OnceLock<(K, Histogram)>]>);
+pub(crate) struct Histograms<K>(Box<[OnceLock<(K, Histogram)>]>);
 
 fn histogram(bounds: &[f64]) -> Histogram {
     let options = HistogramOpts::new("unnamed", "The name is set on export.");

@@ -1,6 +1,6 @@
 //! Per-node statistics for operators: send results, write unavailability and leader changes.
 
-pub mod metrics;
+pub(crate) mod metrics;
 pub(super) mod send_times;
 
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ const RESULTS: [&str; 6] = [
 ];
 
 /// The failure reason for sends with an unknown outcome. Unlike refused sends, they may be stored.
-pub const UNKNOWN: &str = "unknown";
+pub(crate) const UNKNOWN: &str = "unknown";
 const REASONS: [&str; 5] = [
     "in_sync_replicas_not_enough",
     "disk_full",
@@ -56,7 +56,7 @@ pub struct RefusalCount {
 
 /// The statistics of one node since its process started.
 #[derive(Default)]
-pub struct Stats {
+pub(crate) struct Stats {
     pub send_times: SendTimes,
     unwritable_ms: AtomicU64,
     results: [AtomicU64; RESULTS.len()],

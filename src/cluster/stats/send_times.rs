@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 /// The highest bucket, in ms. Longer latencies are counted in it.
 const MS_MAX: usize = 10_000;
 
-pub struct SendTimes {
+pub(crate) struct SendTimes {
     this_minute: Vec<AtomicU32>,
     last_minute: Mutex<Vec<(u64, u32)>>,
     longest_ms: AtomicU64,

@@ -23,11 +23,11 @@ use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::FLAG_ONEWAY;
 
 /// Reading pauses while the send buffer holds more bytes than this.
-pub const QUEUED_BYTES_PAUSE: usize = 1024 * 1024;
+pub(crate) const QUEUED_BYTES_PAUSE: usize = 1024 * 1024;
 /// A connection is closed if its send buffer exceeds this size, because its client is not reading.
-pub const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Reading pauses while this many requests are waiting for their replies.
-pub const IN_FLIGHT_MAX: usize = 4096;
+pub(crate) const IN_FLIGHT_MAX: usize = 4096;
 /// Bodies up to this size are copied into the send buffer. Larger bodies are written without a
 /// copy.
 const COPIED_BODY_BYTES_MAX: usize = 8 * 1024;

@@ -32,7 +32,7 @@ const INIT_MODE_FIRST: i32 = 0;
 const ATTEMPT_BYTES_MAX: usize = 128;
 
 /// Returns the type of request that a remoting request code denotes.
-pub fn kind_of(request_code: i32) -> RequestKind {
+pub(crate) fn kind_of(request_code: i32) -> RequestKind {
     match request_code {
         code::SEND_MESSAGE | code::SEND_MESSAGE_V2 | code::SEND_BATCH_MESSAGE => RequestKind::Send,
         code::SEND_REPLY_MESSAGE | code::SEND_REPLY_MESSAGE_V2 => RequestKind::Reply,

@@ -10,7 +10,9 @@ pub(super) mod partial_frames;
 pub(super) mod read;
 pub(super) mod write;
 
-pub use self::decode::{decode, kind_of};
+pub use self::decode::decode;
+#[cfg(test)]
+pub(crate) use self::decode::kind_of;
 pub use self::dispatch::{Origin, dispatch};
 pub(crate) use self::encode::Encoder;
 #[cfg(test)]

@@ -4,21 +4,21 @@ use crate::broker::context::subscription::EXPRESSION_BYTES_MAX;
 use crate::protocol::body::Heartbeat;
 
 /// The maximum number of producer and consumer groups in one heartbeat.
-pub const GROUPS_PER_CLIENT_MAX: usize = 1_000;
+pub(crate) const GROUPS_PER_CLIENT_MAX: usize = 1_000;
 /// The maximum number of topics that a consumer may subscribe to in one group.
-pub const TOPICS_PER_GROUP_MAX: usize = 10_000;
+pub(crate) const TOPICS_PER_GROUP_MAX: usize = 10_000;
 /// The maximum number of registrations on one node. A registration is a combination of client,
 /// group and connection. Every [`BYTES_PER_REGISTRATION`] bytes of subscriptions count as one more.
-pub const REGISTRATIONS_MAX: usize = 200_000;
+pub(crate) const REGISTRATIONS_MAX: usize = 200_000;
 pub(super) const BYTES_PER_REGISTRATION: usize = 1_024;
 /// The approximate memory overhead of a subscription, not counting its strings.
 pub(super) const SUBSCRIPTION_BYTES: usize = 128;
 /// The maximum length of a client id, group name, topic name or expression type, in bytes.
-pub const NAME_BYTES_MAX: usize = 1_024;
+pub(crate) const NAME_BYTES_MAX: usize = 1_024;
 
 /// The reason why a heartbeat was rejected. Only `Full` can succeed on a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ClientsError {
+pub(crate) enum ClientsError {
     #[error("a client may join at most {GROUPS_PER_CLIENT_MAX} groups")]
     Groups,
     #[error("a consumer may subscribe to at most {TOPICS_PER_GROUP_MAX} topics")]
@@ -32,7 +32,7 @@ pub enum ClientsError {
 }
 
 /// Checks the length of a client-supplied name that the broker will store.
-pub fn check_name(name: &str) -> Result<(), ClientsError> {
+pub(crate) fn check_name(name: &str) -> Result<(), ClientsError> {
     if name.len() <= NAME_BYTES_MAX {
         Ok(())
     } else {

@@ -17,7 +17,7 @@ const SMALL_GROUP: usize = 4;
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The part of a client connection that the registry uses. Tests provide their own implementation.
-pub trait Channel: Clone {
+pub(crate) trait Channel: Clone {
     fn id(&self) -> u64;
     fn is_closed(&self) -> bool;
 }

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use proptest::prelude::*;
 
+use super::bounds::{NAME_BYTES_MAX, REGISTRATIONS_MAX, TOPICS_PER_GROUP_MAX};
 use super::*;
 use crate::api::Language;
 use crate::broker::context::subscription::EXPRESSION_BYTES_MAX;
