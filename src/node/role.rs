@@ -5,14 +5,14 @@
 //!
 //! 1. Every successful start records the configured role in the file `brokerRole`.
 //! 2. The operator changes `brokerRole` from `SLAVE` to a master role and restarts the broker.
-//! 3. [`plan_start`] sees the change and returns [`StartRole::Promote`]. Raft then fetches missing
+//! 3. `plan_start` sees the change and returns [`StartRole::Promote`]. Raft then fetches missing
 //!    entries from the other brokers and begins a new epoch with this node as the only voter.
 //! 4. The start succeeds and records `master`. A crash before that repeats step 3.
 //!
 //! Only the change requests a promotion; a master role in the configuration does not. The
 //! old master can therefore restart with its old file: it learns of the new epoch from the other
 //! brokers and becomes a slave. This assumes that it reaches a broker that knows the new epoch, so
-//! a master waits for its slaves at every start, within the limits that [`plan_start`] sets.
+//! a master waits for its slaves at every start, within the limits that `plan_start` sets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
