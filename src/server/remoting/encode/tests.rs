@@ -37,7 +37,7 @@ fn refusals_have_the_documented_codes_and_remarks() {
             }
             .into(),
             1,
-            "[REFUSED] in-sync replicas not enough: the leader has had no answer from a majority for 400 ms (lease 300 ms)",
+            "[REFUSED] in-sync replicas not enough: the leader has had no response from a majority for 400 ms (lease 300 ms)",
         ),
         (
             LogRefusal::Stopping.into(),
