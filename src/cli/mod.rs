@@ -45,7 +45,7 @@ const VERSION: &str = concat!(
                   quorumlog read orders --group billing --count 1\n  \
                   quorumlog group lag billing\n  \
                   quorumlog group reset billing --to earliest\n\n\
-                  For detailed logs, set RUST_LOG=debug,openraft=warn."
+                  RUST_LOG sets the log level. Only a debug build has levels below info."
 )]
 pub struct Cli {
     #[command(subcommand)]

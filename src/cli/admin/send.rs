@@ -89,7 +89,9 @@ fn send(broker: &Broker, args: &SendArgs, queue: &mut i32, body: Vec<u8>) -> Res
         }
     };
     if stored.under_replicated {
-        eprintln!("warning: the message is stored on fewer replicas than inSyncReplicas requires");
+        eprintln!(
+            "warning: the message is stored on fewer replicas than the replication mode requires"
+        );
     }
     *queue = stored.queue_id;
     let (topic, queue, offset) = (&args.topic, stored.queue_id, stored.queue_offset);

@@ -152,10 +152,10 @@ fn explain_pair(config: &Config, part: BrokerRole, here: &str) -> Vec<(String, S
     };
     let loss = match (copies.is_empty(), policy.in_sync_min) {
         (true, _) => "if the master's disk is lost, unreplicated messages are lost",
-        (false, 0 | 1) => {
+        (false, 0 | 1) if !matches!(policy.copies, Copies::Exactly(_)) => {
             "acknowledged messages are on a slave, unless no slave was in sync at the time"
         }
-        (false, _) => "acknowledged messages are on a slave",
+        (false, _) => "every message acknowledged with SEND_OK is on a slave",
     };
     vec![
         row("mode", "a master; slaves may follow it".to_string()),
