@@ -33,13 +33,13 @@ use crate::config::{AckPolicy, Copies};
 const CACHE_TTL: Duration = Duration::from_millis(1);
 /// The polling interval for in-sync changes that cause no event, such as an unresponsive replica.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The number of in-sync changes that are kept for status reports.
+/// The number of changes of the in-sync set that are kept for status reports.
 const CHANGES_MAX: usize = 8;
 
 /// The replicas that the policy currently requires for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequiredAcks {
-    /// This number of replicas, including the leader.
+    /// The write needs the given number of replicas, including the leader.
     Copies(usize),
     AllInSync,
     /// Too few replicas are in sync, so the write must be refused.
@@ -78,7 +78,7 @@ struct InSyncCache {
     in_sync: BTreeSet<NodeId>,
     /// The time at which the in-sync set became too small, if it still is.
     too_few_since: Option<Instant>,
-    /// Descriptions of the latest changes, oldest first.
+    /// Descriptions of the latest changes of the in-sync set, oldest first.
     changes: VecDeque<String>,
 }
 
@@ -255,7 +255,7 @@ impl Acks {
                 gone.join(" ")
             },
         );
-        tracing::info!(in_sync = %present, out_of_sync = %gone, %writes, "replicas in sync");
+        tracing::info!(in_sync = %present, out_of_sync = %gone, %writes, "the set of replicas in sync has changed");
         let at =
             DateTime::from_timestamp_millis(self.group.env().clock.wall_ms()).unwrap_or_default();
         let mut cache = self.cache.lock();

@@ -65,7 +65,7 @@ impl<N: Send + Sync> Router<N> {
         if let Command::AnnounceNode(info) = &command
             && info.node != from
         {
-            tracing::warn!(from = %NodeName(from), announced = %NodeName(info.node), "rejected a peer's announcement of another node's address");
+            tracing::warn!(from = %NodeName(from), announced = %NodeName(info.node), "rejected a peer's request to record the client addresses of a different node; a node may announce only its own addresses");
             return PeerAnswer::NotServed;
         }
         if !self.cluster.accepts(WriteKind::State) {

@@ -39,7 +39,7 @@ pub(crate) enum EntryOpErrorKind {
     Record(RecordError),
     #[error("invalid state machine command: {0}")]
     Command(super::codec::CodecError),
-    #[error("a send has records of more than one queue")]
+    #[error("the entry is malformed: the records of one send name different queues")]
     MixedQueues,
 }
 
@@ -53,7 +53,7 @@ pub(crate) enum EntryOp<'a> {
     },
     Delivery {
         pending: PendingMessage,
-        /// Record length of the pending message.
+        /// Record length of the pending message, in bytes.
         bytes: u32,
         record: PlacedRecord<'a>,
     },
@@ -70,7 +70,7 @@ pub(crate) struct PlacedRecord<'a> {
 
 /// Iterator over the operations of a payload. It ends after the first error.
 pub(crate) struct EntryOps<'a> {
-    /// Timestamp of the entry, in log time.
+    /// Timestamp of the entry, in log time (Unix milliseconds).
     pub time_ms: i64,
     cursor: Cursor<'a>,
     left: u32,
