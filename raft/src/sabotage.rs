@@ -42,7 +42,7 @@ registry! {
     SegmentNameUnsynced = "segment-name-unsynced";
     /// A failed fsync is retried, and its data is acknowledged.
     SyncRetried = "sync-retried";
-    /// The durable mark records the written position instead of the fsynced position.
+    /// Injected bug: the durable mark records the written position instead of the fsynced position.
     MarkAhead = "mark-ahead";
     /// Recovery truncates the log at damage before the durable mark.
     DamageTruncated = "damage-cut";

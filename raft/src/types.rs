@@ -59,7 +59,8 @@ pub(crate) fn first_term_of(epoch: u64) -> u64 {
     epoch << EPOCH_SHIFT
 }
 
-/// Number of term bits below the epoch. They allow more elections than a master holds between two
+/// Number of low bits of a Raft term that count elections. The higher bits hold the epoch, which
+/// increases with each promotion. The low bits allow more elections than a master holds between two
 /// promotions, and leave room for epochs in the 32 bits in which RocketMQ reports a term.
 const EPOCH_SHIFT: u32 = 18;
 
@@ -102,11 +103,11 @@ pub struct Members {
 pub struct AppliedMark {
     /// The last applied entry.
     pub id: EntryId,
-    /// Position of the first byte after the entry `id`.
+    /// Log position of the first byte after the last applied entry.
     pub end: Position,
-    /// The last membership entry at or before `id`, if there was one.
+    /// The last membership entry at or before the last applied entry, if there was one.
     pub members_id: Option<EntryId>,
-    /// The membership in effect at `id`.
+    /// The membership in effect at the last applied entry.
     pub members: Members,
 }
 
@@ -129,9 +130,9 @@ pub struct Committed {
 /// A serialized image of a state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The last entry that the image includes.
+    /// The last entry that the state machine's image includes.
     pub mark: AppliedMark,
-    /// The image. Opaque to this crate.
+    /// The serialized image of the state machine. Opaque to this crate.
     pub bytes: Bytes,
 }
 
@@ -197,9 +198,9 @@ pub enum Refusal {
     /// Free space on this node's disk is below the reserve.
     #[error("the disk has only {free} bytes left, {reserve} are kept in reserve")]
     DiskFull {
-        /// Free bytes on the disk.
+        /// Number of free bytes on the disk.
         free: u64,
-        /// Free bytes that this kind of write requires.
+        /// Number of free disk bytes that the rejected kind of write requires.
         reserve: u64,
     },
     /// Too many voters have full disks for a majority to store the entry.
@@ -221,7 +222,7 @@ pub enum Refusal {
 /// Raft role of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// Accepts proposals and replicates them.
+    /// The voter that accepts proposals and replicates them.
     Leader,
     /// A voter that replicates the leader's log.
     Follower,
@@ -246,15 +247,15 @@ pub struct View {
     pub leader: Option<NodeId>,
     /// The most recent known leader. Unlike `leader`, it keeps its value during an election.
     pub last_leader: Option<NodeId>,
-    /// Time at which `last_leader` last changed.
+    /// Time at which the most recent known leader last changed.
     pub led_since: Instant,
-    /// True once `last_leader` has changed from one node to another in this process.
+    /// True once the known leader has changed from one node to another in this process.
     pub leader_changed: bool,
     /// True when this node's applied state includes every write that was acknowledged before this
     /// process started or the current leader took over. A node may serve reads only then.
     pub ready: bool,
-    /// True once `ready` has been true in this process: the applied state includes everything that
-    /// this node served before its restart.
+    /// True once this node has been ready to serve reads at least once in this process. From then
+    /// on, the applied state includes everything that this node served before its restart.
     pub replayed: bool,
     /// The voters of the effective membership.
     pub voters: Vec<NodeId>,
@@ -265,10 +266,10 @@ pub struct View {
 /// Criteria that a replica must meet to count as in sync with the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InSync {
-    /// The replica must lag behind the leader's log by fewer bytes than this.
+    /// To count as in sync, a replica must lag behind the leader's log by fewer bytes than this.
     pub behind_max: u64,
-    /// The replica must have responded within this time. The effective value is at most 2.5 s and
-    /// at least three heartbeat intervals.
+    /// To count as in sync, a replica must have responded within this time. The effective value is
+    /// at most 2.5 s and at least three heartbeat intervals.
     pub unreachable_after: Duration,
 }
 
@@ -301,7 +302,8 @@ pub struct Status {
     pub voted_for: Option<NodeId>,
     /// The current leader, if known.
     pub leader: Option<NodeId>,
-    /// See [`View::ready`].
+    /// True when this node's applied state includes every write that was acknowledged before this
+    /// process started or the current leader took over.
     pub ready: bool,
     /// Index of the last entry in the log, which may not be durable yet.
     pub appended: Option<u64>,
@@ -319,9 +321,9 @@ pub struct Status {
     pub applied_position: Position,
     /// Position after the last durable entry.
     pub durable_position: Position,
-    /// Free bytes on the data disk at the last check.
+    /// Number of free bytes on the data disk at the last check.
     pub disk_free: u64,
-    /// Used plus free bytes on the data disk at the last check.
+    /// Size of the data disk in bytes (used plus free space) at the last check.
     pub disk_bytes: u64,
     /// True if the data disk is too full to accept messages.
     pub disk_full: bool,

@@ -9,7 +9,7 @@ use crate::protocol::header::{LANGUAGE_CPP, LANGUAGE_GO, LANGUAGE_JAVA, LANGUAGE
 /// The sender of a request. A forwarded request keeps the caller of the original request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {
-    /// The identity that decides which endpoints the caller may use.
+    /// The caller's identity, which decides which endpoints the caller may use.
     pub principal: Principal,
     /// The client's address, taken from the PROXY header if a trusted load balancer sent one.
     pub address: SocketAddr,

@@ -13,13 +13,13 @@ use crate::protocol::header::SentExt;
 ///
 /// Dropping a responder ends the request without a response.
 pub trait Responder: Send + Sync {
-    /// Encodes and queues the outcome. Must not block.
+    /// Encodes and queues the outcome of a request as the response to its client. Must not block.
     fn respond(self: Box<Self>, outcome: Outcome);
 }
 
 /// An open connection to a client.
 pub trait ClientChannel: Send + Sync {
-    /// Returns an identifier that is unique within this process.
+    /// Returns an identifier of the connection that is unique within this process.
     fn id(&self) -> u64;
 
     /// Returns the client's address.

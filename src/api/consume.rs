@@ -15,11 +15,11 @@ pub struct PullRequest {
     pub group: String,
     /// The topic to read.
     pub topic: String,
-    /// The queue to read.
+    /// The id of the queue to read.
     pub queue: i32,
     /// The queue offset of the first message to return.
     pub offset: i64,
-    /// The maximum number of messages. The handler clamps the value.
+    /// The maximum number of messages to return. The handler clamps the value.
     pub max_messages: i32,
     /// The maximum size of the returned records, in bytes. The handler clamps the value.
     pub max_bytes: Option<i64>,
@@ -27,9 +27,10 @@ pub struct PullRequest {
     pub commit_offset: Option<i64>,
     /// How long the broker may wait for a message. Zero requests an immediate response.
     pub long_poll: Duration,
-    /// The filter expression. Its precedence depends on `overrides_subscription`.
+    /// The filter expression that the pull carries. `overrides_subscription` decides whether it
+    /// replaces the subscription from the group's heartbeats.
     pub expression: Option<String>,
-    /// The type of `expression`, `TAG` or `SQL92`. An empty string means `TAG`.
+    /// The type of the filter expression, `TAG` or `SQL92`. An empty string means `TAG`.
     pub expression_type: String,
     /// Whether `expression` replaces the subscription from the group's heartbeats. Otherwise the
     /// expression is used only if that subscription is older than `subscription_version`.
@@ -67,17 +68,17 @@ pub enum PullStatus {
     NoMatch,
     /// The read needs the disk. The consumer should pull again immediately.
     NotInMemory,
-    /// The queue has never held a message, and the offset is 0.
+    /// The queue has never held a message, and the requested offset is 0.
     EmptyQueue,
-    /// The offset is the end of the queue.
+    /// The requested offset is the end of the queue.
     AtEnd,
-    /// The queue has never held a message, and the offset is not 0.
+    /// The queue has never held a message, and the requested offset is not 0.
     OffsetInEmptyQueue,
-    /// The offset is below the queue's first message.
+    /// The requested offset is below the queue's first message.
     OffsetTooSmall,
-    /// The offset is beyond the end of the queue.
+    /// The requested offset is beyond the end of the queue.
     OffsetTooLarge,
-    /// An admin reset the group's offset.
+    /// An admin reset the consumer group's offset in this queue.
     OffsetReset,
 }
 
@@ -143,7 +144,7 @@ pub struct QueuePositionRequest {
     pub topic: String,
     /// The queue id.
     pub queue: i32,
-    /// The position to look up.
+    /// The position in the queue to look up: its start, its end or a store time.
     pub position: QueuePosition,
 }
 
@@ -158,7 +159,8 @@ pub enum QueuePosition {
     At {
         /// The store time, in ms since the Unix epoch.
         time_ms: i64,
-        /// Selects the last message at or before the time instead of the first at or after it.
+        /// If set, selects the last message stored at or before the given time, instead of the
+        /// first message stored at or after that time.
         upper: bool,
     },
     /// The store time of the first message.
@@ -193,7 +195,7 @@ pub struct ConsumerListRequest {
 /// The queues that the broker assigns to one member of a consumer group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignmentResponse {
-    /// Whether the member pulls or pops the queues.
+    /// Whether the consumer pulls or pops its assigned queues.
     pub mode: Mode,
     /// The assigned queues, or the reason why the member must keep its current queues.
     pub queues: Result<Vec<MessageQueue>, String>,

@@ -12,7 +12,7 @@ pub struct PopSource {
     pub group: String,
     /// The topic to read.
     pub topic: String,
-    /// The queue to read. A negative value selects all queues.
+    /// The id of the queue to read. A negative value selects all queues.
     pub queue: i32,
     /// How long the broker may wait for a message. Zero requests an immediate response.
     pub long_poll: Duration,
@@ -27,13 +27,13 @@ pub struct PopSource {
 pub struct PopRequest {
     /// The queues to read.
     pub source: PopSource,
-    /// The maximum number of messages.
+    /// The maximum number of messages to pop.
     pub max_messages: i32,
     /// How long the messages stay hidden unless they are acknowledged, in ms.
     pub invisible_ms: i64,
     /// The filter expression. An empty string selects all messages.
     pub expression: String,
-    /// The type of `expression`, `TAG` or `SQL92`. An empty string means `TAG`.
+    /// The type of the filter expression, `TAG` or `SQL92`. An empty string means `TAG`.
     pub expression_type: String,
     /// Whether a new group starts at the first message instead of the last.
     pub start_at_first: bool,
@@ -44,9 +44,10 @@ pub struct PopRequest {
 pub struct PopResponse {
     /// The time of the pop, in ms since the Unix epoch. Acknowledgements must repeat it.
     pub pop_ms: i64,
-    /// How long the messages stay hidden, in ms.
+    /// How long the popped messages stay hidden from the consumer group, in ms.
     pub invisible_ms: i64,
-    /// Whether the pop was orderly.
+    /// Whether the pop was orderly: a queue then delivers nothing while one of its messages is in
+    /// flight.
     pub orderly: bool,
     /// The number of messages that the group has not popped yet.
     pub remaining: i64,
@@ -63,7 +64,7 @@ pub struct PopResponse {
 pub struct PeekRequest {
     /// The queues to read.
     pub source: PopSource,
-    /// The maximum number of messages.
+    /// The maximum number of messages to return.
     pub max_messages: i32,
 }
 
@@ -97,7 +98,7 @@ pub struct AckRequest {
     pub group: String,
     /// The topic of the message.
     pub topic: String,
-    /// The queue of the message.
+    /// The id of the queue that holds the message.
     pub queue: i32,
     /// The queue offset of the message.
     pub offset: i64,
@@ -126,9 +127,9 @@ pub struct QueueAck {
     pub group: String,
     /// The topic of the messages.
     pub topic: String,
-    /// The queue of the messages.
+    /// The id of the queue that holds the acknowledged messages.
     pub queue: i32,
-    /// The queue offsets of the messages.
+    /// The queue offsets of the acknowledged messages.
     pub offsets: Vec<i64>,
     /// The time of the pop, in ms since the Unix epoch.
     pub pop_ms: i64,
@@ -139,7 +140,7 @@ pub struct QueueAck {
 pub struct ChangeInvisibleRequest {
     /// The popped message.
     pub message: AckRequest,
-    /// How long the message stays hidden from now, in ms.
+    /// How long the popped message stays hidden from its consumer group, counted from now, in ms.
     pub invisible_ms: i64,
     /// If true, the current delivery does not count as a failed attempt.
     pub suspend: bool,
@@ -150,6 +151,6 @@ pub struct ChangeInvisibleRequest {
 pub struct ChangeInvisibleResponse {
     /// The receipt that replaces the previous receipt.
     pub receipt: MessageReceipt,
-    /// How long the message stays hidden, in ms.
+    /// How long the popped message stays hidden from its consumer group, in ms.
     pub invisible_ms: i64,
 }

@@ -19,7 +19,7 @@ pub struct SendRequest {
     pub default_topic: CompactString,
     /// The number of queues requested for an automatically created topic.
     pub default_topic_queue_nums: i32,
-    /// The destination queue. A negative value lets the broker choose.
+    /// The id of the destination queue. A negative value lets the broker choose.
     pub queue_id: i32,
     /// RocketMQ's `MessageSysFlag` bits: compression and transaction state.
     pub sys_flag: i32,
@@ -51,7 +51,7 @@ pub struct SendResponse {
     pub store_host: SocketAddrV4,
     /// The log position of each message, in bytes.
     pub positions: Vec<u64>,
-    /// The queue that holds the messages, or will hold a pending message when it is due.
+    /// The id of the queue that holds the messages, or will hold a pending message when it is due.
     pub queue: i32,
     /// The queue offset of the first message.
     pub queue_offset: i64,

@@ -39,9 +39,9 @@ pub enum Refusal {
         "the leader's disk is nearly full: {free} bytes are free and {reserve} bytes are reserved (diskReserveBytes, diskSpaceWarningLevelRatio)"
     )]
     DiskFull {
-        /// The free space, in bytes.
+        /// The free space on the leader's disk, in bytes.
         free: u64,
-        /// The space that client writes may not use, in bytes.
+        /// The disk space that client writes may not use, in bytes.
         reserve: u64,
     },
     /// So many replicas have a nearly full disk that no majority can store the write.
@@ -54,7 +54,7 @@ pub enum Refusal {
     TooLarge {
         /// The encoded size of the write, in bytes.
         bytes: u64,
-        /// The largest permitted size, in bytes.
+        /// The largest permitted size of a write, in bytes.
         limit: u64,
     },
     /// A queue or another bounded resource is full. A later retry can succeed.
@@ -113,9 +113,9 @@ pub enum Cause {
     MessageNotFound,
     /// The client, or every member of the group, is not connected.
     ClientNotFound,
-    /// No heartbeat has announced a subscription of the group to the topic.
+    /// No heartbeat has announced a subscription of the consumer group to the topic.
     SubscriptionNotFound,
-    /// The announced subscription is older than the subscription of the request.
+    /// The subscription that heartbeats announced is older than the subscription of the request.
     SubscriptionOutdated,
     /// The limit on long polls is reached.
     TooManyPolls,

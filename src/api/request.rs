@@ -115,7 +115,8 @@ pub struct RouteRequest {
 pub struct NodeReportRequest;
 
 impl ClientRequest {
-    /// The longest long poll, whatever a request asks for. Clients time out after 30 s.
+    /// The maximum time that a long poll waits for a message, even if the request asks for more.
+    /// Clients time out after 30 s.
     pub const LONG_POLL_MAX: Duration = Duration::from_secs(30);
 
     /// Returns how long the request may wait for a message, at most [`Self::LONG_POLL_MAX`].

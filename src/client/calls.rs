@@ -41,7 +41,7 @@ pub struct Pull {
     pub group: String,
     /// The topic to read.
     pub topic: String,
-    /// The queue to read.
+    /// The id of the queue to read.
     pub queue_id: i32,
     /// The queue offset of the first message to return.
     pub offset: i64,

@@ -9,7 +9,7 @@ use super::*;
 use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply};
 
-/// Nothing listens on this port.
+/// An address on which nothing listens.
 const DEAD: &str = "127.0.0.1:1";
 
 fn connector() -> Connector {

@@ -47,7 +47,7 @@ pub(crate) struct PeerTime {
 /// The source from which a starting node takes log time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum InitialTime {
-    /// A peer knows log time.
+    /// A peer knows log time. Holds that time in ms since the Unix epoch.
     FromPeer(i64),
     /// No node of a majority knows log time. Holds the median of their system clocks.
     FromSystemClocks(i64),
@@ -79,12 +79,13 @@ impl Clock {
                 .max(applied_ahead_ms)
     }
 
-    /// Returns whether the estimate is initialized, so that entries may be stamped with it.
+    /// Returns whether this node's estimate of log time is initialized, so that entries may be
+    /// stamped with it.
     pub fn is_known(&self) -> bool {
         self.known.initialized()
     }
 
-    /// Waits until the estimate is initialized.
+    /// Waits until this node's estimate of log time is initialized.
     pub async fn becomes_known(&self) {
         self.known.wait().await;
     }
@@ -101,7 +102,7 @@ impl Clock {
         self.ahead_ms.fetch_max(ahead_ms, Ordering::Relaxed);
     }
 
-    /// Marks the estimate as initialized. Panics if it is called twice.
+    /// Marks this node's estimate of log time as initialized. Panics if it is called twice.
     pub(super) fn set_known(&self) {
         self.known
             .set(())

@@ -19,13 +19,13 @@ use crate::store::{Command, WriteOutcome};
 /// The callers that an endpoint is meant for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audience {
-    /// Producers and consumers. Open to every caller.
+    /// Requests of producers and consumers. They are open to every caller.
     Client,
-    /// Tools that only read. Open to every caller.
+    /// Requests of tools that only read. They are open to every caller.
     Observer,
-    /// Tools that delete, reconfigure or reset. Requires [`Principal::Admin`].
+    /// Requests of tools that delete, reconfigure or reset. They require [`Principal::Admin`].
     Admin,
-    /// The other nodes of the group. Requires [`Principal::Node`].
+    /// Requests of the other nodes of the group. They require [`Principal::Node`].
     Node,
 }
 
@@ -49,27 +49,30 @@ impl Audience {
 /// The node that serves a request, and the consistency that the node must provide.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Placement {
-    /// The receiving node, in any state.
+    /// The receiving node serves the request, in any state.
     ThisNode,
-    /// All nodes, because each knows only its own clients. Their responses are merged.
+    /// All nodes serve the request, because each knows only its own clients. Their responses are
+    /// merged.
     EachNode(Merge),
-    /// A node to which a certain client is connected: the receiving node, or else the first peer
-    /// that does not return [`Refusal::NotHere`].
+    /// The request is served by a node to which a certain client is connected: the receiving node,
+    /// or else the first peer that does not return [`Refusal::NotHere`].
     NodeOfClient,
-    /// Any node that has replayed its log and is not behind what it returned earlier.
+    /// The request is served by any node that has replayed its log and is not behind what it
+    /// returned earlier.
     StaleRead,
-    /// `StaleRead` if `slaveReadEnable` is set, otherwise `FreshRead`.
+    /// The request is served by any node as a possibly stale read if `slaveReadEnable` is set, and
+    /// otherwise by the leader.
     SlaveRead,
-    /// The leader, while it holds the lease.
+    /// The leader serves the request while it holds the lease.
     FreshRead,
-    /// `FreshRead`, but without a majority the receiving node returns its last known state with a
-    /// remark. Otherwise `mqadmin` would print a consumer lag of 0, as it does when any request
-    /// needed to compute the lag is refused.
+    /// The leader serves the request, but without a majority the receiving node returns its last
+    /// known state with a remark. Otherwise `mqadmin` would print a consumer lag of 0, as it does
+    /// when any request needed to compute the lag is refused.
     FreshOrLastKnown,
-    /// The leader, for a handler that waits and then proposes its own write. The response needs no
-    /// lease, because it is based on a committed entry.
+    /// The leader serves the request with a handler that waits and then proposes its own write. The
+    /// response needs no lease, because it is based on a committed entry.
     Leader,
-    /// The leader, which proposes the handler's write.
+    /// The leader serves the request and proposes the handler's write.
     Write(WriteKind),
 }
 

@@ -20,11 +20,13 @@ use super::request::Request;
 use crate::api::{Cause, Outcome, Principal, Refusal};
 use crate::store::Command;
 
-/// The maximum number and total bytes of requests that are forwarded or wait for a leader.
+/// The maximum number of requests that are forwarded or wait for a leader.
 const FORWARDED_MAX: usize = 10_000;
+/// The maximum total size in bytes of the requests that are forwarded or wait for a leader.
 const FORWARDED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The maximum number of forwarded long polls, and the maximum size of each. Together they use at
-/// most half of a peer link's calls and a quarter of its bytes, which leaves capacity for writes.
+/// The maximum number of forwarded long polls, and the maximum size of each in bytes. Together the
+/// long polls use at most half of a peer link's calls and a quarter of its bytes, which leaves
+/// capacity for writes.
 const LONG_POLLS_MAX: usize = CALLS_PER_LINK / 2;
 const LONG_POLL_REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// The grace period in which a former leader may still respond to forwarded requests.

@@ -18,9 +18,9 @@ use crate::store::Command;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The timeout of a time query to a peer.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
-/// The interval at which log time is slewed by 1 ms toward the system clock.
+/// The interval at which log time is adjusted by 1 ms toward the system clock.
 const SLEW_INTERVAL: Duration = Duration::from_secs(1);
-/// The difference between log time and the system clock above which a warning is logged.
+/// The difference in ms between log time and the system clock above which a warning is logged.
 const SKEW_WARNING_MS: i64 = 5_000;
 
 /// Performs the startup steps, and then keeps slewing the clock. Never returns.

@@ -41,9 +41,9 @@ use crate::api::{Caller, ClientRequest, ClientResponse, Refusal};
 use crate::config::Config;
 use crate::store::{Command, Store};
 
-/// The polling interval for this node's [`Freshness`]. `UNCERTAIN_INTERVAL` applies while the
-/// freshness is uncertain.
+/// The interval at which this node checks whether its state is current.
 const FRESHNESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The shorter check interval that applies while this node's freshness is uncertain.
 const UNCERTAIN_INTERVAL: Duration = Duration::from_millis(20);
 /// Requests stop waiting for a leader once a majority has been unreachable for this long.
 const LOST_AFTER: Duration = Duration::from_secs(1);
@@ -164,7 +164,7 @@ impl Cluster {
         }
     }
 
-    /// Checks that this node may propose a write of this kind now.
+    /// Checks that this node may propose a write of the given kind now.
     fn gate(&self, write_kind: WriteKind) -> Result<(), LogRefusal> {
         self.group.gate(write_kind)?;
         if self.clock.is_known() {

@@ -25,14 +25,15 @@ use crate::store::{Command, CommandOutcome, EntryBuilder, SendId, WriteOutcome};
 
 /// A partly filled batch is proposed only while fewer entries than this are in flight.
 const IN_FLIGHT_MAX: usize = 2;
-/// The limit on entries in flight for full batches, which gain nothing by waiting. A partly filled
-/// batch gains writes that share its fsync and its replication round trip.
+/// The maximum number of log entries in flight for full batches, which gain nothing by waiting. A
+/// partly filled batch gains writes that share its fsync and its replication round trip.
 const FULL_IN_FLIGHT_MAX: usize = 8;
-/// A batch is full when it reaches either limit. A single write may exceed the byte limit.
+/// The size in bytes at which a batch of writes is full. A single write may exceed this size.
 const BATCH_BYTES: usize = 256 * 1024;
+/// The number of writes at which a batch is full.
 const BATCH_WRITES: usize = 1024;
-/// The maximum encoded size of one write, which fits into any batch that is not full. A larger
-/// write is refused individually, because the log would reject its whole batch.
+/// The maximum encoded size in bytes of one write, which fits into any batch that is not full. A
+/// larger write is refused individually, because the log would reject its whole batch.
 const ENCODED_WRITE_BYTES_MAX: usize = MAX_PAYLOAD_BYTES - BATCH_BYTES;
 /// The maximum size of the records of one send, in bytes. The send handler checks this limit so
 /// that it can return a specific error.
@@ -105,7 +106,7 @@ struct Queue {
     writes: Vec<Queued>,
     waiting_bytes: usize,
     in_flight: usize,
-    /// The deadline for which the driver has set its timer.
+    /// The deadline for which the task that proposes batches has set its timer.
     watched: Option<Instant>,
 }
 

@@ -100,9 +100,9 @@ impl Request {
 /// The result of a request that a peer forwarded to this node.
 #[derive(Debug, PartialEq)]
 pub(crate) enum PeerReply {
-    /// This node served the request.
+    /// This node served the request that a peer forwarded.
     Served(Outcome),
-    /// This node cannot serve the request now and has changed nothing.
+    /// This node cannot serve the forwarded request now and has changed nothing.
     NotServed,
     /// This node lost leadership before the outcome of the write was known.
     Lost,

@@ -45,7 +45,7 @@ pub struct Router<N: 'static> {
 /// The writes that wait for a leader. They stay in arrival order, so a client's latest write wins.
 struct HeldWrites<N: 'static> {
     waiting: VecDeque<Box<Pending<N>>>,
-    /// Whether a task is draining the queue.
+    /// Whether a task is retrying the writes that wait for a leader.
     draining: bool,
 }
 
@@ -55,7 +55,8 @@ struct Pending<N: 'static> {
     endpoint: &'static Endpoint<N>,
     request: Request,
     reply_to: ReplyTo,
-    /// The request's share of the forwarding limits, once it waits or is forwarded.
+    /// The request's share of the limits on forwarded requests and bytes, once it waits or is
+    /// forwarded.
     permit: Option<Permit>,
     /// Keeps the sequence number of a local client's send open until the request ends.
     _sequence_number: Option<OpenSequenceNumber>,

@@ -26,7 +26,7 @@ pub(crate) struct Write {
 
 /// The labels of the metrics for a committed or rolled back transaction.
 pub(crate) struct TransactionEnd {
-    /// Whether the transaction is committed.
+    /// Whether the transaction is committed rather than rolled back.
     pub commits: bool,
     /// The real topic of the half message.
     pub topic: String,
@@ -40,7 +40,7 @@ pub(crate) enum Change {
     Messages(Messages),
     /// A pending message, its record length, and the copy that replaces it.
     Delivery(PendingMessage, u32, Messages),
-    /// A state command.
+    /// A command that changes the replicated metadata.
     Command(Command),
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct Messages {
     pub topic: CompactString,
     /// The record fields that all messages share. Its topic, flag, properties and body are unused.
     pub common: NewRecord<'static>,
-    /// The individual messages.
+    /// The individual messages of the send.
     pub each: SmallVec<[Message; 1]>,
     /// Whether apply treats a repeated `UNIQ_KEY` as a retry and skips the duplicate.
     pub deduplicate: bool,

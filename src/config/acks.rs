@@ -46,26 +46,28 @@ impl Default for AckPolicy {
 /// The number of replicas, including the leader, that must store a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Copies {
-    /// Always this number.
+    /// A message always needs the given number of replicas.
     Exactly(usize),
-    /// This number, or all in-sync replicas if there are fewer (`enableAutoInSyncReplicas`).
+    /// A message needs the given number of replicas, or all in-sync replicas if there are fewer
+    /// (`enableAutoInSyncReplicas`).
     AtMost(usize),
-    /// All in-sync replicas (`allAckInSyncStateSet`).
+    /// A message needs all in-sync replicas (`allAckInSyncStateSet`).
     AllInSync,
 }
 
 /// The values of the keys from which the acknowledgement policy is derived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaConfig {
-    /// The value of `inSyncReplicas`.
+    /// The number of replicas that must store a message (`inSyncReplicas`).
     pub in_sync: usize,
-    /// The value of `minInSyncReplicas`.
+    /// The lowest number to which the required replicas may be reduced (`minInSyncReplicas`).
     pub min_in_sync: usize,
-    /// The value of `enableAutoInSyncReplicas`.
+    /// Whether the number of required replicas follows the in-sync set down
+    /// (`enableAutoInSyncReplicas`).
     pub auto: bool,
-    /// The value of `enableControllerMode`.
+    /// Whether the group runs in controller mode (`enableControllerMode`).
     pub controller: bool,
-    /// The value of `allAckInSyncStateSet`.
+    /// Whether all in-sync replicas must store a message (`allAckInSyncStateSet`).
     pub all: bool,
 }
 
@@ -117,7 +119,7 @@ pub(super) fn read_master_slave(
     })
 }
 
-/// Reads the policy for a group that elects its leader among `voters` nodes.
+/// Reads the acknowledgement policy for a group that elects its leader among `voters` nodes.
 pub(super) fn read(
     source: &Source<'_>,
     voters: usize,

@@ -19,7 +19,7 @@ pub(super) struct Key {
     pub default: DefaultValue,
     /// Whether `updateBrokerConfig` can change the key in a running group.
     pub is_live: bool,
-    /// The description on the reference page, in Markdown.
+    /// The key's description on the reference page, in Markdown.
     pub meaning: &'static str,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct Key {
     expect(dead_code, reason = "the texts are for the reference page")
 )]
 pub(super) enum Kind {
-    /// `true` or `false`, in any case.
+    /// A boolean value: `true` or `false`, in any case.
     Flag,
     /// An integer from `min` to `max`, inclusive.
     Number {
@@ -47,7 +47,8 @@ pub(super) enum Kind {
     expect(dead_code, reason = "`Derived` is for the reference page")
 )]
 pub(super) enum DefaultValue {
-    /// The parser reads this text as if it were in the file.
+    /// A fixed default value. The parser reads the given text as if it were in the configuration
+    /// file.
     Fixed(&'static str),
     /// The parser computes the value from other keys or from the machine, as this text describes.
     Derived(&'static str),
@@ -79,8 +80,9 @@ const fn number(unit: &'static str, min: u64, max: u64) -> Kind {
 
 const MIB: u64 = 1 << 20;
 const DAY_MS: u64 = 86_400_000;
-/// The largest values of Java's `int` and `long`.
+/// The largest value of Java's `int`.
 const INT: u64 = i32::MAX as u64;
+/// The largest value of Java's `long`.
 const LONG: u64 = i64::MAX as u64;
 const PORT: Kind = number("port", 1, 65_535);
 const PERCENT: Kind = number("percent", 10, 100);
@@ -414,7 +416,7 @@ pub(super) fn find(name: &str) -> Option<&'static Key> {
     all().find(|key| key.name == name)
 }
 
-/// Returns the name of every key in the three tables.
+/// Returns the names of all supported, unsupported and ignored configuration keys.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     let unsupported = UNSUPPORTED.iter().flat_map(|(names, ..)| *names);
     let ignored = IGNORED.iter().flat_map(|(_, names)| *names);

@@ -125,9 +125,9 @@ pub struct Config {
     pub warnings: Vec<String>,
 }
 
-/// The upper bound of `maxMessageSize`: the largest body that fits into a frame.
+/// The upper bound of `maxMessageSize` in bytes: the largest body that fits into a frame.
 const MESSAGE_BYTES_MAX: u64 = crate::protocol::message::BODY_BYTES_MAX as u64;
-/// The longest allowed delay of a delay level.
+/// The longest allowed delay of a delay level, in seconds.
 const DELAY_SECONDS_MAX: u64 = 1_000 * 86_400;
 
 impl Config {

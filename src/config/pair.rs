@@ -27,7 +27,7 @@ const MASTER_SLAVE_KEYS: [&str; 5] = [
     "minInSyncReplicas",
 ];
 
-/// Reads the role. Returns `None` for a single broker.
+/// Reads the broker's role in master/slave mode. Returns `None` for a single broker.
 pub(super) fn read(
     source: &Source<'_>,
     warnings: &mut Vec<String>,

@@ -15,11 +15,11 @@ use crate::protocol::names::FRONT;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}{}: {problem}. {fix}", line.map(|l| format!(":{l}")).unwrap_or_default())]
 pub struct ConfigError {
-    /// The path of the file.
+    /// The path of the configuration file.
     pub file: String,
     /// The 1-based line number, or `None` if the error is not about a line in the file.
     pub line: Option<usize>,
-    /// The cause, without a final period.
+    /// The cause of the error, without a final period.
     pub problem: String,
     /// The action that the operator should take.
     pub fix: String,

@@ -11,15 +11,15 @@ pub struct RetentionConfig {
     pub hours: u32,
     /// The hours of the local day in which expired segments are deleted (`deleteWhen`).
     pub delete_hours: Vec<u32>,
-    /// The disk usage above which expired segments are deleted at any hour
+    /// The disk usage in percent above which expired segments are deleted at any hour
     /// (`diskMaxUsedSpaceRatio`).
     pub expired_percent: u8,
-    /// The disk usage above which the oldest segments are deleted even if they have not expired
-    /// (`diskSpaceCleanForciblyRatio`).
+    /// The disk usage in percent above which the oldest segments are deleted even if they have not
+    /// expired (`diskSpaceCleanForciblyRatio`).
     pub forced_percent: u8,
     /// Whether disk usage may cause the deletion of unexpired segments (`cleanFileForciblyEnable`).
     pub force_enabled: bool,
-    /// The disk usage above which sends are refused (`diskSpaceWarningLevelRatio`).
+    /// The disk usage in percent above which sends are refused (`diskSpaceWarningLevelRatio`).
     pub refused_percent: u8,
     /// The maximum size of the log in bytes, if there is a limit (`fileReservedBytes`).
     pub bytes: Option<u64>,

@@ -49,7 +49,8 @@ pub enum StartError {
         dir: PathBuf,
         /// Value of `brokerName`.
         broker_name: String,
-        /// Addresses and broker ids of the other brokers.
+        /// Addresses and broker ids of the other brokers that are registered under the same
+        /// `brokerName`.
         others: String,
     },
     /// A former master or slave is started as a voter with another group name or node id.

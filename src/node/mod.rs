@@ -81,7 +81,8 @@ pub struct RunningNode {
     router: Arc<Router<Node>>,
     /// Accept loops of the client ports. Each loop ends after its last connection has closed.
     listeners: JoinSet<()>,
-    /// Registration, master discovery and upkeep of the role files.
+    /// Background tasks for name server registration, master discovery and upkeep of the role
+    /// files.
     tasks: JoinSet<()>,
 }
 

@@ -18,7 +18,8 @@ use crate::protocol::codes::request as code;
 
 /// Interval at which an unchanged registration is sent again, as in RocketMQ.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
-/// Interval between checks for changed topics. A change of leader is registered immediately.
+/// Interval between checks for changed topics that must be registered with the name server. A
+/// change of leader is registered immediately.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Heartbeat interval of a write front. `mqadmin` contacts every broker in a route, so the name
 /// server must quickly drop the write front of an unreachable node.

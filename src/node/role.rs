@@ -30,14 +30,17 @@ use super::error::StartError;
 use super::master_discovery;
 use crate::config::{BrokerRole, Config, Copies, MembershipConfig, controller_voters};
 
-/// Contains `master` or `slave`: the configured role at the last successful start.
+/// Name of the file that contains `master` or `slave`: the configured role at the last successful
+/// start.
 const ROLE_FILE: &str = "brokerRole";
-/// Contains the node ids of [`RoleHistory::lost_slaves`], separated by spaces.
+/// Name of the file that contains the node ids of [`RoleHistory::lost_slaves`], separated by
+/// spaces.
 const LOST_SLAVES_FILE: &str = "lostSlaves";
 
 /// How long a master that can acknowledge writes without a slave waits for its slaves at startup.
 const SLAVE_WAIT: Duration = Duration::from_secs(30);
-/// How long a master waits with `--alone`: just enough for running slaves to respond.
+/// How long a master waits for its slaves at startup with `--alone`: just enough for running slaves
+/// to respond.
 const SLAVE_WAIT_ALONE: Duration = Duration::from_secs(2);
 const LOST_SLAVES_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -50,7 +53,8 @@ enum RecordedRole {
 /// Content of the role files at startup.
 #[derive(Debug, Default)]
 pub(super) struct RoleHistory {
-    /// `None` if the data directory is new or was not used in master/slave mode.
+    /// The role at the last successful start, or `None` if the data directory is new or was not
+    /// used in master/slave mode.
     previous: Option<RecordedRole>,
     /// Slaves that were unreachable at a start with `--alone` and have not connected since. The
     /// master does not wait for them at later starts.

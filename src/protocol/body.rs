@@ -22,8 +22,8 @@ pub use write::{
     topic_list, topic_route, topic_table, with_bare_ids,
 };
 
-/// Maximum length of a JSON body that is parsed. RocketMQ has no limit below the frame size. A
-/// heartbeat of this size lists tens of thousands of subscriptions.
+/// Maximum length in bytes of a JSON body that is parsed. RocketMQ has no limit below the frame
+/// size. A heartbeat of this size lists tens of thousands of subscriptions.
 pub const JSON_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The default expression type of a subscription.
@@ -115,7 +115,7 @@ pub struct MessageQueue {
 pub struct LockBatch {
     /// The group whose locks are requested.
     pub consumer_group: String,
-    /// The client that takes or releases the locks.
+    /// The id of the client that takes or releases the locks.
     pub client_id: String,
     /// The queues to lock or unlock.
     pub queues: Vec<MessageQueue>,
@@ -134,7 +134,7 @@ pub struct CheckClientConfig {
 /// The brokers that serve a topic: the result of `GET_ROUTEINFO_BY_TOPIC`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicRoute {
-    /// One entry per broker name.
+    /// The brokers that serve the topic, one entry per broker name.
     pub brokers: Vec<RouteBroker>,
 }
 
@@ -145,7 +145,7 @@ pub struct RouteBroker {
     pub name: String,
     /// Cluster name.
     pub cluster: String,
-    /// `host:port` by `brokerId`.
+    /// The `host:port` of each member of the broker group, by `brokerId`.
     pub addresses: BTreeMap<u64, String>,
     /// Number of queues offered to consumers.
     pub read_queue_nums: i32,
@@ -175,7 +175,7 @@ pub struct RegisteredTopic {
     pub read_queues: i32,
     /// Number of queues offered to producers.
     pub write_queues: i32,
-    /// Permission bits.
+    /// Permission bits of the topic: 4 is read, 2 is write, 1 is inherit.
     pub perm: i32,
     /// RocketMQ's `topicSysFlag`.
     pub sys_flag: i32,

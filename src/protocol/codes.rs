@@ -11,7 +11,7 @@ pub mod request {
                 pub const $name: i32 = $code;
             )*
 
-            /// All request codes above, with their names.
+            /// All known request codes, with their names.
             pub const ALL: &[(i32, &str)] = &[$(($code, stringify!($name))),*];
         };
     }

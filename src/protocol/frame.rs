@@ -12,21 +12,23 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::codes::response;
 use super::header::{FLAG_RESPONSE, Header, SentExt, read_binary, read_json, write_string};
 
-/// Maximum length of a frame including its length field (`com.rocketmq.remoting.frameMaxLength`).
+/// Maximum length in bytes of a frame including its length field
+/// (`com.rocketmq.remoting.frameMaxLength`).
 pub const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The `version` in outgoing frames, `V5_3_3`. Clients refuse to use SQL92 subscriptions with
 /// brokers below `V4_1_0`.
 pub const VERSION: i32 = 479;
 
-/// Maximum length of an outgoing remark. Remarks may quote client input, so longer ones are
-/// truncated.
+/// Maximum length in bytes of an outgoing remark. Remarks may quote client input, so longer ones
+/// are truncated.
 const REMARK_BYTES_MAX: usize = 4096;
-/// Maximum length of a header, whose length field has 24 bits.
+/// Maximum length in bytes of a header, whose length field has 24 bits.
 const HEADER_BYTES_MAX: usize = (1 << 24) - 1;
 
 const LENGTH_BYTES: usize = 4;
-/// Length of the frame length, the serialization type and the header length together.
+/// Length in bytes of a frame's prefix: the frame length, the serialization type and the header
+/// length.
 const PREFIX_BYTES: usize = 8;
 
 /// A decoded frame. The body and the header's strings are slices of the receive buffer.
@@ -53,9 +55,9 @@ pub enum FrameError {
     /// The declared header length exceeds the frame.
     #[error("a header of {header} bytes does not fit in its frame of {frame} bytes")]
     HeaderTooLong {
-        /// Declared length of the header.
+        /// Declared length of the header, in bytes.
         header: usize,
-        /// Declared length of the frame.
+        /// Declared length of the frame, in bytes.
         frame: usize,
     },
     /// The serialization type is neither JSON nor ROCKETMQ.
@@ -67,7 +69,7 @@ pub enum FrameError {
     /// The input of [`Frame::decode_whole`] is not exactly one frame.
     #[error("expected exactly one whole frame, but found {found} bytes")]
     NotWhole {
-        /// Length of the input.
+        /// Length of the input, in bytes.
         found: usize,
     },
 }
@@ -75,7 +77,7 @@ pub enum FrameError {
 /// The decoded first eight bytes of a frame.
 #[derive(Clone, Copy)]
 struct Prefix {
-    /// Length of the frame including its length field.
+    /// Length in bytes of the frame including its length field.
     frame_bytes: usize,
     serialize_type: u8,
     header_bytes: usize,

@@ -16,11 +16,13 @@ pub use record::{
     NewRecord, Record, RecordError, fill_in, records, set_reconsume_times, split_records,
 };
 
-/// Upper limit of `maxMessageSize`. A body, its properties and a header must fit into one frame.
+/// Upper limit of `maxMessageSize`, in bytes. A body, its properties and a header must fit into one
+/// frame.
 pub const BODY_BYTES_MAX: usize = super::frame::FRAME_BYTES_MAX - 256 * 1024;
-/// Maximum length of a message's encoded properties.
+/// Maximum length in bytes of a message's encoded properties.
 pub const PROPERTIES_BYTES_MAX: usize = 32767;
-/// Maximum length of the topic name in a record. It fits every valid retry or dead-letter topic.
+/// Maximum length in bytes of the topic name in a record. It fits every valid retry or dead-letter
+/// topic.
 pub const TOPIC_BYTES_MAX: usize = 255;
 
 /// `sysFlag` bit: the body is compressed.
@@ -48,7 +50,7 @@ pub mod property {
     pub const TAGS: &str = "TAGS";
     /// Whether the send waits for the replicas that the acknowledgement policy requires.
     pub const WAIT: &str = "WAIT";
-    /// The delay level.
+    /// The delay level of a delayed message.
     pub const DELAY: &str = "DELAY";
     /// The original topic of a message in a retry topic.
     pub const RETRY_TOPIC: &str = "RETRY_TOPIC";

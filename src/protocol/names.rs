@@ -1,11 +1,12 @@
 //! Validation of topic and group names, reserved names, and the names of retry and dead-letter
 //! topics.
 
-/// Maximum length of a topic name.
+/// Maximum length of a topic name, in characters.
 pub const TOPIC_CHARS_MAX: usize = 127;
-/// Maximum length of the name of a retry or dead-letter topic.
+/// Maximum length in characters of the name of a retry or dead-letter topic.
 pub const RETRY_TOPIC_CHARS_MAX: usize = 255;
-/// Maximum length of a group name. With the retry prefix, the name is still a valid topic name.
+/// Maximum length in characters of a group name. With the retry prefix, the name is still a valid
+/// topic name.
 pub const GROUP_CHARS_MAX: usize = 120;
 
 /// The region that the broker reports in responses and message properties.
@@ -87,7 +88,7 @@ pub enum NameError {
     /// The name is empty or only white space.
     #[error("The specified {kind} is blank.")]
     Blank {
-        /// `"topic"` or `"group"`.
+        /// The kind of name: `"topic"` or `"group"`.
         kind: &'static str,
     },
     #[error(
@@ -95,19 +96,19 @@ pub enum NameError {
     )]
     /// The name contains a character that is not allowed.
     Characters {
-        /// `"topic"` or `"group"`.
+        /// The kind of name: `"topic"` or `"group"`.
         kind: &'static str,
-        /// The start of the name.
+        /// The start of the invalid name.
         name: String,
     },
     /// The name is too long.
     #[error("The specified {kind}: {name}, is longer than {kind} max length: {chars_max}")]
     TooLong {
-        /// `"topic"` or `"group"`.
+        /// The kind of name: `"topic"` or `"group"`.
         kind: &'static str,
-        /// The start of the name.
+        /// The start of the invalid name.
         name: String,
-        /// The maximum length.
+        /// The maximum length of the name, in characters.
         chars_max: usize,
     },
 }

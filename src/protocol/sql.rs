@@ -29,7 +29,7 @@ pub enum SqlError {
         line: usize,
         /// Column of the error, starting at 1.
         column: usize,
-        /// The tokens that would be valid there.
+        /// The tokens that would be valid at the position of the error.
         expected: String,
     },
     #[error(

@@ -245,7 +245,8 @@ impl Store {
         self.shared.read().metadata.sessions.open_of(node)
     }
 
-    /// Returns the log time: the highest timestamp of any applied entry, in Unix milliseconds.
+    /// Returns the log time, which is the highest timestamp of any applied entry, in Unix
+    /// milliseconds.
     pub fn now_ms(&self) -> i64 {
         self.shared.now_ms.load(Ordering::Acquire)
     }

@@ -253,7 +253,7 @@ pub struct Env {
     pub files: Arc<dyn Files>,
     /// The peer network.
     pub net: Arc<dyn Net>,
-    /// The node's clocks.
+    /// The node's wall clock and monotonic clock.
     pub clock: Arc<dyn Clock>,
     /// Execution mode of blocking disk I/O.
     pub writer: WriterMode,

@@ -17,7 +17,7 @@ enum Source {
     Seeded,
 }
 
-/// Returns the current thread's generator.
+/// Returns the current thread's random number generator.
 pub(crate) fn thread_rng() -> NodeRng {
     #[cfg(any(test, feature = "testing"))]
     if seeded::is_on() {
@@ -72,7 +72,7 @@ mod seeded {
         STATE.get().is_some()
     }
 
-    /// SplitMix64.
+    /// Returns the next pseudo-random number of the SplitMix64 sequence.
     pub(super) fn next() -> u64 {
         let state = STATE
             .get()

@@ -28,7 +28,7 @@ use crate::storage::log_entry;
 use crate::types::{NodeId, Position};
 
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum bytes of entries in one response.
+/// Maximum total size in bytes of the log entries in one response to a peer.
 const FETCHED_BYTES: u64 = 1 << 20;
 
 /// The temporary links and listener of a starting node.
@@ -82,7 +82,8 @@ impl StartupPeers {
 pub(super) struct BeforeStart {
     node: NodeId,
     incarnation: u64,
-    /// `None` while the log is under repair. The node then serves only copies of entries.
+    /// The node's log, or `None` while the log is under repair. The node then serves only copies of
+    /// entries.
     log: Option<Log>,
     directory: Directory,
     mode: WriterMode,
@@ -166,7 +167,8 @@ impl Inbound for BeforeStart {
         }
     }
 
-    /// Never responds. The caller's deadline ends the call.
+    /// Never responds to a peer's call, because the node is still starting. The caller's deadline
+    /// ends the call.
     fn call(&self, _: NodeId, _: Bytes) -> BoxFuture<'static, Bytes> {
         std::future::pending().boxed()
     }

@@ -39,7 +39,7 @@ impl Default for Timers {
 /// Role with which a node starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StartRole {
-    /// One of the voters in `peers`. If it is the only voter, this is the same as
+    /// The node is one of the voters in `peers`. If it is the only voter, the role equals
     /// [`StartRole::SoleVoter`] with the default wait.
     Voter,
     /// The only voter, which learners may follow. Before it leads, it asks its learners whether one
@@ -100,7 +100,7 @@ pub struct RaftConfig {
     /// Maximum rate, in bytes per second, at which a replica that is far behind reduces its lag
     /// while writes are committing.
     pub catch_up_rate: u64,
-    /// Bytes of recent entries kept in memory for replication.
+    /// Size in bytes of the in-memory cache of recent log entries, which serves replication.
     pub cache_bytes: usize,
     /// Skips the resync of an empty data directory (`--accept-empty`).
     ///

@@ -49,9 +49,11 @@ pub(crate) struct RaftInbound {
     pub disk_space: Arc<DiskSpace>,
     pub log: Log,
     pub install: Arc<Install>,
-    /// `None` in a group with several voters.
+    /// Tracks whether another node was promoted in a later epoch. `None` in a group with several
+    /// voters.
     pub later_epoch: Option<LaterEpoch>,
-    /// Set only on a sole voter (a master).
+    /// Handles the vote requests of a slave that is being promoted. Set only on a sole voter (a
+    /// master).
     pub handover: Option<Arc<Handover>>,
     /// The highest epoch whose master's log was compared with this log at startup. This log is a
     /// prefix of that master's log.

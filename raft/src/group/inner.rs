@@ -38,7 +38,8 @@ pub(super) struct Inner {
     pub install: Arc<Install>,
     pub links: Links,
     pub later_epoch: LaterEpoch,
-    /// Set only on a sole voter (a master).
+    /// Handles the vote requests of a slave that is being promoted. Set only on a sole voter (a
+    /// master).
     pub handover: Option<Arc<Handover>>,
     /// The last node id allocated to a joining learner.
     pub last_id: AtomicU64,
@@ -76,7 +77,8 @@ impl Inner {
         }
     }
 
-    /// See [`super::Group::gate`].
+    /// Checks whether this node may propose a write of the given kind now: it must be a ready
+    /// leader with a lease, and enough disks must have space.
     pub fn gate(&self, write_kind: WriteKind) -> Result<(), Refusal> {
         let mut input = self.gate_input();
         if sabotage::on(Sabotage::WriteWithoutLease) {

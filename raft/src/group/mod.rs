@@ -59,10 +59,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Reason why a call to another node has no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The request was definitely not executed.
+    /// The request was definitely not executed by the peer.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// The request may have been executed.
+    /// No response arrived, so the peer may have executed the request.
     #[error("no response: {0}")]
     NoAnswer(String),
 }
@@ -307,7 +307,7 @@ impl Group {
         }
     }
 
-    /// Returns the bytes of this leader's log that `node` has not acknowledged.
+    /// Returns the number of bytes of this leader's log that `node` has not acknowledged.
     pub fn lag(&self, node: NodeId) -> u64 {
         let term = self.inner.view.borrow().term;
         let link = self.inner.links.get(node);

@@ -88,7 +88,7 @@ pub(crate) fn ready(
     }
 }
 
-/// Returns the view that follows `last`.
+/// Returns the view of the group that replaces the previous view, `last`.
 fn next_view(node: NodeId, last: &View, role_state: &RoleState, ready: bool) -> View {
     let last_leader = role_state.leader.or(last.last_leader);
     View {
@@ -111,7 +111,7 @@ fn next_view(node: NodeId, last: &View, role_state: &RoleState, ready: bool) -> 
     }
 }
 
-/// Returns the initial view, before openraft has reported anything.
+/// Returns the initial view of the group, before openraft has reported anything.
 pub(crate) fn unknown(node: NodeId) -> View {
     View {
         node,

@@ -20,10 +20,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Reason why a voter change has not completed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VoterError {
-    /// The change is in progress or is waiting for a node. Call again to continue it.
+    /// The voter change is in progress or is waiting for a node. Repeat the call to continue the
+    /// change.
     #[error("{0}")]
     NotYet(String),
-    /// The change is not allowed, and a retry will not help.
+    /// The voter change is not allowed, and a retry will not help.
     #[error("{0}")]
     Refused(String),
 }

@@ -61,9 +61,9 @@ pub enum OpenError {
         path: PathBuf,
         /// Byte offset of the entry in the file.
         offset: u64,
-        /// Description of the damaged entry or metadata, for the message.
+        /// Description of the damaged entry or metadata, for the error message.
         entry: String,
-        /// Position up to which the log was known to be durable.
+        /// Log position up to which the log was known to be durable.
         durable: Position,
     },
     /// An entry has a valid checksum, but was written by a newer version or for another group.
@@ -77,7 +77,7 @@ pub enum OpenError {
         path: PathBuf,
         /// Byte offset of the entry in the file.
         offset: u64,
-        /// Description of the entry, for the message.
+        /// Description of the entry, for the error message.
         entry: String,
     },
     /// The newest segment that the vote file records does not exist.
@@ -89,7 +89,7 @@ pub enum OpenError {
     Missing {
         /// The missing file.
         path: PathBuf,
-        /// First position of the missing segment.
+        /// First log position of the missing segment.
         first: Position,
     },
     /// The vote file is missing, damaged or older than the log.
@@ -114,7 +114,7 @@ impl OpenError {
 /// Reason why a positioned read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The position was purged, or is beyond the end of the log.
+    /// The requested log position was purged, or is beyond the end of the log.
     #[error("position {0} is not in this log")]
     OutOfRange(Position),
     /// Reading the segment file failed.
@@ -136,7 +136,7 @@ pub enum ReadError {
         path: PathBuf,
         /// Byte offset of the entry in the file.
         offset: u64,
-        /// Description of the entry, for the message.
+        /// Description of the entry, for the error message.
         entry: String,
     },
 }

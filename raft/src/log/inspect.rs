@@ -55,17 +55,17 @@ impl fmt::Display for Finding {
 pub struct SegmentReport {
     /// Path of the segment file.
     pub path: PathBuf,
-    /// Position of the first entry.
+    /// Log position of the segment's first entry.
     pub first: Position,
-    /// Position after the last valid entry.
+    /// Log position after the segment's last valid entry.
     pub end: Position,
-    /// Index of the first entry.
+    /// Index of the segment's first entry.
     pub first_index: u64,
-    /// The last valid entry, if there is one.
+    /// The segment's last valid entry, if there is one.
     pub last: Option<EntryId>,
-    /// Number of valid entries.
+    /// Number of valid entries in the segment.
     pub entries: u64,
-    /// True for every segment except the last.
+    /// True if the segment accepts no more entries, which holds for every segment except the last.
     pub sealed: bool,
     /// The newest durable mark (the position up to which the log was fsynced) in the header; `None`
     /// when both slots are damaged.
@@ -83,7 +83,7 @@ pub struct Report {
     pub purged: Option<Purged>,
     /// The readable segments, oldest first.
     pub segments: Vec<SegmentReport>,
-    /// All problems found.
+    /// All problems that the inspection found in the data directory.
     pub findings: Vec<Finding>,
 }
 
@@ -416,7 +416,7 @@ fn inspected<'a>(found: &'a Opened, record: &Record) -> Inspected<'a> {
 }
 
 impl Inspected<'_> {
-    /// Position of the first byte of the payload.
+    /// Returns the log position of the payload's first byte.
     pub fn payload_position(&self) -> Position {
         self.position + FRAME_BYTES as u64
     }

@@ -56,7 +56,8 @@ use self::shared::state::State;
 use crate::env::WriterMode;
 use crate::types::{EntryId, Members, Position};
 
-/// Bytes of queued entries at which [`Log::wait_for_capacity`] starts to apply backpressure.
+/// Total size in bytes of the entries queued for the writer at which [`Log::wait_for_capacity`]
+/// starts to apply backpressure.
 const MAX_WAITING: u64 = 64 << 20;
 
 /// Handle to the node's log. Cheap to clone. When the last handle is dropped, the writer finishes
@@ -86,7 +87,7 @@ impl Log {
         }
     }
 
-    /// Returns a handle for positioned reads.
+    /// Returns a handle that reads the log by byte position.
     pub fn reader(&self) -> LogReader {
         LogReader::of(self.shared.clone())
     }
@@ -117,7 +118,7 @@ impl Log {
         self.shared.needs_resync.load(Ordering::Acquire)
     }
 
-    /// Durably removes the resync marker.
+    /// Durably removes the marker file which records that this node must resync.
     pub async fn mark_resynced(&self) -> io::Result<()> {
         if !self.needs_resync() {
             return Ok(());

@@ -62,7 +62,7 @@ pub(super) fn copy(shared: &Shared, keep: Option<u64>) -> io::Result<Option<Path
     Ok(Some(to))
 }
 
-/// Copies at most the first `len` bytes.
+/// Copies at most the first `len` bytes of a file.
 fn copy_file(files: &dyn Files, from: &Path, to: &Path, len: u64) -> io::Result<()> {
     let source = files.open(from, false)?;
     let copy = files.open(to, true)?;

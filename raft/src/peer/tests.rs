@@ -461,7 +461,7 @@ async fn the_listener_reports_a_disconnected_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_arrive_in_the_order_in_which_they_started() {
-    /// More calls than fit in a lane.
+    /// A number of calls that exceeds the capacity of a connection's queue for calls.
     const CALLS: u32 = 1_000;
     let pair = pair().await;
     let mut calls = JoinSet::new();

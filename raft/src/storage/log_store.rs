@@ -21,7 +21,7 @@ use crate::log::format::codec::{Kind, Record, decode_members, encode_members};
 use crate::log::{Log, NewEntry, Vote};
 use crate::sabotage::{self, Sabotage};
 
-/// Maximum bytes of entries in one read for replication or apply.
+/// Maximum total size in bytes of the entries in one read for replication or apply.
 const READ_BYTES: u64 = 1 << 20;
 
 /// openraft's log storage. Cheap to clone.

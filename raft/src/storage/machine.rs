@@ -47,9 +47,10 @@ pub(crate) struct Machine {
     /// The mutex only makes the type `Sync`. It is never locked, because openraft calls through
     /// `&mut self`.
     inner: Mutex<Box<dyn StateMachine>>,
-    /// Apply progress; `None` until an entry has been applied.
+    /// The last applied entry and the membership in effect there; `None` until an entry has been
+    /// applied.
     pub(super) mark: Option<AppliedMark>,
-    /// The membership of `mark`, in openraft's form.
+    /// The membership in effect at the last applied entry, in openraft's form.
     stored: StoredMembership<TermId, NodeId, Peer>,
     /// First position of the segment that holds the last applied entry.
     segment: Position,

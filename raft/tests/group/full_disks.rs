@@ -9,9 +9,9 @@ use quorumlog_raft::{ProposeError, Refusal, Role, WriteKind};
 use tokio::time::{Instant, sleep};
 
 const RESERVE: u64 = 64 << 20;
-/// More free space than any test needs.
+/// A number of free disk bytes that is more than any test needs.
 const PLENTY: u64 = 1 << 40;
-/// Free space at which a node also rejects entries from the leader.
+/// Number of free disk bytes at which a node also rejects entries from the leader.
 const ALMOST_NO_SPACE: u64 = RESERVE / 2 - 1;
 
 async fn start() -> Cluster {

@@ -23,10 +23,11 @@ use crate::protocol::frame::Reply;
 use crate::protocol::message::{Record, split_records, tags_code};
 use crate::store::{QueueLag, ReadLimits, ReadOutcome};
 
-/// The reply deadline. It is long because one message per queue is read for its timestamp.
-/// `mqadmin` times out after 20 s.
+/// The time limit of a request for consumption statistics. The limit is long because one message
+/// per queue is read for its timestamp. `mqadmin` times out after 20 s.
 const TIME_LIMIT: Duration = Duration::from_secs(15);
-/// Maximum number of queues in a reply. This many fit into one frame even with the longest names.
+/// Maximum number of queues in a reply with consumption statistics. This many fit into one frame
+/// even with the longest names.
 const QUEUES_MAX: usize = 25_000;
 /// Number of topics whose rates are requested from the other nodes concurrently. The limit leaves
 /// capacity on the peer connections for other requests.

@@ -23,7 +23,7 @@ use crate::protocol::names;
 use crate::protocol::pop::{RequestMode, SetRequestMode};
 use crate::store::{Command, SubscriptionGroupConfig};
 
-/// Maximum size of a group's settings as JSON. Every pull copies them.
+/// Maximum size in bytes of a consumer group's settings as JSON. Every pull copies them.
 const SETTINGS_BYTES_MAX: usize = 4 * 1024;
 const DEFAULT_RETRY_POLICY: &str = r#"{"type":"CUSTOMIZED"}"#;
 

@@ -84,7 +84,7 @@ pub fn per_second(count: u64, time: Duration) -> f64 {
     count as f64 / time.as_secs_f64().max(1.0)
 }
 
-/// Returns this node's rate in messages per second over the last minute.
+/// Returns this node's rate for the counter `of`, in messages per second over the last minute.
 pub fn own_rate(node: &Node, of: RateKey<'_>) -> f64 {
     let (count, time) = node.traffic.during(&node.store, MINUTE, of);
     per_second(count.messages, time)

@@ -22,7 +22,7 @@ use crate::store::{Command, TopicConfig};
 
 /// All permission bits: read 4, write 2, inherit 1.
 const PERM_BITS: u32 = 7;
-/// Maximum size of a topic's attributes. Every lookup of the topic copies them.
+/// Maximum size in bytes of a topic's attributes. Every lookup of the topic copies them.
 const ATTRIBUTES_BYTES_MAX: usize = 4 * 1024;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[

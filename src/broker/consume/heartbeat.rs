@@ -43,7 +43,7 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
 
 /// The interval between scans for expired clients. RocketMQ uses the same value.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// The delay of the second notification to a new C++ consumer. See [`notify_again`].
+/// The delay of the second rebalance notification to a new C++ consumer. See [`notify_again`].
 const NOTIFY_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Registers the client, notifies the consumer groups that changed, and creates missing groups.

@@ -70,7 +70,7 @@ fn unlock(node: &Node, UnlockRequest(batch): &UnlockRequest) -> Result<Prepared,
     Ok(command.into())
 }
 
-/// Bounds the client id, which every node stores in the lock of every queue.
+/// Checks the length of the client id, which every node stores in the lock of every queue.
 fn check_client_id(batch: &LockBatch) -> Result<(), Refusal> {
     check_name(&batch.client_id).map_err(|error| Cause::Malformed.refusal(error.to_string()))
 }

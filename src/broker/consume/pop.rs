@@ -63,7 +63,7 @@ struct Plan<'a> {
     request: &'a Request,
     source: &'a PopSource,
     queues: Range<i32>,
-    /// The end of the long poll.
+    /// The time at which the long poll ends.
     until: Instant,
 }
 

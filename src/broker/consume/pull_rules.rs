@@ -11,9 +11,10 @@ use crate::store::{ReadLimits, ReadOutcome, SubscriptionGroupConfig, TopicConfig
 
 /// The maximum number of messages in one pull response.
 const MESSAGES_MAX: i32 = 1024;
-/// The bounds of a pull's `maxMsgBytes`. The minimum is also the default. A single message may
-/// exceed the limit.
+/// The minimum and the default of a pull's response size limit (`maxMsgBytes`), in bytes. A single
+/// message may exceed the limit.
 const REPLY_BYTES_MIN: i64 = 256 * 1024;
+/// The maximum of a pull's response size limit (`maxMsgBytes`), in bytes.
 const REPLY_BYTES_MAX: i64 = 4 * 1024 * 1024;
 
 /// Converts the result of a read that started at offset `from` into a response.

@@ -12,9 +12,9 @@ const MESSAGE_TYPES: &[&str] = &[
     "LITE",
     "MIXED",
 ];
-/// Attributes that can be set only when the topic is created.
+/// Topic attributes that can be set only when the topic is created.
 const FIXED: [&str; 2] = ["queue.type", "cleanup.policy"];
-/// Maximum of `lite.topic.expiration`, which is 30 days.
+/// Maximum of the topic attribute `lite.topic.expiration`, in minutes (30 days).
 const LITE_MINUTES_MAX: i64 = 43_200;
 
 /// Parses a topic's stored attributes, which are comma-separated `+key=value` pairs.

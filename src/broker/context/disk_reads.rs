@@ -16,9 +16,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::api::Refusal;
 use crate::cluster::request::Request;
 
-/// The maximum number of concurrent disk reads in total, and for one requester. Requesters are
-/// served first come, first served.
+/// The maximum number of concurrent disk reads on this node. Requesters are served first come,
+/// first served.
 const RUNNING_MAX: usize = 8;
+/// The maximum number of concurrent disk reads for one requester.
 const RUNNING_PER_REQUESTER_MAX: usize = 2;
 /// The maximum number of reads that wait for a thread. Further reads are refused as busy.
 const WAITING_MAX: usize = 10_000;
@@ -27,7 +28,8 @@ const WAITING_MAX: usize = 10_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Requester {
     Client(u64),
-    /// A peer. All requests that the peer forwards use one share.
+    /// A peer. All requests that the peer forwards count as one requester for the limit on
+    /// concurrent disk reads.
     Node(NodeId),
 }
 

@@ -60,7 +60,7 @@ pub struct Node {
     pub(crate) retention_blocked: AtomicBool,
     /// The start time of this node, in ms since the Unix epoch.
     pub(crate) boot_ms: i64,
-    /// Becomes `true` when shutdown begins.
+    /// Becomes `true` when the node's shutdown begins.
     stops: watch::Sender<bool>,
     /// The round-robin counter for sends that let the broker choose the queue.
     round_robin: AtomicU32,

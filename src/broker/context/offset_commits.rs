@@ -37,7 +37,8 @@ impl OffsetKey {
 
 pub(crate) struct OffsetCommits {
     cluster: Cluster,
-    /// Offsets from pulls are proposed under this lock, which fixes their order in the log.
+    /// The consumer offset commits in flight. Offsets from pulls are proposed under this lock,
+    /// which fixes their order in the log.
     table: Mutex<Table>,
 }
 
@@ -47,7 +48,7 @@ struct Table(BTreeMap<OffsetKey, InFlight>);
 #[derive(Default)]
 struct InFlight {
     proposed: usize,
-    /// The newest offset from a pull that arrived while a commit was in flight.
+    /// The newest consumer offset from a pull that arrived while a commit was in flight.
     waiting: Option<i64>,
 }
 

@@ -28,7 +28,8 @@ pub(crate) struct Registered {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SubscriptionData {
     pub data: Subscription,
-    /// Compiled by the first pull that needs the filter, and shared by all later pulls.
+    /// The compiled filter. It is compiled by the first pull that needs the filter, and shared by
+    /// all later pulls.
     filter: OnceLock<Result<Filter, Refusal>>,
     /// Set when a pull has a newer subscription version. The next heartbeat response then requests
     /// the full subscriptions.

@@ -40,7 +40,7 @@ pub(crate) enum RateKey<'a> {
 #[derive(Default)]
 struct Served {
     count: Count,
-    /// The time and the next offset of the latest pull, by queue id.
+    /// The time and the next queue offset of the group's latest pull, by queue id.
     pulled: BTreeMap<i32, (Instant, i64)>,
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct DayStart {
 pub(crate) struct Traffic {
     missed: AtomicU64,
     longest_read_ms: AtomicU64,
-    /// The totals at the start of yesterday and of today.
+    /// The traffic totals at the start of yesterday and of today.
     day_starts: Mutex<[DayStart; 2]>,
     shards: Vec<Shard>,
     collected: Mutex<Collected>,
@@ -227,7 +227,7 @@ impl Traffic {
         (count, age)
     }
 
-    /// Takes a sample, and drops the counters of deleted groups and topics.
+    /// Samples the traffic counters, and drops the counters of deleted groups and topics.
     pub(crate) fn sample(&self, store: &Store, number: u64, day: i32) {
         let exists = |(group, topic): &Consumed| {
             store.group(group).is_some() && store.topic(topic).is_some()

@@ -168,7 +168,8 @@ fn config(server: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
     Ok(success().with_body(format!("listenPort={port}\norderMessageEnable=false\n")))
 }
 
-/// Only remote brokers are affected. The local group's route is removed with the topic itself.
+/// Removes a topic from the routes of remote brokers only. The local group's route is removed with
+/// the topic itself.
 fn delete_topic(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
     let topic = request.frame().header.ext.text("topic").unwrap_or_default();
     server.with_registry(|registry| registry.delete_topic(topic));

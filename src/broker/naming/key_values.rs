@@ -13,9 +13,10 @@ use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::store::Command;
 
-/// Maximum size of one entry: namespace, key and value together.
+/// Maximum size in bytes of one entry in the name server's key-value table: namespace, key and
+/// value together.
 const KEY_VALUE_BYTES_MAX: usize = 16 * 1024;
-/// Maximum size of all entries together.
+/// Maximum total size in bytes of all entries in the name server's key-value table.
 const KEY_VALUES_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Prepares the write that stores an entry (`PUT_KV_CONFIG`) or deletes it (`DELETE_KV_CONFIG`).
@@ -57,7 +58,7 @@ pub(super) fn set(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     .into())
 }
 
-/// Returns the value of one key.
+/// Returns the value of one key in the name server's key-value table.
 pub(super) fn get(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let ext = &request.frame().header.ext;
     let (namespace, key) = (ext.required("namespace")?, ext.required("key")?);
@@ -77,7 +78,7 @@ pub(super) fn get(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     ))
 }
 
-/// Returns all entries of a namespace.
+/// Returns all key-value entries of a namespace.
 pub(super) fn list(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let namespace = request.frame().header.ext.required("namespace")?;
     let table = node

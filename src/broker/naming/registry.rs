@@ -47,9 +47,9 @@ struct Member {
 #[derive(Default)]
 struct Broker {
     cluster: String,
-    /// Keyed by `brokerId`.
+    /// The members that registered under the broker name, keyed by `brokerId`.
     members: BTreeMap<u64, Member>,
-    /// Set by `mqadmin wipeWritePerm`.
+    /// Whether routes omit the broker's write permission. Set by `mqadmin wipeWritePerm`.
     read_only: bool,
 }
 

@@ -17,15 +17,15 @@ use crate::protocol::names;
 use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
 use crate::store::{Command, NodeInfo, TopicConfig};
 
-/// Interval between attempts while the announcement or a system topic is missing.
+/// Interval between attempts to write this node's addresses or a missing system topic to the log.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Interval between checks once nothing is missing.
+/// Interval between checks once this node's addresses and all system topics are in the log.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of queues of the topic that is named after the cluster, as in RocketMQ.
 const CLUSTER_TOPIC_QUEUES: u32 = 16;
 const BENCHMARK_QUEUES: u32 = 1024;
 
-/// Runs the task. Never returns.
+/// Keeps this node's addresses and the system topics in the replicated state. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut view = node.cluster.group.view();
     let own_info = node_info(&node.config);

@@ -19,10 +19,12 @@ use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
 use crate::store::{SubscriptionGroupConfig, TopicConfig};
 
-/// The property bytes that a half message must leave free for its transaction check counter.
+/// The number of property bytes that a half message must leave free for its transaction check
+/// counter.
 const CHECKS_BYTES: usize = 64;
-/// The maximum number of open transactions for one producer group, and in total.
+/// The maximum number of open transactions of one producer group.
 const OPEN_OF_GROUP_MAX: usize = 50_000;
+/// The maximum number of open transactions of all producer groups together.
 const OPEN_MAX: usize = 200_000;
 /// V3_4_9, the first client version whose `maxReconsumeTimes` is honoured.
 const VERSION_WITH_MAX_RECONSUME: i32 = 121;
@@ -193,7 +195,7 @@ pub(crate) enum Hold<'a> {
     Timer {
         due_ms: i64,
     },
-    /// The end of a transaction of this producer group.
+    /// The message is held until the given producer group ends its transaction.
     Half {
         group: &'a str,
     },

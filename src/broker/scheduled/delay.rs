@@ -33,7 +33,7 @@ fn is_to_be_read(next: Option<Next>, progress: i64, end: i64, now_ms: i64) -> bo
     progress < end && known.is_none_or(|next| next.due_ms <= now_ms)
 }
 
-/// Runs the task. Never returns.
+/// Delivers the due messages of all delay levels. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut view = node.cluster.group.view();
     loop {

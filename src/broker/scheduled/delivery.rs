@@ -23,7 +23,7 @@ use crate::store::{Command, PendingMessage, ReadLimits, StoreError, TopicConfig}
 
 /// Interval at which the leader checks for due messages. RocketMQ delivers 50 to 300 ms late.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Delay before a retry after an error.
+/// Delay before the delivery of due messages is retried after an error.
 pub const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Limits of one batch of deliveries, which are proposed without waiting for each other.
 ///

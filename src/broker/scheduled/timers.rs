@@ -30,10 +30,11 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     recalled,
 )];
 
-/// Upper bound on the difference between two leaders' estimates of the replicated clock.
+/// Upper bound in milliseconds on the difference between two leaders' estimates of the replicated
+/// clock.
 const CLOCK_SKEW_MAX_MS: i64 = 3_000;
 
-/// Runs the delivery task. Never returns.
+/// Delivers timer messages when they are due. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     loop {
         match deliver_due(&node).await {

@@ -34,10 +34,11 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
 )];
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Extra delay before a follower checks a transaction, which lets the leader check first.
+/// Extra delay in milliseconds before a follower checks a transaction, which lets the leader check
+/// first.
 const FOLLOWER_DELAY_MS: i64 = 1_000;
-/// Time without a reachable producer after which a transaction is discarded. It equals RocketMQ's
-/// default retention of 72 hours.
+/// Time in milliseconds without a reachable producer after which a transaction is discarded. It
+/// equals RocketMQ's default retention of 72 hours.
 const UNCHECKED_MAX_MS: i64 = 72 * 3_600_000;
 /// Time that producers get to reconnect after a change in the group, before transactions without a
 /// reachable producer are discarded.

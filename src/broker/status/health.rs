@@ -40,7 +40,7 @@ pub struct NodeReport {
     pub durable_position: u64,
     /// The position after the last log entry.
     pub end_position: u64,
-    /// Free bytes on the file system of the data directory.
+    /// The number of free bytes on the file system of the data directory.
     pub disk_free: u64,
     /// The size of the data directory's file system in bytes, if known.
     pub disk_bytes: Option<u64>,
@@ -48,7 +48,7 @@ pub struct NodeReport {
     pub disk_full: bool,
     /// The number of damaged log segments awaiting repair.
     pub damaged_segments: u64,
-    /// On a leader that currently rejects sends, the reason.
+    /// On a leader that currently rejects sends, the reason for rejecting them.
     pub refuses: Option<String>,
     /// On a leader, the time until its lease expires, in ms.
     pub lease_left_ms: Option<u64>,
@@ -60,7 +60,8 @@ pub struct NodeReport {
     pub messages_out: u64,
     /// The failed sends since the node started, by reason.
     pub refused: Vec<RefusalCount>,
-    /// The time since the node started during which the group accepted no messages.
+    /// The total time in seconds, since the node started, during which the group accepted no
+    /// messages.
     pub seconds_without_writes: f64,
     /// Whether the node is configured as a master or a slave, without automatic failover.
     pub master_slave: bool,
@@ -99,9 +100,10 @@ pub struct Replica {
     pub name: String,
     /// Whether the member is in the in-sync set.
     pub in_sync: bool,
-    /// Bytes of the log that the member has not stored yet, if known.
+    /// The number of bytes of the log that the member has not stored yet, if known.
     pub lag_bytes: Option<u64>,
-    /// A lower bound on the age of the oldest entry that the member has not stored yet, if known.
+    /// A lower bound on the age in seconds of the oldest entry that the member has not stored yet,
+    /// if known.
     pub lag_seconds: Option<f64>,
     /// The time since the member last responded to the leader, in ms, if it has responded.
     pub last_answer_ms: Option<u64>,
@@ -154,7 +156,7 @@ pub enum State {
 /// The health verdict for a group, with an explanation for operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// The overall health.
+    /// The overall health of the group.
     pub state: State,
     /// One sentence that names the leader or the reason for rejecting writes, and any problems.
     pub summary: String,

@@ -62,7 +62,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Returns RocketMQ's keys with this node's values.
+/// Returns the keys of RocketMQ's runtime info with this node's values.
 pub(crate) async fn of(node: &Node, status: &Status) -> Values {
     let mut all = values(&[
         ("brokerVersion", &VERSION),

@@ -46,7 +46,7 @@ pub(in crate::cli) struct ReadArgs {
 /// The read position in one queue.
 struct Cursor {
     pull: Pull,
-    /// Messages that have been pulled but not printed.
+    /// Messages that have been pulled but not printed yet.
     records: VecDeque<StoredMessage>,
     /// The queue's end offset when it was last fetched.
     end: i64,

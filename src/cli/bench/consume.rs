@@ -38,8 +38,9 @@ struct Queue {
 struct Tally {
     messages: u64,
     body_bytes: u64,
-    /// Descriptions of the first eight gaps in queue offsets. `gap_count` counts all gaps.
+    /// Descriptions of the first eight gaps in queue offsets.
     gaps: Vec<String>,
+    /// The number of all gaps in queue offsets.
     gap_count: u64,
     latency_us: Histogram<u64>,
     codes: BTreeMap<i32, u64>,

@@ -18,8 +18,8 @@ use crate::cli::{CliError, CliResult};
 
 const APPEND_BYTES: usize = 1024;
 const BLOCK_BYTES: usize = 1024 * 1024;
-/// The size of the test file, which is preallocated like a log segment. Writes wrap around at its
-/// end.
+/// The size in bytes of the test file, which is preallocated like a log segment. Writes wrap around
+/// at its end.
 const FILE_BYTES: u64 = 256 * 1024 * 1024;
 
 #[derive(Debug, PartialEq, Serialize)]

@@ -9,7 +9,7 @@ use quorumlog::protocol::message::{property, push_property};
 
 /// The smallest request id. All ids have ten digits, so patching never changes a frame's length.
 pub(super) const OPAQUE_BASE: i32 = 1_000_000_000;
-/// The number of request ids, starting at [`OPAQUE_BASE`].
+/// The number of distinct request ids, starting at [`OPAQUE_BASE`].
 pub(super) const OPAQUE_RANGE: i32 = 1_000_000_000;
 /// The placeholder for a unique key of 32 hexadecimal digits.
 const KEY_PLACEHOLDER: &str = "~key~~key~~key~~key~~key~~key~~k";

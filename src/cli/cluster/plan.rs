@@ -9,7 +9,7 @@ use crate::cli::CliError;
 
 /// The default client port of the first node, as in RocketMQ's DLedger quick start.
 pub(super) const BASE_PORT: u16 = 30911;
-/// The distance between the client ports of consecutive nodes.
+/// The difference between the client ports of consecutive nodes.
 const STEP: u32 = 10;
 /// The distance from the base port to the first peer port (by default 40911, 40912, 40913).
 const PEER_DISTANCE: u32 = 10_000;

@@ -36,9 +36,11 @@ pub(in crate::cli) struct DoctorArgs {
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 const SYNC_FOR: Duration = Duration::from_secs(1);
-/// The recommended limit of open files: enough for 10,000 clients and the node's own files.
+/// The recommended limit on the number of open files: enough for 10,000 clients and the node's own
+/// files.
 const OPEN_FILES_WANTED: u64 = 16_384;
-/// The clock skew that triggers a warning. It exceeds the time needed to collect the node reports.
+/// The clock skew between nodes, in milliseconds, that triggers a warning. It exceeds the time
+/// needed to collect the node reports.
 const CLOCKS_APART_MS: u64 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,7 +9,7 @@ const KEYS: ReplicaConfig = ReplicaConfig {
     all: false,
 };
 
-/// `inSyncReplicas` and `minInSyncReplicas`.
+/// Returns a configuration with the given `inSyncReplicas` and `minInSyncReplicas`.
 fn keys(in_sync: usize, min_in_sync: usize) -> ReplicaConfig {
     ReplicaConfig {
         in_sync,

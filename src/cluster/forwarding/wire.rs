@@ -12,9 +12,10 @@ use crate::cluster::clock::PeerTime;
 use crate::store::{Command, SendId};
 
 const VERSION: u8 = 7;
-/// The length of the version byte and of the header's length (`u64`).
+/// The length in bytes of a peer message's prefix: the version byte and the header's length
+/// (`u64`).
 const PREFIX_BYTES: usize = 9;
-/// The initial buffer space for a header. The header of a typical send fits.
+/// The initial buffer space for a header, in bytes. The header of a typical send fits.
 const HEADER_BYTES_TYPICAL: usize = 512;
 
 /// A request from one node to another. The sender encodes references, and the receiver decodes

@@ -21,17 +21,18 @@ use crate::store::{CommandOutcome, WriteOutcome};
 /// The label for topics and groups beyond the series limit. It is not a valid topic or group name.
 pub(crate) const OTHER: &str = "(other)";
 
-/// The histogram buckets of RocketMQ's metrics.
+/// The histogram buckets for request latency in ms, as in RocketMQ's metrics.
 const CALL_MS: &[f64] = &[1., 3., 5., 7., 10., 100., 1000., 2000., 3000.];
 const CREATE_MS: &[f64] = &[10., 100., 1000., 3000., 5000.];
 const TIMER_SECONDS: &[f64] = &[60., 600., 3600., 43_200., 86_400., 259_200.];
 const TRANSACTION_SECONDS: &[f64] = &[5., 60., 600., 3600., 43_200., 86_400.];
-/// The buckets for fsync and commit latency.
+/// The histogram buckets for fsync and commit latency, in seconds.
 const DISK_SECONDS: &[f64] = &[
     0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1., 2.5,
 ];
 
-/// The capacity for request labels. It exceeds the combinations that the endpoints can produce.
+/// The maximum number of label combinations for request metrics. The number exceeds the
+/// combinations that the endpoints can produce.
 const CALLS_MAX: usize = 2048;
 /// The maximum number of slots that linear probing tries for one key.
 const PROBES: usize = 32;

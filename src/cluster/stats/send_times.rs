@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// The highest bucket, in ms. Longer latencies are counted in it.
+/// The highest bucket of the send latency histogram, in ms. Longer latencies are counted in it.
 const MS_MAX: usize = 10_000;
 
 pub(crate) struct SendTimes {
@@ -47,7 +47,7 @@ impl SendTimes {
         self.last_minute.lock().clone()
     }
 
-    /// Returns the highest latency since the process started.
+    /// Returns the highest send latency, in ms, since the process started.
     pub fn longest_ms(&self) -> u64 {
         self.longest_ms.load(Ordering::Relaxed)
     }

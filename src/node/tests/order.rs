@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Repetitions of each race. An ordering bug fails about half of the rounds.
+/// Number of repetitions of each race. An ordering bug fails about half of the rounds.
 const ROUNDS: i64 = 200;
 
 fn commit(opaque: i32, offset: i64, out: &mut BytesMut) {

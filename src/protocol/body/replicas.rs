@@ -56,7 +56,7 @@ pub struct SyncState {
     pub master_broker_id: u64,
     /// Number that increases with each change of master.
     pub master_epoch: u64,
-    /// The other replicas.
+    /// The replicas that are not in the in-sync set.
     pub not_in_sync_replicas: Vec<Replica>,
     /// RocketMQ's version of the in-sync set.
     pub sync_state_set_epoch: u64,
@@ -108,10 +108,10 @@ pub struct EpochCache {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Epoch {
-    /// End position of the range.
+    /// End position in the log of the epoch's entries.
     pub end_offset: i64,
-    /// The leader's term.
+    /// The epoch number, which is the Raft term of its leader.
     pub epoch: u64,
-    /// Start position of the range.
+    /// Start position in the log of the epoch's entries.
     pub start_offset: u64,
 }

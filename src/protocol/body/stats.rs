@@ -12,11 +12,12 @@ use super::offsets::table;
 pub struct QueueEnds {
     /// Store time of the last message, in Unix milliseconds.
     pub last_update_timestamp: i64,
-    /// Offset that the next message will get.
+    /// Offset that the queue's next message will get.
     pub max_offset: i64,
-    /// First retained offset.
+    /// Offset of the queue's first retained message.
     pub min_offset: i64,
-    /// Number of messages, if offsets were skipped between the bounds. RocketMQ has no such member.
+    /// Number of messages in the queue, present if offsets were skipped between its minimum and
+    /// maximum offsets. RocketMQ has no such field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub messages: Option<i64>,
 }
@@ -29,14 +30,14 @@ pub struct Progress {
     pub broker_offset: i64,
     /// Next offset that the group will consume.
     pub consumer_offset: i64,
-    /// Store time of the last consumed message, or 0 if there is none.
+    /// Store time of the last consumed message in Unix milliseconds, or 0 if there is none.
     pub last_timestamp: i64,
     /// First offset that has not been delivered to a consumer.
     pub pull_offset: i64,
 }
 
 impl Progress {
-    /// Returns the distance between the consumer offset and the end of the queue.
+    /// Returns the number of offsets between the consumer offset and the end of the queue.
     pub fn lag(&self) -> i64 {
         self.broker_offset - self.consumer_offset
     }
@@ -45,7 +46,7 @@ impl Progress {
 /// Response body of `GET_CONSUME_STATS`.
 #[derive(Clone, Debug)]
 pub struct ConsumeStats {
-    /// Messages consumed per second.
+    /// Number of messages that the group consumes per second.
     pub per_second: f64,
     /// The group's progress in each queue.
     pub queues: Vec<(MessageQueue, Progress)>,
@@ -77,11 +78,11 @@ pub struct Rates {
 /// The increase of one counter during a period.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Rate {
-    /// Average increase per request.
+    /// Average increase of the measured counter per request.
     pub avgpt: f64,
-    /// Total increase.
+    /// Total increase of the measured counter in the period.
     pub sum: u64,
-    /// Increase per second.
+    /// Increase of the measured counter per second.
     pub tps: f64,
 }
 

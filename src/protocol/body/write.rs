@@ -73,7 +73,7 @@ pub struct TopicSettings {
     /// Whether the topic is marked as ordered.
     #[serde(default)]
     pub order: bool,
-    /// Permission bits.
+    /// Permission bits of the topic: 4 is read, 2 is write, 1 is inherit.
     pub perm: u32,
     /// Number of queues offered to consumers.
     pub read_queue_nums: u32,

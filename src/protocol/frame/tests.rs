@@ -100,7 +100,8 @@ fn a_header_above_its_24_bits_is_replaced_by_an_error() {
     assert!(frame.header.remark.unwrap().as_str().contains("too long"));
 }
 
-/// Errors that are detected from the first bytes of a frame, regardless of the rest.
+/// Decodes the first bytes of a frame. Returns whether they are a complete frame, or the error that
+/// they already reveal.
 fn verdict(start: &[u8]) -> Result<bool, FrameError> {
     Frame::decode(&mut BytesMut::from(start)).map(|frame| frame.is_some())
 }

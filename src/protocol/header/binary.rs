@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::ext::Span;
 use super::{Ext, Header, Text};
 
-/// Maximum number of ext fields, the same as in a JSON header.
+/// Maximum number of ext fields in a binary header, the same as in a JSON header.
 const FIELDS_MAX: usize = 1024;
 
 /// Decodes a ROCKETMQ header. `code` has 16 bits in this format, so the POP codes arrive truncated.

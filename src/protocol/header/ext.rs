@@ -12,9 +12,9 @@ use smallvec::SmallVec;
 /// a typical header needs at most one allocation.
 #[derive(Clone, Default)]
 pub struct Ext {
-    /// The buffer that [`Span::Source`] refers to.
+    /// The receive buffer, which holds the fields that needed no copy.
     source: Bytes,
-    /// The buffer that [`Span::Owned`] refers to.
+    /// The buffer that holds the fields which had to be copied.
     owned: String,
     fields: SmallVec<[Field; 16]>,
 }
@@ -52,9 +52,9 @@ pub enum FieldError {
     Unreadable {
         /// Field name.
         field: &'static str,
-        /// The expected type.
+        /// The type that the field's value should have.
         wanted: &'static str,
-        /// The start of the value.
+        /// The start of the malformed value.
         found: String,
     },
 }

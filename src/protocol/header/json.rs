@@ -8,7 +8,7 @@ use super::ext::{Span, plain_number};
 use super::scan::{ScanError, Scanner, Token, Value, unescape};
 use super::{Ext, Header, LANGUAGE_OTHER, Text, language_number};
 
-/// Maximum number of ext fields. A typical request has about 20.
+/// Maximum number of ext fields in a JSON header. A typical request has about 20.
 const FIELDS_MAX: usize = 1024;
 
 /// Decodes a JSON header. Invalid UTF-8 is replaced, as in RocketMQ.

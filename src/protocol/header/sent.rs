@@ -5,7 +5,7 @@ use std::fmt::{self, Display, Write};
 use bytes::BufMut;
 use serde::{Deserialize, Serialize};
 
-/// Initial capacity, which fits the fields of a send response.
+/// Initial buffer capacity in bytes, which fits the fields of a send response.
 const FIELDS_BYTES: usize = 256;
 
 /// Ext fields as JSON: `"name":"value"`, separated by commas. Every value is a JSON string.

@@ -14,7 +14,8 @@ pub struct BatchItem<'a> {
     pub properties: &'a [u8],
 }
 
-/// Length of the fields before an item's body: total size, magic, body CRC, flag and body length.
+/// Length in bytes of the fields before the body of a batch item: total size, magic, body CRC, flag
+/// and body length.
 const ITEM_HEAD_BYTES: usize = 20;
 
 /// Splits the body of a batch send into its messages.

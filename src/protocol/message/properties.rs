@@ -15,13 +15,13 @@ pub struct Properties<'a>(pub &'a [u8]);
 /// The properties that the send path needs, as extracted by [`Properties::hot`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HotProperties<'a> {
-    /// Value of `TAGS`.
+    /// Value of the message's `TAGS` property.
     pub tags: Option<&'a str>,
-    /// Value of `UNIQ_KEY`.
+    /// Value of the message's `UNIQ_KEY` property.
     pub unique_key: Option<&'a str>,
-    /// Value of `KEYS`.
+    /// Value of the message's `KEYS` property.
     pub keys: Option<&'a str>,
-    /// Value of `DELAY`.
+    /// Value of the message's `DELAY` property.
     pub delay: Option<&'a str>,
 }
 

@@ -14,7 +14,7 @@ use crate::protocol::names::is_pending_topic;
 const MAGIC_V1: u32 = 0xDAA3_20A7;
 /// Magic of a record with a two-byte topic length.
 const MAGIC_V2: u32 = 0xDAA3_20AB;
-/// Maximum topic length in a v1 record, whose length byte is signed.
+/// Maximum topic length in bytes of a v1 record, whose length byte is signed.
 const TOPIC_BYTES_MAX_V1: usize = 127;
 
 // Byte offsets of the fixed fields in a record with IPv4 hosts.
@@ -33,7 +33,8 @@ const AT_RECONSUME_TIMES: usize = 72;
 const AT_PREPARED_OFFSET: usize = 76;
 const AT_BODY_LEN: usize = 84;
 const AT_BODY: usize = 88;
-/// Length of the fixed fields, a one-byte topic length and the properties length.
+/// Minimum length of a record in bytes: the fixed fields, a one-byte topic length and the
+/// properties length.
 const RECORD_BYTES_MIN: usize = AT_BODY + 1 + 2;
 
 /// The fields of a record that is to be encoded.
@@ -57,7 +58,8 @@ pub struct NewRecord<'a> {
     pub store_host: SocketAddrV4,
     /// Number of earlier attempts to consume the message.
     pub reconsume_times: i32,
-    /// See [`Record::prepared_transaction_offset`].
+    /// The log position of the half message, if this is a committed transactional message. In a
+    /// pending message that retention has moved, the original queue offset plus 1.
     pub prepared_transaction_offset: i64,
     /// The message body.
     pub body: &'a [u8],
@@ -315,7 +317,7 @@ impl<'a> Record<'a> {
         self.topic
     }
 
-    /// Returns the properties.
+    /// Returns the message's properties.
     pub fn properties(&self) -> Properties<'a> {
         Properties(self.properties)
     }

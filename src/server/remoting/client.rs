@@ -28,8 +28,8 @@ pub(crate) const QUEUED_BYTES_PAUSE: usize = 1024 * 1024;
 pub(crate) const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Reading pauses while this many requests are waiting for their replies.
 pub(crate) const IN_FLIGHT_MAX: usize = 4096;
-/// Bodies up to this size are copied into the send buffer. Larger bodies are written without a
-/// copy.
+/// Bodies of up to this many bytes are copied into the send buffer. Larger bodies are written
+/// without a copy.
 const COPIED_BODY_BYTES_MAX: usize = 8 * 1024;
 /// The send buffer preallocates `REPLY_BYTES` for each request in flight, up to this many requests.
 const PREALLOCATED_REPLIES_MAX: usize = 16;
@@ -39,7 +39,7 @@ const _: () = assert!(QUEUED_BYTES_PAUSE < QUEUED_BYTES_MAX);
 
 /// One client connection, shared by all tasks that send on it.
 pub(crate) struct Client {
-    /// An identifier that is unique within this process.
+    /// An identifier of the connection that is unique within this process.
     pub id: u64,
     pub peer: SocketAddr,
     pub principal: Principal,
@@ -340,7 +340,7 @@ impl ClientChannel for Client {
 /// A request in flight on a connection. It counts against [`IN_FLIGHT_MAX`] until it is answered or
 /// dropped. One-way requests count too, so they cannot bypass flow control.
 pub(crate) struct ReplySlot {
-    /// `None` once the reply is queued.
+    /// The connection that awaits the reply, or `None` once the reply is queued.
     client: Option<Arc<Client>>,
     one_way: bool,
 }

@@ -102,7 +102,7 @@ pub fn dispatch<N: Send + Sync>(
 
 struct FrameResponder<F> {
     encoder: Encoder,
-    /// `None` if metrics are disabled.
+    /// The data for measuring the request's latency, or `None` if metrics are disabled.
     timing: Option<Timing>,
     respond: F,
 }

@@ -106,7 +106,8 @@ impl Encoder {
         }
     }
 
-    /// The codes and prefixes are the contract of docs/durability.md#send-results.
+    /// Encodes a refusal as a reply. The codes and remark prefixes are the contract of
+    /// docs/durability.md#send-results.
     fn refusal(self, refusal: Refusal) -> Reply {
         let (code, prefix) = match refusal {
             Refusal::Invalid { cause, message } => return self.invalid(cause, message),

@@ -23,12 +23,14 @@ use crate::config::Access;
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
 use crate::server::log_rate_limit::LogRateLimit;
 
-/// The bounds of the read size. The size doubles after a full read and halves after a short read.
+/// The bounds, in bytes, of the size of one socket read. The size doubles after a full read and
+/// halves after a short read.
 const READ_BYTES_MIN: usize = 8 * 1024;
 const READ_BYTES_MAX: usize = 256 * 1024;
-/// During shutdown, a busy connection is served for `SHUTDOWN_SERVE_TIME`, and its remaining replies get
-/// `SHUTDOWN_FLUSH_TIME` to be written. An idle connection is closed immediately.
+/// The time for which a busy connection is still served during shutdown. An idle connection is
+/// closed immediately.
 const SHUTDOWN_SERVE_TIME: Duration = Duration::from_millis(200);
+/// The time that a connection's remaining replies get to be written during shutdown.
 const SHUTDOWN_FLUSH_TIME: Duration = Duration::from_secs(1);
 /// The longest time that the reader task dispatches requests without yielding to other tasks.
 const TIME_SLICE: Duration = Duration::from_millis(1);

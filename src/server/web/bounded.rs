@@ -20,7 +20,7 @@ pub(super) struct Bounded<K, const N: usize> {
 
 struct Known<const N: usize> {
     counts: [u64; N],
-    /// The increments since the previous scrape.
+    /// The increments of the key's counters since the previous scrape.
     added: [u64; N],
     last_increment: Instant,
     is_named: bool,

@@ -54,7 +54,7 @@ pub struct Site {
     node: OnceLock<Arc<Node>>,
     history: Arc<History>,
     scraper: Arc<Mutex<Scraper>>,
-    /// Lets only one table query or message search run at a time.
+    /// A lock that lets only one table query or message search run at a time.
     reader: Arc<Mutex<()>>,
 }
 

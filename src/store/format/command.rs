@@ -153,7 +153,7 @@ pub enum Command {
         topic: String,
         /// Queue id.
         queue: i32,
-        /// Next queue offset to consume.
+        /// The queue offset of the next message that the group will consume.
         offset: i64,
     },
     /// Locks each listed queue whose lock is free, expired or already held by `client`.
@@ -215,7 +215,7 @@ pub enum Command {
         group: String,
         /// Topic name.
         topic: String,
-        /// Queue id and initial offset.
+        /// The queue id and the initial consumer offset of each queue.
         offsets: Vec<(i32, i64)>,
     },
     /// Makes the selected messages invisible to the group, as far as they are still available.
@@ -224,9 +224,9 @@ pub enum Command {
     Acknowledge(Vec<Receipt>),
     /// Changes the time at which popped messages become visible again.
     ChangeInvisibleTime {
-        /// The messages to change.
+        /// The receipt of the popped messages whose invisible time changes.
         receipt: Receipt,
-        /// Log time until which the messages stay invisible.
+        /// Log time, in Unix milliseconds, until which the messages stay invisible.
         until_ms: i64,
         /// If set, the next delivery does not count as a retry.
         suspend: bool,
@@ -237,7 +237,7 @@ pub enum Command {
         group: String,
         /// Topic name.
         topic: String,
-        /// The new mode.
+        /// The new consumption mode: pull or POP.
         mode: RequestMode,
     },
     /// Resets a group's offsets in a topic.
@@ -246,7 +246,7 @@ pub enum Command {
         group: String,
         /// Topic name.
         topic: String,
-        /// Queue id and new offset.
+        /// The queue id and the new consumer offset of each queue.
         offsets: Vec<(i32, i64)>,
         /// If set, pull responses redirect the consumer, and its commits are ignored until it has
         /// reached the new offset.
@@ -256,9 +256,10 @@ pub enum Command {
     FollowReset {
         /// Consumer group.
         group: String,
-        /// The queue that was reset.
+        /// The queue in which the group's consumer offset was reset.
         queue: QueueId,
-        /// Target of the reset. The command has no effect if another reset has replaced that reset.
+        /// The queue offset to which the consumer offset was reset. The command has no effect if a
+        /// later reset has chosen another offset.
         offset: i64,
         /// `false` if the consumer has only been notified of the reset, `true` if it has reached
         /// the new offset.
@@ -266,7 +267,7 @@ pub enum Command {
     },
     /// Deletes all messages before a log position.
     Trim {
-        /// The end of the last segment to delete.
+        /// The log position of the end of the last segment to delete.
         position: u64,
         /// The new first offset of each queue, sorted by queue.
         mins: Vec<(QueueKey, i64)>,
@@ -313,6 +314,6 @@ pub enum CommandOutcome {
     Popped(Vec<Option<i32>>),
 }
 
-/// Time after which a queue lock expires without renewal. Clients renew a lock every 20 s, and rely
-/// on it for 30 s.
+/// Time in milliseconds after which a queue lock expires without renewal. Clients renew a lock
+/// every 20 s, and rely on it for 30 s.
 pub const LOCK_EXPIRY_MS: i64 = 35_000;

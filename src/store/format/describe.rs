@@ -15,7 +15,7 @@ pub enum Described<'a> {
     Delivery {
         /// The pending message that the delivery ends.
         pending: PendingMessage,
-        /// The copy that is stored in its place.
+        /// The copy that is stored in place of the pending message.
         record: Record<'a>,
     },
     /// A metadata change.

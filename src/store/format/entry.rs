@@ -15,11 +15,12 @@ use crate::protocol::message::NewRecord;
 
 /// Version of the payload layout.
 pub(crate) const PAYLOAD_VERSION: u8 = 3;
-/// Length of the header: version (u8), number of operations (u32) and timestamp (i64).
+/// Length in bytes of an entry payload's header: version (u8), number of operations (u32) and
+/// timestamp (i64).
 pub(crate) const PAYLOAD_HEADER_BYTES: usize = 13;
 /// Byte range of the number of operations in the header.
 const UNITS_AT: std::ops::Range<usize> = 1..5;
-/// Length of an operation's header: kind (u8) and content length (u32).
+/// Length in bytes of an operation's header: kind (u8) and content length (u32).
 pub(crate) const UNIT_HEADER_BYTES: usize = 5;
 pub(crate) const KIND_SEND: u8 = 1;
 pub(crate) const KIND_DELIVERY: u8 = 2;
@@ -31,9 +32,10 @@ pub(crate) const SEND_DEDUPLICATE: u8 = 1;
 pub(crate) const SEND_NUMBERED: u8 = 2;
 const SEND_ID_BYTES: usize = 32;
 
-/// Minimum size of a buffer allocation. Consecutive small entries share one allocation.
+/// Minimum size in bytes of a buffer allocation. Consecutive small entries share one allocation.
 const ALLOCATION_BYTES: usize = 64 * 1024;
-/// Maximum size of a speculative allocation, which is 1.25 times the size of the previous entry.
+/// Maximum size in bytes of a speculative allocation, which is 1.25 times the size of the previous
+/// entry.
 const ALLOCATION_BYTES_MAX: usize = 512 * 1024;
 
 /// Builds the payload of one log entry from a sequence of operations.
@@ -41,7 +43,7 @@ pub struct EntryBuilder {
     buffer: BytesMut,
     units: usize,
     time_ms: i64,
-    /// Length of the previous payload.
+    /// Length of the previous entry's payload, in bytes.
     last_bytes: usize,
 }
 
@@ -77,7 +79,7 @@ pub enum WriteOutcome {
     Command(CommandOutcome),
 }
 
-/// Length of the CRC32C that precedes each record in a payload.
+/// Length in bytes of the CRC32C that precedes each record in a payload.
 pub const RECORD_PREFIX_BYTES: usize = 4;
 
 impl EntryBuilder {
@@ -261,7 +263,7 @@ const OUTCOME_NOT_NEXT: u8 = 5;
 const OUTCOME_COMMAND: u8 = 6;
 const OUTCOME_TOO_LATE: u8 = 7;
 const OUTCOME_SETTLED: u8 = 8;
-/// Length of an encoded [`WriteOutcome::Stored`], the largest fixed-size outcome.
+/// Length in bytes of an encoded [`WriteOutcome::Stored`], the largest fixed-size outcome.
 const OUTCOME_STORED_BYTES: usize = 21;
 
 /// Encodes the outcomes of one entry: a version byte, then a tag and optional content for each.

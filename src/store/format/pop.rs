@@ -9,9 +9,9 @@ pub struct Pop {
     pub group: String,
     /// Topic name.
     pub topic: String,
-    /// Log time of the pop. Receipts contain this value.
+    /// Log time of the pop, in Unix milliseconds. Receipts contain this value.
     pub pop_ms: i64,
-    /// Time for which the popped messages stay invisible.
+    /// Time in milliseconds for which the popped messages stay invisible.
     pub invisible_ms: i64,
     /// If set, a queue delivers nothing while one of its messages is invisible.
     pub orderly: bool,
@@ -24,7 +24,7 @@ pub struct Pop {
 pub struct PopSelection {
     /// Queue id.
     pub queue: i32,
-    /// Queue offsets of the messages.
+    /// Queue offsets of the messages that the pop selected.
     pub offsets: Vec<i64>,
     /// For messages that were never popped, the first examined offset and the offset to continue
     /// from. `None` for a redelivery.
@@ -40,8 +40,9 @@ pub struct Receipt {
     pub topic: String,
     /// Queue id.
     pub queue: i32,
-    /// Queue offsets of the messages.
+    /// Queue offsets of the popped messages.
     pub offsets: Vec<i64>,
-    /// Log time at which the messages were popped, or their invisible time was last changed.
+    /// Log time, in Unix milliseconds, at which the messages were popped, or their invisible time
+    /// was last changed.
     pub pop_ms: i64,
 }

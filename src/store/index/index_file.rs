@@ -23,7 +23,7 @@ const MAGIC: [u8; 8] = *b"QLINDEX\n";
 const VERSION: u32 = 4;
 const HEADER_BYTES: usize = 72;
 const CRC_BYTES: usize = 4;
-/// Number of values per block.
+/// Number of values per block of an index file.
 const BLOCK: usize = 256;
 
 /// The data from which the index of a newly sealed segment is encoded.
@@ -45,7 +45,7 @@ pub(crate) struct Row {
     /// Queue offset of the queue's first entry in the segment.
     pub first: i64,
     count: u32,
-    /// Index of that entry in the entry table, which holds the entries of all queues.
+    /// Index of the queue's first entry in the entry table, which holds the entries of all queues.
     place: u32,
 }
 

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use super::queue_item::{IndexRange, QueueKey};
 
-/// Maximum number of cached ranges. A range has at most 4 KiB.
+/// Maximum number of cached ranges of queue index entries. A range has at most 4 KiB.
 const RANGES_MAX: usize = 1024;
 
 /// The queue and the first offset of a range.

@@ -99,13 +99,13 @@ pub(crate) struct Worker {
     route_cache: Option<RouteCache>,
     /// Segments whose files are not written yet, oldest first.
     queued: VecDeque<(Arc<Sealed>, Option<Bytes>)>,
-    /// The position up to which a log purge was requested. `removed` is the position up to which
-    /// index and checkpoint files were deleted, and `checked` is the position that the scrub has
-    /// reached.
+    /// The log position up to which a log purge was requested.
     purged: Position,
+    /// The log position up to which index and checkpoint files were deleted.
     removed: Position,
+    /// The log position that the scrub has reached.
     checked: Position,
-    /// Whether the last attempt failed. Consecutive failures are logged once.
+    /// Whether the last attempt to write the files failed. Consecutive failures are logged once.
     failing: bool,
 }
 

@@ -13,15 +13,16 @@ use crate::store::state::State;
 use crate::store::state::changes::{Changes, Rows};
 
 const CACHE_BYTES: u64 = 8 * 1024 * 1024;
-/// Number of attempts to acquire sled's file lock, and the pause between attempts.
+/// Number of attempts to acquire sled's file lock.
 const LOCK_TRIES: usize = 50;
+/// Pause between two attempts to acquire sled's file lock.
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// Rows to write to one table. A `None` value removes the row. If `all` is set, rows that are not
 /// listed are removed too.
 struct TableRows {
     all: bool,
-    /// Sorted by key.
+    /// The keys and values of the table's rows, sorted by key.
     rows: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 

@@ -20,14 +20,14 @@ pub(crate) struct Shared {
     pub files: Arc<dyn Files>,
     /// The checkpoint directory. Index files are next to the log's segments.
     pub checkpoints: PathBuf,
-    /// Held while an index or a checkpoint is written.
+    /// A lock that is held while an index or a checkpoint is written.
     pub writing: Mutex<()>,
     pub runs: RangeCache,
     pub arrivals: OnceLock<Arc<dyn MessageArrivingListener>>,
     pub cached_routes: CachedRoutes,
     /// Returns whether messages applied now count in this node's statistics.
     pub counts: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
-    /// Copy of the log time that can be read without the state lock.
+    /// Copy of the log time, in Unix milliseconds, that can be read without the state lock.
     pub now_ms: AtomicI64,
     /// Cached position of the oldest message, or 0 before the first search.
     pub oldest: AtomicU64,

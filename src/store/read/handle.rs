@@ -25,9 +25,9 @@ pub enum Wait {
 /// Size limits of one read. The first matching message is returned even if it exceeds them.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadLimits {
-    /// Maximum number of messages.
+    /// Maximum number of messages that one read returns.
     pub messages_max: usize,
-    /// Maximum total length of the records.
+    /// Maximum total length in bytes of the records that one read returns.
     pub bytes_max: usize,
 }
 
@@ -38,11 +38,11 @@ pub enum ReadOutcome {
     Found {
         /// The concatenated records, with queue offset, position and store host filled in.
         records: Bytes,
-        /// Number of records.
+        /// Number of records returned.
         count: usize,
         /// Queue offset at which the next read continues.
         next: i64,
-        /// First offset of the queue.
+        /// Offset of the queue's first retained message.
         min: i64,
         /// Offset that the queue's next message will get.
         max: i64,
@@ -51,14 +51,14 @@ pub enum ReadOutcome {
     NoneMatched {
         /// Queue offset at which the next read continues.
         next: i64,
-        /// First offset of the queue.
+        /// Offset of the queue's first retained message.
         min: i64,
         /// Offset that the queue's next message will get.
         max: i64,
     },
     /// The requested offset is the end of the queue.
     AtEnd {
-        /// First offset of the queue.
+        /// Offset of the queue's first retained message.
         min: i64,
         /// Offset that the queue's next message will get.
         max: i64,
@@ -67,7 +67,7 @@ pub enum ReadOutcome {
     Empty,
     /// The requested offset is before the start or beyond the end of the queue.
     OutOfRange {
-        /// First offset of the queue.
+        /// Offset of the queue's first retained message.
         min: i64,
         /// Offset that the queue's next message will get.
         max: i64,

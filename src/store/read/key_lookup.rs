@@ -30,7 +30,7 @@ pub struct KeyQuery {
     pub key: String,
     /// Range of store times, in Unix milliseconds.
     pub stored_ms: RangeInclusive<i64>,
-    /// Size limits of the result.
+    /// Limits on the number and total size of the messages returned.
     pub limits: ReadLimits,
 }
 
@@ -49,7 +49,7 @@ impl KeyQuery {
 }
 
 impl Shared {
-    /// See [`crate::store::Store::messages_by_key`].
+    /// Returns the newest records that match a key query, in log order. May block on disk I/O.
     pub(crate) fn messages_by_key(
         &self,
         query: &KeyQuery,

@@ -125,7 +125,8 @@ impl Shared {
             .map_or(0..0, |row| row.first.max(min)..row.end()))
     }
 
-    /// See [`crate::store::Store::bytes_behind`].
+    /// Returns the number of log bytes between the message at `offset` and the end of the applied
+    /// log. The result is an estimate if the message's index entry is not in memory.
     pub(crate) fn bytes_behind(&self, topic: &str, queue: i32, offset: i64) -> Option<u64> {
         let state = self.read();
         let (key, queue) = state.keyed_queue(topic, queue)?;

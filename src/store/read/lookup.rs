@@ -12,9 +12,10 @@ use crate::store::StoreError;
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
 use crate::store::persist::shared::Shared;
 
-/// Upper bound on a record's length: body, properties, a topic with a u16 length, and fixed fields.
+/// Upper bound on a record's length in bytes: body, properties, a topic with a u16 length, and
+/// fixed fields.
 const RECORD_BYTES_MAX: usize = BODY_BYTES_MAX + PROPERTIES_BYTES_MAX + 65_535 + 128;
-/// Length of the shortest possible record.
+/// Length of the shortest possible record, in bytes.
 const RECORD_BYTES_MIN: usize = 91;
 
 impl Shared {
@@ -82,7 +83,8 @@ impl Shared {
         Ok(read(size + RECORD_PREFIX_BYTES)?.map(|bytes| (segment, bytes)))
     }
 
-    /// See [`crate::store::Store::store_time`].
+    /// Returns the store time, in Unix milliseconds, of the message at a queue offset, or `None` if
+    /// there is no such message. May block on disk I/O.
     pub(crate) fn store_time(
         &self,
         topic: &str,

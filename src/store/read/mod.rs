@@ -33,14 +33,14 @@ use crate::protocol::sql::Sql;
 /// Number of index entries after which a read stops, so that a selective filter cannot occupy a
 /// thread for long.
 const EXAMINED_MAX: usize = 4096;
-/// Record bytes that one read examines for an SQL92 filter. The budget shrinks for filters with
-/// many comparisons.
+/// Maximum number of record bytes that one read examines for an SQL92 filter. The budget shrinks
+/// for filters with many comparisons.
 const EXAMINED_BYTES_MAX: usize = 1024 * 1024;
 /// Number of SQL92 comparisons that cost about as much as reading one message.
 const COMPARISONS_PER_READ: usize = 16;
-/// Maximum length of a log read that covers several records.
+/// Maximum length in bytes of a log read that covers several records.
 const SPAN_BYTES_MAX: u64 = 256 * 1024;
-/// Largest distance between two records at which one log read is cheaper than two.
+/// Largest distance in bytes between two records at which one log read is cheaper than two.
 const GAP_BYTES_MAX: u64 = 4 * 1024;
 
 /// A message selected for the result of a read.

@@ -25,7 +25,7 @@ pub struct QueueLag {
     pub topic: Arc<str>,
     /// Queue id.
     pub queue: i32,
-    /// First offset of the queue.
+    /// Offset of the queue's first retained message.
     pub min: i64,
     /// Offset that the queue's next message will get.
     pub end: i64,
@@ -37,7 +37,7 @@ pub struct QueueLag {
     pub lag: i64,
     /// First offset that has not been delivered to a consumer.
     pub pulled: i64,
-    /// The part of `lag` that has been delivered but not acknowledged.
+    /// Number of unconsumed messages that have been delivered but not acknowledged.
     pub in_flight: i64,
 }
 

@@ -141,7 +141,7 @@ impl Store {
         self.shared.read().pending_queues(limit)
     }
 
-    /// Returns the total record length of all pending messages.
+    /// Returns the total record length, in bytes, of all pending messages.
     pub fn pending_bytes(&self) -> u64 {
         self.shared.read().metadata.pending_bytes
     }

@@ -17,8 +17,8 @@ use crate::store::format::command::{
 };
 use crate::store::format::pending::PendingMessage;
 
-/// Minimum log time between two sweeps of expired locks. A `Lock` command triggers the sweep, so
-/// all replicas sweep at the same entry.
+/// Minimum log time, in milliseconds, between two sweeps of expired locks. A `Lock` command
+/// triggers the sweep, so all replicas sweep at the same entry.
 const LOCK_SWEEP_MS: i64 = 10_000;
 
 impl State {

@@ -11,7 +11,7 @@ pub const SIZE_BOUNDS: [u32; 6] = [1 << 10, 4 << 10, 512 << 10, 1 << 20, 2 << 20
 pub struct Count {
     /// Number of messages.
     pub messages: u64,
-    /// Total length of the records.
+    /// Total length of the messages' records, in bytes.
     pub bytes: u64,
     /// Number of requests that carried the messages.
     pub times: u64,
@@ -42,7 +42,7 @@ impl Count {
 /// Counts and size histogram of stored messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stored {
-    /// The totals.
+    /// The total numbers of stored messages, bytes and requests.
     pub count: Count,
     /// Number of messages in each bucket of [`SIZE_BOUNDS`], not cumulative. The last element
     /// counts larger messages.
@@ -52,13 +52,13 @@ pub struct Stored {
 /// The way in which a message reached its topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Stored directly by a send.
+    /// A message that a send stored directly.
     Plain,
-    /// Delivered from a delay level.
+    /// A message that was delivered from a delay level.
     Delayed,
-    /// Delivered by a timer.
+    /// A message that was delivered by a timer.
     Timer,
-    /// Delivered from a half message.
+    /// A message that was delivered from the half message of a transaction.
     Transaction,
 }
 

@@ -17,13 +17,13 @@ use std::net::Ipv4Addr;
 use hashbrown::HashTable;
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
-/// Maximum number of keys in the window.
+/// Maximum number of keys in the deduplication window.
 pub(crate) const WINDOW_KEYS: usize = 131_072;
-/// Time after which a key is evicted.
+/// Time in milliseconds after which a key is evicted from the deduplication window.
 pub(crate) const WINDOW_MS: i64 = 60_000;
 
-/// Maximum time by which one entry advances the window's clock. Log time may jump after all nodes
-/// restart, while clients are still retrying.
+/// Maximum time in milliseconds by which one log entry advances the deduplication window's clock.
+/// Log time may jump after all nodes restart, while clients are still retrying.
 const STEP_MS: i64 = 15_000;
 
 /// Deduplication key of a send: a 128-bit hash of the topic, its incarnation, and each message's
@@ -36,7 +36,8 @@ pub(crate) struct Key([u64; 2]);
 pub(crate) struct KeyHasher(u128);
 
 impl KeyHasher {
-    /// Starts a key. `incarnation` distinguishes the topic from a deleted topic of the same name.
+    /// Starts the deduplication key of a send. `incarnation` distinguishes the topic from a deleted
+    /// topic of the same name.
     pub(crate) fn send_to(topic: &str, incarnation: u64) -> KeyHasher {
         KeyHasher(xxh3_128_with_seed(topic.as_bytes(), incarnation))
     }
@@ -86,24 +87,25 @@ pub(crate) struct StoredAt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Slot {
     key: Key,
-    /// The time on the deduplication window's clock at which the key was added.
+    /// The time in milliseconds on the deduplication window's clock at which the key was added.
     at_ms: i64,
     place: StoredAt,
 }
 
-/// Length of one encoded slot in a checkpoint.
+/// Length in bytes of one encoded slot of the deduplication window in a checkpoint.
 const SLOT_BYTES: usize = 48;
 
 /// The keys of recent sends, in insertion order. A full window takes 7.6 MiB, and an empty window
 /// allocates nothing.
 pub(crate) struct Window {
-    /// Ring buffer. Sequence number `n` is in slot `n % WINDOW_KEYS`.
+    /// Ring buffer of the deduplication keys. Sequence number `n` is in slot `n % WINDOW_KEYS`.
     slots: Vec<Slot>,
     oldest: u64,
     next: u64,
-    /// The window's monotonic clock, which advances by at most [`STEP_MS`] per entry.
+    /// The deduplication window's monotonic clock in milliseconds, which advances by at most
+    /// [`STEP_MS`] per entry.
     clock_ms: i64,
-    /// The log time at the last call of [`Window::advance`].
+    /// The log time, in Unix milliseconds, at the last call of [`Window::advance`].
     seen_ms: i64,
     by_key: HashTable<u32>,
 }
@@ -146,7 +148,7 @@ impl Window {
         }
     }
 
-    /// Inserts a key that is not in the window.
+    /// Inserts a key that is not in the deduplication window yet.
     pub(crate) fn insert(&mut self, key: Key, place: StoredAt) {
         if self.next - self.oldest == WINDOW_KEYS as u64 {
             self.evict_oldest();

@@ -29,10 +29,10 @@ pub(crate) fn newest(chunks: &Chunks, wanted: &WantedKeys, limit: usize) -> Vec<
 
 #[derive(Default)]
 pub(crate) struct Keys {
-    /// The full chunks. New keys go into `last`.
+    /// The chunks of message keys that are full. New keys go into the current chunk, `last`.
     full: Chunks,
     last: Vec<KeyItem>,
-    /// Length of `last` before the current operation.
+    /// Number of keys in the current chunk before the current operation.
     before_operation: usize,
 }
 

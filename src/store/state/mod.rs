@@ -54,7 +54,7 @@ pub(crate) struct Topic {
     /// The queues that hold or once held a message.
     pub queues: BTreeMap<i32, Queue>,
     pub stored: Stored,
-    /// The part of `stored` that came from pending messages, by kind.
+    /// The part of the topic's statistics that came from delayed, timer and half messages, by kind.
     pub delivered: BTreeMap<Kind, Stored>,
 }
 
@@ -88,7 +88,8 @@ pub(crate) struct Topics {
     slots: Vec<Option<Topic>>,
     free: Vec<usize>,
     by_name: HashMap<Arc<str>, usize, FixedState>,
-    /// The slot of the last lookup. Consecutive messages often go to the same topic.
+    /// The slot of the topic that was looked up last. Consecutive messages often go to the same
+    /// topic.
     last: usize,
 }
 
@@ -151,7 +152,7 @@ pub(crate) struct Lock {
     /// Client id of the holder. It is shared because one command may take 100,000 locks.
     #[serde(serialize_with = "write_name", deserialize_with = "read_name")]
     pub client: Arc<str>,
-    /// Log time of the last grant or renewal.
+    /// Log time, in Unix milliseconds, at which the lock was last granted or renewed.
     pub renewed_ms: i64,
 }
 
@@ -179,8 +180,8 @@ pub(crate) struct Metadata {
     pub delay_progress: BTreeMap<u32, i64>,
     pub timers: PendingTimers,
     pub halves: OpenTransactions,
-    /// Total record length of all pending messages. The state does not keep the length of each
-    /// message, so the entry that ends a pending message carries that length.
+    /// Total record length in bytes of all pending messages. The state does not keep the length of
+    /// each message, so the entry that ends a pending message carries that length.
     pub pending_bytes: u64,
     /// POP state by topic, group and queue. Present only while a message is unacknowledged.
     pub popped: BTreeMap<String, BTreeMap<String, BTreeMap<i32, Popped>>>,
@@ -188,21 +189,22 @@ pub(crate) struct Metadata {
     pub request_modes: BTreeMap<String, BTreeMap<String, RequestMode>>,
     /// Log time: the highest timestamp of any applied entry, in Unix milliseconds.
     pub now_ms: i64,
-    /// The group's running time, which is log time with each step capped at [`RUNNING_STEP_MS`].
-    /// Retention measures age with it.
+    /// The group's running time in milliseconds, which is log time with each step capped at
+    /// [`RUNNING_STEP_MS`]. Retention measures age with it.
     pub running_ms: i64,
-    /// The position before which all messages have been deleted.
+    /// The log position before which all messages have been deleted.
     pub trimmed: Position,
-    /// Log time of the last sweep of expired locks.
+    /// Log time, in Unix milliseconds, of the last sweep of expired locks.
     pub locks_swept_ms: i64,
     pub sessions: Sessions,
     pub settings: Settings,
     /// Audit lines of setting changes, oldest first, at most [`SETTING_CHANGES_MAX`].
     pub setting_changes: VecDeque<String>,
     pub next_incarnation: u64,
-    /// See [`quorumlog_raft::epoch_of`].
+    /// The latest master epoch that was applied. Each promotion of a slave to master starts a
+    /// higher epoch.
     pub epoch: u64,
-    /// First offset of the current epoch. No new message gets a lower offset.
+    /// First queue offset of the current epoch. No new message gets a lower offset.
     pub first_offset: i64,
     /// Tombstones of deleted topics, oldest first, at most [`TOMBSTONES_MAX`].
     pub tombstones: VecDeque<TopicTombstone>,
@@ -212,8 +214,8 @@ pub(crate) struct Metadata {
 /// previous master can have assigned without replicating it.
 pub(crate) const EPOCH_OFFSETS: i64 = 1 << 40;
 
-/// Maximum time between two entries that counts toward a message's age for retention. The cap keeps
-/// a clock jump or an outage from expiring messages.
+/// Maximum time in milliseconds between two entries that counts toward a message's age for
+/// retention. The cap keeps a clock jump or an outage from expiring messages.
 pub const RUNNING_STEP_MS: i64 = 15 * 60_000;
 
 impl Metadata {
@@ -228,7 +230,7 @@ impl Metadata {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TopicTombstone {
     pub name: String,
-    /// Queue id and next queue offset.
+    /// The queue id and the next queue offset of each queue of the deleted topic.
     pub ends: Vec<(i32, i64)>,
 }
 

@@ -40,15 +40,17 @@ impl PendingTimers {
 /// An open transaction: a half message that is neither committed nor rolled back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Half {
-    /// The producer group that is asked for the outcome.
+    /// The producer group that is asked for the outcome of the transaction.
     pub group: String,
-    /// Log time at which the message was stored or last checked.
+    /// Log time, in Unix milliseconds, at which the half message was stored or its transaction was
+    /// last checked.
     pub since_ms: i64,
-    /// Seconds before the first check, if the message sets `CHECK_IMMUNITY_TIME_IN_SECONDS`.
+    /// Number of seconds before the transaction's first check, if the message sets
+    /// `CHECK_IMMUNITY_TIME_IN_SECONDS`.
     pub immunity_s: Option<u32>,
-    /// Number of checks so far.
+    /// Number of times that the transaction has been checked with a producer.
     pub checks: u32,
-    /// The node to which the last check was assigned.
+    /// The node to which the transaction's last check was assigned.
     pub checked_by: u64,
 }
 

@@ -23,21 +23,23 @@ pub enum Available {
     New {
         /// Offset of the first new message.
         from: i64,
-        /// Maximum number of messages to take.
+        /// Maximum number of new messages that the pop may take.
         count: usize,
     },
-    /// Nothing is available before this log time, unless a message arrives or is acknowledged.
+    /// Nothing is available before the given log time (Unix milliseconds), unless a message arrives
+    /// or is acknowledged.
     NotBefore(i64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Unacknowledged {
-    /// Time of the latest delivery. A receipt with an older time belongs to an earlier delivery.
+    /// Log time of the message's latest delivery, in Unix milliseconds. A receipt with an older
+    /// time belongs to an earlier delivery.
     pop_ms: i64,
     invisible_until_ms: i64,
     /// Number of earlier deliveries that count as retries.
     retries: i32,
-    /// If set, the current delivery does not count toward `retries`.
+    /// If set, the current delivery does not count as a retry.
     suspended: bool,
 }
 
@@ -48,8 +50,9 @@ pub(crate) struct Popped {
     messages: BTreeMap<i64, Unacknowledged>,
     /// The end of the invisible time and the offset of each entry in `messages`.
     by_time: BTreeSet<(i64, i64)>,
-    /// Whether the last pop was orderly. `attempt` is the attempt id of that pop.
+    /// Whether the last pop was orderly.
     orderly: bool,
+    /// The client's `attemptId` of the last pop.
     attempt: Option<String>,
     /// Whether the last pop was a redelivery. New messages and redeliveries alternate, so that a
     /// message that always fails does not block the queue.

@@ -13,7 +13,7 @@ pub(crate) struct Queue {
     /// Offset of the first message that the queue ever held. It is above 0 in a later epoch, or
     /// after a topic of the same name was deleted.
     pub begin: i64,
-    /// First retained offset.
+    /// Offset of the queue's first retained message.
     pub min: i64,
     next: i64,
     /// Offset ranges that were skipped at the start of an epoch. Ascending, and never adjacent.

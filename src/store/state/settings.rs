@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Configuration overrides and the name server's key-value table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Values that override the nodes' configuration files.
+    /// Configuration values, by key, that override the nodes' configuration files.
     pub config: BTreeMap<String, String>,
     /// The name server's values, by namespace and key.
     pub key_values: BTreeMap<String, BTreeMap<String, String>>,

@@ -11,14 +11,15 @@ use quorumlog_raft::{AppliedMark, Checkpoint, Committed, EntryId, Members, Posit
 
 use crate::store::persist::log_bytes::LogBytes;
 
-/// Length of the entry header before each payload, which the store never reads.
+/// Length in bytes of the entry header before each payload, which the store never reads.
 const FRAME_BYTES: u64 = 40;
 
 #[derive(Default)]
 struct LogState {
     bytes: Vec<u8>,
-    /// The start of each segment, and the start, payload length and term of each entry.
+    /// The start position of each segment.
     segments: Vec<Position>,
+    /// The start position, payload length and term of each entry.
     entries: Vec<(Position, usize, u64)>,
     /// Number of leader changes so far.
     elections: u64,

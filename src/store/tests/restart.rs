@@ -13,7 +13,7 @@ use crate::store::persist::checkpoint;
 use crate::store::persist::log_bytes::LogBytes;
 use crate::store::*;
 
-/// A node with several sealed segments.
+/// Returns a node with several sealed segments.
 fn node() -> Node {
     let mut node = Node::new(2_000);
     node.command(Command::PutTopic(topic("orders", 3)));

@@ -20,7 +20,7 @@ pub const HOST: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 1), 109
 
 /// A node: its log, its files, and the store over them.
 pub struct Node {
-    /// The timestamp of the next entries.
+    /// The timestamp of the next entries, in Unix milliseconds.
     pub now_ms: i64,
     pub log: FakeLog,
     pub files: Arc<FaultyFiles>,
@@ -179,12 +179,12 @@ pub struct Message {
     /// The client's address.
     pub sender: SocketAddrV4,
     pub tag: Option<String>,
-    /// `KEYS`.
+    /// The value of the `KEYS` property.
     pub keys: Option<String>,
     pub properties: Vec<u8>,
     pub body: Vec<u8>,
     pub store_ms: i64,
-    /// Number of records. They differ only in a number appended to the body.
+    /// Number of records in the send. They differ only in a number appended to the body.
     pub records: usize,
     pub deduplicate: bool,
     pub id: Option<SendId>,

@@ -22,11 +22,11 @@ const SECTOR: usize = 512;
 /// A class of file system operations, for counting and for fault injection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Op {
-    /// A write to a file.
+    /// A write of data to a file.
     Write,
     /// An fsync of a file.
     Sync,
-    /// `set_len` and `allocate`.
+    /// A change of a file's length with `set_len` or `allocate`.
     Resize,
     /// Creating, renaming or removing a file.
     Name,
@@ -44,7 +44,7 @@ enum Change {
 struct Inode {
     now: Vec<u8>,
     durable: Vec<u8>,
-    /// Changes since the last fsync, in order.
+    /// The file's changes since the last fsync, in order.
     pending: Vec<Change>,
 }
 
@@ -78,9 +78,10 @@ struct Disk {
     keeps_cache: bool,
     /// Every open file holds a clone, so the reference count gives the number of open files.
     open: Arc<()>,
-    /// Peak number of open files.
+    /// Peak number of files that were open at the same time.
     most_open: usize,
-    /// Reported free bytes, if limited. Writes do not reduce the value.
+    /// Number of free bytes that the file system reports, or `None` for no limit. Writes do not
+    /// reduce the value.
     free: Option<u64>,
     /// If set, creating or extending a file fails.
     full: bool,
@@ -90,7 +91,7 @@ struct Disk {
     hanging: bool,
     /// Percentage of reads that miss the page cache.
     cold_percent: u64,
-    /// Bytes written to files.
+    /// Total number of bytes written to files.
     written: u64,
 }
 

@@ -15,7 +15,7 @@ use crate::types::{NodeId, Refusal, Role, WriteKind};
 pub(crate) struct GateInput {
     pub role: Role,
     pub leader: Option<NodeId>,
-    /// `View::ready` for the current term.
+    /// True if this node has applied every write that was acknowledged before the current term.
     pub ready: bool,
     /// State of the lease grants in the current term.
     pub quorum: Quorum,
@@ -82,15 +82,15 @@ pub(crate) fn lead(input: &GateInput) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Time for which a positive gate decision is cached. Each entry is checked again when it is
-/// proposed.
+/// Time for which the decision that this node may propose writes is cached. Each entry is checked
+/// again when it is proposed.
 const OPEN_FOR: Duration = Duration::from_millis(1);
 
 /// Cache of the last decision that the gate is open for every kind of write. It avoids evaluating
 /// the gate for each message under load.
 pub(crate) struct LastOpen {
     start: Instant,
-    /// Expiry of the cached decision, in microseconds after `start`.
+    /// Expiry of the cached decision that writes may be proposed, in microseconds after `start`.
     until_us: AtomicU64,
 }
 
@@ -102,7 +102,7 @@ impl LastOpen {
         }
     }
 
-    /// Invalidates the cached decision.
+    /// Invalidates the cached decision that writes may be proposed.
     pub fn invalidate(&self) {
         self.until_us.store(0, Ordering::Relaxed);
     }
@@ -130,21 +130,22 @@ impl LastOpen {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SpaceLevel {
     pub free: u64,
-    /// Below the reserve: message proposals are rejected.
+    /// True if free disk space is below the reserve, so that message proposals are rejected.
     pub refuse_messages: bool,
-    /// Below three quarters of the reserve: all proposals are rejected.
+    /// True if free disk space is below three quarters of the reserve, so that all proposals are
+    /// rejected.
     pub refuse_proposals: bool,
-    /// Below half of the reserve: entries from the leader are rejected too. The remaining half is
-    /// for votes, checkpoints and indexes.
+    /// True if free disk space is below half of the reserve, so that entries from the leader are
+    /// rejected too. The remaining half is for votes, checkpoints and indexes.
     pub refuse_entries: bool,
 }
 
-/// A disk that was full accepts writes again only at the reserve plus this fraction of it, which
-/// prevents flapping.
+/// A disk that was full accepts writes again only when free space reaches `reserve + reserve /
+/// HYSTERESIS_DIVISOR`, which prevents flapping.
 const HYSTERESIS_DIVISOR: u64 = 16;
 
 impl SpaceLevel {
-    /// Returns the level for a new measurement of `free` bytes, with hysteresis.
+    /// Returns the write restrictions for a new measurement of `free` disk bytes, with hysteresis.
     pub(crate) fn update(self, free: u64, reserve: u64) -> SpaceLevel {
         let enough = if self.refuse_messages {
             reserve.saturating_add(reserve / HYSTERESIS_DIVISOR)

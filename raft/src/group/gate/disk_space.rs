@@ -28,7 +28,8 @@ use crate::types::{EntryId, NodeId, NodeName, Refusal, Role, View, WriteKind};
 
 /// Interval between checks of the local disk, and between status requests to peers.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Maximum age of a peer's status. Status requests time out after half of this.
+/// Maximum age at which a peer's disk status is still used. Status requests time out after half of
+/// this time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum interval between two attempts to transfer leadership.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
@@ -43,7 +44,7 @@ pub(crate) struct DiskSpace {
     disk: watch::Sender<SpaceLevel>,
     /// The latest status of each peer and when it was received. Updated only on the leader.
     others: Mutex<BTreeMap<NodeId, (Instant, PeerStatus)>>,
-    /// Used plus free bytes on this node's disk.
+    /// Size of this node's disk in bytes: used plus free space.
     size: AtomicU64,
     /// The latest term in which this node may have started a leadership transfer.
     transfer_term: AtomicU64,
@@ -54,9 +55,9 @@ pub(crate) struct DiskSpace {
 struct Disks {
     voters: usize,
     own_full: bool,
-    /// Number of other voters that recently reported a full disk. `free` counts the other voters
-    /// that reported free space.
+    /// Number of other voters that recently reported a full disk.
     full: usize,
+    /// Number of other voters that recently reported free disk space.
     free: usize,
 }
 
@@ -177,7 +178,7 @@ impl DiskSpace {
         }
     }
 
-    /// Counts the voters with and without space for this kind of write.
+    /// Counts the voters with and without space for the given kind of write.
     fn disks(&self, voters: &[NodeId], write_kind: WriteKind) -> Disks {
         let others = self.others.lock();
         let reported = |full: bool| {
@@ -195,7 +196,7 @@ impl DiskSpace {
         }
     }
 
-    /// Returns the free bytes at the maximum allowed disk usage.
+    /// Returns the number of disk bytes that are still free at the maximum allowed disk usage.
     fn kept_free(&self) -> u64 {
         self.size.load(Ordering::Relaxed) / 100 * u64::from(100 - self.config.disk_percent_max)
     }
@@ -207,7 +208,8 @@ impl DiskSpace {
         used.saturating_mul(100).div_ceil(size.max(1)) as u8
     }
 
-    /// See [`crate::group::Group::disk_percent`].
+    /// Returns the highest disk usage, in percent, that a majority of `voters` reaches. A voter
+    /// without a recent status counts as 0.
     pub fn percent_of_majority(&self, voters: &[NodeId]) -> u8 {
         let others = self.others.lock();
         let percent = |voter: &NodeId| match others.get(voter) {
@@ -302,7 +304,7 @@ impl DiskSpace {
         }
     }
 
-    /// Transfers leadership to a voter that has space for this kind of write, if there is one.
+    /// Transfers leadership to a voter that has space for the given kind of write, if there is one.
     async fn hand_over(&self, raft: &RaftNode, links: &Links, view: &View, write_kind: WriteKind) {
         use openraft::async_runtime::watch::WatchReceiver;
         let metrics = raft.metrics().borrow_watched().clone();

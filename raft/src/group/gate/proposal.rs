@@ -16,12 +16,14 @@ use crate::types::{EntryId, Refusal};
 
 /// Maximum payload bytes of proposals in flight. openraft limits only their number.
 const BUDGET_BYTES: u32 = 64 << 20;
-/// Bytes charged to the budget for each entry in addition to its payload.
+/// Number of bytes that each entry counts against the limit on proposals in flight, in addition to
+/// its payload.
 const ENTRY_BYTES: usize = 256;
 /// Maximum payload of one entry in bytes. Together with up to 1 MiB of other entries in a batch, it
 /// fits in a 20 MiB peer frame.
 pub const MAX_PAYLOAD_BYTES: usize = 18 << 20;
-/// Interval at which a proposal that waits for budget rechecks the gate.
+/// Interval at which a proposal that waits for other proposals to finish rechecks that this node
+/// may still propose.
 const GATE_EVERY: Duration = Duration::from_millis(50);
 
 /// Reason why a proposed write has no result.
@@ -73,7 +75,8 @@ impl Budget {
         Budget(Arc::new(Semaphore::new(BUDGET_BYTES as usize)))
     }
 
-    /// Acquires budget for a payload of `payload` bytes. Fails if the gate closes during the wait.
+    /// Reserves room for `payload` bytes within the limit on proposals in flight. Fails if this
+    /// node may no longer propose during the wait.
     pub(crate) async fn share(
         &self,
         payload: usize,

@@ -61,7 +61,8 @@ pub(crate) struct Quorum {
 }
 
 impl Quorum {
-    /// Evaluates the grants of `voters` to this node as the leader of the current term.
+    /// Evaluates the lease grants that `voters` gave to this node as the leader of the current
+    /// term.
     pub(crate) fn now(
         config: &RaftConfig,
         links: &Links,

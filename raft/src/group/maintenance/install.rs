@@ -18,7 +18,8 @@ const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
 pub(crate) struct Install {
     log: Log,
     is_learner: bool,
-    /// The chunks received so far. They are kept across reconnects and leader changes.
+    /// The chunks of the leader's snapshot that have been received so far. They are kept across
+    /// reconnects and leader changes.
     partial: Mutex<Partial>,
     /// Becomes true when a complete snapshot is saved and the node must restart.
     pub saved: watch::Sender<bool>,
@@ -66,7 +67,8 @@ impl Install {
         self.log.save_received(snapshot).await
     }
 
-    /// See [`crate::peer::Inbound::snapshot`].
+    /// Accepts a chunk of the leader's snapshot, and saves the snapshot once it is complete.
+    /// Returns the number of bytes received so far.
     pub async fn receive(
         &self,
         from: NodeId,

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::peer::CatchUp;
 use crate::storage::RaftNode;
 
-/// Maximum time that a purge waits for a replica. The disk keeps filling meanwhile.
+/// Maximum time that a log purge waits for a lagging replica. The disk keeps filling meanwhile.
 const HOLD_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_AFTER: Duration = Duration::from_secs(3);

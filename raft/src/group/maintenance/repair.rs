@@ -69,7 +69,7 @@ impl Target<'_> {
 struct Fetcher {
     links: Links,
     mode: WriterMode,
-    /// The last failure logged for each segment, to avoid repeating it.
+    /// The last repair failure logged for each segment, to avoid repeating it.
     logged: BTreeMap<Position, String>,
 }
 

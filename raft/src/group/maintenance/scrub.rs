@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use crate::log::{Checked, Log};
 use crate::types::Position;
 
-/// Scrub rate in bytes per second.
+/// Rate, in bytes per second, at which the background scrub reads the log to detect damage.
 const RATE: u64 = 8 << 20;
 const STEP_BYTES: u64 = 4 << 20;
 /// The pause after a scrub round lasts this many times as long as the round.
@@ -34,7 +34,7 @@ pub(crate) async fn small_files(log: Log) {
     }
 }
 
-/// Scrubs all segments in an endless loop.
+/// Verifies all log segments in an endless loop, to detect damage.
 pub(crate) async fn segments(log: Log) {
     let mut took = Duration::ZERO;
     loop {

@@ -17,10 +17,10 @@ pub type OnFatal = Box<dyn Fn(String) + Send + Sync>;
 
 /// Exit status of the process after a fatal error (`EX_SOFTWARE`).
 const EXIT_STATUS: i32 = 70;
-/// Interval between liveness probes.
+/// Interval between the probes that check whether the Raft core still responds.
 const PROBE_EVERY: Duration = Duration::from_millis(500);
-/// Time after which an unresponsive core is considered hung. The core waits for the disk when it
-/// saves a vote, so this exceeds any disk stall that is likely to end.
+/// Time after which an unresponsive Raft core is considered hung. The core waits for the disk when
+/// it saves a vote, so this exceeds any disk stall that is likely to end.
 const HANGS_AFTER: Duration = Duration::from_secs(60);
 
 /// Returns the handler that logs the reason of a fatal error and exits with status 70.
@@ -55,7 +55,7 @@ async fn log_failed(mut log: watch::Receiver<Option<String>>) -> String {
     }
 }
 
-/// Waits until the core's task has ended for any reason, which closes its channels.
+/// Waits until the Raft core's task has ended for any reason, which closes its channels.
 async fn core_ended(raft: &RaftNode) -> String {
     use openraft::async_runtime::watch::WatchReceiver;
     let mut server = raft.server_metrics();

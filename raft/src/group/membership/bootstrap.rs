@@ -162,8 +162,10 @@ pub(crate) async fn connect_members(raft: &RaftNode, links: &Links) {
     }
 }
 
-/// Maintains a link to each learner of a group with several voters, because the listener accepts
-/// only known nodes.
+/// Creates a link to each learner in the membership of a group with several voters.
+///
+/// The peer listener accepts connections only from nodes that this node has a link to, and the
+/// configuration lists only the voters. Without these links, this node would reject the learners.
 pub(crate) async fn connect_learners(raft: RaftNode, links: Links) {
     let mut metrics = raft.server_metrics();
     loop {
@@ -192,7 +194,8 @@ fn compare(raft: &RaftNode, configured: &BTreeSet<NodeId>) {
     }
 }
 
-/// Returns one warning for each node that is in only one of the two sets.
+/// Returns one warning for each node that is in only one of the two sets: the configured peers and
+/// the stored voters.
 fn differences(configured: &BTreeSet<NodeId>, stored: &BTreeSet<NodeId>) -> Vec<String> {
     // The group has not been bootstrapped yet.
     if stored.is_empty() {

@@ -48,9 +48,9 @@ use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{TypeConfig, entry_id};
 use crate::types::{EntryId, NodeId, NodeName};
 
-/// Interval between two rounds of status requests.
+/// Interval between two rounds of status requests to the peers.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Timeout of one status request.
+/// Timeout of one status request to a peer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time after which unreachable peers are logged. The delay allows for nodes that start a little
 /// later.

@@ -16,14 +16,14 @@ use crate::peer::LaterEpoch;
 use crate::storage::RaftNode;
 use crate::storage::entry::TypeConfig;
 
-/// Time for which writes are rejected after each vote request. It is bounded, because the slave may
-/// fail before it completes the promotion.
+/// Time for which a master rejects writes after each vote request from a slave that is being
+/// promoted. The time is bounded, because the slave may fail before it completes the promotion.
 const HOLD_WRITES: Duration = Duration::from_secs(3);
 
 type Answer = Result<VoteResponse<TypeConfig>, String>;
 
 pub(crate) struct Handover {
-    /// The lock serializes vote requests.
+    /// The Raft core. Its lock serializes the vote requests of slaves.
     raft: Mutex<RaftNode>,
     later_epoch: LaterEpoch,
     recent_requests: AtomicUsize,

@@ -11,14 +11,14 @@ use crate::types::{EntryId, Members, NodeId, NodeName, epoch_of};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Lead,
-    /// This peer has entries that the local log lacks.
+    /// Fetch entries from the given peer, which has entries that the local log lacks.
     Fetch(NodeId),
-    /// Another node was promoted in a later epoch, and this peer has entries from that epoch.
+    /// Another node was promoted in a later epoch, and the given peer has entries from that epoch.
     Follow(NodeId),
     /// The given node was promoted in a later epoch, but no responding peer has entries from that
     /// epoch.
     Find(NodeId),
-    /// These peers have not responded.
+    /// Wait for the given peers, which have not responded.
     Wait(Vec<NodeId>),
 }
 

@@ -27,7 +27,7 @@ const MAX_MEMBERS: u64 = 1 << 20;
 /// Type of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A proposed payload.
+    /// An entry that holds a proposed payload.
     Normal,
     /// The empty entry that a leader appends at the start of its term.
     Blank,
@@ -61,13 +61,13 @@ pub(crate) struct Record {
     pub id: EntryId,
     /// Term of the preceding entry; 0 for the first entry of the log.
     pub prev_term: u64,
-    /// Position of the first byte of the frame.
+    /// Log position of the first byte of the entry's frame.
     pub position: Position,
     pub payload: Checksummed,
 }
 
 impl Record {
-    /// Length of frame and payload, in bytes.
+    /// Returns the length of the entry's frame and payload, in bytes.
     pub fn framed(&self) -> u64 {
         framed(self.payload.len())
     }
@@ -214,14 +214,15 @@ pub(crate) fn decode(bytes: &Bytes, group: u32) -> Result<Record, FrameError> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Expected {
     pub position: Position,
-    /// `None` accepts any index.
+    /// Index that the next entry must have. `None` accepts any index.
     pub index: Option<u64>,
     /// Term of the preceding entry; `None` if it is unknown.
     pub prev_term: Option<u64>,
 }
 
 impl Expected {
-    /// Returns the expectation for the entry that follows `record`.
+    /// Returns the position, index and previous term that are expected of the entry that follows
+    /// `record`.
     pub fn after(record: &Record) -> Expected {
         Expected {
             position: record.end(),

@@ -10,14 +10,14 @@ use super::slots::{BLOCK, SLOT_BYTES, decode_slot, encode_slot, newest};
 use crate::env::LogFile;
 use crate::types::{EntryId, Position};
 
-/// File offset of the first entry.
+/// Size of a segment's header in bytes, which is also the file offset of the first entry.
 pub(crate) const HEADER_BYTES: u64 = 4 * BLOCK;
 const MAGIC: &[u8; 8] = b"QLSEGMNT";
 pub(crate) const VERSION: u32 = 2;
 const FIXED: usize = 72;
 const MARK_MAGIC: u32 = 0x514c_4d31;
-/// Each header copy and each durable mark has its own block, so a bad block or a torn write damages
-/// only one.
+/// File offsets of the two copies of a segment's header. Each copy and each durable mark has its
+/// own block, so a bad block or a torn write damages only one of them.
 const HEADER_OFFSETS: [u64; 2] = [0, 3 * BLOCK];
 const MARK_OFFSETS: [u64; 2] = [BLOCK, 2 * BLOCK];
 
@@ -25,7 +25,7 @@ const MARK_OFFSETS: [u64; 2] = [BLOCK, 2 * BLOCK];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub group: u32,
-    /// Position of the first entry.
+    /// Log position of the segment's first entry.
     pub first: Position,
     pub first_index: u64,
     /// The entry that precedes this segment; `None` at the start of the log.
@@ -37,11 +37,12 @@ pub(crate) struct Header {
 /// The *durable mark* in a segment header: a lower bound on how much of the log has been fsynced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
-    /// All bytes before this position were durable when the mark was written.
+    /// All bytes before this log position were fsynced when the durable mark was written.
     pub position: Position,
-    /// The entry that ends at `position`.
+    /// The last durable entry, which ends at the position of the durable mark.
     pub last: Option<EntryId>,
-    /// The last entry known to be committed when the mark was written. It can be beyond `last`.
+    /// The last entry known to be committed when the durable mark was written. It can be beyond the
+    /// last durable entry.
     pub committed: Option<EntryId>,
 }
 
@@ -53,7 +54,8 @@ pub(crate) enum HeaderError {
 }
 
 impl Header {
-    /// Encodes all four blocks. Both durable marks point to the start of this segment.
+    /// Encodes the four header blocks of a segment. Both durable marks point to the start of this
+    /// segment.
     pub fn encode(&self, committed: Option<EntryId>) -> Vec<u8> {
         let mut block = vec![0; HEADER_BYTES as usize];
         block[0..8].copy_from_slice(MAGIC);
@@ -81,7 +83,7 @@ impl Header {
         block
     }
 
-    /// Decodes the first intact copy of the header.
+    /// Decodes the first intact copy of a segment's header.
     pub fn decode(blocks: &[u8]) -> Result<Header, HeaderError> {
         match Header::decode_copy(blocks) {
             Err(HeaderError::Torn) => Header::decode_copy(from(blocks, HEADER_OFFSETS[1])),

@@ -24,7 +24,8 @@ pub struct Purged {
 pub(crate) struct PurgedFile(Option<SlotFile>);
 
 impl PurgedFile {
-    /// Opens the file if it exists, and returns the stored watermark.
+    /// Opens the `purged` file if it exists, and returns the stored watermark up to which the log
+    /// was purged.
     pub fn open(files: &dyn Files, path: &Path) -> Result<(PurgedFile, Option<Purged>), OpenError> {
         let io = |source| OpenError::io(path, source);
         if !files.exists(path).map_err(io)? {
@@ -50,7 +51,7 @@ impl PurgedFile {
         }
     }
 
-    /// Durably saves the watermark.
+    /// Durably saves the watermark up to which the log is purged.
     pub fn save(&mut self, files: &dyn Files, path: &Path, purged: Purged) -> std::io::Result<()> {
         if let Some(slots) = &mut self.0 {
             return slots.save(&encode(purged));

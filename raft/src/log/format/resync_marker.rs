@@ -9,7 +9,7 @@ use std::path::Path;
 use crate::env::Files;
 use crate::log::error::OpenError;
 
-/// Explanation for an operator who finds the file.
+/// Content of the resync marker file: an explanation for an operator who finds the file.
 const TEXT: &[u8] = b"This node needs a resync. Its voting is restricted until it has caught up.\n";
 
 pub(crate) fn exists(files: &dyn Files, path: &Path) -> Result<bool, OpenError> {
@@ -18,7 +18,7 @@ pub(crate) fn exists(files: &dyn Files, path: &Path) -> Result<bool, OpenError> 
         .map_err(|source| OpenError::io(path, source))
 }
 
-/// Durably creates the marker.
+/// Durably creates the marker file which records that this node must resync.
 pub(crate) fn create(files: &dyn Files, path: &Path) -> Result<(), OpenError> {
     let io = |source| OpenError::io(path, source);
     let file = files.open(path, true).map_err(io)?;
@@ -28,7 +28,7 @@ pub(crate) fn create(files: &dyn Files, path: &Path) -> Result<(), OpenError> {
     sync_parent(files, path).map_err(io)
 }
 
-/// Durably removes the marker.
+/// Durably removes the marker file which records that this node must resync.
 pub(crate) fn remove(files: &dyn Files, path: &Path) -> std::io::Result<()> {
     files.remove(path)?;
     sync_parent(files, path)

@@ -11,7 +11,7 @@ use super::header::HEADER_BYTES;
 use crate::env::LogFile;
 use crate::types::Position;
 
-/// Size of one read in bytes. A longer entry is read in one piece.
+/// Size of one file read during a segment scan, in bytes. A longer entry is read in one piece.
 const CHUNK: usize = 1 << 20;
 
 /// Result of one scan step.
@@ -27,7 +27,7 @@ pub(crate) enum Step {
 pub(crate) struct Scanner {
     file: Arc<dyn LogFile>,
     group: u32,
-    /// First position of the segment.
+    /// First log position of the scanned segment.
     first: Position,
     /// Position at which the scan ends. Later bytes in the file are ignored.
     limit: Position,

@@ -135,7 +135,8 @@ pub(crate) fn release_unused(
     segment: &Segment,
     end: Position,
 ) -> io::Result<()> {
-    /// Smaller savings do not justify delaying writes.
+    /// Minimum number of preallocated bytes that are worth releasing. Smaller savings do not
+    /// justify delaying writes.
     const RELEASED_MIN: u64 = 512 << 10;
     let len = segment.offset(end);
     if len + RELEASED_MIN > segment.allocated() {

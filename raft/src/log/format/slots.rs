@@ -16,7 +16,8 @@ use crate::env::{Files, LogFile};
 /// Encoded length of a slot in bytes. The rest of its block is unused.
 pub(crate) const SLOT_BYTES: usize = 64;
 const CONTENT: usize = 40;
-/// Block size. Each slot has its own block, so a torn write or a bad block damages only one slot.
+/// Size of a file block in bytes. Each slot has its own block, so a torn write or a bad block
+/// damages only one slot.
 pub(crate) const BLOCK: u64 = 4096;
 
 /// Encodes a slot: magic, sequence, up to 40 bytes of content, checksum.
@@ -104,13 +105,14 @@ impl SlotFile {
         self.save_once(content)
     }
 
-    /// Writes and fsyncs the record in the older slot. The other slot keeps the previous record.
+    /// Writes and fsyncs the record in the older of the file's two slots. The other slot keeps the
+    /// previous record.
     pub fn save_once(&mut self, content: &[u8; CONTENT]) -> io::Result<()> {
         self.put(content)?;
         self.file.sync_data()
     }
 
-    /// Writes the record to the older slot, without fsync.
+    /// Writes the record to the older of the file's two slots, without fsync.
     pub fn put(&mut self, content: &[u8; CONTENT]) -> io::Result<()> {
         self.sequence += 1;
         let slot = encode_slot(self.magic, self.sequence, content);

@@ -20,12 +20,12 @@ const VERSION: u32 = 1;
 /// Index from entry indexes to positions within one segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Table {
-    /// First position of the segment.
+    /// First log position of the segment.
     pub first: Position,
     pub first_index: u64,
-    /// Position after the last entry.
+    /// Log position after the segment's last entry.
     pub end: Position,
-    /// Start of each entry, relative to `first`.
+    /// Byte offset of each entry from the first position of the segment.
     offsets: Vec<u32>,
     /// Term and first index of each run of entries of one term.
     terms: Vec<(u64, u64)>,
@@ -70,12 +70,12 @@ impl Table {
         self.first_index + self.offsets.len() as u64
     }
 
-    /// Returns the total length of the entries in bytes.
+    /// Returns the total length of the segment's entries in bytes.
     pub fn used(&self) -> u64 {
         self.end - self.first
     }
 
-    /// Returns the id of the last entry.
+    /// Returns the term and index of the segment's last entry.
     pub fn last(&self) -> Option<EntryId> {
         self.terms.last().map(|(term, _)| EntryId {
             term: *term,

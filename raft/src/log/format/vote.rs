@@ -22,7 +22,7 @@ pub struct Vote {
     pub term: u64,
     /// The candidate that received the vote.
     pub voted_for: NodeId,
-    /// True if the candidate is known to have won the election.
+    /// True if the candidate that received the vote is known to have won the election.
     pub committed: bool,
 }
 

@@ -22,17 +22,17 @@ struct Part {
     /// Header of the following segment; `None` for the active segment.
     next: Option<Header>,
     indexes: Range<u64>,
-    /// Positions of the entries; `None` if the entry table has to be loaded first.
+    /// Log positions of the entries to read; `None` if the entry table has to be loaded first.
     positions: Option<Range<Position>>,
 }
 
 /// The steps of one read. The plan is made under the state lock and executed without it.
 struct Plan {
     generation: u64,
-    /// First readable index when the plan was made.
+    /// Index of the first readable entry when the read was planned.
     first_index: u64,
     parts: Vec<Part>,
-    /// Cached entries that follow `parts`.
+    /// Cached entries that follow the entries which are read from the segment files.
     cached: Vec<Record>,
 }
 
@@ -285,7 +285,7 @@ pub(crate) fn table_to_reopen(shared: &Shared, keep: Option<u64>) -> io::Result<
     }
 }
 
-/// See [`crate::log::Log::last_of_terms`].
+/// Returns the last entry of each term among the indexes `from..=to`, oldest first. May block.
 pub(crate) fn last_of_terms(shared: &Shared, from: u64, to: u64) -> io::Result<Vec<EntryId>> {
     let mut found: Vec<EntryId> = Vec::new();
     let (segments, active) = {

@@ -31,7 +31,7 @@ pub(crate) struct DamagedSegments {
     segments: watch::Sender<BTreeSet<Position>>,
     /// Maximum time that a reader waits for a repair. 0 if no repair task is running.
     max_wait_ms: AtomicU64,
-    /// Number of repairs since the log was opened.
+    /// Number of segment repairs since the log was opened.
     pub repairs: AtomicU64,
 }
 

@@ -30,7 +30,7 @@ pub(crate) struct Extent {
     pub(crate) file: Arc<dyn LogFile>,
     pub(crate) header: Header,
     pub end: Position,
-    /// The entry that ends at `end`.
+    /// The last entry in the durable part of the segment.
     pub(crate) last: EntryId,
 }
 
@@ -47,8 +47,8 @@ pub(crate) enum Checked {
 pub(crate) struct Patch {
     records: Vec<Record>,
     pub next: Expected,
-    /// True if the last copy is proven. That proves the earlier copies too, because each entry
-    /// records its predecessor's term.
+    /// True if the last entry copied from a peer is proven to belong to this log. The earlier
+    /// copies are then proven too, because each entry records its predecessor's term.
     is_proven: bool,
 }
 

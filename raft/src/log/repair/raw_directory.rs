@@ -15,7 +15,8 @@ use crate::log::format::vote::VoteFile;
 use crate::log::format::{resync_marker, segment};
 use crate::types::{Members, Position};
 
-/// Approximate size limit in bytes of one response with copies. Heartbeats queue behind it.
+/// Approximate size limit in bytes of one response with copies of entries for a peer's repair.
+/// Heartbeats queue behind the response.
 const COPIED_BYTES: usize = 256 << 10;
 
 /// The files of a log, which need not be open. All methods block on disk I/O.

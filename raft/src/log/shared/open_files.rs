@@ -15,7 +15,7 @@ const OPEN: usize = 16;
 /// replacement have the same name.
 #[derive(Default)]
 pub(crate) struct OpenFiles {
-    /// The most recently used file is last.
+    /// The open segment files. The most recently used file is last.
     files: VecDeque<(Arc<Segment>, Arc<dyn LogFile>)>,
 }
 

@@ -26,9 +26,10 @@ pub(crate) type Sealed = (Arc<Segment>, Arc<Table>);
 /// Damaged data that the writer must rewrite.
 pub(crate) enum Repair {
     Entries(Extent, Proven),
-    /// The header copies and durable marks of a segment.
+    /// Rewrites the header copies and durable marks of a segment.
     Header(Extent),
-    /// The slots of the vote file and, with this watermark, of the `purged` file.
+    /// Rewrites the slots of the vote file and, if a purge watermark is given, of the `purged`
+    /// file.
     Slots(Option<Purged>),
 }
 
@@ -62,7 +63,8 @@ pub(crate) enum Job {
         generation: u64,
         done: Done,
     },
-    /// Saves the watermark and deletes `dropped`. If `all` is set, no segment remains.
+    /// Saves the purge watermark and deletes the segments in `dropped`. If `all` is set, no segment
+    /// remains.
     Purge {
         purged: Purged,
         dropped: Vec<Arc<Segment>>,

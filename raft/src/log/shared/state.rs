@@ -48,12 +48,12 @@ pub(crate) struct State {
     pub purged: Option<Purged>,
     /// All bytes before this position are written to the files, but not necessarily fsynced.
     pub written: Position,
-    /// The last durable entry, which ends at `durable_end`.
+    /// The last entry that is durable on this node.
     pub durable: Option<EntryId>,
     pub durable_end: Position,
     pub vote: Option<Vote>,
     pub committed: Option<EntryId>,
-    /// Incremented by every truncation, and by a purge of the whole log.
+    /// A counter that is incremented by every truncation, and by a purge of the whole log.
     pub generation: u64,
     /// The error that stopped the writer, if any.
     pub failed: Option<String>,
@@ -67,7 +67,7 @@ fn invalid(text: String) -> io::Error {
 }
 
 impl State {
-    /// Returns the first readable index.
+    /// Returns the index of the first entry that can still be read.
     pub fn first_index(&self) -> u64 {
         let after_purged = self.purged.map_or(0, |purged| purged.id.index + 1);
         self.segments.first().map_or(after_purged, |first| {

@@ -15,20 +15,20 @@ use crate::env::faulty::FaultyFiles;
 use crate::log::{Log, Vote};
 use crate::types::EntryId;
 
-/// Segment capacity that holds a few entries.
+/// Segment capacity in bytes, enough for a few entries.
 const SEGMENT: u64 = 400;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Append this many entries of this many bytes each.
+    /// Appends entries. Holds their number and the size of each in bytes.
     Append(u8, u16),
-    /// Truncate this many entries, but no purged ones.
+    /// Truncates the given number of entries, but no purged entries.
     Truncate(u8),
     /// Vote in a new term, which later appends use.
     NewTerm,
     /// Yield to the writer task.
     Wait,
-    /// Purge this many of the oldest entries.
+    /// Purges the given number of the oldest entries.
     Purge(u8),
     Idle,
 }
@@ -60,7 +60,7 @@ struct Model {
     /// Number of states in `before` that completed truncations have ruled out.
     settled: usize,
     appends: Vec<(usize, oneshot::Receiver<io::Result<()>>)>,
-    /// Entries of `now` that were reported durable.
+    /// Number of entries of the current log that were reported durable.
     durable: usize,
     votes: Vec<(u64, Option<Answer>)>,
     voted: u64,

@@ -10,7 +10,7 @@ use crate::env::faulty::FaultyFiles;
 use crate::log::{ReadError, inspect};
 use crate::types::EntryId;
 
-/// Segment capacity for one entry with a three-byte payload.
+/// Segment capacity in bytes for one entry with a three-byte payload.
 const ONE: u64 = 60;
 const SEGMENTS: u64 = 300;
 

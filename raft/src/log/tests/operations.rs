@@ -9,7 +9,7 @@ use crate::log::{FlushMode, Log, OpenError, Vote};
 use crate::types::EntryId;
 
 const BIG: u64 = 1 << 16;
-/// Segment capacity for two entries with two-byte payloads.
+/// Segment capacity in bytes for two entries with two-byte payloads.
 const TWO: u64 = 120;
 
 fn numbered(range: std::ops::Range<u64>, term: u64) -> Vec<(u64, u64, String)> {

@@ -7,7 +7,7 @@ use crate::env::faulty::{FaultyFiles, Op};
 use crate::log::format::codec::Kind;
 use crate::log::format::header::HEADER_BYTES;
 
-/// Segment capacity for four entries with two-byte payloads.
+/// Segment capacity in bytes for four entries with two-byte payloads.
 const FOUR: u64 = 240;
 
 /// Truncation frees the rest of the file, and preallocating it again can fail.

@@ -6,8 +6,8 @@ use super::Writer;
 use super::active::Syncing;
 use crate::env::WriterMode;
 
-/// Unsynced bytes that trigger an fsync before the timer does. This bounds the fsync at a segment
-/// roll, which blocks all appends.
+/// Number of unsynced bytes that triggers an fsync before the timer does. This bounds the fsync at
+/// a segment roll, which blocks all appends.
 const SYNC_BYTES: u64 = 8 << 20;
 
 impl Writer {

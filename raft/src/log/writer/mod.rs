@@ -32,8 +32,9 @@ use crate::types::{EntryId, Position};
 /// Approximate maximum size in bytes of one write batch.
 pub(crate) const GROUP_BYTES: u64 = 8 << 20;
 
-/// The durable mark is updated after this many batches, or when it lags by `MARK_EVERY_BYTES`. Each
-/// update adds a page to the next fsync, but damage beyond the mark looks like a torn tail.
+/// The durable mark is updated in the segment header after this number of write batches, or earlier
+/// if the mark lags by `MARK_EVERY_BYTES` bytes. Each update adds a page to the next fsync, but
+/// damage beyond the mark looks like a torn tail.
 const MARK_EVERY_GROUPS: u32 = 16;
 const MARK_EVERY_BYTES: u64 = 1 << 20;
 
@@ -66,8 +67,8 @@ pub(crate) struct Writer {
     syncing: Option<Syncing>,
     /// Callback of the `Close` job.
     closing: Option<Done>,
-    /// Held until the writer is dropped, so that the directory cannot be reopened before the last
-    /// write.
+    /// The lock on the data directory. It is held until the writer is dropped, so that the
+    /// directory cannot be reopened before the last write.
     _lock: Box<dyn DirLock>,
 }
 

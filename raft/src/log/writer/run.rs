@@ -9,7 +9,7 @@ use crate::env::{Clock, WriterMode};
 use crate::log::options::FlushMode;
 use crate::log::shared::Shared;
 
-/// Idle time after a write before the durable mark is updated.
+/// Time without a write after which the writer updates the durable mark in the segment header.
 const IDLE: Duration = Duration::from_millis(100);
 /// Poll interval for a running background fsync. It bounds the time for which appends are
 /// acknowledged after that fsync has failed.

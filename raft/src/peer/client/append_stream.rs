@@ -29,7 +29,7 @@ use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{LogEntry, TypeConfig};
 use crate::types::Position;
 
-/// Maximum bytes of requests in flight.
+/// Maximum total size in bytes of the append requests in flight to one replica.
 const WINDOW_BYTES: usize = 16 << 20;
 /// Time that a stream waits for a connection before it reports the replica as unreachable.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
@@ -64,7 +64,7 @@ struct AppendStream<S> {
     held: Option<Held>,
     window: VecDeque<Sent>,
     window_bytes: usize,
-    /// Time of the last response, or when the window was last empty.
+    /// Time of the last response, or the last time at which no request was in flight.
     progress: Instant,
 }
 

@@ -21,14 +21,14 @@ use crate::peer::wire::frame::Kind;
 use crate::storage::entry::TypeConfig;
 use crate::types::EntryId;
 
-/// Size of one snapshot chunk. Heartbeats queue behind a chunk.
+/// Size of one snapshot chunk in bytes. Heartbeats queue behind a chunk.
 const PART_BYTES: usize = 128 << 10;
 /// Time within which a replica is expected to restart after receiving a snapshot.
 const RESTART_WAIT: Duration = Duration::from_secs(10);
 /// A replica that lags by fewer bytes than this is not rate-limited.
 const NEAR_BYTES: u64 = 32 << 20;
-/// The rate limit is lifted after this long without a commit: either there are no writes to
-/// protect, or they are waiting for this replica.
+/// The rate limit of a replica that is catching up is lifted after this long without a commit:
+/// either there are no writes to protect, or they are waiting for this replica.
 const COMMIT_IDLE_AFTER: Duration = Duration::from_millis(100);
 const BURST_BYTES: f64 = (4 << 20) as f64;
 
@@ -37,8 +37,8 @@ pub(crate) struct CatchUp {
     bytes_per_second: u64,
     /// Time at which a replica last accepted a snapshot chunk.
     sent: Mutex<Option<Instant>>,
-    /// Streams that have matched less than this index are aborted, because they have delayed a
-    /// purge for too long.
+    /// Replication streams whose replicas have not acknowledged this log index are aborted, because
+    /// they have delayed a purge for too long.
     first_served: AtomicU64,
 }
 
@@ -129,8 +129,9 @@ impl CatchUp {
 /// replica catches up under any write load.
 struct RateLimit {
     bytes_per_second: f64,
-    /// The smallest lag currently allowed; `None` means no limit. It never increases, so a replica
-    /// that falls back recovers at full speed.
+    /// The smallest lag, in bytes, that the rate limit currently allows the replica to reach;
+    /// `None` means no limit. It never increases, so a replica that falls back recovers at full
+    /// speed.
     allowed: Option<f64>,
     looked: Instant,
     /// The latest committed entry, and when it was first observed.

@@ -65,7 +65,7 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    /// Waits for the response, or returns the reason why the connection ended. Cancel safe.
+    /// Waits for the peer's response, or returns the reason why the connection ended. Cancel safe.
     pub(crate) async fn receive(&mut self) -> Result<Frame, String> {
         match (&mut self.receiver).await {
             Ok(frame) => Ok(frame),

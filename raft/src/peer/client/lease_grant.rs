@@ -17,7 +17,7 @@ pub(crate) struct LeaseGrant {
     pub term: u64,
     /// Time at which the acknowledged request was sent. The follower's lease started later.
     pub sent: Instant,
-    /// Duration of the grant, by the follower's clock.
+    /// Duration of the lease that the follower granted, by the follower's clock.
     pub lease: Duration,
 }
 

@@ -32,9 +32,9 @@ const LAST_BACKOFF: Duration = Duration::from_millis(500);
 const GOOD_AFTER: Duration = Duration::from_secs(1);
 /// Maximum number of calls in flight to one peer. Further calls wait.
 pub const CALLS_PER_LINK: usize = 1024;
-/// How long a call waits for a connection.
+/// How long a call to a peer waits for a connection to that peer.
 const CALL_CONNECT_WAIT: Duration = Duration::from_millis(200);
-/// Maximum total request bytes of the calls in flight to one peer.
+/// Maximum total size in bytes of the requests in flight to one peer.
 const CALL_BYTES: usize = 32 << 20;
 
 /// The link from this node to another.
@@ -47,7 +47,7 @@ pub(crate) struct Link {
     refused: Arc<AtomicBool>,
     latest_grant: LatestGrant,
     matched: watch::Sender<Matched>,
-    /// Held by the next call to enter the call lane, which preserves the order of calls.
+    /// A lock held by the next call to enter the call lane, which preserves the order of calls.
     turn: Mutex<()>,
     calls: Semaphore,
     call_bytes: Semaphore,
@@ -230,7 +230,7 @@ impl Link {
         }
     }
 
-    /// Returns the peer's newest grant to this node as the leader of `term`.
+    /// Returns the peer's newest lease grant to this node as the leader of `term`.
     pub(crate) fn lease_grant(&self, term: u64) -> Option<LeaseGrant> {
         self.latest_grant
             .newest()

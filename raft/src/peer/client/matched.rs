@@ -10,7 +10,8 @@ use crate::types::Position;
 pub(crate) struct Matched {
     pub term: u64,
     pub index: u64,
-    /// End position of that entry; 0 if it was acknowledged by a request without entries.
+    /// End position of the last entry that the replica acknowledged; 0 if the entry was
+    /// acknowledged by a request without entries.
     pub end: Position,
 }
 

@@ -33,7 +33,8 @@ pub(crate) struct Network {
     pub links: Links,
     pub saved_term: SavedTerm,
     pub catch_up: Arc<CatchUp>,
-    /// Set only on a sole voter (a master).
+    /// Tracks whether another node was promoted in a later epoch. Set only on a sole voter (a
+    /// master).
     pub later_epoch: Option<LaterEpoch>,
 }
 

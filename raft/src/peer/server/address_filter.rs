@@ -19,7 +19,8 @@ use crate::env::Net;
 /// Minimum time between two rounds of DNS lookups, so that unknown callers cannot flood DNS.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A rejected address is logged once per interval, for at most [`LOGGED_MAX`] addresses.
+/// Interval within which a rejected address is logged only once. At most [`LOGGED_MAX`] addresses
+/// are logged per interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const LOGGED_MAX: usize = 16;
 
@@ -29,7 +30,7 @@ pub(super) struct AddressFilter {
     net: Arc<dyn Net>,
     /// The last successful lookup of each member that is addressed by host name.
     resolved: Mutex<BTreeMap<String, Vec<IpAddr>>>,
-    /// The earliest time of the next round of lookups. Locked during a round.
+    /// The earliest time of the next round of DNS lookups. Locked during a round.
     next_lookup: tokio::sync::Mutex<Instant>,
     /// The start of the current log interval, and the addresses logged in it.
     logged: Mutex<(Instant, BTreeSet<IpAddr>)>,

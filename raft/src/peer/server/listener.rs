@@ -41,7 +41,8 @@ struct Accepted {
 #[derive(Default)]
 struct DuplicateNodeDetector {
     replaced: VecDeque<u64>,
-    /// Number of times that a replaced incarnation has reconnected.
+    /// Number of times that a process with this node id has reconnected after another process with
+    /// the same id replaced it.
     returns: u32,
 }
 

@@ -25,17 +25,17 @@ use crate::peer::wire::writer::{APPEND_FRAMES, Lanes, Outgoing, Progress, lanes,
 use crate::storage::entry::TypeConfig;
 use crate::types::{NodeId, NodeName};
 
-/// Read timeout. A live peer that is idle sends a ping every 500 ms.
+/// Read timeout of an incoming peer connection. A live peer that is idle sends a ping every 500 ms.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent control requests, such as votes and heartbeats. A healthy peer
 /// sends far fewer.
 const REQUESTS: usize = 64;
-/// Timeout for an application call. Callers use much shorter deadlines.
+/// Timeout for serving an application call from a peer. Callers use much shorter deadlines.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of streams that the Raft core may still be reading: the current stream, plus
-/// abandoned ones.
+/// Maximum number of replication streams that the Raft core may still be reading: the current
+/// stream, plus abandoned ones.
 const STREAMS: usize = 4;
-/// Call responses up to this size use the control lane.
+/// Call responses of up to this many bytes are sent in the queue for control frames.
 const SMALL_ANSWER_BYTES: usize = 4 << 10;
 
 /// Reason why a session ended with an error.

@@ -26,9 +26,9 @@ use crate::types::{EntryId, Members, NodeId, NodeName};
 /// Payload format version. The handshake rejects peers of other versions, so any other version byte
 /// is malformed data.
 const VERSION: u8 = 1;
-/// Maximum length of an encoded header, which holds only a few integers.
+/// Maximum length in bytes of an encoded header, which holds only a few integers.
 const MAX_HEADER_BYTES: u64 = 4 << 10;
-/// Largest encoded membership.
+/// Maximum length of an encoded membership, in bytes.
 const MAX_MEMBERS_BYTES: u64 = 64 << 10;
 /// Maximum number of entries in one request. A leader sends at most 300.
 const MAX_ENTRIES: usize = 4096;
@@ -490,7 +490,7 @@ pub(crate) fn decode_snapshot(payload: &Bytes) -> Result<(SnapshotPart, Bytes), 
     Ok((part, payload.slice(used..)))
 }
 
-/// Encodes the response to a chunk: the number of snapshot bytes received so far.
+/// Encodes the response to a snapshot chunk: the number of snapshot bytes received so far.
 pub(crate) fn encode_snapshot_answer(received: u64) -> Vec<u8> {
     encode(&received)
 }

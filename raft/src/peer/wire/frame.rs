@@ -11,29 +11,31 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use crate::checksum::Checksummed;
 use crate::sabotage::{self, Sabotage};
 
-/// Maximum value of a frame's length field. It fits an append request (1 MiB of entries plus one
-/// entry of up to 18 MiB) and a call that carries a client frame of up to 16 MiB.
+/// Maximum value of a frame's length field, in bytes. It fits an append request (1 MiB of entries
+/// plus one entry of up to 18 MiB) and a call that carries a client frame of up to 16 MiB.
 pub(crate) const MAX_FRAME_BYTES: usize = 20 << 20;
 /// Maximum length in bytes of the request of a call between nodes.
 pub const CALL_BYTES_MAX: usize = MAX_FRAME_BYTES - COUNTED_HEADER_BYTES;
-/// Maximum frame length until the handshake has completed.
+/// Maximum frame length in bytes until the handshake has completed.
 pub(crate) const MAX_HANDSHAKE_BYTES: usize = 4 << 10;
-/// Bytes before the payload: length 4, CRC 4, kind 1, flags 1, group 4, request id 8.
+/// Length in bytes of the frame header that precedes the payload: length 4, CRC 4, kind 1, flags 1,
+/// group 4, request id 8.
 pub(crate) const HEADER_BYTES: usize = 22;
-/// Bytes that the length field counts besides the payload: kind, flags, group, request id.
+/// Number of bytes that a frame's length field counts besides the payload: kind, flags, group,
+/// request id.
 const COUNTED_HEADER_BYTES: usize = 14;
-/// Frames up to this size are copied out of the staging buffer. A larger frame gets its own buffer,
-/// so a retained slice never pins more memory than its own frame.
+/// Frames of up to this many bytes are copied out of the staging buffer. A larger frame gets its
+/// own buffer, so a retained slice never pins more memory than its own frame.
 const STAGED_BYTES: usize = 16 << 10;
 const STAGING_BYTES: usize = 64 << 10;
-/// Initial buffer size for a large frame. The buffer doubles as bytes arrive, regardless of the
-/// announced length.
+/// Initial buffer size in bytes for a large frame. The buffer doubles as bytes arrive, regardless
+/// of the announced length.
 const FIRST_GROWTH_BYTES: usize = 128 << 10;
-/// Upper limit of the initial buffer size, which grows to twice the largest frame received on the
-/// connection to avoid reallocations.
+/// Upper limit in bytes of the initial buffer size for a large frame. That size grows to twice the
+/// largest frame received on the connection to avoid reallocations.
 const FIRST_GROWTH_BYTES_MAX: usize = 2 << 20;
-/// Payload pieces below this size are copied into one buffer, which is cheaper than writing them
-/// separately.
+/// Payload pieces of fewer bytes than this are copied into one buffer, which is cheaper than
+/// writing them separately.
 const COPIED_PIECE_BYTES: usize = 2 << 10;
 
 /// Type of a frame. The values are part of the wire format and must never be reused.
@@ -297,7 +299,7 @@ pub(crate) struct FrameReader<R> {
     limit: usize,
     read_timeout: Duration,
     staging: Vec<u8>,
-    /// The unread part of `staging` is `staging[start..]`.
+    /// Offset of the first unread byte in the staging buffer.
     start: usize,
     /// A partly received large frame and its total length.
     large: Option<(Vec<u8>, usize)>,

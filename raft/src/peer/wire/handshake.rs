@@ -74,7 +74,8 @@ pub(crate) struct Hello {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Welcome {
     incarnation: u64,
-    /// See [`Identity::lease`]. If the dialing node is the leader, its lease depends on this value.
+    /// The accepting node's lease duration: the time after a message from its leader during which
+    /// it refuses to vote. If the dialing node is the leader, its lease depends on this value.
     pub lease: Duration,
 }
 

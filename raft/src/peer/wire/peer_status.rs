@@ -34,7 +34,8 @@ pub(crate) struct ConfigChecksum {
     /// Checksum of the node ids in `dLegerPeers`.
     nodes: u32,
     addresses: u32,
-    /// Checksum of the other keys that must match.
+    /// Checksum of the configuration keys, other than `dLegerPeers`, that must be equal on all
+    /// nodes.
     others: u32,
 }
 

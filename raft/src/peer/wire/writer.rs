@@ -17,12 +17,13 @@ use tokio::time::Instant;
 
 use super::frame::OutFrame;
 
-/// Capacity of each lane in frames.
+/// Capacity in frames of a connection's queue for control frames. The next two constants apply to
+/// append requests and calls.
 const CONTROL_FRAMES: usize = 256;
 pub(crate) const APPEND_FRAMES: usize = 64;
 const CALL_FRAMES: usize = 256;
-/// Size at which a batch is closed. It bounds how long a heartbeat waits in this process, except
-/// that a batch always holds at least one frame.
+/// Size in bytes at which a batch of outgoing frames is closed. The limit bounds how long a
+/// heartbeat waits in this process, except that a batch always holds at least one frame.
 const BATCH_BYTES: usize = 256 << 10;
 /// Maximum number of buffers per vectored write. The kernel's limit is 1024.
 const WRITE_PIECES: usize = 64;
@@ -153,8 +154,8 @@ pub(crate) fn lanes() -> (Lanes, LaneEnds) {
     )
 }
 
-/// Calls up to this size do not count as bulk data: on any link, their response arrives before the
-/// liveness timeout.
+/// Calls of up to this many bytes do not count as bulk data: on any link, their response arrives
+/// before the liveness timeout.
 const SMALL_CALL_BYTES: usize = 16 << 10;
 
 /// Frames that are written together.

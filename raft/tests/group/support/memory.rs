@@ -15,8 +15,9 @@ use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 
 const BUFFER_BYTES: usize = 1 << 20;
-/// Frame kind of a replication request. `KIND_AT` is the offset of the kind in a frame.
+/// Frame kind of a replication request.
 const STREAM_APPEND: u8 = 21;
+/// Byte offset of the kind in a frame.
 const KIND_AT: usize = 8;
 
 #[derive(Default)]

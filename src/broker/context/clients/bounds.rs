@@ -11,7 +11,7 @@ pub(crate) const TOPICS_PER_GROUP_MAX: usize = 10_000;
 /// group and connection. Every [`BYTES_PER_REGISTRATION`] bytes of subscriptions count as one more.
 pub(crate) const REGISTRATIONS_MAX: usize = 200_000;
 pub(super) const BYTES_PER_REGISTRATION: usize = 1_024;
-/// The approximate memory overhead of a subscription, not counting its strings.
+/// The approximate memory overhead of a subscription in bytes, not counting its strings.
 pub(super) const SUBSCRIPTION_BYTES: usize = 128;
 /// The maximum length of a client id, group name, topic name or expression type, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 1_024;

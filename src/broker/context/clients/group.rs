@@ -11,8 +11,8 @@ use crate::api::{ClientChannel, Sdk};
 use crate::broker::context::subscription::SubscriptionData;
 use crate::protocol::body::{ConsumeType, MessageModel, Subscription};
 
-/// The size of the largest group that is notified of every change immediately. A larger group is
-/// notified at most once per [`NOTIFY_INTERVAL`].
+/// The number of members of the largest consumer group that is notified of every change
+/// immediately. A larger group is notified at most once per [`NOTIFY_INTERVAL`].
 const SMALL_GROUP: usize = 4;
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -58,7 +58,7 @@ pub(super) struct Topic {
 pub(super) struct Member<C> {
     pub connections: BTreeMap<u64, MemberConnection<C>>,
     pub topics: BTreeSet<String>,
-    /// The fingerprint of the heartbeat that supplied `topics`.
+    /// The fingerprint of the heartbeat that supplied the member's subscriptions.
     pub fingerprint: Option<i64>,
 }
 

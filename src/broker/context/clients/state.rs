@@ -11,9 +11,10 @@ pub(super) struct State<C> {
     pub producers: BTreeMap<String, BTreeMap<String, Member<C>>>,
     /// The groups of each producer, by its client id.
     pub producer_groups: BTreeMap<String, BTreeSet<String>>,
-    /// The registrations of each connection id, with their costs. `registrations_count` is the sum
-    /// of all costs.
+    /// The registrations of each connection id, each with the cost that counts against the node's
+    /// limit on registrations.
     pub registrations: BTreeMap<u64, BTreeMap<Registration, usize>>,
+    /// The sum of the costs of all registrations.
     pub registrations_count: usize,
 }
 

@@ -36,7 +36,7 @@ fn again(offsets: &[i64]) -> PopSelection {
     }
 }
 
-/// Messages 0 and 1 are invisible until 100.
+/// Returns the state after the pop `first` has taken messages 0 and 1.
 fn after(first: &Pop) -> Popped {
     let mut popped = Popped::default();
     assert_eq!(popped.take(first, &new(0, 2)), [Some(0), Some(0)]);

@@ -36,7 +36,8 @@ fn needs_resync(last: Option<EntryId>) -> Option<PeerStatus> {
     status
 }
 
-/// This node is 3; the candidate or leader is 2.
+/// Returns the peer statuses that node 3 sees: `first` for node 1, and an intact node 2, which is
+/// the candidate or leader.
 fn of_three(first: Option<PeerStatus>) -> Others {
     BTreeMap::from([(1, first), (2, intact(Some((5, 2)), id(4, 20)))])
 }
