@@ -144,17 +144,18 @@ pub enum FaultResult {
 pub struct LogDump {
     /// Term of the node's newest vote.
     pub vote_term: u64,
-    /// The node id for which the node voted in that term.
+    /// The id of the candidate that received the node's newest vote.
     pub voted_for: Option<u64>,
-    /// Whether that candidate is known to have won the election.
+    /// Whether the candidate that received the node's newest vote is known to have won the
+    /// election.
     pub elected: bool,
     /// Last index that the node had persisted as committed.
     pub committed: Option<u64>,
-    /// Index of the first entry present.
+    /// Index of the first entry that is present in the log.
     pub first: u64,
     /// The first index of each term: `[term, index]`, ascending.
     pub terms: Vec<(u64, u64)>,
-    /// One hash for each entry from `first` on, over its term, index and payload.
+    /// One hash for each entry that is present in the log, over its term, index and payload.
     pub hashes: Vec<u64>,
     /// Keys of the client messages in entries that are not known to be committed.
     pub unsure: Vec<String>,
@@ -207,11 +208,11 @@ pub enum Call {
         q: i32,
         /// Message key, unique in the history.
         key: String,
-        /// Attempt number, starting at 1.
+        /// Number of this attempt to send the message, starting at 1.
         attempt: u32,
-        /// Hash of the body.
+        /// Hash of the message body.
         hash: u64,
-        /// Body length in bytes.
+        /// Length of the message body in bytes.
         len: usize,
         /// Name of the node that receives the request.
         to: String,
@@ -224,7 +225,7 @@ pub enum Call {
         topic: String,
         /// Queue id.
         q: i32,
-        /// First offset requested.
+        /// First queue offset that the pull requests.
         from_off: i64,
         /// Name of the node that receives the request.
         node: String,
@@ -262,7 +263,7 @@ pub enum Call {
         topic: String,
         /// Queue id.
         q: i32,
-        /// The offset to commit.
+        /// The consumer offset to commit.
         off: i64,
         /// Name of the node that receives the request.
         node: String,
@@ -301,7 +302,7 @@ pub enum Reply {
     Pull {
         /// Response code.
         code: i32,
-        /// The records returned.
+        /// The records that the pull returned.
         got: Vec<Got>,
         /// Offset at which the next pull should start.
         next: i64,
@@ -338,13 +339,13 @@ pub enum Reply {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(i64, String, u64, i64)", into = "(i64, String, u64, i64)")]
 pub struct Got {
-    /// Queue offset.
+    /// Queue offset of the record that was read.
     pub off: i64,
-    /// Message key.
+    /// Key of the message that was read.
     pub key: String,
-    /// Hash of the body.
+    /// Hash of the body of the message that was read.
     pub hash: u64,
-    /// Commit log position.
+    /// Commit log position of the record that was read.
     pub pos: i64,
 }
 

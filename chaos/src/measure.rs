@@ -23,7 +23,7 @@ pub enum End {
     Refused {
         /// Response code.
         code: i32,
-        /// Beginning of the remark.
+        /// Beginning of the refusal's remark.
         why: Arc<str>,
     },
     /// The request was never sent, because the connection failed.
@@ -43,11 +43,11 @@ pub enum End {
 pub struct Sample {
     /// Name of the node that received the request.
     pub to: Arc<str>,
-    /// Start time.
+    /// Start time of the attempt, in nanoseconds since the history began.
     pub begun: u64,
-    /// Completion time.
+    /// Completion time of the attempt, in nanoseconds since the history began.
     pub done: u64,
-    /// The outcome.
+    /// The outcome of the attempt.
     pub end: End,
 }
 
@@ -94,7 +94,7 @@ pub(crate) fn acknowledged_at(times: impl IntoIterator<Item = u64>) -> Measured 
 /// A change in a node's observed role or term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoleChange {
-    /// Time of the change.
+    /// Time of the role change, in nanoseconds since the history began.
     pub at: u64,
     /// Node name.
     pub node: Arc<str>,
@@ -110,7 +110,8 @@ const TEXT_CHARS: usize = 48;
 pub(crate) const SILENT: &str = "silent";
 /// Observation key for a role that was derived from the route instead of reported by the node.
 pub const ROLE: &str = "role";
-/// Time without an observation after which a node counts as unresponsive. It spans several polls.
+/// Time in nanoseconds without an observation after which a node counts as unresponsive. It spans
+/// several polls.
 const SILENT_AFTER: u64 = 400_000_000;
 
 /// An interval in which a fault was active.
@@ -120,9 +121,10 @@ pub struct Span {
     pub label: String,
     /// The affected nodes, from the fault's [`NODES`] argument.
     pub nodes: Vec<String>,
-    /// Start time.
+    /// Start time of the fault, in nanoseconds since the history began.
     pub start: u64,
-    /// End time, or `None` while the fault is active.
+    /// End time of the fault in nanoseconds since the history began, or `None` while the fault is
+    /// active.
     pub end: Option<u64>,
     fault: String,
 }
@@ -148,7 +150,7 @@ pub struct Measured {
     open: BTreeMap<u64, Open>,
     /// Interned node names, roles and remarks.
     texts: BTreeSet<Arc<str>>,
-    /// Time of each node's last observation.
+    /// Time of each node's last observation, in nanoseconds since the history began.
     seen: BTreeMap<Arc<str>, u64>,
     /// Send attempts, in completion order.
     pub writes: Vec<Sample>,
@@ -327,7 +329,7 @@ pub fn recovery_after(events: &[Event], start: u64) -> Option<Duration> {
     recovery(&Measured::of(events).writes, start, start).map(Duration::from_nanos)
 }
 
-/// Like [`recovery`], but measures the time until the first refusal.
+/// Returns the time in nanoseconds from the start of a fault until the first refusal.
 pub(crate) fn time_to_refusal(samples: &[Sample], start: u64, effective: u64) -> Option<u64> {
     first_end(samples, start, effective, Sample::is_refused)
 }
@@ -360,14 +362,14 @@ pub(crate) fn first_failure_to_success(samples: &[Sample], start: u64, until: u6
 /// An interval without an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// Start time.
+    /// Start of the interval without an acknowledgement, in nanoseconds since the history began.
     pub start: u64,
-    /// End time.
+    /// End of the interval without an acknowledgement, in nanoseconds since the history began.
     pub end: u64,
 }
 
 impl Window {
-    /// Returns the length in nanoseconds.
+    /// Returns the length of the interval in nanoseconds.
     pub fn length(&self) -> u64 {
         self.end - self.start
     }
@@ -406,15 +408,15 @@ pub(crate) fn longest_window(samples: &[Sample], from: u64, to: u64) -> Option<W
 /// Numbers of attempts by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
-    /// Acknowledged attempts.
+    /// Number of acknowledged attempts.
     pub acknowledged: u64,
-    /// Refused attempts.
+    /// Number of refused attempts.
     pub refused: u64,
-    /// The subset of `refused` with the documented code and remark for a lost majority.
+    /// Number of refused attempts that had the documented code and remark for a lost majority.
     pub refused_by_contract: u64,
-    /// Attempts that could not connect.
+    /// Number of attempts that could not connect.
     pub unreachable: u64,
-    /// Attempts with an unknown outcome.
+    /// Number of attempts with an unknown outcome.
     pub unknown: u64,
 }
 

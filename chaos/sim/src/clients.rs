@@ -33,7 +33,8 @@ pub(crate) struct Signals {
     pub acknowledged: AtomicU64,
     /// Number of pulled messages.
     pub pulled: AtomicU64,
-    /// Maximum and minimum number of deliveries allowed for each delayed message, by message key.
+    /// The maximum and minimum number of deliveries allowed for each delayed message, by message
+    /// key.
     delayed: Mutex<BTreeMap<String, (usize, usize)>>,
 }
 

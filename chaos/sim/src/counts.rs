@@ -6,31 +6,32 @@ use serde::{Deserialize, Serialize};
 /// Numbers of faults and operations in one run. A sweep uses them to check its coverage.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Counts {
-    /// Process crashes.
+    /// Number of injected process crashes.
     pub crashes: u64,
-    /// Power losses, including power losses after a disk failure.
+    /// Number of power losses, including power losses after a disk failure.
     pub power_losses: u64,
-    /// Graceful shutdowns.
+    /// Number of graceful node shutdowns.
     pub stops: u64,
-    /// Network partitions that drop messages.
+    /// Number of network partitions that drop messages.
     pub partitions: u64,
-    /// Network faults that delay messages until the fault ends.
+    /// Number of network faults that delay messages until the fault ends.
     pub holds: u64,
-    /// Injected full disks, slow disks and I/O errors.
+    /// Number of injected full disks, slow disks and I/O errors.
     pub disk_faults: u64,
-    /// Processes that exited because of an injected I/O error.
+    /// Number of processes that exited because of an injected I/O error.
     pub ended_by_disk: u64,
-    /// Jumps of a wall clock.
+    /// Number of injected jumps of a node's wall clock.
     pub clock_jumps: u64,
-    /// Leaders isolated from all other nodes while the clocks ran at different rates.
+    /// Number of leaders that were isolated from all other nodes while the clocks ran at different
+    /// rates.
     pub stranded: u64,
-    /// Transitions to a state in which no node can reach a majority.
+    /// Number of transitions to a state in which no node can reach a majority.
     pub majority_losses: u64,
-    /// Restarts of a node to install a snapshot from the leader.
+    /// Number of restarts of a node to install a snapshot from the leader.
     pub snapshots: u64,
-    /// Committed log entries.
+    /// Number of committed log entries.
     pub entries: u64,
-    /// Messages that readers pulled.
+    /// Number of messages that readers pulled.
     pub pulled: u64,
     /// Length of the run in simulated milliseconds.
     pub simulated_ms: u64,

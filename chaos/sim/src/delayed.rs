@@ -19,7 +19,7 @@ const TOPIC: &str = "later";
 const QUEUES: i32 = 4;
 /// Topic and queue that hold pending messages of delay level 1.
 const SCHEDULE_QUEUE: (&str, i32) = ("SCHEDULE_TOPIC_XXXX", 0);
-/// Delay of level 1 in the simulated configuration.
+/// Delay of level 1 in the simulated configuration, in milliseconds.
 const DELAY_MS: i64 = 1_000;
 /// Number of send attempts after which the topic shrinks to one queue.
 const SHRINKS_AT: u64 = 60;

@@ -21,7 +21,7 @@ const BUILD: &str = "this program was built without the flag that makes runs det
 /// Path of the running executable. It stays valid after the file is replaced by a new build.
 const OWN_EXECUTABLE: &str = "/proc/self/exe";
 
-/// CPU time limit of one seed.
+/// CPU time limit for the simulation of one seed, in seconds.
 const CPU_SECONDS_LIMIT: u64 = 120;
 /// Wall-clock limit of one seed, long enough for a heavily loaded machine.
 const WALL_CLOCK_LIMIT: Duration = Duration::from_secs(600);

@@ -15,9 +15,9 @@ pub const NORMAL_RATE: u32 = 1000;
 /// Highest clock rate: twice as fast as simulated time.
 pub const MAX_RATE: u32 = 2 * NORMAL_RATE;
 
-/// Fault-free time at the start of a run, in which the group bootstraps.
+/// Fault-free time in milliseconds at the start of a run, in which the group bootstraps.
 const BOOTSTRAP_MS: u64 = 1500;
-/// Minimum fault-free time at the end of a run.
+/// Minimum fault-free time at the end of a run, in milliseconds.
 pub(crate) const HEALED_MS: u64 = 5000;
 
 /// Parameters of one run.
@@ -31,7 +31,7 @@ pub struct Plan {
     pub fault_phase_ms: u64,
     /// Size of a log segment in bytes.
     pub segment_bytes: u64,
-    /// Bytes of log that retention keeps. `None` keeps the whole log.
+    /// Number of log bytes that retention keeps. `None` keeps the whole log.
     pub retention_bytes: Option<u64>,
     /// Size of each node's cache of recent log entries, in bytes.
     pub cache_bytes: usize,
@@ -55,7 +55,7 @@ pub struct Plan {
     pub body: (usize, usize),
     /// Maximum number of attempts to send one message.
     pub attempts: u32,
-    /// Value of `brokerDeduplication`.
+    /// Whether the brokers deduplicate retried sends (`brokerDeduplication`).
     pub deduplication: bool,
     /// Whether followers serve pulls (`slaveReadEnable`).
     pub follower_reads: bool,
@@ -68,9 +68,9 @@ pub struct Plan {
 /// One scheduled fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// Start time in simulated milliseconds.
+    /// Start time of the fault, in simulated milliseconds.
     pub at_ms: u64,
-    /// Duration in simulated milliseconds.
+    /// Duration of the fault, in simulated milliseconds.
     pub for_ms: u64,
     /// Type and targets of the fault.
     pub kind: FaultKind,

@@ -13,7 +13,7 @@ use crate::world::Outcome;
 pub struct SeedResult {
     /// Seed of the run.
     pub seed: u64,
-    /// `ok` or `FAILED`.
+    /// The verdict of the run: `ok` or `FAILED`.
     pub verdict: String,
     /// Name of the violated invariant, if any.
     pub violation: Option<String>,
@@ -51,7 +51,8 @@ pub fn repeat(seed: u64, seconds: u64) -> String {
     format!("quorumlog-sim seed {seed} --seconds {seconds} --trace seed-{seed}.trace")
 }
 
-/// Minimum totals per 100 seeds, by field name of [`Counts`]. They are far below the averages.
+/// Minimum totals of the coverage counters per 100 seeds, by field name of [`Counts`]. They are far
+/// below the averages.
 const FLOORS: [(&str, u64); 17] = [
     ("crashes", 50),
     ("power_losses", 100),

@@ -21,7 +21,7 @@ struct Lines {
     /// Timestamp of the latest line, in simulated nanoseconds. Timestamps strictly increase, so
     /// they define a total order of events.
     last: u64,
-    /// FNV-1a hash of all lines so far.
+    /// FNV-1a hash of all trace lines so far.
     hash: u64,
     count: u64,
     file: Option<BufWriter<File>>,

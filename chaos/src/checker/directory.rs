@@ -19,7 +19,7 @@ const NODE_ID: &str = "node.id";
 /// An error in reading a run directory.
 #[derive(Debug, thiserror::Error)]
 pub enum RunDirError {
-    /// The history or the options could not be read.
+    /// The history or the checker's options could not be read.
     #[error(transparent)]
     History(#[from] HistoryError),
     /// A node's data directory could not be read.

@@ -31,7 +31,8 @@ pub struct Op<'a> {
     pub actor: &'a str,
     pub call: &'a Call,
     pub invoke: u64,
-    /// Completion time, or `u64::MAX` if the operation is still open.
+    /// Completion time in nanoseconds since the history began, or `u64::MAX` if the operation is
+    /// still open.
     pub done: u64,
     pub end: End<'a>,
 }
@@ -139,7 +140,7 @@ pub struct Index<'a> {
     pub reads: Vec<Op<'a>>,
     /// The faults that were successfully injected.
     pub faults: Vec<Fault<'a>>,
-    /// Time of the last event.
+    /// Time of the last event, in nanoseconds since the history began.
     pub end: u64,
 }
 
@@ -296,7 +297,7 @@ fn faults(events: &[Event]) -> Vec<Fault<'_>> {
 /// whose key, usually a time, is below a given key.
 #[derive(Debug)]
 pub struct Highest<G, K, V> {
-    /// Sorted by key, with strictly increasing values.
+    /// For each group, the keys at which the highest value rises, with that value. Sorted by key.
     steps: BTreeMap<G, Vec<(K, V)>>,
 }
 

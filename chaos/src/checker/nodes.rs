@@ -20,7 +20,7 @@ pub struct View {
     pub durable: Option<u64>,
     pub committed: Option<u64>,
     pub applied: Option<u64>,
-    /// First position of the log.
+    /// First position of the node's log.
     pub begins: Option<u64>,
     /// Log position after the last applied entry.
     pub applied_end: Option<u64>,
@@ -68,7 +68,8 @@ pub enum Step {
     View(Box<View>),
     /// The node's data directory was wiped or replaced.
     Wiped,
-    /// A [`What::Dump`]. `at` is its index in the history.
+    /// A log that was read offline from the stopped node. `at` is the index of that event in the
+    /// history.
     Dump {
         t: u64,
         at: usize,
@@ -86,7 +87,7 @@ pub struct Nodes<'a> {
 struct Processes<'a> {
     stamps: BTreeSet<&'a str>,
     last: Option<&'a str>,
-    /// A boot was recorded, and the new process has not been observed yet.
+    /// True if a process start was recorded and the new process has not been observed yet.
     booted: bool,
 }
 

@@ -22,15 +22,17 @@ pub struct Options {
     pub committed_lag: Duration,
     /// Time allowed after healing for electing one leader and catching up all nodes.
     pub recovers_within: Duration,
-    /// Number of sends that must be acknowledged within `recovers_within`.
+    /// Number of sends that must be acknowledged within the recovery time after all faults have
+    /// ended.
     pub recovers_acks: usize,
     /// How long a fault that leaves a majority may interrupt writes.
     pub takeover: Duration,
-    /// Number of acknowledgements required in the remainder of such a fault.
+    /// Number of acknowledgements required during a fault that leaves a majority, after the time
+    /// allowed for a takeover.
     pub goes_on_acks: usize,
-    /// Resource limits.
+    /// Upper limits on the resource usage of each node.
     pub limits: Limits,
-    /// Minimum coverage.
+    /// Minimum numbers of operations and faults that make a run conclusive.
     pub floor: Floor,
 }
 
@@ -56,13 +58,13 @@ impl Default for Options {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// Resident memory in bytes (`procRssBytes`).
+    /// Maximum resident memory of a node, in bytes (`procRssBytes`).
     pub rss_bytes: Option<u64>,
-    /// Open file descriptors (`procFds`).
+    /// Maximum number of open file descriptors of a node (`procFds`).
     pub fds: Option<u64>,
-    /// Threads (`procThreads`).
+    /// Maximum number of threads of a node (`procThreads`).
     pub threads: Option<u64>,
-    /// New Raft terms in the whole group within any minute.
+    /// Maximum number of new Raft terms in the whole group within any minute.
     pub terms_per_minute: Option<u64>,
 }
 
@@ -70,23 +72,24 @@ pub struct Limits {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Floor {
-    /// Acknowledged send attempts.
+    /// Minimum number of acknowledged send attempts.
     pub acknowledged: usize,
-    /// Refused send attempts.
+    /// Minimum number of refused send attempts.
     pub refused: usize,
-    /// Send attempts with an unknown outcome.
+    /// Minimum number of send attempts with an unknown outcome.
     pub unknown: usize,
-    /// Status reports from the nodes.
+    /// Minimum number of status reports from the nodes.
     pub observations: usize,
-    /// Final drains, each of one queue on one node.
+    /// Minimum number of final drains. A final drain reads all messages of one queue on one node
+    /// after all faults and sends have ended.
     pub last_drains: usize,
-    /// Leader changes.
+    /// Minimum number of leader changes.
     pub leader_changes: usize,
-    /// Process starts.
+    /// Minimum number of node process starts.
     pub boots: usize,
-    /// Offline log dumps.
+    /// Minimum number of logs that were read offline from stopped nodes.
     pub dumps: usize,
-    /// Successfully injected faults of any kind.
+    /// Minimum number of successfully injected faults of any kind.
     pub faults: usize,
     /// Whether every kind of fault that was attempted must have been injected at least once.
     pub all_faults: bool,

@@ -12,7 +12,7 @@ use super::Invariant;
 pub struct Violation {
     /// The violated invariant.
     pub invariant: Invariant,
-    /// Description of the operations or observations that violate it.
+    /// Description of the operations or observations that violate the invariant.
     pub evidence: String,
 }
 
@@ -61,37 +61,39 @@ impl Findings {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Coverage {
-    /// Acknowledged send attempts.
+    /// Number of acknowledged send attempts.
     pub acknowledged: usize,
-    /// Refused send attempts.
+    /// Number of refused send attempts.
     pub refused: usize,
-    /// Send attempts with an unknown outcome.
+    /// Number of send attempts with an unknown outcome.
     pub unknown: usize,
-    /// Messages that were never acknowledged but were found in a final drain. This is allowed if an
-    /// attempt had an unknown outcome.
+    /// Number of messages that were never acknowledged but were found when the queues were read at
+    /// the end of the run. This is allowed if an attempt had an unknown outcome.
     pub unknown_found: usize,
-    /// Final drains, each of one queue on one node.
+    /// Number of final drains. A final drain reads all messages of one queue on one node after all
+    /// faults and sends have ended.
     pub last_drains: usize,
-    /// Records returned by the final drains.
+    /// Number of records returned when the queues were read at the end of the run, summed over all
+    /// nodes.
     pub records_drained: usize,
-    /// Status reports from the nodes.
+    /// Number of status reports from the nodes.
     pub observations: usize,
-    /// Terms in which a leader was observed.
+    /// Number of Raft terms in which a leader was observed.
     pub terms_led: usize,
-    /// Times that an observed leader differed from the previous leader.
+    /// Number of times that an observed leader differed from the previous leader.
     pub leader_changes: usize,
-    /// Times that a running node's log was observed to shrink, because a new leader truncated it. A
-    /// log that grows back between two observations is not counted.
+    /// Number of times that a running node's log was observed to shrink, because a new leader
+    /// truncated it. A log that grows back between two observations is not counted.
     pub truncations: usize,
-    /// Process starts.
+    /// Number of node process starts.
     pub boots: usize,
-    /// Offline log dumps.
+    /// Number of logs that were read offline from stopped nodes.
     pub dumps: usize,
-    /// Successful injections, by fault name.
+    /// Number of successful fault injections, by fault name.
     pub faults: BTreeMap<String, usize>,
-    /// Skipped injections, by fault name.
+    /// Number of skipped fault injections, by fault name.
     pub faults_skipped: BTreeMap<String, usize>,
-    /// Injections whose success is unknown.
+    /// Number of fault injections whose success is unknown.
     pub faults_indeterminate: usize,
 }
 

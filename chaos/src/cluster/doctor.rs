@@ -52,7 +52,7 @@ pub enum Facility {
 /// The reason why a facility is unavailable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Missing {
-    /// The error of the probe.
+    /// The error of the probe that found the facility missing.
     pub why: String,
     /// Instructions for enabling the facility.
     pub remedy: &'static str,

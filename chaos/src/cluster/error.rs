@@ -12,9 +12,9 @@ pub enum ClusterError {
     /// A system operation failed or had an unexpected result.
     #[error("{what}: {source}")]
     Io {
-        /// The operation or resource.
+        /// The operation or resource that failed.
         what: String,
-        /// The cause.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// A file operation failed. The error includes the path.
@@ -23,11 +23,11 @@ pub enum ClusterError {
     /// A system command exited with an error.
     #[error("`{command}` failed ({status}): {stderr}. Run `chaos doctor` to check this machine")]
     Tool {
-        /// The command line.
+        /// The command line of the failed system command.
         command: String,
-        /// Its exit status.
+        /// The exit status of the failed system command.
         status: ExitStatus,
-        /// Its standard error output.
+        /// The standard error output of the failed system command.
         stderr: String,
     },
     /// The server binary does not exist.
@@ -36,7 +36,7 @@ pub enum ClusterError {
          path to --server"
     )]
     NoServer {
-        /// The configured path.
+        /// The configured path of the server binary.
         path: PathBuf,
     },
     /// No block of loopback ports is free.
@@ -50,19 +50,19 @@ pub enum ClusterError {
     /// The operation requires a running node.
     #[error("{node} is not running")]
     NotRunning {
-        /// Node name.
+        /// Name of the node that is not running.
         node: String,
     },
     /// The node to be started is already running.
     #[error("{node} is already running")]
     Running {
-        /// Node name.
+        /// Name of the node that is already running.
         node: String,
     },
     /// A node exited unexpectedly.
     #[error("{node} exited with {status}; its last log lines:\n{log}")]
     Ended {
-        /// Node name.
+        /// Name of the node that exited.
         node: String,
         /// Exit status of the process.
         status: ExitStatus,
@@ -72,15 +72,15 @@ pub enum ClusterError {
     /// A node that was expected to exit is still running.
     #[error("{node} did not exit within {within:?}")]
     StillRunning {
-        /// Node name.
+        /// Name of the node that is still running.
         node: String,
-        /// How long the caller waited.
+        /// How long the caller waited for the node to exit.
         within: Duration,
     },
     /// The group did not agree on a leader in time.
     #[error("the group has no agreed leader after {within:?}: {views}")]
     NotServing {
-        /// How long the caller waited.
+        /// How long the caller waited for the group to agree on a leader.
         within: Duration,
         /// The state of each node, as text.
         views: String,
@@ -91,9 +91,9 @@ pub enum ClusterError {
     /// A request to a node failed.
     #[error("{what}: {source}")]
     Wire {
-        /// The node or topic concerned.
+        /// The node or topic that the failed request concerned.
         what: String,
-        /// The cause.
+        /// The error of the failed request.
         source: WireError,
     },
 }

@@ -32,9 +32,9 @@ pub struct NodeProcess {
     conf: PathBuf,
     /// File that collects the output of all the node's processes.
     pub log: PathBuf,
-    /// Length of the log file when the latest process started.
+    /// Length in bytes of the log file when the latest process started.
     pub(super) log_start: usize,
-    /// Settings for the next start.
+    /// Launch settings for the next start of the node.
     pub launch: Launch,
     pub(super) process: Option<ServerProcess>,
     /// Process id, shared with the observer. It is 0 while the node is not running.

@@ -15,9 +15,9 @@ use crate::history::Recorder;
 use crate::wire::Connection;
 use crate::workload::Node;
 
-/// Polling interval per node.
+/// Interval at which the observer polls each node's status.
 pub const OBSERVE_EVERY: Duration = Duration::from_millis(50);
-/// Request timeout. After a timeout, the observer reconnects.
+/// Timeout of the observer's status request. After a timeout, the observer reconnects.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// A node to observe.
@@ -25,7 +25,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 pub struct Observed {
     /// The node's name and address.
     pub node: Node,
-    /// The id of its local process, or 0 if the node is remote or not running.
+    /// The id of the node's local process, or 0 if the node is remote or not running.
     pub pid: Arc<AtomicU32>,
 }
 

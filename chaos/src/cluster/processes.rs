@@ -37,7 +37,7 @@ pub struct Cluster {
     pub server: PathBuf,
     nodes: Vec<NodeProcess>,
     recorder: Option<Arc<Recorder>>,
-    /// Unexpected exits, in the order in which they were noticed.
+    /// Unexpected exits of node processes, in the order in which they were noticed.
     pub(super) ended: Vec<Ended>,
 }
 

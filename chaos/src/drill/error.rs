@@ -20,9 +20,9 @@ pub enum DrillError {
     /// The nodes did not all respond, agree on a leader and catch up in time.
     #[error("the group is not healthy after {within:?}: {why}")]
     NotHealthy {
-        /// How long the drill waited.
+        /// How long the drill waited for the group to become healthy.
         within: Duration,
-        /// The condition that was not met.
+        /// The health condition that was not met.
         why: String,
     },
     /// The history file could not be written or read.
@@ -34,9 +34,9 @@ pub enum DrillError {
     /// The drill's topic could not be created.
     #[error("cannot create topic {topic}: {source}")]
     Topic {
-        /// Topic name.
+        /// Name of the topic that could not be created.
         topic: String,
-        /// Error of the last attempt.
+        /// Error of the last attempt to create the topic.
         source: WireError,
     },
     /// The final query of the consumer offsets failed.
@@ -63,7 +63,7 @@ pub enum DrillError {
          new name to --topic, or omit the option"
     )]
     TopicExists(String),
-    /// The group acknowledged no write within this time, before any fault was injected.
+    /// The group acknowledged no write within the given time, before any fault was injected.
     #[error("no write was acknowledged within {0:?}; check that the group is healthy")]
     NoService(Duration),
 }

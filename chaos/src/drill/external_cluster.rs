@@ -33,7 +33,7 @@ pub enum ExternalClusterError {
     /// A line is invalid.
     #[error("{path} line {line}: {why}")]
     Line {
-        /// Path of the file.
+        /// Path of the cluster file.
         path: PathBuf,
         /// Line number, starting at 1.
         line: usize,
@@ -43,7 +43,7 @@ pub enum ExternalClusterError {
     /// A node has no address, or the file lists fewer than three nodes.
     #[error("{path}: {why}")]
     Lacks {
-        /// Path of the file.
+        /// Path of the cluster file.
         path: PathBuf,
         /// Description of the problem.
         why: String,

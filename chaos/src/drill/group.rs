@@ -17,7 +17,7 @@ use crate::cluster::{
 use crate::retry::retry;
 use crate::workload::Node;
 
-/// Free space left on a filled disk. It is less than the broker's disk reserve.
+/// Number of bytes left free on a filled disk. The number is less than the broker's disk reserve.
 const LEFT_BYTES: u64 = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -34,12 +34,13 @@ enum How {
 
 /// A temporary group. The fields are dropped in order, and no drop may block on a later field.
 struct Temporary {
-    /// Dropped first: a node cannot exit while its file system is frozen.
+    /// The frozen file system, if any. It is dropped first, because a node cannot exit while its
+    /// file system is frozen.
     frozen: Option<Frozen>,
     cluster: Cluster,
     /// One disk per node, or no disks at all.
     disks: Disks,
-    /// The reason why `disks` is empty.
+    /// The reason why the nodes have no disks of their own.
     no_disks: String,
 }
 

@@ -23,8 +23,9 @@ pub struct Judged {
     claims: Option<Claims>,
     /// Number of acknowledged messages that are missing on at least one node.
     lost: u64,
-    /// Number of violations per invariant family. `evidence` describes the first few.
+    /// Number of violations per invariant family.
     counts: BTreeMap<&'static str, u64>,
+    /// Descriptions of the first few violations of each invariant family.
     evidence: BTreeMap<&'static str, Vec<String>>,
 }
 

@@ -26,7 +26,7 @@ const FAULT_DURATION: Duration = Duration::from_secs(4);
 
 /// The behaviour of one mode under one fault, as text for the report.
 pub struct FaultReport {
-    /// The name of the fault.
+    /// The name of the injected fault.
     pub fault: &'static str,
     /// The longest interval in which no message was stored.
     pub outage: String,

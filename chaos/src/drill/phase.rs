@@ -18,7 +18,7 @@ use crate::measure::Measured;
 use crate::wire::Topic;
 use crate::workload::{self, Drainer, FixedRate, Node, Offsets, Producers, Running};
 
-/// Default timeout of one send by the probe, the client that measures availability.
+/// Default timeout of one send by the probe, which is the client that measures availability.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
 /// Prefix of the probe's actor names in the history.
 const PROBE: &str = "probe";
@@ -32,11 +32,11 @@ const SETTLE: Duration = Duration::from_secs(90);
 /// Parameters of a drill.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Number of repetitions.
+    /// Number of repetitions of each drill.
     pub repeat: u32,
-    /// Sends per second by the probe, summed over all nodes.
+    /// Number of sends per second by the client that measures availability, summed over all nodes.
     pub rate: u32,
-    /// Timeout of one send by the probe.
+    /// Timeout of one send by the client that measures availability.
     pub probe_timeout: Duration,
     /// Seed for the workload and for the timing of the faults.
     pub seed: u64,
@@ -61,7 +61,7 @@ impl Meter {
         }
     }
 
-    /// Nanoseconds since the start.
+    /// Returns the number of nanoseconds since the measurement started.
     pub fn now(&self) -> u64 {
         nanos(self.begun.elapsed())
     }

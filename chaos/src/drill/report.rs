@@ -23,15 +23,15 @@ pub const VERSION: u32 = 1;
 /// The results of one invocation of `quorumlog drill`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
-    /// Format version; see [`VERSION`].
+    /// Version of the report format. It increases with every incompatible change.
     pub version: u32,
     /// Name and version of the program that wrote the report.
     pub tool: String,
-    /// The command line.
+    /// The command line that produced the report.
     pub command: String,
-    /// Start time, in milliseconds since the Unix epoch.
+    /// Start time of the drills, in milliseconds since the Unix epoch.
     pub begun_ms: u64,
-    /// Total duration.
+    /// Total duration of the drills, in milliseconds.
     pub took_ms: f64,
     /// The group under test.
     pub target: Target,
@@ -48,9 +48,9 @@ pub struct Target {
     pub what: String,
     /// The nodes of the group.
     pub nodes: Vec<Place>,
-    /// Sends per second by the probe, summed over all nodes.
+    /// Number of sends per second by the client that measures availability, summed over all nodes.
     pub rate: u32,
-    /// Timeout of one send by the probe.
+    /// Timeout in milliseconds of one send by the client that measures availability.
     pub probe_timeout_ms: f64,
     /// Seed for the workload and for the timing of the faults.
     pub seed: u64,
@@ -82,7 +82,7 @@ pub struct Drill {
     pub name: String,
     /// One-sentence description of the injected fault.
     pub what: String,
-    /// The combined verdict of `promises`.
+    /// The combined verdict of all guarantees that the drill checked.
     pub verdict: Verdict,
     /// The reason why the drill was skipped or inconclusive.
     pub reason: Option<String>,
@@ -136,22 +136,22 @@ pub struct Statistic {
     pub id: String,
     /// Label shown to operators.
     pub text: String,
-    /// Number of repetitions in which the time was measured.
+    /// Number of repetitions in which this recovery time was measured.
     pub n: usize,
-    /// Median.
+    /// Median of the measured times, in milliseconds.
     pub p50_ms: f64,
-    /// 99th percentile.
+    /// 99th percentile of the measured times, in milliseconds.
     pub p99_ms: f64,
-    /// Maximum.
+    /// Maximum of the measured times, in milliseconds.
     pub max_ms: f64,
-    /// Optional target. A missed target does not affect the verdict.
+    /// Optional target for the 99th percentile. A missed target does not affect the verdict.
     pub goal: Option<Goal>,
 }
 
 /// A target for the 99th percentile of a measured time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Goal {
-    /// The target value.
+    /// The target for the 99th percentile, in milliseconds.
     pub p99_ms: f64,
     /// Whether the measured p99 is at or below the target.
     pub met: bool,
@@ -162,26 +162,30 @@ pub struct Goal {
 pub struct Run {
     /// Repetition number, starting at 1.
     pub number: u32,
-    /// Start of the repetition on the timeline.
+    /// Start of the repetition on the timeline, in milliseconds.
     pub from_ms: f64,
-    /// End of the repetition on the timeline.
+    /// End of the repetition on the timeline, in milliseconds.
     pub to_ms: f64,
     /// The affected nodes and their roles, such as `n1 (leader)`.
     pub hit: String,
-    /// Time from the start of the fault to the first acknowledged write that began after the fault.
+    /// Time in milliseconds from the start of the fault to the first acknowledged write that began
+    /// after the fault.
     pub rto_write_ms: Option<f64>,
-    /// Time from the first failed write to the next acknowledged write (OpenChaos's RTO).
+    /// Time in milliseconds from the first failed write to the next acknowledged write (OpenChaos's
+    /// RTO).
     pub rto_openchaos_ms: Option<f64>,
-    /// Like `rto_write_ms`, but for linearizable reads.
+    /// Time in milliseconds from the start of the fault to the first successful linearizable read
+    /// that began after the fault.
     pub rto_read_ms: Option<f64>,
-    /// Time from the loss of the majority to the first refusal of a write that began after the
-    /// loss.
+    /// Time in milliseconds from the loss of the majority to the first refusal of a write that
+    /// began after the loss.
     pub refusal_ms: Option<f64>,
-    /// Longest time without an acknowledged write.
+    /// Longest time without an acknowledged write, in milliseconds.
     pub write_gap_ms: Option<f64>,
-    /// Time from the start of the repair until all nodes have rejoined and caught up.
+    /// Time in milliseconds from the start of the repair until all nodes have rejoined and caught
+    /// up.
     pub rejoin_ms: Option<f64>,
-    /// Outcomes of the probe's sends.
+    /// Numbers of the probe's sends by outcome.
     #[serde(flatten)]
     pub counts: Counts,
     /// Description of the failure, if the group did not recover in time.
@@ -193,26 +197,26 @@ pub struct Run {
 pub struct Answer {
     /// Response code.
     pub code: i32,
-    /// Beginning of the remark.
+    /// Beginning of the response's remark.
     pub remark: String,
-    /// Number of responses.
+    /// Number of responses with this code and remark.
     pub count: u64,
 }
 
 /// Operation counts over all phases of a drill.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Totals {
-    /// Acknowledged messages.
+    /// Number of acknowledged messages.
     pub acknowledged: u64,
-    /// Requests that a node refused.
+    /// Number of requests that a node refused.
     pub refused: u64,
-    /// Send attempts with an unknown outcome.
+    /// Number of send attempts with an unknown outcome.
     pub unknown: u64,
-    /// Send attempts with an unknown outcome whose message was found in the final read.
+    /// Number of send attempts with an unknown outcome whose message was found in the final read.
     pub unknown_found: u64,
-    /// Records read back, summed over all nodes.
+    /// Number of records read back at the end of the drill, summed over all nodes.
     pub read_back: u64,
-    /// Acknowledged consumer offset commits.
+    /// Number of acknowledged consumer offset commits.
     pub commits: u64,
 }
 
@@ -235,7 +239,8 @@ impl Report {
     }
 }
 
-/// `writeHoldTimeout`, which is how long a leader waits for an unreachable majority, plus 100 ms.
+/// Target in milliseconds for the time until the first refusal: `writeHoldTimeout`, which is how
+/// long a leader waits for an unreachable majority, plus 100 ms.
 const REFUSAL_GOAL_MS: f64 = 1_100.0;
 
 /// Computes the percentiles of every time that at least one repetition measured. `write` is the

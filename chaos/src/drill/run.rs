@@ -16,8 +16,8 @@ use crate::rng::Rng;
 
 /// Fault-free time before each repetition, so that the report shows normal behaviour.
 const BASELINE: Duration = Duration::from_millis(300);
-/// Maximum random extension of [`BASELINE`], so that faults hit every point of the heartbeat
-/// interval.
+/// Maximum random extension, in milliseconds, of the fault-free time before each repetition, so
+/// that faults hit every point of the heartbeat interval.
 const JITTER_MS: usize = 200;
 
 /// The result of [`drill`].

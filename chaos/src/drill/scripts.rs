@@ -14,10 +14,10 @@ use crate::measure::{LABEL, NODES};
 /// The interval in which a fault or a repair took effect. Recovery is measured from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct From {
-    /// Time just before the action was started.
+    /// Time just before the fault or repair was started, in nanoseconds since the history began.
     pub start: u64,
-    /// Time at which the action had certainly taken effect. No later request was served in the old
-    /// state.
+    /// Time, in nanoseconds since the history began, at which the fault or repair had certainly
+    /// taken effect. No later request was served in the old state.
     pub effective: u64,
 }
 
@@ -34,7 +34,7 @@ impl std::convert::From<u64> for From {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lost {
     pub from: From,
-    /// Time just before the nodes were restarted.
+    /// Time just before the nodes were restarted, in nanoseconds since the history began.
     pub until: u64,
     /// Name of the surviving node.
     pub survivor: String,
@@ -45,7 +45,7 @@ pub struct Lost {
 pub struct Done {
     /// The affected nodes and their roles.
     pub hit: String,
-    /// Start of the first fault.
+    /// Start of the first fault, in nanoseconds since the history began.
     pub begun: u64,
     /// The event from which recovery is measured: the fault, or its repair if the service cannot
     /// recover earlier.
@@ -55,16 +55,16 @@ pub struct Done {
     pub damaged: Option<(u64, u64)>,
     /// Whether the fault is expected to interrupt writes on all nodes.
     pub is_outage: bool,
-    /// Time from the start of the repair until all nodes had caught up.
+    /// Time in nanoseconds from the start of the repair until all nodes had caught up.
     pub rejoin: Option<u64>,
-    /// End of the repetition.
+    /// End of the repetition, in nanoseconds since the history began.
     pub until: u64,
     /// Whether a shell command injected the fault, in which case its exact time is unknown.
     pub by_command: bool,
     pub problem: Option<String>,
 }
 
-/// Interval at which the samples are polled.
+/// Interval at which the probe's samples are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long the probe keeps measuring after the service has recovered.
 const AFTERWARDS: Duration = Duration::from_millis(250);

@@ -11,7 +11,8 @@ use super::judge::Judged;
 use super::phase::{Meter, Phase, PhaseTarget, Settings, create_topic, new_topic};
 use crate::history::Recorder;
 
-/// Repetitions per phase. They produce a few tens of thousands of messages.
+/// Number of repetitions of a drill that share one history. They produce a few tens of thousands of
+/// messages.
 const RUNS_PER_PHASE: u32 = 15;
 /// Time allowed for all nodes to rejoin and catch up.
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(60);

@@ -35,7 +35,7 @@ pub struct Watch {
     pub broker: Option<String>,
     /// Topic to create, which must not exist yet. `None` generates a name.
     pub topic: Option<String>,
-    /// How long to watch.
+    /// How long to measure the cluster.
     pub length: Duration,
     /// Shell commands that inject faults. They start at even intervals and have no timeout.
     pub hooks: Vec<String>,

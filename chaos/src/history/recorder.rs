@@ -96,7 +96,7 @@ impl Recorder {
         self
     }
 
-    /// Nanoseconds since the history began.
+    /// Returns the number of nanoseconds since the history began.
     pub fn now(&self) -> u64 {
         (self.clock)()
     }

@@ -9,7 +9,7 @@ pub fn event(t: u64, op: u64, what: What) -> Event {
     Event { t, a, op, what }
 }
 
-/// A first attempt to send a message.
+/// Returns a first attempt to send a message.
 pub fn send(key: &str) -> Call {
     Call::Send {
         topic: "t".to_owned(),

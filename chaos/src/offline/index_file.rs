@@ -19,9 +19,9 @@ pub struct Row {
     pub incarnation: u64,
     /// Queue id.
     pub queue: i32,
-    /// Queue offset of the first message.
+    /// Queue offset of the queue's first message in the segment.
     pub first: i64,
-    /// The messages, in offset order.
+    /// The queue's messages in the segment, in offset order.
     pub items: Vec<Item>,
 }
 

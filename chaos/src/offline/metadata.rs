@@ -10,8 +10,9 @@ const SLOT_BYTES: usize = 64;
 const VOTE_MAGIC: u32 = 0x514c_5631;
 const PURGED_MAGIC: u32 = 0x514c_5031;
 const MARK_MAGIC: u32 = 0x514c_4d31;
-/// Offsets of the two slots in a metadata file. `IN_HEADER` has those in a segment header.
+/// Byte offsets of the two slots in a metadata file.
 const OWN: [usize; 2] = [0, 4096];
+/// Byte offsets of the two durable mark slots in a segment header.
 const IN_HEADER: [usize; 2] = [4096, 8192];
 
 /// The owner of a data directory.
@@ -28,9 +29,9 @@ pub struct Identity {
 pub struct Vote {
     /// Term of the vote.
     pub term: u64,
-    /// Node id of the candidate.
+    /// Node id of the candidate that received the vote.
     pub voted_for: u64,
-    /// Whether the candidate is known to have won the election.
+    /// Whether the candidate that received the vote is known to have won the election.
     pub elected: bool,
 }
 
@@ -39,7 +40,7 @@ pub struct Vote {
 pub struct Mark {
     /// Log position up to which all data was durable.
     pub position: u64,
-    /// Last durable index.
+    /// Index of the last durable entry.
     pub index: Option<u64>,
     /// Term and index of the last entry known to be committed.
     pub committed: Option<(u64, u64)>,

@@ -59,10 +59,10 @@ pub enum Command {
     Unlock(String, String, Vec<(String, i64)>),
     AnnounceNode((u64, u64, [String; 3], bool, Vec<(String, String)>)),
     RenewLocks,
-    /// Node, session, and the session that it replaces.
+    /// Opens a send session. Holds the node id, the session id, and the id of the replaced session.
     OpenSession(u64, u64, Option<u64>),
     BeginEpoch(u64),
-    /// Queue offset and record length.
+    /// Recalls a timer message. Holds its queue offset and its record length in bytes.
     Recall(i64, u64),
     RollBack(i64, u64),
     CheckHalves(u64, Vec<(i64, u64)>),

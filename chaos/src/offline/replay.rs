@@ -15,9 +15,9 @@ use crate::history::Got;
 use crate::wire::Record;
 use crate::workload::got_of;
 
-/// Capacity of the deduplication window. `WINDOW_MS` is its duration, and `STEP_MS` the most that
-/// one entry can advance its clock.
+/// Maximum number of keys in the deduplication window.
 const WINDOW_KEYS: usize = 131_072;
+/// Time in milliseconds after which a key leaves the deduplication window.
 const WINDOW_MS: i64 = 60_000;
 /// Number of deleted topics whose end offsets are retained.
 const ENDED_TOPICS: usize = 10_000;
@@ -43,7 +43,7 @@ pub struct Stored {
     pub tag_hash: i32,
     /// The entries that the key index must have for the message.
     pub keys: Vec<Key>,
-    /// The message as a drain would record it.
+    /// The message as the history records it when the queue is read.
     pub got: Got,
 }
 
@@ -75,7 +75,7 @@ type SendKey = (Arc<str>, u64, Vec<(String, (u32, u32), Option<IpAddr>)>);
 #[derive(Debug, Default)]
 struct Window {
     clock_ms: i64,
-    /// The highest entry timestamp so far.
+    /// The highest entry timestamp so far, in Unix milliseconds.
     seen_ms: i64,
     order: VecDeque<(i64, SendKey)>,
     known: HashMap<SendKey, ()>,

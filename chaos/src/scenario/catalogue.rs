@@ -30,9 +30,9 @@ pub struct Scenario {
     /// Required facilities. If they include namespaces, each node gets its own. Otherwise the nodes
     /// run on loopback.
     pub needs: Vec<Facility>,
-    /// Number of nodes.
+    /// Number of nodes in the scenario's cluster.
     pub nodes: usize,
-    /// Minimum coverage of a conclusive run.
+    /// Minimum numbers of operations and faults that make a run conclusive.
     pub floor: Floor,
     /// The checked property, in one sentence.
     pub about: &'static str,

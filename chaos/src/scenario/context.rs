@@ -229,7 +229,7 @@ impl Run {
         }
     }
 
-    /// Nanoseconds since the history began.
+    /// Returns the number of nanoseconds since the history began.
     pub fn now(&self) -> u64 {
         self.recorder.now()
     }

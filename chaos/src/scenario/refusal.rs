@@ -15,11 +15,11 @@ const LINK_IS_DEAD_AFTER: Duration = Duration::from_millis(2_500);
 /// Time limits for refusals.
 #[derive(Clone, Copy)]
 pub struct Bounds {
-    /// From the loss of the majority to the first refusal.
+    /// Time allowed from the loss of the majority to the first refusal.
     first: Duration,
-    /// From the loss of the majority until every new send must be refused.
+    /// Time from the loss of the majority after which every new send must be refused.
     certain_from: Duration,
-    /// Latency of each such refusal.
+    /// Time allowed for each refusal once every new send must be refused.
     each: Duration,
 }
 

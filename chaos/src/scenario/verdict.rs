@@ -20,7 +20,7 @@ pub struct Record {
     pub rows: Vec<String>,
     /// The run's seed.
     pub seed: u64,
-    /// The verdict.
+    /// The verdict of the run.
     pub verdict: Verdict,
     /// The reason why the run is not valid. It is empty for a valid run.
     pub reason: String,
@@ -56,7 +56,7 @@ impl Record {
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub violations: Vec<String>,
-    /// Exceeded time limits.
+    /// Descriptions of the time limits that were exceeded.
     pub late: Vec<String>,
     /// The longest delay of the harness's own timers.
     pub stall: Duration,

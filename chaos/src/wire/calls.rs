@@ -97,7 +97,8 @@ impl Pull {
 /// The response to a pull.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pulled {
-    /// Response code: `SUCCESS`, or 19, 20 or 21 if there are no messages.
+    /// Response code: `SUCCESS`, or `PULL_NOT_FOUND`, `PULL_RETRY` or `PULL_OFFSET_MOVED` if there
+    /// are no messages.
     pub code: i32,
     /// Offset at which the next pull should start.
     pub next: i64,

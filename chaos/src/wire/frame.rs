@@ -20,9 +20,9 @@ const VERSION: i32 = 513;
 /// The encoding of a frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderKind {
-    /// JSON.
+    /// The header is encoded as JSON.
     Json,
-    /// RocketMQ's binary encoding.
+    /// The header uses RocketMQ's binary encoding.
     Binary,
 }
 
@@ -72,7 +72,7 @@ pub struct Frame {
     /// into string maps.
     #[serde(default, rename = "extFields")]
     pub ext: BTreeMap<String, String>,
-    /// The body.
+    /// The body of the frame, which may be empty.
     #[serde(skip)]
     pub body: Bytes,
 }

@@ -8,7 +8,7 @@ use super::{Frame, Message, Record, RecordError, code, decode_records};
 /// A message returned by a POP request.
 #[derive(Clone, Debug)]
 pub struct Popped {
-    /// The message.
+    /// The popped message.
     pub record: Record,
     /// The consumer group that popped the message.
     pub group: String,

@@ -8,13 +8,13 @@ use super::frame::Frame;
 /// The location of an acknowledged message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
-    /// Queue id.
+    /// Id of the queue that stores the message.
     pub queue: i32,
-    /// Queue offset. For a batch, the offset of its first message.
+    /// Queue offset of the stored message. For a batch, the offset of its first message.
     pub offset: i64,
     /// Offset message id. For a batch, all ids separated by commas.
     pub id: String,
-    /// Commit log position encoded in the first id.
+    /// Commit log position encoded in the first offset message id.
     pub position: Option<i64>,
     /// Response code: 0, or a code that means stored on fewer replicas than requested.
     pub code: i32,

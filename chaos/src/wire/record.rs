@@ -25,7 +25,7 @@ pub enum RecordError {
     /// The record is longer than its fields.
     #[error("the record size is {announced}, but its fields take {taken} bytes")]
     Size {
-        /// The size field, in bytes.
+        /// The value of the record's size field, in bytes.
         announced: usize,
         /// Total size of the fields, in bytes.
         taken: usize,

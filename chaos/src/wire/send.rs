@@ -13,11 +13,11 @@ use super::{SendOutcome, classify, code};
 /// The request type used for a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendForm {
-    /// Code 10, with full header field names.
+    /// Request code 10, with full header field names.
     V1,
-    /// Code 310, with one-letter header field names.
+    /// Request code 310, with one-letter header field names.
     V2,
-    /// Code 320, whose body is a batch.
+    /// Request code 320, whose body is a batch of messages.
     Batch,
 }
 
@@ -72,7 +72,7 @@ impl Message {
 /// Parameters of a send that are independent of the message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SendOptions {
-    /// Request type.
+    /// The type of send request to use.
     pub form: SendForm,
     /// Producer group.
     pub group: String,

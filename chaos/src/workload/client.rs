@@ -269,7 +269,7 @@ impl Client {
 #[derive(Default)]
 pub(super) struct Link {
     slot: Mutex<Option<Arc<Connection>>>,
-    /// Time of the last response, or of connecting.
+    /// Time of the last response, or else of connecting, in nanoseconds since the history began.
     last_response: AtomicU64,
 }
 

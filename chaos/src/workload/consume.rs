@@ -79,7 +79,7 @@ async fn read_round(
 /// for the committed offset and the queue's maximum offset.
 #[derive(Clone, Debug)]
 pub struct Offsets {
-    /// The nodes to use.
+    /// The nodes on which consumer offsets are committed and queried.
     pub nodes: Vec<Node>,
     /// Topic name.
     pub topic: String,
@@ -87,7 +87,7 @@ pub struct Offsets {
     pub queues: i32,
     /// Request timeout.
     pub timeout: Duration,
-    /// Pause between two rounds of one group.
+    /// Pause between two rounds of offset commits of one consumer group.
     pub every: Duration,
     /// Whether the queries must be linearizable.
     pub linear: bool,

@@ -24,7 +24,7 @@ pub enum DrainError {
         node: String,
         /// Queue id.
         queue: i32,
-        /// Error of the last attempt.
+        /// Error of the last attempt to read the queue.
         source: WireError,
     },
     /// The list of nodes is empty.
@@ -35,13 +35,13 @@ pub enum DrainError {
     Barrier {
         /// Queue id.
         queue: i32,
-        /// Outcome of the last attempt.
+        /// Outcome of the last attempt to send the barrier message.
         outcome: SendOutcome,
     },
     /// The nodes did not catch up in time.
     #[error("after {after:?}, the nodes are not ready or their max offsets still differ: {ends}")]
     Apart {
-        /// How long the drain waited.
+        /// How long the final read waited for the nodes to catch up.
         after: Duration,
         /// The maximum offsets on each node, as text.
         ends: String,

@@ -14,7 +14,7 @@ use super::{Client, Environment, Node, Running};
 
 /// Number of connections to each node, used in turn.
 const CONNECTIONS: u64 = 2;
-/// Number of writes per read.
+/// Number of writes for each read that the workload sends.
 const WRITES_PER_READ: u64 = 5;
 
 /// Parameters of the probe.

@@ -40,7 +40,7 @@ struct LastObserved {
     status: Option<Status>,
     /// Index of the last entry that the current process applied.
     applied: Option<u64>,
-    /// Time of the state machine's clock, in milliseconds.
+    /// Last observed time of the node's state machine clock, in milliseconds.
     now_ms: i64,
     /// Last index that the previous process reported as durable. It must survive the restart.
     durable_floor: Option<u64>,

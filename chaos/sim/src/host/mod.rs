@@ -31,7 +31,7 @@ const CLIENT_PORT: u16 = 30911;
 const PEER_PORT: u16 = 40911;
 /// Data directory of every node on its simulated disk.
 pub(crate) const DIR: &str = "/node";
-/// Value of `diskReserveBytes`.
+/// Value of `diskReserveBytes`: the number of free disk bytes below which a node refuses messages.
 pub(crate) const RESERVE: u64 = 1 << 20;
 /// Wall-clock time at the start of every run, in milliseconds since the Unix epoch.
 const WALL_START_MS: i64 = 1_700_000_000_000;
@@ -47,7 +47,7 @@ pub struct Host {
     /// Simulated disk.
     pub disk: FaultyFiles,
     config: Config,
-    /// Size of the node's cache of recent log entries, which has no configuration key.
+    /// Size in bytes of the node's cache of recent log entries, which has no configuration key.
     cache_bytes: usize,
     /// Offset of the wall clock from simulated time, in milliseconds.
     pub(crate) clock_offset: Arc<AtomicI64>,
@@ -72,7 +72,7 @@ pub(crate) struct AppliedEntry {
 /// Observable state of a node's current process. The driver clears it when the process ends.
 #[derive(Default)]
 pub(crate) struct ProcessState {
-    /// `None` until the node has started.
+    /// The handles of the running node, or `None` until the node has started.
     pub running: Option<NodeHandles>,
     /// Tokio runtime of the process. Its paused clock is the node's monotonic clock.
     pub runtime: Option<Handle>,

@@ -103,7 +103,7 @@ struct ResettableStream {
 struct FrameCounter {
     /// Bytes of the current frame's length field written so far.
     length: Vec<u8>,
-    /// Remaining bytes of the frame that was counted last.
+    /// Number of bytes that remain of the frame that was counted last.
     rest: usize,
 }
 

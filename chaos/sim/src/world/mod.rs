@@ -25,14 +25,14 @@ use crate::trace::Trace;
 
 /// Simulated time per step.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
-/// Delay before a node that exited without being killed is restarted.
+/// Delay in milliseconds before a node that exited without being killed is restarted.
 const RESTART_AFTER_MS: u64 = 300;
-/// A healed group must acknowledge this many sends within `SERVES_WITHIN_MS`.
+/// A healed group must acknowledge this many sends within `SERVES_WITHIN_MS` milliseconds.
 const ACKS_AFTER_HEALING: u64 = 20;
 const SERVES_WITHIN_MS: u64 = 6000;
-/// Time limit for the clients' last requests to complete.
+/// Time limit in milliseconds for the clients' last requests to complete.
 const CLIENTS_STOP_WITHIN_MS: u64 = 6000;
-/// Time limit for all nodes to apply the whole log after the clients have stopped.
+/// Time limit in milliseconds for all nodes to apply the whole log after the clients have stopped.
 const CONVERGES_WITHIN_MS: u64 = 5000;
 
 /// Result of a run.

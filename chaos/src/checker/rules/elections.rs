@@ -42,7 +42,7 @@ fn one_leader(nodes: &Nodes<'_>, findings: &mut Findings) {
 struct Vote {
     term: u64,
     voted_for: Option<u64>,
-    /// Whether the candidate won the election, which makes the vote final.
+    /// Whether the candidate that received the vote won the election, which makes the vote final.
     elected: bool,
 }
 

@@ -9,7 +9,8 @@ use crate::checker::report::Findings;
 use crate::checker::{Invariant, Options};
 use crate::history::{Event, What, nanos};
 
-/// Progress is checked only if a fault lasts at least this long after the takeover time.
+/// Minimum time in nanoseconds that a fault must last, beyond the time allowed for a takeover, for
+/// write progress to be checked.
 const JUDGED_FROM_NS: u64 = 2_000_000_000;
 
 pub fn check(

@@ -19,7 +19,8 @@ pub fn check(index: &Index<'_>, findings: &mut Findings) {
 struct Value<'a> {
     key: &'a str,
     hash: u64,
-    /// The log position. An acknowledgement in an older protocol version may not include it.
+    /// The message's log position. An acknowledgement in an older protocol version may not include
+    /// it.
     pos: Option<i64>,
     reported_by: String,
 }

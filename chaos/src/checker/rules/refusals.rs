@@ -8,7 +8,7 @@ use crate::checker::{Invariant, Options};
 use crate::history::{Call, nanos};
 use crate::wire::code;
 
-/// Time allowed beyond the client's own timeout.
+/// Time in nanoseconds that a response may take beyond the client's own timeout.
 const GRACE_NS: u64 = 1_000_000_000;
 const WORDS: &str = "in-sync replicas not enough";
 

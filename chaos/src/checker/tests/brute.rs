@@ -55,7 +55,8 @@ fn explained(small: &Small) -> bool {
     extend(small, &mut Vec::new())
 }
 
-/// An unknown send may take effect at any time.
+/// Returns the latest time at which a send can take effect. A send with an unknown outcome may take
+/// effect at any time.
 fn effective_done(send: &Send) -> u64 {
     match send.outcome {
         Outcome::Ok(_) => send.done,

@@ -16,9 +16,9 @@ use crate::cluster::host::tool;
 use crate::offline;
 use crate::rng::Rng;
 
-/// Size of the segment header.
+/// Size of the segment header, in bytes.
 pub const HEADER_BYTES: u64 = offline::SEGMENT_HEADER_BYTES as u64;
-/// Size of the frame that precedes an entry's payload.
+/// Size in bytes of the frame that precedes an entry's payload.
 pub const FRAME_BYTES: u64 = 56;
 /// File offsets of the two slots of a vote file.
 const VOTE_SLOTS: [u64; 2] = [0, 4096];
@@ -29,7 +29,7 @@ type Result<T> = std::result::Result<T, ClusterError>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub index: u64,
-    /// File range of the frame and the payload.
+    /// Byte range of the entry's frame and payload in the segment file.
     pub bytes: Range<u64>,
 }
 
@@ -169,11 +169,11 @@ pub enum Tear {
     End,
     Zeros,
     Garbage,
-    /// Stale data: complete older entries.
+    /// The torn part holds stale data: complete older entries.
     Recycled,
-    /// One sector of zeros, followed by the written data.
+    /// The torn part holds one sector of zeros, followed by the written data.
     LostSector,
-    /// A long run of zeros, followed by garbage.
+    /// The torn part holds a long run of zeros, followed by garbage.
     Hole,
 }
 
@@ -187,7 +187,7 @@ pub const TEARS: [Tear; 6] = [
 ];
 
 const SECTOR: u64 = 512;
-/// Length of a hole.
+/// Length in bytes of the run of zeros in a segment that is torn with a hole.
 const HOLE: u64 = 20_000;
 
 /// Tears a segment from file offset `from`. `end` is the end of its last entry. Only [`Tear::End`]

@@ -14,7 +14,7 @@ use crate::cluster::host::cgroup::Cgroup;
 use crate::cluster::host::{owner, tool};
 use crate::cluster::{Cluster, ClusterError};
 
-/// Size of the sparse image. XFS requires at least 300 MiB.
+/// Size in bytes of the sparse disk image. XFS requires at least 300 MiB.
 const IMAGE_BYTES: u64 = 640 << 20;
 /// Name of the file that fills the disk.
 const BALLAST: &str = "ballast";

@@ -8,7 +8,7 @@ use super::disk::mount_image;
 use crate::cluster::ClusterError;
 use crate::cluster::host::tool;
 
-/// The apparent size of the file system.
+/// The apparent size of the file system, in bytes.
 const IMAGE_BYTES: u64 = 300 << 20;
 
 /// The disk, mounted at [`FsyncFailDisk::path`] and unmounted on drop.

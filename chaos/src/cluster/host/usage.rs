@@ -20,13 +20,13 @@ pub fn process(pid: u32) -> Result<Process, ClusterError> {
 /// The current resource usage of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// Resident memory in bytes.
+    /// Resident memory of the process, in bytes.
     pub resident: u64,
     /// Peak resident memory in bytes, since the start or the last reset.
     pub peak: u64,
-    /// Number of threads.
+    /// Number of threads of the process.
     pub threads: u64,
-    /// Number of open file descriptors.
+    /// Number of open file descriptors of the process.
     pub fds: u64,
 }
 

@@ -17,17 +17,17 @@ use crate::rng::Rng;
 
 /// The NFQUEUE number used in each namespace.
 const NUMBER: u16 = 7;
-/// Queue capacity, enough for one second of delay at full speed.
+/// Capacity of the netfilter queue in packets, enough for one second of delay at full speed.
 const PACKETS_MAX: u32 = 100_000;
-/// Polling interval while the queue is empty.
+/// Polling interval while the netfilter packet queue is empty.
 const LOOK_EVERY: Duration = Duration::from_micros(300);
 
 /// The faults applied to each packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Treatment {
-    /// Probability of loss, in percent.
+    /// Probability that a packet is dropped, in percent.
     pub loss_percent: usize,
-    /// Fixed delay.
+    /// Fixed delay of every packet.
     pub delay: Duration,
     /// Maximum additional random delay, which reorders packets.
     pub jitter: Duration,

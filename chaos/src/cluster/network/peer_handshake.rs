@@ -9,13 +9,14 @@ use tokio::net::TcpStream;
 
 /// The peer protocol version. A hello with another version is rejected before any other check.
 pub const VERSION: u16 = 6;
-/// Longer than the nodes' handshake timeout of 2 s.
+/// Time to wait for a node's answer to a handshake. It is longer than the nodes' handshake timeout
+/// of 2 s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 pub const HELLO: u8 = 1;
 const WELCOME: u8 = 2;
 const REJECT: u8 = 3;
 const HEADER_BYTES: usize = 22;
-/// Maximum payload that is read. Rejections are short.
+/// Maximum number of payload bytes that are read from a node's answer. Rejections are short.
 const PAYLOAD_MAX: usize = 4096;
 
 /// The identity that a caller claims in the handshake.
@@ -23,8 +24,9 @@ const PAYLOAD_MAX: usize = 4096;
 pub struct Hello<'a> {
     pub version: u16,
     pub group: &'a str,
-    /// Node ids of the sender and the receiver. Ids below 251 are encoded as one byte.
+    /// Node id of the sender. Ids below 251 are encoded as one byte.
     pub from: u8,
+    /// Node id of the receiver.
     pub to: u8,
 }
 

@@ -10,7 +10,8 @@ use crate::cluster::ClusterError;
 
 const FIRST: u32 = 12_000;
 const BLOCKS: u32 = 2_000;
-/// A node also listens two ports below its first port, for the VIP channel.
+/// Number of ports below a node's first port that are reserved too, because the node listens there
+/// for the VIP channel.
 const BELOW: u16 = 2;
 const BLOCK: u16 = BELOW + 8;
 

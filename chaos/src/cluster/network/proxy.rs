@@ -14,7 +14,8 @@ use tokio::task::JoinSet;
 use crate::cluster::ClusterError;
 use crate::rng::Rng;
 
-/// Minimum size of a corrupted chunk, so that a flip does not hit only a heartbeat.
+/// Minimum size in bytes of a forwarded chunk that may be corrupted, so that a bit flip does not
+/// hit only a heartbeat.
 const CHUNK_MIN: usize = 64;
 
 /// A proxy for one address. Dropping it closes its connections.
@@ -24,7 +25,7 @@ pub struct Proxy {
 }
 
 struct Shared {
-    /// Number of pending flips.
+    /// Number of bit flips that are requested but not made yet.
     armed: AtomicU64,
     flipped: AtomicU64,
     connections: AtomicU64,
@@ -60,7 +61,7 @@ impl Proxy {
         self.shared.armed.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Cancels the pending flips.
+    /// Cancels the bit flips that have not been made yet.
     pub fn disarm(&self) {
         self.shared.armed.store(0, Ordering::Relaxed);
     }

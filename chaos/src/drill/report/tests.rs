@@ -4,7 +4,8 @@ use crate::measure::{LABEL, Measured, NODES};
 
 const MS: u64 = 1_000_000;
 
-/// One second of writes to three nodes. All are acknowledged except from 300 to 500 ms.
+/// Returns the samples of one second of writes to three nodes. All are acknowledged except from 300
+/// to 500 ms.
 fn measured() -> Measured {
     let mut measured = Measured::default();
     measured.writes = (0..300u64)

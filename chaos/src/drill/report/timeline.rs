@@ -5,29 +5,31 @@ use serde::{Deserialize, Serialize};
 
 use crate::measure::{self, End, Measured, Sample, Span};
 
-/// Maximum number of buckets: enough for zooming in, and few enough for a browser.
+/// Maximum number of time buckets in the timeline: enough for zooming in, and few enough for a
+/// browser.
 const BUCKETS_MAX: u64 = 15_000;
-/// Bucket widths to choose from, milliseconds.
+/// Widths of the timeline's time buckets to choose from, in milliseconds.
 const WIDTHS: [u64; 9] = [20, 50, 100, 200, 500, 1000, 2000, 5000, 10_000];
 
 /// The data of the timeline chart. Every list of numbers has one element per time bucket.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Timeline {
-    /// Width of a bucket.
+    /// Width of a time bucket, in milliseconds.
     pub bucket_ms: u64,
-    /// Length of the timeline.
+    /// Length of the timeline, in milliseconds.
     pub length_ms: f64,
-    /// Acknowledged writes, by time of completion.
+    /// Number of acknowledged writes in each time bucket, by time of completion.
     pub acks: Vec<u32>,
-    /// Refused writes, by start time.
+    /// Number of refused writes in each time bucket, by start time.
     pub refusals: Vec<u32>,
-    /// Writes with an unknown outcome, by start time.
+    /// Number of writes with an unknown outcome in each time bucket, by start time.
     pub unknowns: Vec<u32>,
-    /// Writes that could not connect, by start time.
+    /// Number of writes that could not connect in each time bucket, by start time.
     pub unreachable: Vec<u32>,
-    /// Highest latency of an acknowledged write, or 0 if the bucket has no acknowledgement.
+    /// Highest latency in milliseconds of an acknowledged write in each time bucket, or 0 if the
+    /// bucket has no acknowledgement.
     pub latency_ms: Vec<f32>,
-    /// One lane per node.
+    /// The roles and responses of each node, shown as one row of the chart per node.
     pub nodes: Vec<NodeLane>,
     /// The injected faults.
     pub faults: Vec<FaultSpan>,
@@ -50,22 +52,22 @@ pub struct NodeLane {
 /// An interval in which a node had the same role and term.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RoleSpan {
-    /// Start of the interval.
+    /// Time at which the node took the role, in milliseconds on the timeline.
     pub from_ms: f64,
-    /// End of the interval.
+    /// Time at which the node left the role, in milliseconds on the timeline.
     pub to_ms: f64,
     /// The reported Raft role, or `silent` if the node did not respond.
     pub role: String,
-    /// Raft term.
+    /// The node's Raft term while it had the role.
     pub term: u64,
 }
 
 /// An interval in which a fault was active.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FaultSpan {
-    /// Time of the injection.
+    /// Time of the fault's injection, in milliseconds on the timeline.
     pub from_ms: f64,
-    /// Time of the repair, or the end of the timeline.
+    /// Time of the fault's repair, or the end of the timeline, in milliseconds.
     pub to_ms: f64,
     /// Description shown in the chart.
     pub label: String,
@@ -76,9 +78,9 @@ pub struct FaultSpan {
 /// An interval without an acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Gap {
-    /// Start of the interval.
+    /// Start of the interval without an acknowledged write, in milliseconds on the timeline.
     pub from_ms: f64,
-    /// End of the interval.
+    /// End of the interval without an acknowledged write, in milliseconds on the timeline.
     pub to_ms: f64,
 }
 
@@ -147,7 +149,8 @@ impl Timeline {
     }
 }
 
-/// Minimum length of a listed gap, in nanoseconds.
+/// Minimum length of an interval without an acknowledged write that the timeline lists, in
+/// nanoseconds.
 const GAP: u64 = 100_000_000;
 
 struct Grid {

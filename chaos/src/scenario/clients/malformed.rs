@@ -70,7 +70,7 @@ fn header_kinds() -> Vec<Case> {
     (2..=255).map(case).collect()
 }
 
-/// The first bytes of other protocols.
+/// Returns the first bytes of other protocols.
 fn foreign() -> Vec<Case> {
     let http = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec();
     let hello = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[7; 512]].concat();
@@ -122,7 +122,7 @@ fn headers() -> Vec<Case> {
 /// The fixed part of a binary header: code 105, version, opaque 1, no flags.
 const BINARY_FIXED: [u8; 13] = [0, 105, 0, 1, 221, 0, 0, 0, 1, 0, 0, 0, 0];
 
-/// Binary headers with lengths that exceed the header, or are negative when read as signed.
+/// Returns binary headers with lengths that exceed the header, or are negative when read as signed.
 fn fields() -> Vec<Case> {
     let word = |value: u32| value.to_be_bytes();
     let topic = [&[0, 5][..], b"topic"].concat();
@@ -147,7 +147,7 @@ fn fields() -> Vec<Case> {
     cases
 }
 
-/// A valid request, truncated at every possible length.
+/// Returns a valid request, truncated at every possible length.
 fn every_cut() -> Vec<Case> {
     let message = Message::new("neighbour", 0, "cut", &b"never stored"[..]);
     let mut cases = Vec::new();

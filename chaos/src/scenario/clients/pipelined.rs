@@ -13,8 +13,9 @@ use crate::wire::classify;
 const REQUESTS: usize = 10_000;
 const SENDS_TOPIC: &str = "pipelined";
 const READ_ALL_WITHIN: Duration = secs(120);
-/// Allowed memory growth. It is well below the 320 MiB of requested responses, and above twice the
-/// 64 MiB at which the server closes a connection, to allow for reads in progress.
+/// Allowed growth of a node's memory, in bytes. The limit is well below the 320 MiB of requested
+/// responses, and above twice the 64 MiB at which the server closes a connection, to allow for
+/// reads in progress.
 const GROWTH_MAX: u64 = 160 * 1024 * 1024;
 
 pub async fn unread_replies(run: &mut Run) -> Result {

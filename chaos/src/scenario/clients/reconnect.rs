@@ -13,7 +13,8 @@ const FACTOR_MAX: f64 = 4.0;
 const FLOOR: Duration = secs(15);
 /// Time allowed for every client to write again.
 const ALL_WITHIN: Duration = secs(60);
-/// Initial backoff between attempts. It doubles up to `PAUSE_MAX`, with up to 100 % jitter.
+/// Initial backoff between a client's attempts to send. It doubles up to `PAUSE_MAX`, with up to
+/// 100 % jitter.
 const PAUSE_MIN: Duration = ms(10);
 const PAUSE_MAX: Duration = ms(640);
 

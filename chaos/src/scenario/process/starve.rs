@@ -3,7 +3,7 @@
 use crate::cluster::cgroup::Cgroup;
 use crate::scenario::prelude::*;
 
-/// Additional memory that the leader may touch before it is killed.
+/// Additional memory in bytes that the leader may touch before it is killed.
 const MEMORY: u64 = 3 << 20;
 /// Time allowed for a failed node to exit. The guarantee is 1 s, but strace slows the node down.
 const ENDS_WITHIN: Duration = secs(3);

@@ -3,8 +3,8 @@
 
 use crate::scenario::prelude::*;
 
-/// The system calls with which the server modifies files, each with the range from which a later
-/// call number is chosen.
+/// The system calls with which the server modifies files, each with the range from which the number
+/// of the call that kills the node is chosen.
 const CALLS: [(&str, usize); 8] = [
     ("pwritev", 400),
     ("pwrite64", 60),

@@ -12,8 +12,8 @@ use crate::workload::Drainer;
 
 /// Number of messages that a healed cluster must acknowledge.
 const PROGRESS: u64 = 50;
-/// Allowed growth in a node's open file descriptors over the run. A third is for log files, of
-/// which a node keeps only the most recently read open.
+/// Allowed growth in the number of a node's open file descriptors over the run. A third of it is
+/// for log files, of which a node keeps only the most recently read open.
 const MORE_FDS: u64 = 48;
 const RESIDENT_MAX: u64 = 1 << 30;
 const THREADS_MAX: u64 = 64;

@@ -31,7 +31,7 @@ fn durable_in_active(run: &Run, at: usize) -> Result<(Segment, Vec<Entry>)> {
 struct Flipped {
     path: PathBuf,
     index: u64,
-    /// File offset of the byte. `whole` is its original value.
+    /// File offset of the corrupted byte.
     at: u64,
     whole: Vec<u8>,
 }

@@ -10,7 +10,7 @@ const WITHIN: Duration = secs(3);
 /// The result of reading all messages from a node.
 #[derive(Debug, Default)]
 pub(super) struct ReadBack {
-    /// Number of messages read.
+    /// Number of messages that were read back intact.
     pub whole: u64,
     /// The queue, offset and error of each message that could not be read.
     pub failed: Vec<(i32, i64, String)>,

@@ -15,8 +15,9 @@ struct Flip {
     kind: String,
     path: PathBuf,
     offset: u64,
-    /// The range around the flip. `damaged` is its content immediately afterwards.
+    /// The byte range of the file around the flipped bit.
     around: std::ops::Range<u64>,
+    /// The content of the range around the flipped bit, immediately after the flip.
     damaged: Vec<u8>,
 }
 

@@ -4,7 +4,7 @@
 use super::{small_segments, start_on_disks};
 use crate::scenario::prelude::*;
 
-/// Memory limit for a node that waits for its disk.
+/// Limit in bytes on the resident memory of a node that waits for its disk.
 const RESIDENT_MAX: u64 = 512 << 20;
 
 pub async fn follower(run: &mut Run, seconds: &[u64]) -> Result {

@@ -21,7 +21,7 @@ type Messages = Vec<Vec<Got>>;
 #[derive(Clone, Copy, Debug)]
 struct Trial {
     how: Tear,
-    /// File offset at which the tear starts.
+    /// File offset at which the simulated torn write starts.
     from: u64,
 }
 
@@ -122,7 +122,7 @@ fn trials(template: &Template, step: usize) -> Vec<Trial> {
 struct Started {
     cluster: Cluster,
     segment: Segment,
-    /// The segment's content after the tear.
+    /// The segment's content after the simulated torn write.
     torn: Vec<u8>,
     /// The offline reader's result for the torn files.
     left: NodeFiles,
