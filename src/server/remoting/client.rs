@@ -22,11 +22,13 @@ use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::FLAG_ONEWAY;
 
-/// Reading pauses while the send buffer holds more bytes than this.
+/// Reading from a client's connection pauses while the send buffer holds more bytes than this.
 pub(crate) const QUEUED_BYTES_PAUSE: usize = 1024 * 1024;
-/// A connection is closed if its send buffer exceeds this size, because its client is not reading.
+/// A connection is closed if its send buffer exceeds this number of bytes, because its client is
+/// not reading.
 pub(crate) const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Reading pauses while this many requests are waiting for their replies.
+/// Reading from a client's connection pauses while this many requests are waiting for their
+/// replies.
 pub(crate) const IN_FLIGHT_MAX: usize = 4096;
 /// Bodies of up to this many bytes are copied into the send buffer. Larger bodies are written
 /// without a copy.

@@ -38,7 +38,8 @@ pub fn identity_of(dir: &Path) -> Option<Identity> {
     identity_in(&*Env::real().files, dir)
 }
 
-/// Same as [`identity_of`], but reads from the given file system.
+/// Returns the owner of a data directory on the given file system, or `None` if `node.id` is
+/// missing or unreadable.
 pub fn identity_in(files: &dyn Files, dir: &Path) -> Option<Identity> {
     read(files, &dir.join(super::names::NODE_ID)).ok()?
 }

@@ -29,7 +29,8 @@ impl Damage {
 pub(crate) struct DamagedSegments {
     /// First positions of the segments that are waiting for repair.
     segments: watch::Sender<BTreeSet<Position>>,
-    /// Maximum time that a reader waits for a repair. 0 if no repair task is running.
+    /// Maximum time in milliseconds that a reader waits for a repair. 0 if no repair task is
+    /// running.
     max_wait_ms: AtomicU64,
     /// Number of segment repairs since the log was opened.
     pub repairs: AtomicU64,
