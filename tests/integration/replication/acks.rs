@@ -61,7 +61,11 @@ async fn check_results(keys: &[(&str, &str)], rows: &[(Follower, Outcome)]) {
     for (number, (state, told)) in rows.iter().enumerate() {
         match state {
             Follower::Up => {}
-            Follower::Dead => cluster.kill(&[follower]),
+            Follower::Dead => {
+                cluster.kill(&[follower]);
+                // A send that overtakes the end of the connection is stored, not refused.
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
             Follower::Paused => cluster.pause(follower),
         }
         let keys = ["first", "later"].map(|when| format!("{number}-{when}"));
