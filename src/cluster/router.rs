@@ -324,6 +324,9 @@ impl<N: Send + Sync> Pending<N> {
         if let Placement::Write(WriteKind::Messages) = placement {
             (self.router.stats()).count_send(outcome.as_ref(), request.arrived.elapsed());
         }
+        if let Some(metrics) = self.router.stats().metrics.get() {
+            metrics.served(request, outcome.is_ok());
+        }
         let is_forwarded_read =
             request.forwarded_by.is_some() && !matches!(placement, Placement::Write(_));
         let outcome = match outcome {

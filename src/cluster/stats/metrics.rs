@@ -12,8 +12,10 @@ use parking_lot::Mutex;
 use prometheus::{Histogram, HistogramOpts};
 use tokio::time::Instant;
 
+use crate::api::RequestKind;
+use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Write};
-use crate::protocol::codes::{request, response};
+use crate::protocol::codes::request;
 use crate::protocol::message::{Properties, property};
 use crate::protocol::names;
 use crate::store::{CommandOutcome, WriteOutcome};
@@ -125,16 +127,19 @@ impl Metrics {
     /// Records the latency of a request. It is never inlined, so profiles show its cost.
     #[inline(never)]
     pub fn answered(&self, call: Call, took: Duration) {
-        let ms = took.as_secs_f64() * 1000.0;
-        self.calls.observe(&call, CALL_MS, ms);
-        if let request::UPDATE_AND_CREATE_TOPIC | request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP =
-            call.request
+        self.calls
+            .observe(&call, CALL_MS, took.as_secs_f64() * 1000.0);
+    }
+
+    /// Records the duration of a topic or group creation, on the node that served the request.
+    pub(in crate::cluster) fn served(&self, request: &Request, succeeded: bool) {
+        if let RequestKind::Admin(
+            code
+            @ (request::UPDATE_AND_CREATE_TOPIC | request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP),
+        ) = request.body.kind()
         {
-            self.creations.observe(
-                &(call.request, call.response == response::SUCCESS),
-                CREATE_MS,
-                ms,
-            );
+            let ms = request.arrived.elapsed().as_secs_f64() * 1000.0;
+            self.creations.observe(&(code, succeeded), CREATE_MS, ms);
         }
     }
 
