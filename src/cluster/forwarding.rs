@@ -75,7 +75,7 @@ impl Forwarding {
     /// Counts a request against the forwarding limits, or returns [`Refusal::Busy`] if they are
     /// reached.
     pub fn admit(self: &Arc<Self>, request: &Request) -> Result<Permit, Refusal> {
-        let bytes = request.wire_bytes;
+        let bytes = request.memory_bytes();
         let requests = self.requests.fetch_add(1, Ordering::Relaxed);
         let waiting = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         // Create the permit first, so that a refusal drops it and undoes the counting.

@@ -23,7 +23,7 @@ pub(crate) struct Request {
     pub caller: Caller,
     /// The client's connection, if the client is connected to this node.
     pub channel: Option<Arc<dyn ClientChannel>>,
-    /// The size of the request as it was received, in bytes. Memory limits count this size.
+    /// The size of the request as it was received, in bytes.
     pub wire_bytes: usize,
     /// The peer that forwarded the request. A forwarded request is never forwarded again.
     pub forwarded_by: Option<NodeId>,
@@ -79,6 +79,13 @@ impl Request {
         self.payload()
     }
 
+    /// Returns the approximate memory that the request occupies, in bytes. Decoding can expand a
+    /// request: one bit of a batch acknowledgement becomes an offset of eight bytes.
+    pub fn memory_bytes(&self) -> usize {
+        let fields = bincode::serialized_size(&self.body).unwrap_or(0) as usize;
+        self.wire_bytes.max(fields + self.body.body().len())
+    }
+
     /// Returns how long the handler may wait for a message.
     pub fn long_poll(&self) -> Duration {
         self.body.long_poll().min(self.long_poll_max)
@@ -131,5 +138,28 @@ impl ReplyTo {
             ReplyTo::Peer(peer) => drop(peer.send(reason)),
             ReplyTo::Client(_) => unreachable!("only forwarded requests are returned to a peer"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::{BatchAckRequest, QueueAck};
+
+    #[test]
+    fn a_request_that_decoding_expanded_counts_with_its_decoded_size() {
+        let ack = QueueAck {
+            group: "g".into(),
+            topic: "t".into(),
+            queue: 0,
+            offsets: (0..10_000).collect(),
+            pop_ms: 0,
+        };
+        let body = ClientRequest::BatchAck(BatchAckRequest(vec![ack]));
+        let request = Request {
+            wire_bytes: 1_700,
+            ..Request::new(body, Caller::NODE, Instant::now())
+        };
+        assert!(request.memory_bytes() >= 80_000);
     }
 }
