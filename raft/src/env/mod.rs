@@ -207,6 +207,17 @@ pub trait Net: Send + Sync + 'static {
         address: &'a str,
     ) -> futures_util::future::BoxFuture<'a, io::Result<Box<dyn PeerStream>>>;
 
+    /// Like [`Net::connect`], but uses the host of `own` (`host:port`) as the source address if it
+    /// is an address of this machine. Peers accept a member only from its configured address,
+    /// which need not be the address that the routing table selects.
+    fn connect_from<'a>(
+        &'a self,
+        _own: &'a str,
+        address: &'a str,
+    ) -> futures_util::future::BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
+        self.connect(address)
+    }
+
     /// Resolves the host name in `host:port` without blocking. The default is a network without
     /// host names, in which every lookup fails.
     fn resolve<'a>(

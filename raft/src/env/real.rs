@@ -345,4 +345,65 @@ impl Net for TcpNet {
             Ok(Box::new(stream) as Box<dyn PeerStream>)
         })
     }
+
+    fn connect_from<'a>(
+        &'a self,
+        own: &'a str,
+        address: &'a str,
+    ) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
+        Box::pin(async move {
+            let own = self.resolve(own).await.unwrap_or_default();
+            let mut failure = io::ErrorKind::AddrNotAvailable.into();
+            for target in tokio::net::lookup_host(address).await? {
+                match socket_towards(target, &own)?.connect(target).await {
+                    Ok(stream) => {
+                        prepare(&stream)?;
+                        return Ok(Box::new(stream) as Box<dyn PeerStream>);
+                    }
+                    Err(error) => failure = error,
+                }
+            }
+            Err(failure)
+        })
+    }
+}
+
+/// Returns a socket whose connection to `target` comes from one of `sources`. If none of them is
+/// local, for example behind NAT, the routing table selects the source.
+fn socket_towards(target: SocketAddr, sources: &[IpAddr]) -> io::Result<TcpSocket> {
+    let socket = if target.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
+    if source_towards(target.ip()).is_some_and(|default| sources.contains(&default)) {
+        return Ok(socket);
+    }
+    let _bound = sources.iter().any(|source| {
+        source.is_ipv4() == target.is_ipv4()
+            && source.is_loopback() == target.ip().is_loopback()
+            && socket.bind(SocketAddr::new(*source, 0)).is_ok()
+    });
+    Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_peer_connection_comes_from_the_own_address_if_that_is_local() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let target = listener.local_addr().unwrap().to_string();
+        for (own, source) in [
+            ("127.0.0.9:1", "127.0.0.9"),
+            ("203.0.113.9:1", "127.0.0.1"),
+            ("[::1]:1", "127.0.0.1"),
+            ("", "127.0.0.1"),
+        ] {
+            let _stream = TcpNet.connect_from(own, &target).await.unwrap();
+            let (_, from) = listener.accept().await.unwrap();
+            assert_eq!(from.ip().to_string(), source, "{own}");
+        }
+    }
 }

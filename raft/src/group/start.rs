@@ -411,6 +411,7 @@ fn identity(config: &RaftConfig) -> Identity {
     Identity {
         group: config.group.clone(),
         node: config.node,
+        address: config.peers.get(&config.node).cloned().unwrap_or_default(),
         // The incarnation id only needs to differ from that of the previous process.
         incarnation: random::thread_rng().next_u64(),
         lease: config.timers.election_max,

@@ -212,6 +212,7 @@ async fn pair() -> Pair {
         lease: LEASE,
         accepts_unknown_nodes: false,
         whitelist: Vec::new(),
+        address: String::new(),
     };
     let listener = net.listen("two").await.unwrap();
     let inbound = Arc::new(Shared(fake.clone()));
@@ -489,6 +490,7 @@ async fn a_caller_with_an_unknown_address_receives_no_byte() {
         lease: LEASE,
         accepts_unknown_nodes: true,
         whitelist: vec!["10.1.0.0/16".parse().unwrap()],
+        address: String::new(),
     };
     let fake = Arc::new(FakeNode {
         open: watch::channel(false).1,

@@ -74,6 +74,7 @@ impl Link {
                 to: target,
                 incarnation: us.incarnation,
             },
+            own_address: us.address.clone(),
             address: address.subscribe(),
             net,
             conn,
@@ -308,6 +309,7 @@ impl Link {
 /// The background task that connects and reconnects a link.
 struct Dialer {
     hello: Hello,
+    own_address: String,
     address: watch::Receiver<String>,
     net: Arc<dyn Net>,
     conn: watch::Sender<Option<Arc<Conn>>>,
@@ -379,7 +381,7 @@ impl Dialer {
         &self,
     ) -> Result<(Arc<Conn>, impl Future<Output = String> + Send + use<>), HandshakeError> {
         let address = self.address.borrow().clone();
-        let connect = self.net.connect(&address);
+        let connect = self.net.connect_from(&self.own_address, &address);
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect)
             .await
             .map_err(|_| HandshakeError::Slow)?

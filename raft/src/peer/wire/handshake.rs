@@ -50,6 +50,8 @@ const MAX_REASON_BYTES: usize = 512;
 pub(crate) struct Identity {
     pub group: String,
     pub node: NodeId,
+    /// This node's configured peer address (`host:port`), from which it connects to its peers.
+    pub address: String,
     /// Random id of this process, which distinguishes a restarted node from a second connection.
     pub incarnation: u64,
     /// Time after a message from its leader during which this node refuses to vote
@@ -86,7 +88,9 @@ pub(crate) enum HandshakeError {
     Frame(#[from] FrameError),
     #[error("no handshake within {HANDSHAKE_TIMEOUT:?}")]
     Slow,
-    #[error("the connection was closed during the handshake")]
+    #[error(
+        "the connection was closed during the handshake; the other node may need this node's address in peerWhitelist"
+    )]
     Closed,
     #[error("not a quorumlog peer (first bytes {0})")]
     Foreign(FirstBytes),

@@ -8,6 +8,7 @@ fn us() -> Identity {
         lease: Duration::from_millis(300),
         accepts_unknown_nodes: false,
         whitelist: Vec::new(),
+        address: String::new(),
     }
 }
 
