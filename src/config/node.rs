@@ -1,6 +1,6 @@
 //! The configuration of a node or a standalone name server, and the checks that span several keys.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -271,13 +271,21 @@ impl Config {
     }
 
     /// Returns the listen address of the peer port. The port is that of this node's own peer
-    /// address. The host is the peer address if that is on loopback, and otherwise `bindAddress`,
-    /// because the peer address may be a translated one.
+    /// address. The host is `bindAddress`, because the peer address may be a translated one. The
+    /// peer address is used instead if it is on loopback, or if it is another local address that a
+    /// network-facing `bindAddress` would exclude.
     pub fn peer_listen(&self) -> String {
+        self.peer_listen_given(|ip| UdpSocket::bind((ip, 0)).is_ok())
+    }
+
+    pub(super) fn peer_listen_given(&self, is_local: impl Fn(IpAddr) -> bool) -> String {
         let own = &self.group.peers[&self.group.node];
         let port = own.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        let excludes_others =
+            !self.bind_address.is_unspecified() && !self.bind_address.is_loopback();
         match (own.parse::<SocketAddr>(), port) {
             (Ok(address), _) if address.ip().is_loopback() => own.clone(),
+            (Ok(address), _) if excludes_others && is_local(address.ip()) => own.clone(),
             (Ok(SocketAddr::V6(_)), Some(port)) if self.bind_address.is_unspecified() => {
                 format!("[::]:{port}")
             }

@@ -608,3 +608,17 @@ fn only_comments_may_be_in_another_encoding() {
     let wrong = &load(b"\nstorePathRootDir=/\xd6\xf7").unwrap_err().0[0];
     assert!(wrong.line == Some(2) && wrong.problem.ends_with("not UTF-8"));
 }
+
+#[test]
+fn the_peer_port_listens_on_a_separate_local_replication_address() {
+    // The node's peer address is 10.0.0.5.
+    for (bind, is_local, expected) in [
+        ("192.0.2.1", true, "10.0.0.5:40911"),
+        ("192.0.2.1", false, "192.0.2.1:40911"),
+        ("127.0.0.1", true, "127.0.0.1:40911"),
+        ("0.0.0.0", true, "0.0.0.0:40911"),
+    ] {
+        let config = Config::parse(&format!("{GROUP}\nbindAddress={bind}"), "b.conf").unwrap();
+        assert_eq!(config.peer_listen_given(|_| is_local), expected);
+    }
+}
