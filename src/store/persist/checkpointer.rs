@@ -63,7 +63,7 @@ impl Checkpointer {
             return Ok(Checkpointer::Inline(Box::new(worker)));
         }
         let (sender, jobs) = mpsc::channel();
-        let thread = std::thread::Builder::new().name("store-keeper".to_string());
+        let thread = std::thread::Builder::new().name("checkpointer".to_string());
         Ok(Checkpointer::Thread(Some((
             sender,
             thread.spawn(move || worker.run(&jobs))?,
