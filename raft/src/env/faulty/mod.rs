@@ -217,7 +217,7 @@ impl FaultyFiles {
         disk.restart();
     }
 
-    /// Disables [`LogFile::forget_cached`], which has no effect on some real file systems either.
+    /// Disables `LogFile::forget_cached`, which has no effect on some real file systems either.
     pub fn keep_cached(&self) {
         self.disk().keeps_cache = true;
     }
