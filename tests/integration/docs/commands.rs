@@ -6,17 +6,16 @@
 //!   that the group cannot collide with other tests or with a developer's own group.
 //! - `cargo test` would recurse, so the test only checks that `.ci/run` runs the same command.
 
-use std::fs::File;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag, TagEnd};
-use rustix::process::{Pid, Signal, kill_process};
 
 use super::{read, root};
 use crate::common::CLUSTERS;
+use crate::common::demo_group::DemoGroup;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_quorumlog");
 /// Generous, because other tests share the machine.
@@ -36,57 +35,7 @@ fn shell_commands(page: &str) -> Vec<String> {
     script.lines().map(str::to_owned).collect()
 }
 
-/// A running `quorumlog cluster`. Dropping it stops the nodes.
-struct DemoGroup {
-    process: Child,
-    /// The command's output, up to the point where the group was ready.
-    output: String,
-}
-
 impl DemoGroup {
-    /// Starts the group and waits until it has passed its self-check.
-    fn start(arguments: &str) -> DemoGroup {
-        let log = tempfile::NamedTempFile::new().expect("a temporary file");
-        for attempt in 0.. {
-            // These base ports keep all ports of the group above those that the harness assigns.
-            let seed = std::process::id() + attempt * 7;
-            let base_port = 52_100 + seed % 20 * 30;
-            let file = File::create(log.path()).expect("the output file");
-            let process = Command::new(BINARY)
-                .args(arguments.split(' '))
-                .args(["--base-port", &base_port.to_string()])
-                .stderr(file.try_clone().expect("the output file"))
-                .stdout(file)
-                .spawn()
-                .expect("the binary starts");
-            let mut group = DemoGroup {
-                process,
-                output: String::new(),
-            };
-            if group.wait_until_ready(log.path()) {
-                return group;
-            }
-            // The command checks its ports before it starts any node. Other failures are real.
-            let port_in_use = group.output.contains("--base-port");
-            assert!(port_in_use && attempt < 10, "{}", group.output);
-        }
-        unreachable!("the attempts are bounded")
-    }
-
-    /// Returns false if the command has exited instead.
-    fn wait_until_ready(&mut self, log: &Path) -> bool {
-        let started = Instant::now();
-        loop {
-            let has_exited = self.process.try_wait().expect("a status").is_some();
-            self.output = read(log);
-            if has_exited || self.output.contains("Ctrl-C") {
-                return !has_exited;
-            }
-            assert!(started.elapsed() < TIMEOUT, "not ready:\n{}", self.output);
-            sleep(POLL_INTERVAL);
-        }
-    }
-
     /// Returns the columns of the printed table: node, role, term, address and name server.
     fn rows(&self) -> impl Iterator<Item = Vec<&str>> {
         let rows = self
@@ -130,15 +79,6 @@ impl DemoGroup {
         let output = self.shell(command);
         assert!(output.status.success(), "`{command}` failed: {output:?}");
         String::from_utf8_lossy(&output.stdout).into_owned()
-    }
-}
-
-impl Drop for DemoGroup {
-    fn drop(&mut self) {
-        if let Ok(None) = self.process.try_wait() {
-            let _ = kill_process(Pid::from_child(&self.process), Signal::TERM);
-            let _ = self.process.wait();
-        }
     }
 }
 

@@ -5,8 +5,8 @@ use std::process::{Child, Command, Stdio};
 
 use procfs::net::TcpState;
 use procfs::process::{FDTarget, Process};
-use quorumlog_chaos::cluster::usage::children;
 
+use crate::common::demo_group::DemoGroup;
 use crate::common::free_port;
 use crate::common::pair::until;
 
@@ -78,19 +78,9 @@ async fn bind_address_applies_to_every_listener() {
 
 #[tokio::test]
 async fn the_cluster_command_listens_on_loopback_only() {
-    let dir = tempfile::tempdir().unwrap();
-    let (dir, port) = (dir.path().to_str().unwrap(), free_port().to_string());
-    let cluster = Running::start(&[
-        "cluster",
-        "--nodes",
-        "1",
-        "--dir",
-        dir,
-        "--base-port",
-        &port,
-    ]);
-    let nodes = || children(cluster.0.id()).unwrap();
-    until("the node runs", async || !nodes().is_empty()).await;
+    let group = DemoGroup::start("cluster --nodes 1");
+    let (_, pids) = group.output.split_once("(pids ").expect("the process ids");
+    let (pid, _) = pids.split_once(')').expect("the end of the list");
     // Six ports as above, and the web page.
-    assert_listens_on(nodes()[0], 7, [127, 0, 0, 1]).await;
+    assert_listens_on(pid.parse().unwrap(), 7, [127, 0, 0, 1]).await;
 }
