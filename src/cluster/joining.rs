@@ -63,11 +63,14 @@ async fn begin_epoch(cluster: &Cluster) -> bool {
             None => return view.voters.len() > 1,
         }
     };
-    if epoch <= cluster.store.epoch() {
+    let record = format!("promotion {epoch}");
+    let audit = cluster.store.setting_changes();
+    if epoch == 0 || audit.iter().any(|line| line.ends_with(&record)) {
         return true;
     }
     let deadline = Instant::now() + REPLY_WITHIN;
-    let command = Command::BeginEpoch { epoch };
+    let wall_ms = cluster.store.now_ms();
+    let command = Command::BeginEpoch { wall_ms, record };
     let begun = cluster.proposer.command(deadline, &command).await;
     begun.is_ok()
 }

@@ -43,7 +43,7 @@ use crate::protocol::message::Record;
 pub use self::format::command::{
     Command, CommandOutcome, NodeInfo, SubscriptionGroupConfig, TopicConfig,
 };
-pub use self::format::entry::{EntryBuilder, WriteOutcome};
+pub use self::format::entry::{EntryBuilder, WriteOutcome, begin_epoch_payload};
 pub use self::format::pending::PendingMessage;
 pub use self::format::send_id::SendId;
 pub use self::index::key_item::KeyKind;
@@ -235,9 +235,11 @@ impl Store {
         Some((lock.client.to_string(), lock.renewed_ms))
     }
 
-    /// Returns the latest master epoch that was applied. See [`quorumlog_raft::epoch_of`].
-    pub fn epoch(&self) -> u64 {
-        self.shared.read().metadata.epoch
+    /// Returns the offset at which a consumer continues if it asks for an `offset` beyond the end of
+    /// the queue after an offset epoch has begun. Returns `None` in all other cases.
+    pub fn resume_offset(&self, group: &str, topic: &str, queue: i32, offset: i64) -> Option<i64> {
+        let state = self.shared.read();
+        state.resume_offset(group, topic, queue, offset)
     }
 
     /// Returns the id of a node's open send session, if any.

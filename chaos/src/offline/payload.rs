@@ -61,7 +61,8 @@ pub enum Command {
     RenewLocks,
     /// Opens a send session. Holds the node id, the session id, and the id of the replaced session.
     OpenSession(u64, u64, Option<u64>),
-    BeginEpoch(u64),
+    /// Begins an offset epoch. Holds the wall-clock time and the audit text.
+    BeginEpoch(i64, String),
     /// Recalls a timer message. Holds its queue offset and its record length in bytes.
     Recall(i64, u64),
     RollBack(i64, u64),
@@ -233,7 +234,7 @@ fn record(content: &Bytes, start: usize, fields: &mut Fields<'_>) -> Result<Plac
 
 fn command(content: &[u8]) -> Option<Command> {
     let (version, command) = content.split_first()?;
-    decode(command).filter(|_| *version == 2)
+    decode(command).filter(|_| *version == 3)
 }
 
 /// Returns all voters of a membership entry.

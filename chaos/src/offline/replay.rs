@@ -122,6 +122,8 @@ struct Session {
 pub struct Replay {
     topics: BTreeMap<String, Live>,
     next_incarnation: u64,
+    /// The first offset of the current offset epoch.
+    first_offset: i64,
     /// By topic and queue, the offsets of messages that were neither delivered nor discarded.
     waiting: BTreeMap<(&'static str, i32), BTreeSet<i64>>,
     window: Window,
@@ -194,6 +196,7 @@ impl Replay {
             Command::EnsureTopic(topic) if !self.topics.contains_key(&topic.name) => {
                 self.put_topic(topic);
             }
+            Command::BeginEpoch(wall_ms, _) => self.begin_epoch(wall_ms),
             Command::Recall(offset, _) => _ = self.waiting((TIMER_TOPIC, 0)).remove(&offset),
             Command::RollBack(offset, _) => _ = self.waiting((HALF_TOPIC, 0)).remove(&offset),
             Command::DeleteTopic(name) => {
@@ -219,6 +222,19 @@ impl Replay {
             }
             _ => {}
         }
+    }
+
+    fn begin_epoch(&mut self, wall_ms: i64) {
+        let live = self.topics.values_mut().map(|topic| &mut topic.next);
+        let all = live.chain(self.ended.iter_mut().map(|(_, next)| next));
+        let ends: Vec<&mut i64> = all.flat_map(BTreeMap::values_mut).collect();
+        let known = ends
+            .iter()
+            .fold(self.first_offset, |max, end| max.max(**end));
+        let age_ms = (wall_ms - self.window.seen_ms).rem_euclid(1 << 28);
+        let by_clock = (wall_ms - 1_767_225_600_000) * 4096;
+        self.first_offset = by_clock.max(known + (1 << 32) + age_ms * 4096);
+        ends.into_iter().for_each(|end| *end = self.first_offset);
     }
 
     fn put_topic(&mut self, topic: Topic) {
@@ -282,7 +298,7 @@ impl Replay {
         {
             return false;
         }
-        let next = topic.next.entry(queue).or_insert(0);
+        let next = topic.next.entry(queue).or_insert(self.first_offset);
         for Placed { at, mut record } in records {
             record.offset = *next;
             if let Some(name) = waits_in {

@@ -72,6 +72,8 @@ async fn pull(node: &Node, request: &Request, pull: &PullRequest) -> Outcome {
     {
         found.next = offset.clamp(found.min, found.max.max(found.min));
     }
+    let resumed = (node.store).resume_offset(&pull.group, &pull.topic, pull.queue, pull.offset);
+    found.next = resumed.unwrap_or(found.next);
     Err(Refusal::NotHere(Box::new(Ok(redirect(node, &plan, found)))))
 }
 

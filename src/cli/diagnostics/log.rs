@@ -177,7 +177,7 @@ fn command_text(command: &Command) -> String {
             offset,
         } => format!("commit {group} {topic}/{queue} at {offset}"),
         Command::OpenSession { node, .. } => format!("session of node {}", NodeName(*node)),
-        Command::BeginEpoch { epoch } => format!("epoch {epoch}"),
+        Command::BeginEpoch { record, .. } => record.clone(),
         Command::Recall(offset, _) => format!("recall timer {offset}"),
         Command::RollBack(offset, _) => format!("roll back half message {offset}"),
         Command::CheckHalves { halves, .. } => format!("check {} transactions", halves.len()),

@@ -187,14 +187,16 @@ pub enum Command {
         /// Id of the session to replace, or `None` if the node has no session.
         replaces: Option<u64>,
     },
-    /// Starts a new offset epoch after a slave was promoted. All queues continue above every offset
-    /// that the previous master can have assigned.
+    /// Starts a new offset epoch after an operation that may have discarded acknowledged messages.
+    /// All queues continue above every offset that those messages can have had.
     ///
-    /// This must be the first command of the epoch, and no earlier entry in its segment may have
-    /// added a message.
+    /// No earlier entry in the command's segment may have added a message. A membership entry
+    /// starts a segment, so the command must directly follow one.
     BeginEpoch {
-        /// The new epoch. The command has no effect unless this exceeds the current epoch.
-        epoch: u64,
+        /// The system time of the operation, in Unix milliseconds. It does not affect log time.
+        wall_ms: i64,
+        /// The audit text: the operation, and the messages that it may have discarded.
+        record: String,
     },
     /// Discards the timer message with this queue offset and record length, if it is pending.
     Recall(i64, u32),

@@ -248,6 +248,17 @@ impl EntryBuilder {
     }
 }
 
+/// Returns the payload of an entry that starts a new offset epoch at the system time `wall_ms`, and
+/// adds `record` to the audit. The entry does not move log time.
+///
+/// The entry must directly follow a membership entry: see [`Command::BeginEpoch`].
+pub fn begin_epoch_payload(wall_ms: i64, record: &str) -> Bytes {
+    let record = record.to_string();
+    let mut builder = EntryBuilder::new();
+    builder.push_command(&Command::BeginEpoch { wall_ms, record });
+    builder.take()
+}
+
 impl Default for EntryBuilder {
     fn default() -> Self {
         Self::new()

@@ -69,6 +69,9 @@ struct Bounds {
     max: i64,
     /// Unused offsets between the last message and the start of the current epoch.
     last_gap: Range<i64>,
+    /// Unused offsets before the first message of a queue that began in an epoch. Consumers that
+    /// found the queue empty wait at offset 0.
+    first_gap: Range<i64>,
     incarnation: u64,
 }
 
@@ -77,6 +80,16 @@ impl Shared {
         let outcome = self.read_within_bounds(request);
         // Retention may have deleted the messages during the read.
         match self.bounds(request.topic, request.queue) {
+            Some(Bounds {
+                min,
+                max,
+                first_gap,
+                ..
+            }) if first_gap.contains(&request.from) => Ok(ReadOutcome::NoneMatched {
+                next: min,
+                min,
+                max,
+            }),
             Some(Bounds { min, max, .. }) if request.from < min => {
                 Ok(ReadOutcome::OutOfRange { min, max })
             }
@@ -190,7 +203,9 @@ impl Shared {
         let state = self.read();
         let topic = state.topics.by_name(topic)?;
         let queue = topic.queues.get(&queue)?;
+        let has_first_gap = state.has_epoch() && queue.min == queue.begin;
         Some(Bounds {
+            first_gap: 0..if has_first_gap { queue.min } else { 0 },
             min: queue.min,
             max: queue.next(),
             last_gap: queue.last_gap(),

@@ -46,7 +46,9 @@ impl State {
         let levels = self.topics.by_name(SCHEDULE_TOPIC);
         for (&id, queue) in levels.iter().flat_map(|topic| &topic.queues) {
             let next = self.next_delivery(id as u32 + 1);
-            add(SCHEDULE_TOPIC, id, &mut (next..queue.next()));
+            let offsets = std::iter::successors(Some(next), |at| Some(queue.skip_gap(at + 1)));
+            let mut offsets = offsets.take_while(|offset| *offset < queue.next());
+            add(SCHEDULE_TOPIC, id, &mut offsets);
         }
         all
     }

@@ -8,9 +8,7 @@ use quorumlog_raft::NodeName;
 
 use super::popped::Popped;
 use super::queue::Queue;
-use super::{
-    EPOCH_OFFSETS, Lock, SETTING_CHANGES_MAX, State, TOMBSTONES_MAX, Topic, TopicTombstone,
-};
+use super::{Lock, SETTING_CHANGES_MAX, State, TOMBSTONES_MAX, Topic, TopicTombstone};
 use crate::store::format::command::{
     Command, CommandOutcome, LOCK_EXPIRY_MS, NodeInfo, QueueId, SubscriptionGroupConfig,
     TopicConfig,
@@ -89,7 +87,10 @@ impl State {
                 self.metadata.sessions.open(node, id, replaces);
                 CommandOutcome::Done
             }
-            Command::BeginEpoch { epoch } => self.begin_epoch(epoch),
+            Command::BeginEpoch { wall_ms, record } => {
+                self.audit_at(wall_ms, &record);
+                self.begin_epoch(wall_ms)
+            }
             Command::Recall(offset, bytes) => self.discard(PendingMessage::Timer(offset), bytes),
             Command::RollBack(offset, bytes) => self.discard(PendingMessage::Half(offset), bytes),
             Command::CheckHalves { node, halves } => self.check_halves(node, &halves),
@@ -159,7 +160,11 @@ impl State {
     }
 
     fn audit_change(&mut self, change: &str) {
-        let at = DateTime::from_timestamp_millis(self.metadata.now_ms).unwrap_or_default();
+        self.audit_at(self.metadata.now_ms, change);
+    }
+
+    fn audit_at(&mut self, time_ms: i64, change: &str) {
+        let at = DateTime::from_timestamp_millis(time_ms).unwrap_or_default();
         let changes = &mut self.metadata.setting_changes;
         if changes.len() == SETTING_CHANGES_MAX {
             changes.pop_front();
@@ -182,26 +187,6 @@ impl State {
                 let [was, now] = [was, now].map(|value| value.unwrap_or("as in the files".into()));
                 self.audit_change(&format!("by request {key}: {was} -> {now}"));
             }
-        }
-        CommandOutcome::Done
-    }
-
-    fn begin_epoch(&mut self, epoch: u64) -> CommandOutcome {
-        if epoch <= self.metadata.epoch {
-            return CommandOutcome::Done;
-        }
-        let queues = self
-            .topics
-            .iter_mut()
-            .flat_map(|topic| topic.queues.values());
-        let ends = queues.map(Queue::next).chain([self.metadata.first_offset]);
-        let last = ends.max().unwrap_or_default();
-        let first = (last / EPOCH_OFFSETS + 1) * EPOCH_OFFSETS;
-        self.metadata.epoch = epoch;
-        self.metadata.first_offset = first;
-        for topic in self.topics.iter_mut() {
-            let queues = topic.queues.values_mut();
-            queues.for_each(|queue| queue.continue_at(first));
         }
         CommandOutcome::Done
     }
@@ -326,6 +311,8 @@ impl State {
         if self.pending_reset(&group, &topic, queue).is_some() {
             return CommandOutcome::Done;
         }
+        let resumed = self.resume_offset(&group, &topic, queue, offset);
+        let offset = resumed.unwrap_or(offset);
         let topics = self.metadata.offsets.entry(group).or_default();
         topics.entry(topic).or_default().insert(queue, offset);
         CommandOutcome::Done

@@ -8,6 +8,7 @@ pub(super) mod apply_command;
 pub(super) mod changes;
 pub mod counts;
 pub(super) mod dedup;
+mod epoch;
 pub(super) mod keys;
 pub(super) mod pending;
 pub mod popped;
@@ -201,18 +202,11 @@ pub(crate) struct Metadata {
     /// Audit lines of setting changes, oldest first, at most [`SETTING_CHANGES_MAX`].
     pub setting_changes: VecDeque<String>,
     pub next_incarnation: u64,
-    /// The latest master epoch that was applied. Each promotion of a slave to master starts a
-    /// higher epoch.
-    pub epoch: u64,
     /// First queue offset of the current epoch. No new message gets a lower offset.
     pub first_offset: i64,
     /// Tombstones of deleted topics, oldest first, at most [`TOMBSTONES_MAX`].
     pub tombstones: VecDeque<TopicTombstone>,
 }
-
-/// Each epoch starts its queue offsets at a multiple of this value, above any offset that the
-/// previous master can have assigned without replicating it.
-pub(crate) const EPOCH_OFFSETS: i64 = 1 << 40;
 
 /// Maximum time in milliseconds between two entries that counts toward a message's age for
 /// retention. The cap keeps a clock jump or an outage from expiring messages.

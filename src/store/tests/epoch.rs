@@ -7,11 +7,33 @@ use crate::protocol::filter::Filter;
 use crate::protocol::message::Record;
 use crate::store::*;
 
+/// The first offset of the epoch that `begin(node, 1)` starts.
 const SECOND: i64 = 1 << 40;
 
-fn begin(node: &mut Node, epoch: u64) {
+/// Begins an epoch at the wall-clock time that selects the offset `epoch * SECOND`.
+fn begin(node: &mut Node, epoch: i64) {
+    let wall_ms = 1_767_225_600_000 + epoch * SECOND / 4096;
     node.log.begin_segment();
-    node.command(Command::BeginEpoch { epoch });
+    let entry = node.log.append(begin_epoch_payload(wall_ms, "restored"));
+    node.machine.apply(&entry);
+}
+
+fn commit(node: &mut Node, group: &str, offset: i64) -> Option<i64> {
+    node.command(Command::EnsureGroup(SubscriptionGroupConfig::new(group)));
+    node.command(Command::CommitOffset {
+        group: group.to_string(),
+        topic: "orders".to_string(),
+        queue: 0,
+        offset,
+    });
+    node.store.consumer_offset(group, "orders", 0)
+}
+
+/// Returns a node whose log time is shortly before the first epoch.
+fn new_node() -> Node {
+    let mut node = Node::new(1 << 20);
+    node.now_ms = 1_767_225_600_000 + SECOND / 4096 - 1000;
+    node
 }
 
 /// Returns the offsets of all messages from `from` on, read one by one.
@@ -36,7 +58,7 @@ fn read_on(node: &Node, mut from: i64) -> Vec<i64> {
 
 #[test]
 fn a_new_epoch_continues_above_the_old_masters_offsets() {
-    let mut node = Node::new(1 << 20);
+    let mut node = new_node();
     for name in ["orders", "unused"] {
         node.command(Command::PutTopic(topic(name, 1)));
     }
@@ -44,14 +66,16 @@ fn a_new_epoch_continues_above_the_old_masters_offsets() {
         stored(node.send(&Message::new("orders", 0, "old").at(time)));
     }
     begin(&mut node, 1);
-    // Repeating the command changes nothing.
-    node.command(Command::BeginEpoch { epoch: 1 });
+    assert_eq!(node.store.now_ms(), node.now_ms, "log time has moved");
     assert_eq!(node.store.queue_bounds("orders", 0), Some((0, SECOND)));
     assert_eq!(read_on(&node, 0), [0, 1]);
     // A consumer that had received 700 more messages from the old master.
     assert_eq!(read_on(&node, 700), [0_i64; 0]);
     let mut node = node.restart();
-    assert_eq!(node.store.epoch(), 1);
+    assert_eq!(
+        node.store.setting_changes(),
+        ["2026-01-04 02:33:55Z restored"]
+    );
     for time in [300, 400] {
         stored(node.send(&Message::new("orders", 0, "new").at(time)));
     }
@@ -83,6 +107,8 @@ fn a_new_epoch_continues_above_the_old_masters_offsets() {
     }
 
     // Repeat the checks after the segments are sealed.
+    node.now_ms += SECOND / 4096;
+    node.command(Command::Noop);
     begin(&mut node, 2);
     stored(node.send(&Message::new("orders", 0, "newest")));
     node.log.begin_segment();
@@ -97,7 +123,7 @@ fn a_new_epoch_continues_above_the_old_masters_offsets() {
 
 #[test]
 fn delayed_messages_are_delivered_across_the_gap() {
-    let mut node = Node::new(1 << 20);
+    let mut node = new_node();
     node.command(Command::PutTopic(topic("SCHEDULE_TOPIC_XXXX", 1)));
     node.command(Command::PutTopic(topic("orders", 1)));
     let delayed = Message::new("SCHEDULE_TOPIC_XXXX", 0, "m").real_topic("orders");
@@ -113,4 +139,62 @@ fn delayed_messages_are_delivered_across_the_gap() {
     assert_eq!(node.store.delay_progress(1), SECOND);
     stored(node.send(&delayed));
     assert_eq!(deliver(&mut node), SECOND + 1);
+}
+
+#[test]
+fn pending_delayed_messages_are_listed_across_the_gap() {
+    let mut node = new_node();
+    node.command(Command::PutTopic(topic("SCHEDULE_TOPIC_XXXX", 1)));
+    let delayed = Message::new("SCHEDULE_TOPIC_XXXX", 0, "m").real_topic("orders");
+    stored(node.send(&delayed));
+    begin(&mut node, 1);
+    stored(node.send(&delayed));
+    assert_eq!(node.store.pending_queues(10)[0].offsets, [0, SECOND]);
+}
+
+#[test]
+fn queues_that_begin_in_an_epoch_are_read_from_any_earlier_offset() {
+    for existed in [false, true] {
+        let mut node = new_node();
+        if existed {
+            node.command(Command::PutTopic(topic("orders", 1)));
+            stored(node.send(&Message::new("orders", 0, "old")));
+            let name = "orders".to_string();
+            node.command(Command::DeleteTopic { name });
+        }
+        begin(&mut node, 1);
+        node.command(Command::PutTopic(topic("orders", 1)));
+        stored(node.send(&Message::new("orders", 0, "new")));
+        for from in [0, 700, SECOND] {
+            assert_eq!(read_on(&node, from), [SECOND], "{existed} {from}");
+        }
+    }
+}
+
+#[test]
+fn an_offset_of_a_discarded_branch_skips_no_message() {
+    let mut node = new_node();
+    node.command(Command::PutTopic(topic("orders", 1)));
+    for _ in 0..3 {
+        stored(node.send(&Message::new("orders", 0, "old")));
+    }
+    // Without an epoch, any offset is stored, as in RocketMQ.
+    assert_eq!(commit(&mut node, "g", 9), Some(9));
+    assert_eq!(commit(&mut node, "g", 2), Some(2));
+    begin(&mut node, 1);
+    stored(node.send(&Message::new("orders", 0, "new")));
+    let beyond = 2 * SECOND;
+    let resume = |group, offset| node.store.resume_offset(group, "orders", 0, offset);
+    assert_eq!(resume("g", beyond), Some(2));
+    assert_eq!(resume("broadcast", beyond), Some(0));
+    assert_eq!(resume("g", SECOND + 1), None);
+    for (group, offset, kept, lag) in [
+        ("g", beyond, 2, 2),
+        ("new", beyond, 0, 4),
+        ("g", 700, 700, 1),
+        ("g", SECOND + 1, SECOND + 1, 0),
+    ] {
+        assert_eq!(commit(&mut node, group, offset), Some(kept));
+        assert_eq!(node.store.lag(group, "orders")[0].lag, lag);
+    }
 }

@@ -232,7 +232,10 @@ fn lag_and_age_count_only_retained_messages() {
     assert_eq!(node.store.lag("g", "busy")[0].lag, 95);
     // The new epoch leaves a gap in the offsets.
     node.log.begin_segment();
-    node.command(Command::BeginEpoch { epoch: 1 });
+    node.command(Command::BeginEpoch {
+        wall_ms: 0,
+        record: String::new(),
+    });
     fill(&mut node, 2);
     stored(node.send(&Message::new("quiet", 0, "last").at(5000)));
     let trimmed = trim(&mut node, positions[60]);
