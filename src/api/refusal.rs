@@ -36,7 +36,7 @@ pub enum Refusal {
     },
     /// The leader's disk is nearly full. An operator must free space.
     #[error(
-        "the leader's disk is nearly full: {free} bytes are free and {reserve} bytes are reserved (diskReserveBytes, diskSpaceWarningLevelRatio)"
+        "the broker's disk is nearly full: {free} bytes are free and {reserve} bytes are reserved (diskReserveBytes, diskSpaceWarningLevelRatio)"
     )]
     DiskFull {
         /// The free space on the leader's disk, in bytes.

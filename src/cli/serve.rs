@@ -168,8 +168,9 @@ fn restore_process_name() {
 
 async fn announce_when_ready(node: Arc<Node>) {
     tracing::info!(
-        "listening at {}, waiting for a leader",
-        node.config.address()
+        "listening at {} in mode {}, waiting until the group is ready",
+        node.config.address(),
+        node.config.mode(false)
     );
     let mut view = node.cluster.group.view();
     if view.wait_for(|view| view.ready).await.is_ok() {
@@ -184,11 +185,14 @@ fn serving_line(config: &Config) -> String {
         0 => format!("registered with {}", config.name_servers.join(";")),
         port => format!("name server at {}:{port}", config.broker_host),
     };
+    let identity = if config.is_master_slave() {
+        format!("brokerName {}", config.broker_name)
+    } else {
+        format!("group {} node {}", config.group.name, config.node_name())
+    };
     format!(
-        "serving clients at {}, {naming}, group {} node {} (state dir {})",
+        "serving clients at {}, {naming}, {identity} (state dir {})",
         config.address(),
-        config.group.name,
-        config.node_name(),
         config.dir.display()
     )
 }

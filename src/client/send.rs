@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::connection::Connection;
 use super::error::ClientError;
 use super::exchange::{Request, Response};
+use crate::api::AckStatus;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::message::push_property;
 
@@ -32,8 +33,8 @@ pub struct SendReceipt {
     pub queue_id: i32,
     /// The message's offset in the queue.
     pub queue_offset: i64,
-    /// Whether fewer replicas confirmed the message than `inSyncReplicas` requires.
-    pub under_replicated: bool,
+    /// Whether the replicas that the replication mode requires confirmed the message.
+    pub status: AckStatus,
 }
 
 /// The reason why a send was not acknowledged.
@@ -78,7 +79,11 @@ impl Connection {
                 Ok(SendReceipt {
                     queue_id: reply.number("queueId").map_err(unknown)? as i32,
                     queue_offset: reply.number("queueOffset").map_err(unknown)?,
-                    under_replicated: reply.code != response::SUCCESS,
+                    status: match reply.code {
+                        response::SLAVE_NOT_AVAILABLE => AckStatus::NoSlave,
+                        response::FLUSH_SLAVE_TIMEOUT => AckStatus::SlaveTimeout,
+                        _ => AckStatus::Replicated,
+                    },
                 })
             }
             _ if proves_not_stored(&reply) => Err(SendError::NotStored(reply.remark)),

@@ -23,9 +23,10 @@ use std::time::Duration;
 use chrono::DateTime;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use quorumlog_raft::{EntryId, Group, InSync, NodeId, NodeName, Role};
+use quorumlog_raft::{EntryId, Group, InSync, NodeId, Role};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::names::NodeNames;
 use crate::api::{AckStatus, Refusal};
 use crate::config::{AckPolicy, Copies};
 
@@ -69,6 +70,7 @@ pub(crate) fn required_acks(
 pub(crate) struct Acks {
     group: Group,
     policy: AckPolicy,
+    names: NodeNames,
     cache: Mutex<InSyncCache>,
 }
 
@@ -83,7 +85,7 @@ struct InSyncCache {
 }
 
 impl Acks {
-    pub fn new(group: Group, policy: AckPolicy) -> Acks {
+    pub fn new(group: Group, policy: AckPolicy, names: NodeNames) -> Acks {
         let cache = InSyncCache {
             at: Instant::now() - CACHE_TTL,
             in_sync: BTreeSet::new(),
@@ -93,6 +95,7 @@ impl Acks {
         Acks {
             group,
             policy,
+            names,
             cache: Mutex::new(cache),
         }
     }
@@ -152,18 +155,28 @@ impl Acks {
             return Ok(());
         }
         let required_min = self.policy.in_sync_min;
-        self.with_cache(|cache| match cache.too_few_since {
-            None => Ok(()),
-            Some(since) => {
-                let present: Vec<String> = names(&cache.in_sync);
-                let why = format!(
-                    "{} of {required_min} replicas are in sync ({})",
-                    present.len(),
-                    present.join(", ")
-                );
-                Err((Refusal::NoQuorum(why), since.elapsed()))
-            }
-        })
+        let too_few = self.with_cache(|cache| Some((cache.too_few_since?, cache.in_sync.clone())));
+        let Some((since, in_sync)) = too_few else {
+            return Ok(());
+        };
+        let why = format!(
+            "{} of {required_min} replicas are in sync ({})",
+            in_sync.len(),
+            self.list(&in_sync)
+        );
+        Err((Refusal::NoQuorum(why), since.elapsed()))
+    }
+
+    /// Returns whether this node is the leader, and stores sends but returns `SLAVE_NOT_AVAILABLE`.
+    pub fn lacks_slaves(&self) -> bool {
+        let in_sync = self.in_sync().len();
+        self.policy.is_enabled
+            && in_sync >= self.majority()
+            && matches!(self.required(in_sync), RequiredAcks::Copies(copies) if copies > in_sync)
+    }
+
+    fn list(&self, nodes: &BTreeSet<NodeId>) -> String {
+        Vec::from_iter(nodes.iter().map(|node| self.names.of(*node))).join(", ")
     }
 
     /// Returns the longest time that a committed write waits for more replicas (`slaveTimeout`).
@@ -245,14 +258,20 @@ impl Acks {
         let members = self.group.view().borrow().members.clone();
         let gone = members.into_iter().filter(|node| !now.contains(node));
         let gone: Vec<String> = gone
-            .map(|node| format!("{} ({})", NodeName(node), self.out_of_sync_reason(node)))
+            .map(|node| {
+                format!(
+                    "{} ({})",
+                    self.names.of(node),
+                    self.out_of_sync_reason(node)
+                )
+            })
             .collect();
         let (present, gone) = (
-            names(now).join(" "),
+            self.list(now),
             if gone.is_empty() {
                 "none".to_string()
             } else {
-                gone.join(" ")
+                gone.join(", ")
             },
         );
         tracing::info!(in_sync = %present, out_of_sync = %gone, %writes, "the set of replicas in sync has changed");
@@ -263,7 +282,7 @@ impl Acks {
             cache.changes.pop_front();
         }
         cache.changes.push_back(format!(
-            "{} in sync: {present}, out of sync: {gone}, writes: {writes}",
+            "{} in sync: {present}; out of sync: {gone}; writes: {writes}",
             at.format("%F %TZ")
         ));
     }
@@ -281,11 +300,6 @@ impl Acks {
             _ => "not responding".to_string(),
         }
     }
-}
-
-fn names(nodes: impl IntoIterator<Item = impl std::borrow::Borrow<NodeId>>) -> Vec<String> {
-    let name = |node: &NodeId| NodeName(*node).to_string();
-    nodes.into_iter().map(|node| name(node.borrow())).collect()
 }
 
 #[cfg(test)]

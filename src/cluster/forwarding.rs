@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use self::wire::{Forwarded, PeerAnswer, PeerRequest};
 use super::clock::PeerTime;
 use super::request::Request;
+use super::stats::downtime::Ledger;
 use crate::api::{Cause, Outcome, Principal, Refusal};
 use crate::store::Command;
 
@@ -220,6 +221,17 @@ impl Forwarding {
         let answer = self.group.call(node, call, within).await.ok()?;
         match PeerAnswer::decode(answer) {
             Ok(PeerAnswer::Time(time)) => Some(time),
+            _ => None,
+        }
+    }
+
+    /// Queries a peer's record of the group's outages. Returns `None` if the peer has no record,
+    /// or if there is no valid response within `within`.
+    pub async fn ask_downtime(&self, node: NodeId, within: Duration) -> Option<Ledger> {
+        let call = PeerRequest::Downtime.encode();
+        let answer = self.group.call(node, call, within).await.ok()?;
+        match PeerAnswer::decode(answer) {
+            Ok(PeerAnswer::Downtime(ledger)) => ledger,
             _ => None,
         }
     }

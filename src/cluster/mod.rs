@@ -8,11 +8,13 @@
 //! whose outcome is unknown is never reported as refused.
 
 pub(crate) mod acks;
+mod availability;
 mod barrier;
 mod clock;
 pub(crate) mod endpoint;
 mod forwarding;
 pub(crate) mod joining;
+pub(crate) mod names;
 pub mod proposer;
 pub(crate) mod request;
 pub mod router;
@@ -33,10 +35,12 @@ use self::acks::Acks;
 use self::barrier::Barrier;
 use self::clock::Clock;
 use self::forwarding::Forwarding;
+use self::names::NodeNames;
 use self::proposer::Proposer;
 use self::request::Request;
 use self::session::{OpenSequenceNumber, Session};
 use self::stats::Stats;
+use self::stats::downtime::Downtime;
 use crate::api::{Caller, ClientRequest, ClientResponse, Refusal};
 use crate::config::Config;
 use crate::store::{Command, Store};
@@ -64,8 +68,12 @@ pub struct Cluster {
     /// The queue through which the leader proposes writes.
     pub proposer: Proposer,
     pub(crate) acks: Arc<Acks>,
-    /// The send and availability statistics of this node.
+    /// The send statistics of this node.
     pub(crate) stats: Arc<Stats>,
+    /// The time during which the group accepted no sends.
+    pub(crate) downtime: Arc<Downtime>,
+    /// The names under which operators know the nodes.
+    pub(crate) names: NodeNames,
     forwarding: Arc<Forwarding>,
     /// The replicated state.
     pub store: Store,
@@ -99,7 +107,12 @@ impl Cluster {
         let (outdated, receiver) = watch::channel(false);
         let clock = Arc::new(Clock::new(group.env().clock.clone(), store.clone()));
         let time = clock.clone();
-        let acks = Arc::new(Acks::new(group.clone(), config.acks));
+        let names = NodeNames {
+            master_slave: config.is_master_slave(),
+            group: group.clone(),
+            store: store.clone(),
+        };
+        let acks = Arc::new(Acks::new(group.clone(), config.acks, names.clone()));
         tokio::spawn(acks.clone().watch());
         let policy = config.acks.is_enabled.then(|| acks.clone());
         let now_ms = Box::new(move || time.now_ms());
@@ -107,6 +120,8 @@ impl Cluster {
             proposer: Proposer::new(group.clone(), now_ms, policy),
             acks,
             stats: Arc::default(),
+            downtime: Arc::new(Downtime::new(group.env().clock.clone())),
+            names,
             clock,
             session: Arc::default(),
             forwarding: Arc::new(Forwarding::new(group.clone())),
@@ -119,13 +134,10 @@ impl Cluster {
             group,
         };
         tokio::spawn(watch_freshness(cluster.clone(), outdated));
-        let watched = cluster.clone();
-        let can_write = move || watched.can_write();
-        tokio::spawn(stats::watch(
-            cluster.stats.clone(),
-            cluster.group.view(),
-            can_write,
-        ));
+        let (stats, view) = (cluster.stats.clone(), cluster.group.view());
+        tokio::spawn(stats::count_leader_changes(stats, view));
+        let ledger_file = config.dir.join(availability::FILE);
+        tokio::spawn(availability::run(cluster.clone(), ledger_file));
         cluster
     }
 
@@ -150,18 +162,11 @@ impl Cluster {
         self.acks.check().map_err(|(refusal, _)| refusal)
     }
 
-    /// Returns whether the group appears to accept sends: this node accepts them as the leader, or
-    /// it is connected to the leader.
-    pub(crate) fn can_write(&self) -> bool {
-        let leader = self.group.view().borrow().leader;
-        match leader {
-            Some(leader) if leader == self.node() => self.check_accepts_sends().is_ok(),
-            Some(leader) => !self
-                .group
-                .unreachable_peers(Duration::from_nanos(1))
-                .contains(&leader),
-            None => false,
-        }
+    /// Returns the leader, unless this node is disconnected from it or from a majority.
+    pub(crate) fn reachable_leader(&self) -> Option<NodeId> {
+        let leader = self.group.view().borrow().leader?;
+        let disconnected = self.group.unreachable_peers(Duration::from_nanos(1));
+        (!disconnected.contains(&leader) && !self.has_lost_majority()).then_some(leader)
     }
 
     /// Checks that this node may propose a write of the given kind now.

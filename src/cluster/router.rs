@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quorumlog_raft::sabotage::{self, Sabotage};
-use quorumlog_raft::{CallError, NodeId, NodeName, WriteKind, poll_once};
+use quorumlog_raft::{CallError, NodeId, WriteKind, poll_once};
 use tokio::time::sleep;
 
 use self::decision::{Access, Decision, decide};
@@ -26,7 +26,7 @@ use super::forwarding::Permit;
 use super::request::{PeerReply, ReplyTo, Request};
 use super::session::OpenSequenceNumber;
 use super::stats::Stats;
-use crate::api::{ClientResponse, Outcome, Refusal};
+use crate::api::{ClientResponse, Outcome, Refusal, RequestKind};
 
 /// The delay of an empty response to a forwarded poll that was not allowed to wait at the leader.
 const POLL_PAUSE: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ struct Pending<N: 'static> {
 /// The way in which a request ended.
 enum Served {
     Here(Outcome),
-    /// The outcome that another node returned. It is final, and that node has counted it.
+    /// The outcome that another node returned. It is final.
     Elsewhere(Outcome),
     /// A peer forwarded the request, and this node cannot serve it.
     ReturnedToPeer,
@@ -102,7 +102,7 @@ impl<N: Send + Sync> Router<N> {
         })
     }
 
-    /// Returns the send and availability statistics of this node.
+    /// Returns the send statistics of this node.
     pub(crate) fn stats(&self) -> &Arc<Stats> {
         &self.cluster.stats
     }
@@ -134,7 +134,7 @@ impl<N: Send + Sync> Router<N> {
         match (&endpoint.handler, endpoint.placement) {
             // Queue behind the held writes, so that this write cannot overtake them.
             (_, Placement::Write(_)) if self.held_writes().draining => {
-                pending.detached().hold(no_leader());
+                pending.detached().hold(self.no_leader());
             }
             (Handler::Write(prepare, _), Placement::Write(_))
                 if self.decide(endpoint.placement, &pending.request) == Decision::Local =>
@@ -158,6 +158,11 @@ impl<N: Send + Sync> Router<N> {
         };
         let forwarded = request.forwarded_by.is_some();
         decide(group.node(), access, gate, forwarded, self.write_hold)
+    }
+
+    fn no_leader(&self) -> Refusal {
+        let title = self.cluster.names.leader_title();
+        Refusal::NoQuorum(format!("no {title} became available in time"))
     }
 
     fn held_writes(&self) -> MutexGuard<'_, HeldWrites<N>> {
@@ -229,11 +234,11 @@ impl<N: Send + Sync> Pending<N> {
         let served = match self.router.decide(self.endpoint.placement, &self.request) {
             Decision::Local => return Forwarded::NotNeeded,
             Decision::WaitForLease(refusal) => return Forwarded::NotYet(refusal.into()),
-            Decision::WaitForLeader => return Forwarded::NotYet(no_leader()),
+            Decision::WaitForLeader => return Forwarded::NotYet(self.router.no_leader()),
             Decision::NotServed => Served::ReturnedToPeer,
             Decision::Refuse(refusal) => Served::Here(Err(refusal.into())),
             Decision::Forward(_) if self.waits_for_session() => {
-                return Forwarded::NotYet(no_leader());
+                return Forwarded::NotYet(self.router.no_leader());
             }
             Decision::Forward(leader) => match self.forward(leader).await {
                 Ok(outcome) => Served::Elsewhere(outcome),
@@ -264,12 +269,13 @@ impl<N: Send + Sync> Pending<N> {
         let give_up = self.request.deadline + granted;
         let read_index = forwarding.monotonic_read_index();
         let call = forwarding.ask_leader(leader, &self.request, give_up);
+        let name = || self.router.cluster.names.of(leader);
         let why = match call.await {
             // The response would violate monotonic reads. It comes from a deposed leader.
             Ok(Some((_, applied))) if !is_write && applied < read_index => {
                 format!(
                     "{} has older state than this node has already served",
-                    NodeName(leader)
+                    name()
                 )
             }
             Ok(Some((outcome, applied))) => {
@@ -288,11 +294,11 @@ impl<N: Send + Sync> Pending<N> {
                 }
                 return Ok(outcome);
             }
-            Ok(None) => format!("{} is not ready to serve as the leader", NodeName(leader)),
-            Err(CallError::NotSent(why)) => format!("{}: {why}", NodeName(leader)),
-            Err(CallError::NoAnswer(why)) if is_write => return Err(unanswered(leader, &why)),
+            Ok(None) => format!("{} is not ready to serve requests", name()),
+            Err(CallError::NotSent(why)) => format!("{}: {why}", name()),
+            Err(CallError::NoAnswer(why)) if is_write => return Err(unanswered(&name(), &why)),
             // A read changes nothing, so it is safe to retry without a response.
-            Err(CallError::NoAnswer(why)) => format!("{}: {why}", NodeName(leader)),
+            Err(CallError::NoAnswer(why)) => format!("{}: {why}", name()),
         };
         Err(Refusal::NoQuorum(why))
     }
@@ -321,8 +327,11 @@ impl<N: Send + Sync> Pending<N> {
             }
             outcome => outcome,
         };
-        if let Placement::Write(WriteKind::Messages) = placement {
-            (self.router.stats()).count_send(outcome.as_ref(), request.arrived.elapsed());
+        if self.endpoint.kind == RequestKind::Send {
+            self.router
+                .stats()
+                .send_times
+                .add(request.arrived.elapsed());
         }
         if let Some(metrics) = self.router.stats().metrics.get() {
             metrics.served(request, outcome.is_ok());
@@ -343,13 +352,9 @@ impl<N: Send + Sync> Pending<N> {
     }
 }
 
-fn no_leader() -> Refusal {
-    Refusal::NoQuorum("no leader was elected in time".to_string())
-}
-
 /// Returns the outcome of a forwarded write to which the leader did not respond.
-fn unanswered(leader: NodeId, why: &str) -> Refusal {
-    let why = format!("node {} did not answer: {why}", NodeName(leader));
+fn unanswered(leader: &str, why: &str) -> Refusal {
+    let why = format!("{leader} did not answer: {why}");
     // Fault injection: refuses a write that the leader may have committed.
     if sabotage::on(Sabotage::UnansweredRefused) {
         Refusal::NotLeader { leader: None }

@@ -3,6 +3,9 @@
 //! A value that requests an unsupported guarantee is an error. A value that has no effect causes a
 //! warning.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
 use super::keys;
 use super::read::{ConfigError, Source};
 
@@ -49,9 +52,10 @@ pub(super) fn check(
 
 /// Returns the keys whose changes are audited, with their values in the file, or `-` if not set.
 pub(super) fn values(source: &Source<'_>) -> Vec<(String, String)> {
-    const AUDITED: [&str; 8] = [
+    const AUDITED: [&str; 9] = [
         "flushDiskType",
         "brokerRole",
+        "enableElectUncleanMaster",
         "totalReplicas",
         "inSyncReplicas",
         "minInSyncReplicas",
@@ -61,6 +65,34 @@ pub(super) fn values(source: &Source<'_>) -> Vec<(String, String)> {
     ];
     let value = |key| source.value(key).unwrap_or("-").to_string();
     AUDITED.map(|key| (key.to_string(), value(key))).to_vec()
+}
+
+/// Returns the part of an audit record that the operator provides, as one line of limited length.
+pub(super) fn change_note(source: &Source<'_>) -> String {
+    const CHARS_MAX: usize = 200;
+    let part = |(prefix, key)| {
+        let value = source.value(key).filter(|value| !value.is_empty())?;
+        let printable = value.chars().map(|c| if c.is_control() { ' ' } else { c });
+        Some(format!(
+            "{prefix}{}",
+            String::from_iter(printable.take(CHARS_MAX))
+        ))
+    };
+    let parts = [("by ", "changedBy"), ("reason: ", "changeReason")];
+    Vec::from_iter(parts.into_iter().filter_map(part)).join(", ")
+}
+
+/// Describes a configuration file for audit records. The file system does not record who edited a
+/// file, so the description names its owner. Blocks.
+pub(super) fn file_and_owner(path: &Path) -> String {
+    let Ok(uid) = path.metadata().map(|file| file.uid().to_string()) else {
+        return path.display().to_string();
+    };
+    let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let mut users = users.lines().map(|line| Vec::from_iter(line.split(':')));
+    let user = users.find(|fields| fields.get(2) == Some(&uid.as_str()));
+    let owner = user.map_or(uid.as_str(), |fields| fields[0]);
+    format!("{} (owner {owner})", path.display())
 }
 
 /// Replication keys that have no effect on a single broker.

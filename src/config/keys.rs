@@ -292,6 +292,13 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("drillReportDir", PATH, Fixed("drill-report"),
             "The directory of the drill report that the web page shows, if it is at most 8 MiB."),
     ]),
+    ("Audit", &[
+        key("changedBy", Text("text"), Unset,
+            "The author of the latest change to this file, for the \
+             [audit records](monitoring.md#audit-records)."),
+        key("changeReason", Text("text"), Unset,
+            "The reason for the latest change to this file, for the audit records."),
+    ]),
     ("Logging", &[
         key("logFile", PATH, Unset,
             "The log file, instead of standard error. Rotated files end in `.1`, `.2` and so on."),

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::acks::{self, AckPolicy};
+use super::acks::{self, AckPolicy, Copies};
 use super::controller::{self, OwnerOf};
 use super::durability_settings::{self, Shape};
 use super::group::{self, MembershipConfig};
@@ -121,6 +121,11 @@ pub struct Config {
     pub request_mode: RequestMode,
     /// The audited keys that affect durability, with their values in the file, or `-` if not set.
     pub durability_settings: Vec<(String, String)>,
+    /// The path and the owner of the configuration file, for audit records.
+    pub file_and_owner: String,
+    /// The author and the reason of the latest change to the file (`changedBy`, `changeReason`),
+    /// for audit records. Empty if the file states neither.
+    pub change_note: String,
     /// Startup warnings for the operator, such as unknown and ignored keys.
     pub warnings: Vec<String>,
 }
@@ -146,6 +151,8 @@ impl Config {
         let mut config = Config::read(&text, &file, owner_of)
             .map_err(|first| ConfigErrors(all_errors(first, &text, &file, owner_of)))?;
         config.file = std::path::absolute(path).ok();
+        config.file_and_owner =
+            durability_settings::file_and_owner(config.file.as_deref().unwrap_or(path));
         Ok(config)
     }
 
@@ -264,6 +271,8 @@ impl Config {
             retention: retention::read(&source)?,
             request_mode: kinds::request_mode(&source)?,
             durability_settings: durability_settings::values(&source),
+            file_and_owner: "the configuration".to_string(),
+            change_note: durability_settings::change_note(&source),
             warnings,
         };
         check_raft_timeouts(&source, &config)?;
@@ -304,6 +313,28 @@ impl Config {
         match self.role {
             Some(BrokerRole::Slave { broker_id }) => broker_id,
             Some(BrokerRole::Master | BrokerRole::Learner) | None => self.group.node,
+        }
+    }
+
+    /// Returns whether the node is configured as a master or a slave, without automatic failover.
+    pub fn is_master_slave(&self) -> bool {
+        self.role.is_some_and(|role| role != BrokerRole::Learner)
+    }
+
+    /// Returns the name of the replication mode for operators. A slave's file does not determine
+    /// when the master acknowledges a message, so only a node that `leads` includes that policy.
+    pub fn mode(&self, leads: bool) -> String {
+        match (self.role, self.acks.copies) {
+            _ if self.controllers.is_some() => "controller".into(),
+            (None, _) if self.group.peers.len() > 1 => "DLedger".into(),
+            (None, _) => "single broker".into(),
+            _ if !leads => "master/slave".into(),
+            _ if !self.acks.is_enabled => "master/slave (asynchronous)".into(),
+            (_, Copies::Exactly(copies)) => format!("master/slave (synchronous, {copies} copies)"),
+            (_, Copies::AtMost(copies)) => {
+                format!("master/slave (adaptive, up to {copies} copies)")
+            }
+            (_, Copies::AllInSync) => "master/slave (all in-sync replicas)".into(),
         }
     }
 

@@ -11,7 +11,9 @@ use quorumlog_raft::Role;
 use tokio::time::{Instant, sleep};
 
 use crate::broker::context::node::Node;
-use crate::broker::naming::{ALL_TOPICS, BrokerName, Registration, WANTS_HEARTBEATS, registration};
+use crate::broker::naming::{
+    ALL_TOPICS, BrokerName, LOST_MAJORITY, Registration, WANTS_HEARTBEATS, registration,
+};
 use crate::client::{ClientError, Connector, Request};
 use crate::cluster::wait_for_change;
 use crate::protocol::codes::request as code;
@@ -105,6 +107,7 @@ fn register_request(node: &Node, registration: &Registration) -> Request {
         .with("enableActingMaster", false)
         .with("compressed", false)
         .with(ALL_TOPICS, true)
+        .with(LOST_MAJORITY, registration.lost_majority)
         // A body checksum of 0 makes the name server skip its verification.
         .with("bodyCrc32", 0)
         .with_body(registration.body(node.store.applied_index(), node.wall_ms()))

@@ -41,7 +41,7 @@ use crate::protocol::filter::Filter;
 use crate::protocol::message::Record;
 
 pub use self::format::command::{
-    Command, CommandOutcome, NodeInfo, SubscriptionGroupConfig, TopicConfig,
+    Command, CommandOutcome, NodeInfo, SettingsSource, SubscriptionGroupConfig, TopicConfig,
 };
 pub use self::format::entry::{EntryBuilder, WriteOutcome, begin_epoch_payload};
 pub use self::format::pending::PendingMessage;

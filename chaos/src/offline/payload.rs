@@ -57,7 +57,7 @@ pub enum Command {
     CommitOffset(String, String, i64, i64),
     Lock(String, String, Vec<(String, i64)>),
     Unlock(String, String, Vec<(String, i64)>),
-    AnnounceNode((u64, u64, [String; 3], bool, Vec<(String, String)>)),
+    AnnounceNode(u64, u64, [String; 3], bool, NodeSettings),
     RenewLocks,
     /// Opens a send session. Holds the node id, the session id, and the id of the replaced session.
     OpenSession(u64, u64, Option<u64>),
@@ -77,12 +77,13 @@ pub enum Command {
     Trim(u64, Vec<(u64, i64, i64)>),
     PutTopics(Vec<Topic>),
     DeleteGroup(String, bool),
-    SetConfig(Vec<[String; 2]>),
+    SetConfig(Vec<[String; 2]>, String),
     SetKeyValue([String; 2], Option<String>),
     Noop,
 }
 
 type Group = (String, bool, bool, u64, i64, bool, [u64; 2], GroupExtras);
+type NodeSettings = (Vec<[String; 2]>, [String; 2]);
 type GroupExtras = ([bool; 2], [i64; 2], Option<String>, Vec<[String; 2]>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]

@@ -190,7 +190,7 @@ async fn remove_slaves(node: &Node, request: &Request) -> Result<Reply, Refusal>
 
 /// Describes the group as a controller cluster (`mqadmin getControllerMetaData`).
 fn metadata(node: &Node) -> Reply {
-    let leader = node.cluster.group.view().borrow().leader;
+    let leader = node.cluster.reachable_leader();
     let addresses = addresses(node);
     let name = |id: &NodeId| node.config.group.names.get(id).cloned().unwrap_or_default();
     let peers = addresses.iter();

@@ -32,7 +32,9 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
 
 fn update_config(_: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let changes = read_changes(&String::from_utf8_lossy(&request.frame().body));
-    Ok(Command::SetConfig(changes.map_err(|why| (response::NO_PERMISSION, why))?).into())
+    let changes = changes.map_err(|why| (response::NO_PERMISSION, why))?;
+    let caller = request.caller.address.ip().to_canonical().to_string();
+    Ok(Command::SetConfig { changes, caller }.into())
 }
 
 fn config(node: &Node) -> Reply {

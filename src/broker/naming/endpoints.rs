@@ -24,6 +24,8 @@ use crate::store::Command;
 
 /// Extension field of a registration that sets [`Registrant::lists_all_topics`].
 pub(crate) const ALL_TOPICS: &str = "allTopics";
+/// Extension field of a registration that sets [`Registrant::lost_majority`].
+pub(crate) const LOST_MAJORITY: &str = "lostMajority";
 /// Extension field of the reply to a registration. It asks a write front to send heartbeats.
 pub(crate) const WANTS_HEARTBEATS: &str = "wantsHeartbeats";
 
@@ -194,7 +196,9 @@ fn set_permission(server: &impl NameServer, request: &Request) -> Result<Prepare
     } else {
         PERM_READ_WRITE.to_string()
     };
-    Ok(Command::SetConfig(Values::from([("brokerPermission".into(), value)])).into())
+    let changes = Values::from([("brokerPermission".into(), value)]);
+    let caller = request.caller.address.ip().to_canonical().to_string();
+    Ok(Command::SetConfig { changes, caller }.into())
 }
 
 fn local_permission_set(server: &impl NameServer, request: &Request) -> Reply {
@@ -224,6 +228,7 @@ fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusa
         address: text("brokerAddr")?,
         ha_address: text("haServerAddr").unwrap_or_default(),
         lists_all_topics: ext.bool(ALL_TOPICS)?.unwrap_or(false),
+        lost_majority: ext.bool(LOST_MAJORITY)?.unwrap_or(false),
     };
     if let Ok(Some(true)) = ext.bool("compressed") {
         let why = "compressed registrations are not supported: set compressedRegister=false";

@@ -31,8 +31,8 @@ pub(super) fn route(node: &Node, name: &str) -> Option<TopicRoute> {
 }
 
 /// Returns the group's entry in the cluster table, with all reachable followers.
-pub(super) fn broker(node: &Node) -> Option<RouteBroker> {
-    ClusterSnapshot::of(node).route_inputs().group(|_| true)
+pub(super) fn broker(node: &Node) -> RouteBroker {
+    ClusterSnapshot::of(node).route_inputs().cluster_entry()
 }
 
 /// Returns whether this node has the other nodes' addresses, or knows that the log holds none.

@@ -23,7 +23,8 @@ mod server;
 pub(super) mod system_topics;
 
 pub(crate) use self::endpoints::{
-    ALL_TOPICS, LOCAL_GROUP_ENDPOINTS, WANTS_HEARTBEATS, common_endpoints, registration_endpoints,
+    ALL_TOPICS, LOCAL_GROUP_ENDPOINTS, LOST_MAJORITY, WANTS_HEARTBEATS, common_endpoints,
+    registration_endpoints,
 };
 pub(crate) use self::queues::read_queues;
 pub use self::registration::BrokerName;

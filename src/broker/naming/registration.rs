@@ -17,6 +17,8 @@ pub(crate) struct Registration {
     /// The `brokerId`: 0 for the leader and for a write front.
     pub id: u64,
     pub address: String,
+    /// Whether the node was the last leader, and has given up broker 0 for lack of a majority.
+    pub lost_majority: bool,
     term: u64,
     topics: Vec<TopicSettings>,
 }
@@ -63,11 +65,14 @@ pub(crate) fn registration(
         ..settings(topic)
     };
     if name == BrokerName::Group {
-        // The previous leader's registration stays in place until there is a new leader.
-        if !is_slave && (view.leader.is_none() || inputs.may_be_replaced()) {
+        // During an election, the previous leader's registration stays in place. Without a
+        // majority, no node claims broker 0.
+        let has_majority = inputs.reaches_majority();
+        if !is_slave && view.leader.is_none() && has_majority {
             return None;
         }
-        let leads = view.leader == Some(own.node);
+        let led = view.last_leader == Some(own.node) && !node.config.is_master_slave();
+        let leads = view.leader == Some(own.node) && has_majority;
         // The leader's topics replace the name server's list, so they must be up to date.
         if leads && !view.ready {
             return None;
@@ -76,6 +81,7 @@ pub(crate) fn registration(
             broker: node.config.broker_name.clone(),
             id: if leads { 0 } else { own.broker_id },
             address: own.address.clone(),
+            lost_majority: led && !has_majority,
             term,
             topics: topics.iter().map(settings).collect(),
         });
@@ -98,6 +104,7 @@ pub(crate) fn registration(
         broker,
         id: 0,
         address: own.front_address.clone(),
+        lost_majority: false,
         term,
         topics,
     })

@@ -30,6 +30,9 @@ pub(crate) struct Registrant {
     /// True if the registration lists every topic of the broker, so that unlisted topics are
     /// removed. RocketMQ's brokers may list only some of their topics.
     pub lists_all_topics: bool,
+    /// True for a leader that has given up broker 0 for lack of a majority. Until there is a new
+    /// leader, routes still send producers to it, so that they receive a definite refusal.
+    pub lost_majority: bool,
 }
 
 /// One master or slave of a broker name.
@@ -41,6 +44,8 @@ struct Member {
     connection: u64,
     last_seen: Instant,
     is_unreachable: bool,
+    /// See [`Registrant::lost_majority`].
+    lost_majority: bool,
 }
 
 /// All members that share a broker name.
@@ -111,6 +116,7 @@ impl Registry {
             connection,
             last_seen: now,
             is_unreachable: false,
+            lost_majority: registrant.lost_majority,
         };
         broker.members.insert(registrant.id, member);
         let first = broker.members.keys().next();
@@ -242,6 +248,12 @@ impl Registry {
             .into_iter()
             .filter_map(|(name, topic)| {
                 let mut broker = self.broker(name)?;
+                let members = self.serving(name)?.members.values();
+                let former_leaders = members.filter(|member| member.lost_majority);
+                if let Some(latest) = former_leaders.max_by_key(|member| member.term) {
+                    let master = broker.addresses.entry(MASTER);
+                    master.or_insert_with(|| latest.address.clone());
+                }
                 broker.read_queue_nums = topic.read_queues;
                 broker.write_queue_nums = topic.write_queues;
                 broker.perm = topic.perm;
@@ -319,6 +331,7 @@ mod tests {
             address: format!("h:{port}"),
             ha_address: format!("h:{}", port + 1),
             lists_all_topics: false,
+            lost_majority: false,
         }
     }
 
@@ -383,6 +396,26 @@ mod tests {
             (registry.route("A").len(), registry.route("B").len()),
             (3, 1)
         );
+    }
+
+    #[test]
+    fn a_leader_without_a_majority_is_broker_0_only_in_routes() {
+        let mut registry = Registry::default();
+        for (id, port, lost_majority, listed, routed) in [
+            (0, 1, false, "0=h:1", "h:1"),
+            (1, 1, true, "1=h:1", "h:1"),
+            (0, 2, false, "0=h:2 1=h:1", "h:2"),
+        ] {
+            let registrant = Registrant {
+                lost_majority,
+                ..broker(id, port)
+            };
+            let topics = topics(port.into(), &["A", "B"]);
+            let registered = registry.register(registrant, topics, port.into(), Instant::now());
+            registered.unwrap();
+            assert_eq!(members(&registry), listed);
+            assert_eq!(registry.route("A")[0].addresses[&MASTER], routed);
+        }
     }
 
     #[test]

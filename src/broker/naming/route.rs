@@ -64,7 +64,7 @@ impl RouteInputs<'_> {
                 expected.as_ref()
             }
         }?;
-        let mut group = self.group(|node| node.slave_read)?;
+        let mut group = self.group()?;
         group.read_queue_nums = queues(topic.read_queues);
         group.write_queue_nums = queues(topic.write_queues);
         group.perm = self.permitted(topic.perm) as i32;
@@ -99,18 +99,39 @@ impl RouteInputs<'_> {
     }
 
     /// Returns the entry for the group's broker name: the leader as broker 0, and the followers
-    /// that `is_shown` selects under their own ids. Returns `None` if no node's address is known.
+    /// that serve reads under their own ids. Returns `None` if no node's address is known.
     ///
     /// A leader that may have been replaced and has `slaveReadEnable` lists only itself, under its
     /// own id. Producers then use the write fronts, and consumers read committed messages here.
-    pub fn group(&self, is_shown: fn(&NodeInfo) -> bool) -> Option<RouteBroker> {
+    fn group(&self) -> Option<RouteBroker> {
         let own = self.nodes.get(&self.view.node);
         let replaced = self.may_be_replaced();
         let addresses = match own.filter(|own| replaced && own.slave_read) {
             Some(own) => BTreeMap::from([(own.broker_id, own.address.clone())]),
-            None => self.leader_and_followers(is_shown)?,
+            None => self.leader_and_followers()?,
         };
-        Some(RouteBroker {
+        Some(self.entry(addresses))
+    }
+
+    /// Returns the group's entry in the cluster table. Operators read broker 0 there as "this node
+    /// leads", so unlike a route it has no broker 0 unless a leader and a majority are reachable.
+    pub fn cluster_entry(&self) -> RouteBroker {
+        let leader = self.view.leader;
+        let leader = leader.filter(|id| self.reaches_majority() && !self.unreachable.contains(id));
+        let others = self.members().into_iter();
+        let others = others.filter(|id| !self.unavailable().contains(id));
+        // This node comes last, so it keeps its id if an unreachable master has the same number.
+        let listed = others.chain([self.view.node]);
+        let addresses = listed.filter_map(|id| self.nodes.get(&id)).map(|node| {
+            let leads = leader == Some(node.node);
+            let id = if leads { LEADER_ID } else { node.broker_id };
+            (id, node.address.clone())
+        });
+        self.entry(addresses.collect())
+    }
+
+    fn entry(&self, addresses: BTreeMap<u64, String>) -> RouteBroker {
+        RouteBroker {
             name: self.config.broker_name.clone(),
             cluster: self.config.cluster.clone(),
             addresses,
@@ -118,25 +139,33 @@ impl RouteInputs<'_> {
             write_queue_nums: 0,
             perm: 0,
             topic_sys_flag: 0,
-        })
+        }
     }
 
-    fn leader_and_followers(
-        &self,
-        is_shown: fn(&NodeInfo) -> bool,
-    ) -> Option<BTreeMap<u64, String>> {
-        let leader = self.leader()?;
-        let members = if self.view.members.is_empty() {
+    /// Returns the members of the group, or the voters until the membership is known.
+    fn members(&self) -> BTreeSet<NodeId> {
+        if self.view.members.is_empty() {
             self.voters()
         } else {
             self.view.members.iter().copied().collect()
-        };
-        let followers = members
+        }
+    }
+
+    /// Returns whether this node is connected to a majority of the voters, or was so recently.
+    pub fn reaches_majority(&self) -> bool {
+        let voters = self.voters();
+        voters.difference(self.unreachable).count() > voters.len() / 2
+    }
+
+    fn leader_and_followers(&self) -> Option<BTreeMap<u64, String>> {
+        let leader = self.leader()?;
+        let followers = self
+            .members()
             .into_iter()
             .filter(|member| *member != leader.node && !self.unavailable().contains(member));
         let mut addresses: BTreeMap<u64, String> = followers
             .filter_map(|member| self.nodes.get(&member))
-            .filter(|node| is_shown(node))
+            .filter(|node| node.slave_read)
             .map(|node| (node.broker_id, node.address.clone()))
             .collect();
         addresses.insert(LEADER_ID, leader.address.clone());
@@ -161,7 +190,7 @@ impl RouteInputs<'_> {
 
     /// Returns whether this node is the leader but cannot reach a majority of voters that may still
     /// be running. Those voters may have elected another leader.
-    pub fn may_be_replaced(&self) -> bool {
+    fn may_be_replaced(&self) -> bool {
         let voters = self.voters();
         let elsewhere = self.unreachable.difference(self.stopped);
         let elsewhere = elsewhere.filter(|node| voters.contains(node)).count();
@@ -244,8 +273,7 @@ impl RouteInputs<'_> {
     /// Returns the nodes that routes avoid. If this node reaches no majority, it may be the node
     /// that is partitioned, so only the nodes known to be stopped are avoided.
     fn unavailable(&self) -> &BTreeSet<NodeId> {
-        let voters = self.voters();
-        if voters.difference(self.unreachable).count() > voters.len() / 2 {
+        if self.reaches_majority() {
             self.unreachable
         } else {
             self.stopped

@@ -44,7 +44,7 @@ pub(crate) trait NameServer: Send + Sync + 'static {
 
     /// Returns the entries of the cluster table.
     fn brokers(&self) -> Vec<RouteBroker> {
-        let mut brokers = Vec::from_iter(self.local_group().and_then(local_group::broker));
+        let mut brokers = Vec::from_iter(self.local_group().map(local_group::broker));
         self.with_registry(|registry| brokers.extend(registry.brokers()));
         brokers
     }

@@ -15,7 +15,7 @@ use crate::cluster::wait_for_change;
 use crate::config::Config;
 use crate::protocol::names;
 use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
-use crate::store::{Command, NodeInfo, TopicConfig};
+use crate::store::{Command, NodeInfo, SettingsSource, TopicConfig};
 
 /// Interval between attempts to write this node's addresses or a missing system topic to the log.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -168,6 +168,10 @@ pub(crate) fn node_info(config: &Config) -> NodeInfo {
         namesrv_address: at(config.namesrv_port),
         slave_read: config.slave_read,
         settings: config.durability_settings.clone(),
+        settings_source: SettingsSource {
+            file: config.file_and_owner.clone(),
+            note: config.change_note.clone(),
+        },
     }
 }
 

@@ -5,8 +5,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::cluster::stats::RefusalCount;
 use serde::{Deserialize, Serialize};
+
+use crate::cluster::stats::downtime::Outages;
+use crate::cluster::stats::results::FailedSends;
 
 /// The status that one node reports about itself. Positions are byte offsets in the log.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -14,6 +16,15 @@ use serde::{Deserialize, Serialize};
 pub struct NodeReport {
     /// The node's name, such as `n0`.
     pub name: String,
+    /// The name under which operators know the node. In master/slave mode it consists of the role,
+    /// the `brokerId` and the address. In the other modes it equals `name`.
+    pub label: String,
+    /// The address that clients connect to.
+    pub address: String,
+    /// The `brokerId` under which name servers list the node, which is 0 for the leader.
+    pub broker_id: u64,
+    /// The name of the replication mode, such as `DLedger`.
+    pub mode: String,
     /// The quorumlog version.
     pub version: String,
     /// The process id.
@@ -28,6 +39,8 @@ pub struct NodeReport {
     pub role: String,
     /// The current Raft term.
     pub term: u64,
+    /// The number of promotions and recoveries in the group's history, as far as the node knows.
+    pub epoch: u64,
     /// The name of the leader, if the node knows a leader.
     pub leader: Option<String>,
     /// Whether the node answers reads from its own state.
@@ -50,6 +63,8 @@ pub struct NodeReport {
     pub damaged_segments: u64,
     /// On a leader that currently rejects sends, the reason for rejecting them.
     pub refuses: Option<String>,
+    /// Whether the node is a leader that stores sends but returns `SLAVE_NOT_AVAILABLE`.
+    pub lacks_slaves: bool,
     /// On a leader, the time until its lease expires, in ms.
     pub lease_left_ms: Option<u64>,
     /// On a leader, the replication state of the other members.
@@ -58,11 +73,10 @@ pub struct NodeReport {
     pub messages_in: u64,
     /// The number of messages that the node has delivered to consumers since it started.
     pub messages_out: u64,
-    /// The failed sends since the node started, by reason.
-    pub refused: Vec<RefusalCount>,
-    /// The total time in seconds, since the node started, during which the group accepted no
-    /// messages.
-    pub seconds_without_writes: f64,
+    /// The sends of this node's producers that did not return `SEND_OK`, since the node started.
+    pub refused: Vec<FailedSends>,
+    /// The time during which the group accepted no sends, if the node has a record of it.
+    pub outages: Option<Outages>,
     /// Whether the node is configured as a master or a slave, without automatic failover.
     pub master_slave: bool,
     /// The name of the Raft group.
@@ -83,7 +97,7 @@ pub struct NodeReport {
     pub since_quorum_ms: Option<u64>,
     /// On a leader: the number of in-sync replicas, including the leader.
     pub in_sync: Option<usize>,
-    /// The number of sends since the node's start, by result (such as `SEND_OK`).
+    /// The number of sends of this node's producers since its start, by result (such as `SEND_OK`).
     pub send_results: BTreeMap<String, u64>,
     /// Descriptions of the most recent changes to durability settings.
     pub setting_changes: Vec<String>,
@@ -98,6 +112,11 @@ pub struct NodeReport {
 pub struct Replica {
     /// The member's node name.
     pub name: String,
+    /// The name under which operators know the member. See [`NodeReport::label`].
+    #[serde(default)]
+    pub label: String,
+    /// The address that clients connect to, if the member has announced it.
+    pub address: Option<String>,
     /// Whether the member is in the in-sync set.
     pub in_sync: bool,
     /// The number of bytes of the log that the member has not stored yet, if known.
@@ -116,6 +135,10 @@ pub struct Replica {
 pub struct Member {
     /// The member's node name.
     pub name: String,
+    /// The name under which operators know the member. See [`NodeReport::label`].
+    pub label: String,
+    /// The member's `brokerId`, if it is known. It is 0 for the leader or master.
+    pub broker_id: Option<u64>,
     /// The address that clients connect to, if the member has announced it.
     pub address: Option<String>,
     /// Whether the member is a Raft voter.
@@ -133,6 +156,8 @@ pub struct GroupReport {
     pub cluster: String,
     /// The `brokerName`.
     pub group: String,
+    /// The name of the replication mode, according to the leader if it responded.
+    pub mode: String,
     /// The name of the node that collected the reports.
     pub seen_from: String,
     /// The name of the leader with the highest term among the members that responded.
@@ -240,7 +265,7 @@ pub(crate) fn assess(members: &[Member]) -> Health {
         let hit = members
             .iter()
             .filter(|member| problem(member, leader) == Some(kind));
-        let hit: Vec<&str> = hit.map(|member| member.name.as_str()).collect();
+        let hit: Vec<&str> = hit.map(|member| member.label.as_str()).collect();
         let (names, what) = match &hit[..] {
             [] => continue,
             [one] => (one.to_string(), of_one),
@@ -280,14 +305,24 @@ fn writes(
                 .iter()
                 .filter(|replica| replica.in_sync)
                 .count();
+            let leads = if leader.master_slave {
+                "accepts writes"
+            } else {
+                "leads"
+            };
             let text = format!(
-                "{} leads, {in_sync} of {} in sync",
-                leader.name,
+                "{} {leads}, {in_sync} of {} in sync",
+                leader.label,
                 members.len()
             );
+            if leader.lacks_slaves {
+                let text = format!("{text}; sends return SLAVE_NOT_AVAILABLE");
+                let advice = "Sends return SEND_OK again when enough replicas are in sync.";
+                return (State::Degraded, text, Some(advice));
+            }
             return (State::Healthy, text, None);
         }
-        _ if reachable == 0 && voters <= 1 => (
+        (None, _) if reports(members).any(|report| report.master_slave) => (
             "there is no master".to_string(),
             Some("If the master is permanently lost, run `quorumlog promote` on a slave."),
         ),
@@ -315,7 +350,8 @@ mod tests {
     use super::*;
 
     /// Builds a group with one letter per node: `L` leader, `R` leader that rejects sends, `O` old
-    /// leader, `f` follower, `b` behind, `d` full disk, `s` slave, `x` damaged, `-` unreachable.
+    /// leader, `M` master without enough slaves, `f` follower, `b` behind, `d` full disk, `s`
+    /// slave, `x` damaged, `-` unreachable.
     fn group(letters: &str) -> Vec<Member> {
         let replica = |(at, letter)| Replica {
             name: format!("n{at}"),
@@ -324,10 +360,15 @@ mod tests {
         };
         let member = |(at, letter): (usize, char)| Member {
             name: format!("n{at}"),
+            label: format!("n{at}"),
+            broker_id: None,
             address: None,
             votes: letter != 's',
             report: (letter != '-').then(|| NodeReport {
                 name: format!("n{at}"),
+                label: format!("n{at}"),
+                master_slave: letters.contains('M') || letters == "-s",
+                lacks_slaves: letter == 'M',
                 role: if letter.is_uppercase() {
                     "leader"
                 } else {
@@ -357,6 +398,10 @@ mod tests {
         );
         for (letters, begins) in [
             ("L", "healthy: n0 leads, 1 of 1 in sync"),
+            (
+                "M",
+                "degraded: n0 accepts writes, 1 of 1 in sync; sends return SLAVE_NOT_AVAILABLE.",
+            ),
             (
                 "Lfx",
                 "degraded: n0 leads, 2 of 3 in sync; n2 has a damaged log.",

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use quorumlog_raft::{NodeId, NodeName, ReplicaStatus, Role};
+use quorumlog_raft::{NodeId, NodeName, ReplicaStatus, Role, epoch_of};
 use tokio::sync::Semaphore;
 
 use super::health::{self, GroupReport, Member, NodeReport, Replica};
@@ -12,7 +12,6 @@ use crate::api::{ClientRequest, ClientResponse, NodeReportRequest, Refusal, Requ
 use crate::broker::context::node::Node;
 use crate::cluster::Freshness;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
-use crate::config::BrokerRole;
 use crate::protocol::codes::response;
 use crate::protocol::frame::Reply;
 use crate::protocol::permission::PERM_READ_WRITE;
@@ -76,6 +75,8 @@ pub(crate) async fn of_node(node: &Node) -> NodeReport {
         let has = lag_bytes.map(|lag| status.end_position.saturating_sub(lag));
         Replica {
             name: name(replica.node),
+            label: cluster.names.of(replica.node),
+            address: cluster.names.announced(replica.node).map(|it| it.address),
             in_sync: in_sync.contains(&replica.node),
             lag_bytes,
             lag_seconds: metrics
@@ -85,9 +86,14 @@ pub(crate) async fn of_node(node: &Node) -> NodeReport {
             matched: replica.matched,
         }
     };
-    let send_results = cluster.stats.results().into_iter();
+    let send_results = cluster.stats.send_results.by_status().into_iter();
+    let leads = status.role == Role::Leader;
     NodeReport {
         name: name(status.node),
+        label: cluster.names.of(status.node),
+        address: node.config.address(),
+        broker_id: if leads { 0 } else { node.config.broker_id() },
+        mode: node.config.mode(leads),
         version: env!("CARGO_PKG_VERSION").to_string(),
         process: std::process::id(),
         web: metrics.map(|metrics| metrics.address.to_string()),
@@ -95,6 +101,7 @@ pub(crate) async fn of_node(node: &Node) -> NodeReport {
         now_ms: node.wall_ms(),
         role: format!("{:?}", status.role).to_lowercase(),
         term: status.term,
+        epoch: epoch_of(status.term),
         leader: status.leader.map(name),
         serves_reads: cluster.freshness() == Freshness::Current
             || (status.role == Role::Leader && cluster.follower_serves()),
@@ -106,19 +113,17 @@ pub(crate) async fn of_node(node: &Node) -> NodeReport {
         disk_bytes: (status.disk_bytes > 0).then_some(status.disk_bytes),
         disk_full: status.disk_full,
         damaged_segments: cluster.group.reader().damaged_segments() as u64,
-        refuses: refusal(node).filter(|_| status.role == Role::Leader),
+        refuses: refusal(node).filter(|_| leads),
+        lacks_slaves: cluster.acks.lacks_slaves(),
         lease_left_ms: status
             .since_quorum
             .map(|since| status.lease.saturating_sub(since).as_millis() as u64),
         replicas: status.replicas.iter().map(replica).collect(),
         messages_in: node.store.stored_total().count.messages,
         messages_out: node.traffic.served_total().messages,
-        refused: cluster.stats.refusals(),
-        seconds_without_writes: cluster.stats.unwritable().as_secs_f64(),
-        master_slave: node
-            .config
-            .role
-            .is_some_and(|role| role != BrokerRole::Learner),
+        refused: cluster.stats.send_results.failures(),
+        outages: cluster.downtime.outages(),
+        master_slave: node.config.is_master_slave(),
         group: status.group.clone(),
         ready: status.ready,
         appended: status.appended,
@@ -127,7 +132,7 @@ pub(crate) async fn of_node(node: &Node) -> NodeReport {
         applied: status.applied,
         lease_ms: status.lease.as_millis() as u64,
         since_quorum_ms: status.since_quorum.map(|since| since.as_millis() as u64),
-        in_sync: (status.role == Role::Leader).then_some(in_sync.len()),
+        in_sync: leads.then_some(in_sync.len()),
         send_results: send_results
             .map(|(name, count)| (name.into(), count))
             .collect(),
@@ -140,7 +145,10 @@ pub(crate) async fn of_node(node: &Node) -> NodeReport {
 /// Returns the reason why this node, as the leader, currently rejects sends.
 fn refusal(node: &Node) -> Option<String> {
     match node.cluster.check_accepts_sends() {
-        Err(Refusal::NotLeader { .. }) => Some("the leader is changing".into()),
+        Err(Refusal::NotLeader { .. }) => {
+            let title = node.cluster.names.leader_title();
+            Some(format!("the {title} is changing"))
+        }
         Err(refusal) => Some(refusal.to_string()),
         Ok(()) if node.live().permission & PERM_READ_WRITE != PERM_READ_WRITE => Some(
             "brokerPermission does not allow writes (restore it with mqadmin addWritePerm)".into(),
@@ -172,29 +180,33 @@ pub(crate) async fn of_group(node: &Node) -> GroupReport {
         .copied()
         .chain([node.id()])
         .collect();
-    let known = node.store.nodes();
+    let names = &node.cluster.names;
     let member = |id: NodeId| {
-        let info = known
-            .iter()
-            .chain(node.store.cached_nodes())
-            .find(|info| info.node == id);
+        let report = reports.iter().find(|report| report.name == name(id));
+        let votes = view.voters.contains(&id);
+        let is_master = votes && node.config.is_master_slave();
+        let info = names.announced(id);
+        let announced_id = info.as_ref().map(|info| info.broker_id);
         Member {
             name: name(id),
-            address: info.map(|info| info.address.clone()),
-            votes: view.voters.contains(&id),
-            report: reports
-                .iter()
-                .find(|report| report.name == name(id))
-                .cloned(),
+            label: names.of(id),
+            broker_id: (report.map(|report| report.broker_id))
+                .or(is_master.then_some(0))
+                .or(announced_id),
+            address: info.map(|info| info.address),
+            votes,
+            report: report.cloned(),
         }
     };
     let members: Vec<Member> = ids.into_iter().map(member).collect();
+    let leader = health::leader(&members);
     GroupReport {
         health: health::assess(&members),
         cluster: node.config.cluster.clone(),
         group: node.config.broker_name.clone(),
+        mode: leader.map_or_else(|| node.config.mode(false), |leader| leader.mode.clone()),
         seen_from: name(node.id()),
-        leader: health::leader(&members).map(|leader| leader.name.clone()),
+        leader: leader.map(|leader| leader.name.clone()),
         members,
     }
 }

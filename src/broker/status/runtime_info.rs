@@ -55,12 +55,10 @@ fn add_node_keys(node: &Node, table: &mut BTreeMap<String, String>) {
     // These settings determine which guarantees a drill may check on this node.
     put("slaveReadEnable", node.config.slave_read.to_string());
     put("brokerDeduplication", node.config.deduplicate.to_string());
-    let stats = &node.cluster.stats;
-    put(
-        "secondsWithoutWrites",
-        stats.unwritable().as_secs_f64().to_string(),
-    );
-    let results = stats.results().into_iter();
+    let outages = node.cluster.downtime.outages();
+    let seconds = outages.map(|outages| outages.seconds().to_string());
+    put("secondsWithoutWrites", seconds.unwrap_or_default());
+    let results = node.cluster.stats.send_results.by_status().into_iter();
     let results = results.map(|(status, count)| format!("{status}={count}"));
     put("sendResults", results.collect::<Vec<_>>().join(";"));
     let group = &node.cluster.group;

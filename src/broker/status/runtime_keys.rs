@@ -102,7 +102,7 @@ pub(crate) async fn of(node: &Node, status: &Status) -> Values {
 fn totals(node: &Node) -> Values {
     let (stored, served) = (node.store.stored_total().count, node.traffic.served_total());
     let [yesterday, today] = node.traffic.day_starts();
-    let results = node.cluster.stats.results();
+    let results = node.cluster.stats.send_results.by_status();
     values(&[
         ("msgPutTotalYesterdayMorning", &yesterday.stored),
         ("msgPutTotalTodayMorning", &today.stored),

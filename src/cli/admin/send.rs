@@ -1,4 +1,6 @@
 //! `quorumlog send`: sends each argument, or each line of standard input, as a message.
+//!
+//! The command stops and fails at the first result other than `SEND_OK`.
 
 use std::io::{BufRead, IsTerminal, stdin};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -8,6 +10,7 @@ use serde_json::json;
 
 use super::broker::{Broker, Common};
 use crate::cli::CliError;
+use quorumlog::api::AckStatus;
 use quorumlog::client::{NewMessage, SendError};
 use quorumlog::protocol::message::{new_unique_key, property};
 
@@ -88,10 +91,17 @@ fn send(broker: &Broker, args: &SendArgs, queue: &mut i32, body: Vec<u8>) -> Res
             )));
         }
     };
-    if stored.under_replicated {
-        eprintln!(
-            "warning: the message is stored on fewer replicas than the replication mode requires"
-        );
+    let status = match stored.status {
+        AckStatus::Replicated => None,
+        AckStatus::NoSlave => Some("SLAVE_NOT_AVAILABLE"),
+        AckStatus::SlaveTimeout => Some("FLUSH_SLAVE_TIMEOUT"),
+    };
+    if let Some(status) = status {
+        return Err(CliError::new(format!(
+            "{status}: message {id} is stored on fewer replicas than the replication mode \
+             requires, so a failover can lose it. Run `quorumlog status` to find the missing \
+             replica, and `quorumlog query {id}` before you send the message again"
+        )));
     }
     *queue = stored.queue_id;
     let (topic, queue, offset) = (&args.topic, stored.queue_id, stored.queue_offset);

@@ -2,7 +2,7 @@
 //!
 //! The exit status is 0 only if there is a leader or master with a valid lease.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::cli::client::{self, RequestError, ServerArgs};
 use crate::cli::{CliResult, table};
-use quorumlog::broker::status::health::{NodeReport, Replica};
+use quorumlog::broker::status::health::{GroupReport, Member, NodeReport, Replica};
 use quorumlog::broker::status::report;
 use quorumlog::client::{ClientError, Request};
 use quorumlog::protocol::codes::request as code;
@@ -53,7 +53,8 @@ impl NodeStatus {
             "applied_position": node.applied_position, "lease_ms": node.lease_ms,
             "since_quorum_ms": node.since_quorum_ms, "in_sync": node.in_sync,
             "replicas": Value::from_iter(node.replicas.iter().map(replica)),
-            "seconds_without_writes": node.seconds_without_writes,
+            "mode": node.mode, "broker_id": node.broker_id, "epoch": node.epoch,
+            "seconds_without_writes": node.outages.map(|outages| outages.seconds()),
             "send_results": node.send_results, "setting_changes": node.setting_changes,
             "in_sync_changes": node.in_sync_changes, "addresses": node.addresses,
         })
@@ -75,7 +76,11 @@ pub(in crate::cli) fn run(args: &StatusArgs) -> CliResult {
     if args.json {
         println!("{}", Value::from_iter(nodes.iter().map(NodeStatus::json)));
     } else {
-        print!("{}\n\n{}", health_summary(&nodes), render(&nodes));
+        let (summary, members) = match fetch_group_report(&nodes) {
+            Ok(group) => (group.health.to_string(), group.members),
+            Err(summary) => (summary, Vec::new()),
+        };
+        print!("{summary}\n\n{}", render(&nodes, &members));
     }
     Ok(if leader(&nodes).is_some_and(has_majority) {
         ExitCode::SUCCESS
@@ -84,20 +89,21 @@ pub(in crate::cli) fn run(args: &StatusArgs) -> CliResult {
     })
 }
 
-/// Returns the group's health summary from the leader or, without a leader, from another node.
-fn health_summary(nodes: &[NodeStatus]) -> String {
+/// Returns the leader or, without a leader, the node with the highest term.
+fn best_informed(nodes: &[NodeStatus]) -> Option<(&str, &NodeReport)> {
     let answering = nodes
         .iter()
-        .filter_map(|node| Some((node, node.report.as_ref().ok()?)));
-    let best = answering.max_by_key(|(_, report)| (report.role == "leader", report.term));
-    let Some((node, _)) = best else {
-        return "unavailable: no node responds. Start the nodes, or check the addresses."
-            .to_string();
-    };
-    match client::group_report(&node.address, TIMEOUT) {
-        Ok(group) => group.health.to_string(),
-        Err(error) => format!("unknown: {error}. Run the command again."),
-    }
+        .filter_map(|node| Some((node.address.as_str(), node.report.as_ref().ok()?)));
+    answering.max_by_key(|(_, report)| (report.role == "leader", report.term))
+}
+
+/// Fetches the group's report from the best-informed node. The error is the health summary to print
+/// instead.
+fn fetch_group_report(nodes: &[NodeStatus]) -> Result<GroupReport, String> {
+    let (address, _) = best_informed(nodes)
+        .ok_or("unavailable: no node responds. Start the nodes, or check the addresses.")?;
+    client::group_report(address, TIMEOUT)
+        .map_err(|error| format!("unknown: {error}. Run the command again."))
 }
 
 /// Returns the sorted addresses that appear in the nodes' reports but have not been queried.
@@ -161,60 +167,53 @@ fn leader(nodes: &[NodeStatus]) -> Option<&NodeReport> {
         .max_by_key(|node| node.term)
 }
 
-fn render(nodes: &[NodeStatus]) -> String {
+/// The columns that describe a node's log.
+const LOG_COLUMNS: [&str; 6] = ["APPENDED", "DURABLE", "COMMITTED", "APPLIED", "END", "LAG"];
+
+/// Formats the table of nodes and the details below it. `members` identifies unreachable nodes.
+fn render(nodes: &[NodeStatus], members: &[Member]) -> String {
     let leader = leader(nodes);
-    let mut known: Vec<&NodeStatus> = nodes.iter().collect();
-    known.sort_by_key(|node| {
-        let report = node.report.as_ref();
-        let id = report.map_or((usize::MAX, ""), |own| (own.name.len(), own.name.as_str()));
-        (id, node.address.clone())
-    });
-    let rows: Vec<Vec<String>> = known.iter().map(|node| row(node, leader)).collect();
-    let heading = [
-        "NODE",
-        "ADDRESS",
-        "ROLE",
-        "STATE",
-        "TERM",
-        "LEADER",
-        "APPENDED",
-        "DURABLE",
-        "COMMITTED",
-        "APPLIED",
-        "END",
-        "LAG",
-    ];
+    let master_slave = reports(nodes).any(|node| node.master_slave);
+    let heading: &[&str] = if master_slave {
+        &["brokerId", "ADDRESS", "ROLE", "STATE", "EPOCH"]
+    } else {
+        &["NODE", "ADDRESS", "ROLE", "STATE", "TERM", "LEADER"]
+    };
+    let heading = [heading, &LOG_COLUMNS].concat();
+    let mut rows = Vec::from_iter(nodes.iter().map(|node| {
+        let mut row = match &node.report {
+            Ok(own) => row(&node.address, own, leader),
+            Err(_) => unreachable_row(&node.address, members, master_slave),
+        };
+        row.resize(heading.len(), "-".to_string());
+        row
+    }));
+    rows.sort_by_key(|row| (row[0] == "-", row[0].len(), row.clone()));
     let mut text = table::render(&heading, &rows);
     text.push('\n');
     match leader {
         Some(leader) => text.push_str(&leader_lines(leader)),
-        None if follow_a_master(nodes) => {
+        None if master_slave => {
             text.push_str("no master: writes fail until the master returns or a slave is promoted (docs/runbooks.md#promote-a-slave)\n")
         }
         None => {
             text.push_str("no leader: writes are rejected until a majority of the nodes is running and able to vote. Check the logs of the nodes\n")
         }
     }
-    for node in &known {
-        if let Err(why) = &node.report {
-            text.push_str(&format!("unreachable: {why}\n"));
-        }
+    if let Some((_, best)) = best_informed(nodes) {
+        text.push_str(&statistics_lines(best, nodes));
+    }
+    for why in nodes.iter().filter_map(|node| node.report.as_ref().err()) {
+        text.push_str(&format!("unreachable: {why}\n"));
     }
     text
-}
-
-/// Returns whether at least one node responded and all nodes that responded are slaves.
-fn follow_a_master(nodes: &[NodeStatus]) -> bool {
-    let mut roles = reports(nodes);
-    let is_slave = |node: &NodeReport| node.role == "learner" && node.term > 0;
-    roles.next().is_some_and(is_slave) && roles.all(is_slave)
 }
 
 /// Returns the node's role in the terms of its replication mode.
 fn role_name(node: &NodeReport) -> &str {
     match node.role.as_str() {
         "leader" if node.master_slave => "master",
-        "learner" if node.master_slave => "slave",
+        "learner" | "follower" | "candidate" if node.master_slave => "slave",
         role => role,
     }
 }
@@ -234,59 +233,49 @@ fn state(own: &NodeReport, leader: Option<&NodeReport>) -> &'static str {
     }
 }
 
-fn row(node: &NodeStatus, leader: Option<&NodeReport>) -> Vec<String> {
-    let Ok(own) = &node.report else {
-        let mut row = vec![
-            "?".to_string(),
-            node.address.clone(),
-            "unreachable".to_string(),
-        ];
-        row.resize(12, "-".to_string());
-        return row;
+/// Returns the first cells of the row of a node that did not respond.
+fn unreachable_row(address: &str, members: &[Member], master_slave: bool) -> Vec<String> {
+    let mut known = members.iter();
+    let member = known.rfind(|member| member.address.as_deref() == Some(address));
+    let (id, role) = match member {
+        Some(member) if master_slave => (
+            member.broker_id.map(|id| id.to_string()),
+            if member.votes { "master" } else { "slave" },
+        ),
+        member => (member.map(|member| member.name.clone()), "-"),
     };
-    let index = |value: Option<u64>| value.map_or("-".to_string(), |v| v.to_string());
-    let lag = match leader {
-        Some(leader) => format!("{} B", leader.end_position.saturating_sub(own.end_position)),
-        None => "-".to_string(),
-    };
-    vec![
-        own.name.clone(),
-        node.address.clone(),
-        role_name(own).to_string(),
-        state(own, leader).to_string(),
-        own.term.to_string(),
-        own.leader.clone().unwrap_or("none".to_string()),
-        index(own.appended),
-        index(own.durable),
-        index(own.committed),
-        index(own.applied),
-        own.end_position.to_string(),
-        lag,
-    ]
+    let cells = [id.as_deref().unwrap_or("-"), address, role, "unreachable"];
+    cells.map(String::from).to_vec()
 }
 
-/// Formats the leader's lease, and the progress and last response of each replica.
-fn leader_lines(leader: &NodeReport) -> String {
-    let lease = match leader.since_quorum_ms {
-        Some(since) if has_majority(leader) => {
-            format!(
-                "lease valid (last quorum response {since} ms ago, lease duration {} ms)",
-                leader.lease_ms
-            )
-        }
-        Some(since) => format!(
-            "lease EXPIRED (last quorum response {since} ms ago, lease duration {} ms): writes are rejected",
-            leader.lease_ms
-        ),
-        None => format!("lease duration {} ms", leader.lease_ms),
+fn row(address: &str, own: &NodeReport, leader: Option<&NodeReport>) -> Vec<String> {
+    let (id, term) = if own.master_slave {
+        (own.broker_id.to_string(), vec![own.epoch.to_string()])
+    } else {
+        let leader = own.leader.clone().unwrap_or("none".to_string());
+        (own.name.clone(), vec![own.term.to_string(), leader])
     };
-    let mut text = format!(
-        "group {}: {} is the {} in term {}, {lease}\n",
-        leader.group,
-        leader.name,
-        role_name(leader),
-        leader.term
-    );
+    let cells = [&id, address, role_name(own), state(own, leader)];
+    let indexes = [own.appended, own.durable, own.committed, own.applied];
+    let lag = leader.map(|leader| leader.end_position.saturating_sub(own.end_position));
+    (cells.into_iter().map(String::from))
+        .chain(term)
+        .chain(indexes.map(|index| index.map_or("-".to_string(), |index| index.to_string())))
+        .chain([own.end_position.to_string()])
+        .chain(lag.map(|lag| format!("{lag} B")))
+        .collect()
+}
+
+/// Formats the mode, the leader's lease, and the progress and last response of each replica.
+fn leader_lines(leader: &NodeReport) -> String {
+    let mut text = format!("group {}, mode {}: ", leader.group, leader.mode);
+    // A master is the only voter, so it needs no lease.
+    text.push_str(&if leader.master_slave {
+        format!("{} is in epoch {}\n", leader.label, leader.epoch)
+    } else {
+        let (name, term, lease) = (&leader.name, leader.term, lease(leader));
+        format!("{name} is the leader in term {term}, {lease}\n")
+    });
     for replica in &leader.replicas {
         let matched = replica
             .matched
@@ -298,34 +287,55 @@ fn leader_lines(leader: &NodeReport) -> String {
             .map_or("no response yet".to_string(), |ms| {
                 format!("last response {ms} ms ago")
             });
-        text.push_str(&format!("  {}: {matched}, {answer}\n", replica.name));
+        text.push_str(&format!("  {}: {matched}, {answer}\n", replica.label));
     }
-    text.push_str(&statistics_lines(leader));
-    text
-}
-
-/// Formats the leader's in-sync count, write downtime, send results and recent changes.
-fn statistics_lines(leader: &NodeReport) -> String {
-    let mut text = String::new();
     if let Some(in_sync) = leader.in_sync {
-        let seconds = leader.seconds_without_writes;
-        let results = leader.send_results.iter().filter(|(_, count)| **count > 0);
-        let results = results.map(|(status, count)| format!("{count} {status}"));
-        let results = results.collect::<Vec<_>>().join(", ");
-        let results = if results.is_empty() {
-            "none yet".to_string()
-        } else {
-            results
-        };
-        text.push_str(&format!(
-            "  in-sync replicas: {in_sync}; write downtime since start: {seconds:.1} s; send results: {results}\n"
-        ));
+        text.push_str(&format!("  in-sync replicas: {in_sync}\n"));
     }
     for change in &leader.in_sync_changes {
         text.push_str(&format!("  {change}\n"));
     }
-    for change in &leader.setting_changes {
-        text.push_str(&format!("  setting changed: {change}\n"));
+    text
+}
+
+fn lease(leader: &NodeReport) -> String {
+    let duration = format!("lease duration {} ms", leader.lease_ms);
+    match leader.since_quorum_ms {
+        Some(since) if has_majority(leader) => {
+            format!("lease valid (last quorum response {since} ms ago, {duration})")
+        }
+        Some(since) => format!(
+            "lease EXPIRED (last quorum response {since} ms ago, {duration}): writes are rejected"
+        ),
+        None => duration,
+    }
+}
+
+/// Formats the time without writes and the audit records according to the node `best`, and the send
+/// results of all nodes.
+fn statistics_lines(best: &NodeReport, nodes: &[NodeStatus]) -> String {
+    let seconds = |ms: u64| ms as f64 / 1000.0;
+    let downtime = best.outages.map_or("unknown".to_string(), |outages| {
+        let (which, ms) = match outages.current_ms {
+            0 => ("latest", outages.last_ms),
+            current_ms => ("current", current_ms),
+        };
+        let (total, one) = (outages.seconds(), seconds(ms));
+        format!("{total:.1} s in total, {one:.1} s in the {which} outage")
+    });
+    let mut results = BTreeMap::<&str, u64>::new();
+    let counted = reports(nodes).flat_map(|node| &node.send_results);
+    for (status, count) in counted.filter(|(_, count)| **count > 0) {
+        *results.entry(status).or_default() += count;
+    }
+    let results = results.iter().map(|(status, n)| format!("{n} {status}"));
+    let results = Some(Vec::from_iter(results).join(", ")).filter(|text| !text.is_empty());
+    let mut text = format!(
+        "time without writes: {downtime}\nsend results since the nodes started: {}\n",
+        results.as_deref().unwrap_or("none")
+    );
+    for change in &best.setting_changes {
+        text.push_str(&format!("audit: {change}\n"));
     }
     text
 }
@@ -337,14 +347,14 @@ mod tests {
     const LEADER: &str = r#"{"group":"G","name":"n1","role":"leader","term":7,"leader":"n1",
         "ready":true,"appended":120,"durable":119,"committed":118,"applied":118,
         "end_position":5000,"applied_position":4900,"lease_ms":300,"since_quorum_ms":12,
-        "replicas":[{"name":"n0","in_sync":true,"matched":118,"last_answer_ms":9},
-            {"name":"n2","in_sync":false}],
-        "in_sync":2,"seconds_without_writes":0.42,
+        "replicas":[{"name":"n0","label":"n0","in_sync":true,"matched":118,"last_answer_ms":9},
+            {"name":"n2","label":"n2","in_sync":false}],
+        "in_sync":2,"mode":"DLedger","outages":{"total_ms":7420,"last_ms":420,"current_ms":0},
         "send_results":{"SEND_OK":7,"REFUSED":1,"OTHER":0},
         "setting_changes":["n1: flushDiskType SYNC_FLUSH -> ASYNC_FLUSH"]}"#;
     const FOLLOWER: &str = r#"{"group":"G","name":"n0","role":"follower","term":7,"leader":"n1",
         "ready":false,"appended":118,"durable":118,"applied":117,
-        "end_position":4900,"applied_position":4800,"lease_ms":300}"#;
+        "end_position":4900,"applied_position":4800,"lease_ms":300,"send_results":{"SEND_OK":2}}"#;
 
     fn node(address: &str, body: &str) -> NodeStatus {
         NodeStatus {
@@ -357,6 +367,17 @@ mod tests {
         NodeStatus {
             address: address.into(),
             report: Err(format!("{address} cannot be reached: connection refused")),
+        }
+    }
+
+    fn member(name: &str, address: &str, broker_id: u64, votes: bool) -> Member {
+        Member {
+            name: name.into(),
+            label: name.into(),
+            broker_id: Some(broker_id),
+            address: Some(address.into()),
+            votes,
+            report: None,
         }
     }
 
@@ -390,18 +411,20 @@ mod tests {
             unreachable("h:3"),
         ];
         assert_eq!(
-            render(&nodes),
+            render(&nodes, &[member("n2", "h:3", 3, true)]),
             "\
-NODE  ADDRESS  ROLE         STATE        TERM  LEADER  APPENDED  DURABLE  COMMITTED  APPLIED  END   LAG
-n0    h:1      follower     catching up  7     n1      118       118      -          117      4900  100 B
-n1    h:2      leader       serving      7     n1      120       119      118        118      5000  0 B
-?     h:3      unreachable  -            -     -       -         -        -          -        -     -
+NODE  ADDRESS  ROLE      STATE        TERM  LEADER  APPENDED  DURABLE  COMMITTED  APPLIED  END   LAG
+n0    h:1      follower  catching up  7     n1      118       118      -          117      4900  100 B
+n1    h:2      leader    serving      7     n1      120       119      118        118      5000  0 B
+n2    h:3      -         unreachable  -     -       -         -        -          -        -     -
 
-group G: n1 is the leader in term 7, lease valid (last quorum response 12 ms ago, lease duration 300 ms)
+group G, mode DLedger: n1 is the leader in term 7, lease valid (last quorum response 12 ms ago, lease duration 300 ms)
   n0: durable up to index 118, last response 9 ms ago
   n2: progress unknown, no response yet
-  in-sync replicas: 2; write downtime since start: 0.4 s; send results: 1 REFUSED, 7 SEND_OK
-  setting changed: n1: flushDiskType SYNC_FLUSH -> ASYNC_FLUSH
+  in-sync replicas: 2
+time without writes: 7.4 s in total, 0.4 s in the latest outage
+send results since the nodes started: 1 REFUSED, 9 SEND_OK
+audit: n1: flushDiskType SYNC_FLUSH -> ASYNC_FLUSH
 unreachable: h:3 cannot be reached: connection refused
 "
         );
@@ -409,22 +432,29 @@ unreachable: h:3 cannot be reached: connection refused
 
     #[test]
     fn master_slave_mode_is_shown_in_its_own_terms() {
-        let pair = |report: &str| report.replace(r#""group""#, r#""master_slave":true,"group""#);
-        let slave = pair(FOLLOWER).replace("follower", "learner");
-        let text = render(&[node("h:2", &pair(LEADER)), node("h:1", &slave)]);
-        for expected in [
-            "h:1      slave ",
-            "h:2      master ",
-            "n1 is the master in term 7",
-        ] {
-            assert!(text.contains(expected), "{text}");
-        }
+        let slave = r#"{"master_slave":true,"name":"n2","role":"learner","broker_id":1,
+            "term":9007199254740993,"epoch":2,"end_position":4900,
+            "outages":{"total_ms":1000,"last_ms":1000,"current_ms":6000}}"#;
+        let nodes = [node("h:1", slave), unreachable("h:2")];
+        assert_eq!(
+            render(&nodes, &[member("n1", "h:2", 0, true)]),
+            "\
+brokerId  ADDRESS  ROLE    STATE        EPOCH  APPENDED  DURABLE  COMMITTED  APPLIED  END   LAG
+0         h:2      master  unreachable  -      -         -        -          -        -     -
+1         h:1      slave   no master    2      -         -        -          -        4900  -
+
+no master: writes fail until the master returns or a slave is promoted (docs/runbooks.md#promote-a-slave)
+time without writes: 7.0 s in total, 6.0 s in the current outage
+send results since the nodes started: none
+unreachable: h:2 cannot be reached: connection refused
+"
+        );
     }
 
     #[test]
     fn a_missing_leader_is_reported() {
         let follower = FOLLOWER.replace(r#""leader":"n1""#, r#""leader":null"#);
-        let text = render(&[node("h:1", &follower), unreachable("h:2")]);
+        let text = render(&[node("h:1", &follower), unreachable("h:2")], &[]);
         assert!(text.contains("no leader: writes are rejected"), "{text}");
         assert!(text.contains("none"), "{text}");
     }
@@ -432,7 +462,7 @@ unreachable: h:3 cannot be reached: connection refused
     #[test]
     fn an_expired_lease_is_reported() {
         let old = LEADER.replace(":12,", ":900,");
-        let text = render(&[node("h:2", &old)]);
+        let text = render(&[node("h:2", &old)], &[]);
         assert!(
             text.contains("lease EXPIRED (last quorum response 900 ms ago"),
             "{text}"

@@ -17,7 +17,7 @@ use crate::cli::bench;
 use crate::cli::client::group_report;
 use crate::cli::serve;
 use quorumlog::broker::status::health::{GroupReport, State};
-use quorumlog::config::Config;
+use quorumlog::config::{BrokerRole, Config};
 use quorumlog::node::data_dir::holds_rocketmq;
 use quorumlog::node::listeners::client_ports;
 
@@ -136,11 +136,17 @@ pub(in crate::cli) fn examine(file: &Path) -> Examined {
     } else {
         "not running"
     };
-    let node = format!(
-        "{} of {}; {runs}",
-        name.as_deref().unwrap_or(config.node_name()),
-        config.broker_name
+    let who = match (live.and_then(GroupReport::own), config.role) {
+        (Some(own), _) => own.label.clone(),
+        (None, Some(BrokerRole::Master)) => "the master".to_string(),
+        (None, Some(BrokerRole::Slave { broker_id })) => format!("slave {broker_id}"),
+        (None, _) => name.unwrap_or_else(|| config.node_name().to_string()),
+    };
+    let mode = live.map_or_else(
+        || config.mode(config.role == Some(BrokerRole::Master)),
+        |group| group.mode.clone(),
     );
+    let node = format!("{who} of {}, mode {mode}; {runs}", config.broker_name);
     let mut findings = vec![Level::Ok.finding("configuration", node, "")];
     findings.extend(
         config
@@ -247,11 +253,11 @@ fn syncs(p99: Duration, config: &Config) -> Finding {
     let level = Level::Fail
         .when(fails)
         .max(Level::Warn.when(p99 >= needed / 3));
-    let fact = format!(
-        "p99 {:.2} ms; elections need less than {} ms",
-        p99.as_secs_f64() * 1000.0,
-        needed.as_millis()
-    );
+    let fact = format!("p99 {:.2} ms", p99.as_secs_f64() * 1000.0);
+    if config.is_master_slave() {
+        return level.finding("fsync", fact, "Use a faster, dedicated disk");
+    }
+    let fact = format!("{fact}; elections need less than {} ms", needed.as_millis());
     level.finding(
         "fsync",
         fact,

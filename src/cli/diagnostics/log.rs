@@ -204,7 +204,7 @@ fn command_text(command: &Command) -> String {
         }
         Command::PutTopics(topics) => format!("put {} topics", topics.len()),
         Command::DeleteGroup { name, .. } => format!("delete group {name}"),
-        Command::SetConfig(changes) => format!("set {changes:?}"),
+        Command::SetConfig { changes, caller } => format!("set {changes:?} for {caller}"),
         Command::SetKeyValue { namespace, key, .. } => format!("set {key:?} of {namespace:?}"),
         Command::AnnounceNode(node) => format!("node {} at {}", NodeName(node.node), node.address),
     }

@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{Caller, ClientRequest, ClientResponse, Outcome};
 use crate::cluster::clock::PeerTime;
+use crate::cluster::stats::downtime::Ledger;
 use crate::store::{Command, SendId};
 
-const VERSION: u8 = 7;
+const VERSION: u8 = 8;
 /// The length in bytes of a peer message's prefix: the version byte and the header's length
 /// (`u64`).
 const PREFIX_BYTES: usize = 9;
@@ -28,6 +29,8 @@ pub(crate) enum PeerRequest<R = ClientRequest, C = Command> {
     Write(C),
     /// Return the receiving node's clocks.
     Time,
+    /// Return the receiving node's record of the group's outages.
+    Downtime,
 }
 
 /// The routing state of a forwarded request. The fields mirror those of `Request`.
@@ -58,6 +61,7 @@ pub(crate) enum PeerAnswer {
     /// The receiver lost leadership before the outcome of the write was known.
     Lost,
     Time(PeerTime),
+    Downtime(Option<Ledger>),
 }
 
 /// A peer's message cannot be decoded, usually because the nodes run different versions.
@@ -102,7 +106,7 @@ impl PeerRequest<&ClientRequest, &Command> {
     pub fn encode(&self) -> Bytes {
         match self {
             PeerRequest::Forward(request, _) => encode(self, request.body()),
-            PeerRequest::Write(_) | PeerRequest::Time => encode(self, &[]),
+            PeerRequest::Write(_) | PeerRequest::Time | PeerRequest::Downtime => encode(self, &[]),
         }
     }
 }

@@ -27,6 +27,9 @@ impl<N: Send + Sync> Router<N> {
             Ok(PeerRequest::Forward(body, forwarded)) => (body, forwarded),
             Ok(PeerRequest::Write(command)) => return self.write_for_peer(from, command).await,
             Ok(PeerRequest::Time) => return PeerAnswer::Time(self.cluster.clock.peer_time()),
+            Ok(PeerRequest::Downtime) => {
+                return PeerAnswer::Downtime(self.cluster.downtime.export());
+            }
             Err(error) => {
                 tracing::warn!(from = %NodeName(from), %error, "rejected a malformed request from a peer; check that all nodes run the same version");
                 return PeerAnswer::NotServed;

@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::decision::Decision;
-use super::{Forwarded, Pending, Served, no_leader};
+use super::{Forwarded, Pending, Served};
 use crate::api::{ClientResponse, Outcome, Refusal};
 use crate::cluster::endpoint::{Handler, Merge, Placement};
 use crate::cluster::request::Request;
@@ -171,7 +171,7 @@ impl<N: Send + Sync> Pending<N> {
                 return Some(Served::Elsewhere(outcome));
             }
             if Instant::now() >= self.request.deadline || cluster.has_lost_majority() {
-                return Some(Served::Here(Err(no_leader())));
+                return Some(Served::Here(Err(self.router.no_leader())));
             }
             wait_for_change(&mut view, RETRY_INTERVAL).await;
             if self.router.decide(self.endpoint.placement, &self.request) == Decision::Local {

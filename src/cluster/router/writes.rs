@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::decision::Decision;
-use super::{Forwarded, Pending, Router, begin, no_leader};
+use super::{Forwarded, Pending, Router, begin};
 use crate::api::Refusal;
 use crate::cluster::endpoint::{Handler, Prepared};
 use crate::cluster::proposer::Written;
@@ -161,7 +161,7 @@ impl<N: Send + Sync> Pending<N> {
                     metrics.written(write, &outcome);
                 }
                 let reply = match outcome {
-                    WriteOutcome::TooLate => Err(no_leader()),
+                    WriteOutcome::TooLate => Err(self.router.no_leader()),
                     WriteOutcome::Settled => Err(Refusal::Unknown(
                         "the forwarding node's send session has ended".into(),
                     )),

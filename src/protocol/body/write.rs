@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{MessageQueue, RouteBroker, TopicRoute};
+use crate::protocol::names::FRONT;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -189,9 +190,11 @@ pub fn topic_route(brokers: &[RouteBroker]) -> Vec<u8> {
 }
 
 /// Returns the response body of `GET_BROKER_CLUSTER_INFO`.
+///
+/// Write fronts have an address but belong to no cluster, so tools list each broker group once.
 pub fn cluster_info(brokers: &[RouteBroker]) -> Vec<u8> {
     let mut cluster_addr_table: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for broker in brokers {
+    for broker in brokers.iter().filter(|broker| !broker.name.contains(FRONT)) {
         let names = cluster_addr_table.entry(&broker.cluster).or_default();
         names.insert(&broker.name);
     }

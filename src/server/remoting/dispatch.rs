@@ -85,23 +85,22 @@ pub fn dispatch<N: Send + Sync>(
         long_polling: (request.as_ref()).is_ok_and(|request| !request.body.long_poll().is_zero()),
     });
     let responder = Box::new(FrameResponder {
+        send_stats: (encoder.kind == RequestKind::Send).then(|| stats.clone()),
         encoder,
         timing,
         respond,
     });
     match request {
         Ok(request) => router.handle(request, ReplyTo::Client(responder)),
-        Err(refusal) => {
-            if encoder.kind == RequestKind::Send {
-                stats.count_send(Err(&refusal), arrived.elapsed());
-            }
-            responder.respond(Err(refusal));
-        }
+        Err(refusal) => responder.respond(Err(refusal)),
     }
 }
 
 struct FrameResponder<F> {
     encoder: Encoder,
+    /// For a send, the statistics that count its result. Only this node knows which result the
+    /// producer receives, because a forwarded send can fail after the leader has served it.
+    send_stats: Option<Arc<Stats>>,
     /// The data for measuring the request's latency, or `None` if metrics are disabled.
     timing: Option<Timing>,
     respond: F,
@@ -118,6 +117,9 @@ struct Timing {
 
 impl<F: FnOnce(Reply) + Send + Sync> Responder for FrameResponder<F> {
     fn respond(self: Box<Self>, outcome: Outcome) {
+        if let Some(stats) = &self.send_stats {
+            stats.send_results.count(&outcome);
+        }
         let reply = self.encoder.encode(outcome);
         if let Some(timing) = &self.timing
             && let Some(metrics) = timing.stats.metrics.get()

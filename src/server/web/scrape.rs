@@ -12,7 +12,6 @@ use super::series::{Labels, Series};
 use super::tables::{self, Lag};
 use crate::broker::context::node::Node;
 use crate::broker::status::health::NodeReport;
-use crate::cluster::stats::UNKNOWN;
 use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
 use crate::config::WebConfig;
 use crate::protocol::codes::{request, response};
@@ -74,6 +73,7 @@ impl Scraper {
     pub fn text(&mut self, node: &Node, report: &NodeReport) -> String {
         let mut out = Series::default();
         raft(&mut out, node, report);
+        sends(&mut out, report);
         storage(&mut out, node, report);
         self.messages_in(&mut out, node);
         self.messages_out(&mut out, node);
@@ -99,7 +99,10 @@ impl Scraper {
                 .iter()
                 .map(|(name, value)| (&**name, &**value)),
         );
-        out.text(&common, &report.name)
+        out.text(
+            &common,
+            node_label(report, &report.name, Some(&report.address)),
+        )
     }
 
     fn messages_in(&mut self, out: &mut Series, node: &Node) {
@@ -211,7 +214,8 @@ impl Scraper {
 fn raft(out: &mut Series, node: &Node, report: &NodeReport) {
     out.put("quorumlog_build_info", &[("version", &report.version)], 1.0);
     let leads = report.role == "leader";
-    let has_leader = report.lease_left_ms > Some(0) || (!leads && node.cluster.can_write());
+    let has_leader =
+        report.lease_left_ms > Some(0) || (!leads && node.cluster.reachable_leader().is_some());
     for (name, value) in [
         (
             "quorumlog_start_time_seconds",
@@ -220,26 +224,47 @@ fn raft(out: &mut Series, node: &Node, report: &NodeReport) {
         ("quorumlog_has_leader", has_leader.into()),
         ("quorumlog_is_leader", leads.into()),
         ("quorumlog_term", report.term as f64),
+        ("quorumlog_epoch", report.epoch as f64),
         (
             "quorumlog_leader_changes_total",
             node.cluster.stats.leader_changes() as f64,
         ),
-        (
-            "quorumlog_unwritable_seconds_total",
-            report.seconds_without_writes,
-        ),
     ] {
         out.put(name, &[], value);
     }
-    for refused in &report.refused {
-        match refused.reason.as_str() {
-            UNKNOWN => out.put("quorumlog_writes_unknown_total", &[], refused.count as f64),
-            reason => out.put(
-                "quorumlog_writes_refused_total",
-                &[("reason", reason)],
-                refused.count as f64,
-            ),
+    if let Some(outages) = report.outages {
+        for (name, ms) in [
+            ("quorumlog_unwritable_seconds_total", outages.total_ms),
+            ("quorumlog_last_outage_seconds", outages.last_ms),
+            ("quorumlog_current_outage_seconds", outages.current_ms),
+        ] {
+            out.put(name, &[], ms as f64 / 1000.0);
         }
+    }
+}
+
+/// Returns the label value for a node: its name, or its address in master/slave mode. Unlike the
+/// `brokerId`, the address does not change with a promotion.
+fn node_label<'a>(report: &NodeReport, name: &'a str, address: Option<&'a String>) -> &'a str {
+    let address = address.filter(|_| report.master_slave);
+    address.map_or(name, String::as_str)
+}
+
+fn sends(out: &mut Series, report: &NodeReport) {
+    for (result, count) in &report.send_results {
+        out.put(
+            "quorumlog_sends_total",
+            &[("result", result)],
+            *count as f64,
+        );
+    }
+    for failed in &report.refused {
+        let name = if failed.may_be_stored {
+            "quorumlog_writes_unknown_total"
+        } else {
+            "quorumlog_writes_refused_total"
+        };
+        out.put(name, &[("reason", &failed.reason)], failed.count as f64);
     }
 }
 
@@ -261,7 +286,10 @@ fn replicas(out: &mut Series, report: &NodeReport) {
         report.lease_left_ms.unwrap_or(0) as f64 / 1000.0,
     );
     for replica in &report.replicas {
-        let labels = &[("replica", replica.name.as_str())];
+        let labels = &[(
+            "replica",
+            node_label(report, &replica.name, replica.address.as_ref()),
+        )];
         out.put("quorumlog_replica_in_sync", labels, replica.in_sync.into());
         if let Some((bytes, seconds)) = replica.lag_bytes.zip(replica.lag_seconds) {
             out.put("quorumlog_replica_lag_bytes", labels, bytes as f64);

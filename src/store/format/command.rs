@@ -115,6 +115,17 @@ pub struct NodeInfo {
     pub slave_read: bool,
     /// The node's durability settings, as keys and values.
     pub settings: Vec<(String, String)>,
+    /// The source of `settings`, for the audit record of a change.
+    pub settings_source: SettingsSource,
+}
+
+/// The source of a node's durability settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingsSource {
+    /// The configuration file and its owner.
+    pub file: String,
+    /// The author and the reason of the latest change, as the file states them, or an empty string.
+    pub note: String,
 }
 
 /// Identifies one queue of a topic.
@@ -283,8 +294,13 @@ pub enum Command {
         /// Whether the group's consumer offsets are removed too.
         with_offsets: bool,
     },
-    /// Overrides keys of the nodes' configuration files. An empty value removes the override.
-    SetConfig(BTreeMap<String, String>),
+    /// Overrides keys of the nodes' configuration files.
+    SetConfig {
+        /// The new values by key. An empty value removes the override.
+        changes: BTreeMap<String, String>,
+        /// The address of the client that requested the change, for the audit record.
+        caller: String,
+    },
     /// Sets or removes a value in the name server's key-value table.
     SetKeyValue {
         /// Namespace of the key.

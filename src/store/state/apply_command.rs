@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chrono::DateTime;
-use quorumlog_raft::NodeName;
 
 use super::popped::Popped;
 use super::queue::Queue;
@@ -31,7 +30,7 @@ impl State {
             }
             Command::PutTopics(topics) => self.put_topics(topics),
             Command::DeleteGroup { name, with_offsets } => self.delete_group(&name, with_offsets),
-            Command::SetConfig(changes) => self.set_config(changes),
+            Command::SetConfig { changes, caller } => self.set_config(changes, &caller),
             Command::SetKeyValue {
                 namespace,
                 key,
@@ -151,11 +150,21 @@ impl State {
             return;
         };
         let known: BTreeMap<_, _> = before.settings.iter().cloned().collect();
+        let (source, address) = (&info.settings_source, &info.address);
+        // A note that was already in the file describes an earlier change.
+        let note = if source.note.is_empty() || source.note == before.settings_source.note {
+            String::new()
+        } else {
+            format!(", {}", source.note)
+        };
         for (key, now) in &info.settings {
             let Some(was) = known.get(key).filter(|was| *was != now) else {
                 continue;
             };
-            self.audit_change(&format!("{} {key}: {was} -> {now}", NodeName(info.node)));
+            let file = &source.file;
+            self.audit_change(&format!(
+                "{key}: {was} -> {now} at {address}, in {file}{note}"
+            ));
         }
     }
 
@@ -172,7 +181,7 @@ impl State {
         changes.push_back(format!("{} {change}", at.format("%F %TZ")));
     }
 
-    fn set_config(&mut self, changes: BTreeMap<String, String>) -> CommandOutcome {
+    fn set_config(&mut self, changes: BTreeMap<String, String>, caller: &str) -> CommandOutcome {
         for (key, value) in changes {
             let now = Some(value).filter(|value| !value.is_empty());
             let was = match &now {
@@ -185,7 +194,9 @@ impl State {
             };
             if was != now {
                 let [was, now] = [was, now].map(|value| value.unwrap_or("as in the files".into()));
-                self.audit_change(&format!("by request {key}: {was} -> {now}"));
+                self.audit_change(&format!(
+                    "{key}: {was} -> {now}, by a request from {caller}"
+                ));
             }
         }
         CommandOutcome::Done

@@ -421,11 +421,44 @@ fn groups_and_nodes_are_kept() {
         namesrv_address: String::new(),
         slave_read: false,
         settings: Vec::new(),
+        settings_source: Default::default(),
     };
     for (id, address) in [(2, "b:1"), (1, "a:1"), (2, "b:2")] {
         node.command(Command::AnnounceNode(info(id, address)));
     }
     assert_eq!(node.store.nodes(), [info(1, "a:1"), info(2, "b:2")]);
+}
+
+#[test]
+fn an_audit_record_names_its_source_and_repeats_no_old_reason() {
+    let mut node = node();
+    for (flush, note) in [("A", ""), ("B", "by ann"), ("C", "by ann"), ("C", "by bob")] {
+        node.command(Command::AnnounceNode(NodeInfo {
+            node: 1,
+            broker_id: 1,
+            address: "h:1".into(),
+            front_address: String::new(),
+            namesrv_address: String::new(),
+            slave_read: false,
+            settings: vec![("flushDiskType".into(), flush.into())],
+            settings_source: crate::store::SettingsSource {
+                file: "b.conf".into(),
+                note: note.into(),
+            },
+        }));
+    }
+    node.command(Command::SetConfig {
+        changes: [("fileReservedTime".into(), "1".into())].into(),
+        caller: "10.0.0.9".into(),
+    });
+    let records = node.store.setting_changes();
+    let records = records.iter().map(|line| line.split_once("Z ").unwrap().1);
+    let expected = [
+        "flushDiskType: A -> B at h:1, in b.conf, by ann",
+        "flushDiskType: B -> C at h:1, in b.conf",
+        "fileReservedTime: as in the files -> 1, by a request from 10.0.0.9",
+    ];
+    assert_eq!(Vec::from_iter(records), expected);
 }
 
 #[derive(Default)]

@@ -26,6 +26,7 @@ fn node_with_everything() -> Node {
         namesrv_address: String::new(),
         slave_read: true,
         settings: Vec::new(),
+        settings_source: Default::default(),
     }));
     node
 }

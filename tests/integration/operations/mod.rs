@@ -1,7 +1,8 @@
-//! Admin commands, drills, listeners and log output.
+//! Admin commands, drills, listeners, monitoring and log output.
 
 mod admin;
 mod drill;
 mod listeners;
+mod monitoring;
 mod output;
 mod smoke;

@@ -34,6 +34,7 @@ fn nodes(slave_read: bool) -> BTreeMap<NodeId, NodeInfo> {
         namesrv_address: format!("10.0.0.{node}:9876"),
         slave_read,
         settings: Vec::new(),
+        settings_source: Default::default(),
     };
     (1..=3).map(|id| (id, node(id))).collect()
 }
@@ -197,11 +198,7 @@ fn an_unreachable_follower_is_not_listed() {
         unreachable: &BTreeSet::from([3]),
         stopped: &NO_NODES,
     };
-    let named = routing
-        .group(|node| node.slave_read)
-        .unwrap()
-        .addresses
-        .into_keys();
+    let named = routing.group().unwrap().addresses.into_keys();
     assert_eq!(named.collect::<Vec<_>>(), [0, 2]);
 }
 
@@ -229,13 +226,9 @@ fn broker_0_depends_on_which_nodes_may_be_the_leader() {
                 unreachable: &unreachable.iter().copied().collect(),
                 stopped: &stopped.iter().copied().collect(),
             };
-            let named = text(
-                routing
-                    .group(|node| node.slave_read)
-                    .map(|group| TopicRoute {
-                        brokers: vec![group],
-                    }),
-            );
+            let named = text(routing.group().map(|group| TopicRoute {
+                brokers: vec![group],
+            }));
             let named = named.split(' ').nth(2);
             assert_eq!(
                 named,
@@ -401,7 +394,35 @@ fn a_route_is_encoded_as_clients_expect() {
          \"queueDatas\":[{\"brokerName\":\"b\",\"perm\":4,\"readQueueNums\":4,\"topicSysFlag\":0,\
          \"writeQueueNums\":2}]}"
     );
-    let cluster =
-        crate::protocol::body::cluster_info(routing.group(|node| node.slave_read).as_slice());
+    let cluster = crate::protocol::body::cluster_info(&[routing.cluster_entry()]);
     assert!(!String::from_utf8(cluster).unwrap().contains("front"));
+}
+
+#[test]
+fn the_cluster_table_lists_only_a_leader_with_a_majority_as_broker_0() {
+    let (config, nodes) = (config(), nodes(false));
+    // Columns: the leader according to node 1, the unreachable nodes, the stopped nodes among them,
+    // and the expected broker ids with the last digit of their addresses.
+    let table: [(_, &[NodeId], &[NodeId], _); 7] = [
+        (Some(2), &[], &[], "0=2 1=1 3=3"),
+        (Some(1), &[3], &[3], "0=1 2=2"),
+        (None, &[], &[], "1=1 2=2 3=3"),
+        (Some(2), &[2], &[2], "1=1 3=3"),
+        (Some(2), &[2, 3], &[2, 3], "1=1"),
+        (Some(1), &[2, 3], &[2, 3], "1=1"),
+        (Some(1), &[2, 3], &[], "1=1 2=2 3=3"),
+    ];
+    for (leader, unreachable, stopped, expected) in table {
+        let routing = RouteInputs {
+            config: &config,
+            view: &view(1, leader, leader.or(Some(2))),
+            nodes: &nodes,
+            unreachable: &unreachable.iter().copied().collect(),
+            stopped: &stopped.iter().copied().collect(),
+        };
+        let listed = routing.cluster_entry().addresses.into_iter();
+        let listed = listed.map(|(id, address)| format!("{id}={}", &address[7..8]));
+        let listed = Vec::from_iter(listed).join(" ");
+        assert_eq!(listed, expected, "{leader:?} without {unreachable:?}");
+    }
 }

@@ -51,7 +51,7 @@ fn refusals_have_the_documented_codes_and_remarks() {
             }
             .into(),
             14,
-            "[REFUSED] service not available now: the leader's disk is nearly full: 1 bytes are free and 2 bytes are reserved (diskReserveBytes, diskSpaceWarningLevelRatio)",
+            "[REFUSED] service not available now: the broker's disk is nearly full: 1 bytes are free and 2 bytes are reserved (diskReserveBytes, diskSpaceWarningLevelRatio)",
         ),
         (
             LogRefusal::ReplicasFull.into(),

@@ -10,11 +10,14 @@ const REASONS = {
   busy: "Refused: overloaded",
   invalid: "Refused: invalid or not permitted",
   unknown: "Outcome unknown",
+  slave_not_available: "SLAVE_NOT_AVAILABLE",
+  flush_slave_timeout: "FLUSH_SLAVE_TIMEOUT",
 };
 const RECENT_MS = 60e3;
 
 // The latest responses about the group and about the drill.
 let last, lastDrill;
+const ownLabel = () => (last ? pictures.ownLabel(last.group) : "this node");
 
 // Returns a function that fetches and renders. Only the latest request's response is used.
 function fetcher(path, question, draw, failed) {
@@ -43,36 +46,47 @@ const banner = (tone, word, first, ...more) => h(`div.banner.${tone}`, h("strong
 
 function drawNow(now) {
   last = now;
-  const { group, health, cluster, seen_from, members } = now.group;
+  const { group, health, cluster, mode, members } = now.group;
   document.body.classList.remove("stale");
   document.title = `${STATES[health.state]} · ${group}`;
-  show("title", h("h1", `Broker ${group}`), note(`cluster ${cluster} · reported by node ${seen_from} at ${time(now.now_ms)}`));
-  show("health", banner(health.state, STATES[health.state], health.summary.replace(/^w/, "W"), prose(health.advice)));
+  show("title", h("h1", `Broker ${group}`), note(`cluster ${cluster} · mode ${mode} · ${time(now.now_ms)}, reported by ${ownLabel()}`));
+  show("health", banner(health.state, STATES[health.state], health.summary.replace(/^[wt]/, letter => letter.toUpperCase()), prose(health.advice)));
   show("nodes", pictures.nodes(now.group));
   show("refusals", refusals(members, health));
   show("rates", pictures.rates(now.rates));
   show("changes", changes(now));
+  const { report } = members.find(member => member.name === (now.group.leader ?? now.group.seen_from));
+  show("outages", outages(report.outages));
+  show("audit", report.setting_changes.length ? h("ol.records", report.setting_changes.toReversed().map(line => h("li", line))) : note("No durability setting has changed."));
+}
+
+function outages(known) {
+  if (!known) return note("Unknown: this node has not seen the group accept writes.");
+  const { total_ms, last_ms, current_ms } = known;
+  const length = ms => (ms < 120e3 ? `${(ms / 1000).toFixed(1)} s` : span(ms));
+  return h("p", h("b", length(total_ms + current_ms)), " in total, ",
+    current_ms > 0 ? h("b.bad.toned", `${length(current_ms)} in the current outage`) : `${length(last_ms)} in the latest outage`);
 }
 
 function changes({ now_ms, changes, group }) {
-  const starts = group.members.filter(member => member.report).map(({ name, report }) => [report.started_ms, "plain", `${name} started`]);
+  const starts = group.members.filter(member => member.report).map(({ label, report }) => [report.started_ms, "plain", `${label} started`]);
   const all = [...changes.map(({ at_ms, health }) => [at_ms, health.state, health.summary]), ...starts].sort(([a], [b]) => b - a);
   const when = ms => (now_ms - ms > 86400e3 ? `${span(now_ms - ms)} ago` : time(ms));
   return h("ol", all.map(([ms, tone, text]) => h("li", h("small", when(ms)), h(`i.dot.${tone}`), text)));
 }
 
 // Returns a link to another node's page, or null if this browser cannot reach that page.
-function pageOf({ name, address, report }) {
+function pageOf({ name, label, address, report }) {
   if (!report?.web || !address || name === last.group.seen_from) return null;
   const [page, { hostname }] = [new URL(`http://${report.web}/`), new URL(`http://${address}/`)];
   if (["0.0.0.0", "[::]"].includes(page.hostname)) page.hostname = hostname;
-  return page.hostname.startsWith("127.") && !hostname.startsWith("127.") ? null : h("a", { href: page }, name);
+  return page.hostname.startsWith("127.") && !hostname.startsWith("127.") ? null : h("a", { href: page }, label);
 }
 
 function drawUnreachable(error) {
   document.body.classList.add("stale");
   document.title = `Unreachable · ${last?.group.group ?? "quorumlog"}`;
-  const what = error.cause ? error.message : `${last?.group.seen_from ?? "The node"}, which serves this page, is unreachable`;
+  const what = error.cause ? error.message : `${ownLabel()}, which serves this page, is unreachable`;
   const more = last && [`The data shown is from ${time(last.now_ms)}. The other nodes may be healthy: open the page of another node.`, last.group.members.map(pageOf)];
   show("health", banner("warn", "? Unreachable", what, more));
 }
@@ -82,18 +96,18 @@ function refusals(members, health) {
   if (!all.length) return note(health.state === "unavailable" ? "None so far on the reachable nodes." : "None since the nodes started.");
   return [...new Set(all.map(refused => refused.reason))].map(reason => {
     const same = all.filter(refused => refused.reason === reason);
-    const { age_ms, why } = same[0];
+    const { age_ms, why, may_be_stored } = same[0];
     return h(`div.refusal.${age_ms < RECENT_MS ? "bad" : "plain"}`,
       h("div.head", h("b.toned", REASONS[reason] ?? reason), h("b", number(same.reduce((sum, refused) => sum + refused.count, 0)))),
       h("p.note", `${age_ms < 2000 ? "Just now" : `Last seen ${span(age_ms)} ago`}: ${why}`),
-      reason === "unknown" && note("These messages may have been stored. Check with `quorumlog query` before resending."));
+      may_be_stored && note("These messages may be delivered or lost. Check with `quorumlog query` before resending."));
   });
 }
 
 function groupRow({ name, lag, topic, topics, age_ms, consumers, dead_letters }, _, [first]) {
   const reads = topic ? `consumes ${topic}${topics > 1 ? ` and ${number(topics - 1)} more` : ""}` : "has not consumed yet";
   return [
-    [name, h("small", `${reads} · ${consumers ? count(consumers, "consumer") : "no consumer"} at ${last?.group.seen_from ?? "this node"}`,
+    [name, h("small", `${reads} · ${consumers ? count(consumers, "consumer") : "no consumer"} at ${ownLabel()}`,
       dead_letters > 0 && [" · ", h("span.bad.toned", count(dead_letters, "dead letter"))])],
     lag > 0 ? [h("b", number(lag)), meter(lag / first.lag, "warn")] : topic ? "0" : "–",
     lag > 0 && age_ms != null ? span(age_ms) : "–",
@@ -126,7 +140,7 @@ function message(found) {
     h("h3", `Topic ${found.topic}`, found.held ? `: ${found.held}` : `, queue ${found.queue}, offset ${found.offset}`),
     facts({
       stored: `${date(found.stored_ms)}, from ${found.sender}`,
-      "seen on nodes": last?.group.members.filter(({ report }) => report?.applied_position > found.position).map(({ name }) => name).join(", "),
+      "seen on nodes": last?.group.members.filter(({ report }) => report?.applied_position > found.position).map(({ label }) => label).join(", "),
       "consumed or skipped by": groups(true),
       "not yet consumed by": groups(false),
       keys: found.keys,
@@ -140,7 +154,7 @@ function message(found) {
 const showFound = (title, ...content) => show("found", byId("key").value.trim() !== "" && h("section", h("h2", title), content));
 
 function drawFound({ rows, rows_max }, asked) {
-  const none = `Enter a complete key, msgId or offsetMsgId. This search covers only the messages that ${last?.group.seen_from ?? "this node"} has applied; \`quorumlog query\` gives a definitive answer.`;
+  const none = `Enter a complete key, msgId or offsetMsgId. This search covers only the messages that ${ownLabel()} has applied; \`quorumlog query\` gives a definitive answer.`;
   if (!rows.length) return showFound(`No message for “${asked}”`, note(none));
   showFound(`${rows.length === rows_max ? "The newest " : ""}${count(rows.length, "message")} for “${asked}”`, rows.map(message));
 }

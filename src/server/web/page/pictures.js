@@ -10,18 +10,23 @@ export function nodes(group) {
   return h("div.tree", node(leader, group), h("div.trunk"), h("div", others.map(branch)));
 }
 
-function node({ name, address, report }, group) {
+export const ownLabel = group => group.members.find(member => member.name === group.seen_from).label;
+
+function node({ name, broker_id, address, report }, group) {
+  const masterSlave = group.members.some(member => member.report?.master_slave);
+  const title = masterSlave ? `brokerId ${broker_id ?? "unknown"}` : name;
   const card = (tone, role, ...more) =>
-    h(`div.node.${tone}`, { id: name }, h("div.head", h("h3", name), h("span.chip", role)), note(address ?? "address unknown yet"), more);
-  if (!report) return card("bad", "unreachable", note(`The node is down, or ${group.seen_from} cannot reach it.`));
+    h(`div.node.${tone}`, { id: name }, h("div.head", h("h3", title), h("span.chip", role)), note(address ?? "address unknown yet"), more);
+  if (!report) return card("bad", "unreachable", note(`The node is down, or ${ownLabel(group)} cannot reach it.`));
   const leads = name === group.leader;
   const used = 1 - report.disk_free / report.disk_bytes;
+  const [leader, otherRole] = masterSlave ? ["master", "slave"] : ["leader", report.role];
   const [tone, role] =
-    leads ? (report.lease_left_ms > 0 ? ["leader", "leader"] : ["warn", "leader, no majority"])
-    : report.role === "leader" ? ["warn", "former leader"]
-    : [group.leader ? "plain" : "warn", report.role];
+    leads ? (report.lease_left_ms > 0 ? ["leader", leader] : ["warn", `${leader}, no majority`])
+    : report.role === "leader" ? ["warn", `former ${leader}`]
+    : [group.leader ? "plain" : "warn", otherRole];
   return card(tone, role, facts({
-    term: `${report.term}${group.leader ? "" : ", without a leader"}`,
+    [masterSlave ? "epoch" : "term"]: `${masterSlave ? report.epoch : report.term}${group.leader ? "" : `, without a ${leader}`}`,
     log: [report.damaged_segments > 0 && h("b.bad.toned", "damaged: "), bytes(report.end_position - report.first_position)],
     uptime: span(report.now_ms - report.started_ms),
     disk: [report.disk_full && h("b.bad.toned", "full: "), report.disk_bytes > 0 ? `${Math.ceil(100 * used)} % used, ${bytes(report.disk_free)} free` : "unknown"],

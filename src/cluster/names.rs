@@ -1,0 +1,57 @@
+//! Node names for status reports, log lines and error messages.
+//!
+//! In DLedger and controller mode a node has a name such as `n0`. In master/slave mode that name is
+//! internal, so a broker is named by its role, its `brokerId` and its client address.
+
+use quorumlog_raft::{Group, NodeId, NodeName};
+
+use crate::store::{NodeInfo, Store};
+
+/// Names nodes in the terms of the group's replication mode.
+#[derive(Clone)]
+pub(crate) struct NodeNames {
+    pub(super) master_slave: bool,
+    pub(super) group: Group,
+    pub(super) store: Store,
+}
+
+impl NodeNames {
+    /// Returns the name of `node`, such as `n1` or `slave 1 at 10.0.0.2:10911`.
+    pub fn of(&self, node: NodeId) -> String {
+        if !self.master_slave {
+            return NodeName(node).to_string();
+        }
+        let is_master = self.group.view().borrow().voters.contains(&node);
+        broker_name(is_master, self.announced(node).as_ref())
+    }
+
+    /// Returns the mode's term for the node that accepts writes: `leader` or `master`.
+    pub fn leader_title(&self) -> &'static str {
+        if self.master_slave {
+            "master"
+        } else {
+            "leader"
+        }
+    }
+
+    /// Returns the latest announcement of `node`. The route cache supplies it during log replay.
+    pub fn announced(&self, node: NodeId) -> Option<NodeInfo> {
+        let cached = self.store.cached_nodes().iter().cloned();
+        let mut known = self.store.nodes().into_iter().chain(cached);
+        known.find(|info| info.node == node)
+    }
+}
+
+fn broker_name(is_master: bool, info: Option<&NodeInfo>) -> String {
+    let is_slave_role = |(key, value): &(String, String)| key == "brokerRole" && value == "SLAVE";
+    match info {
+        None if is_master => "the master".to_string(),
+        None => "a new slave".to_string(),
+        Some(info) if is_master => format!("the master at {}", info.address),
+        Some(info) if info.settings.iter().any(is_slave_role) => {
+            format!("slave {} at {}", info.broker_id, info.address)
+        }
+        // The broker's file has no slave's `brokerId` yet.
+        Some(info) => format!("the former master at {}", info.address),
+    }
+}
