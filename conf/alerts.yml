@@ -1,5 +1,5 @@
 # Prometheus alert rules (rule_files). They expect all nodes in a job named quorumlog.
-# See docs/monitoring.md#metrics.
+# See docs/monitoring.md#alerts. tests/ops/alerts.test.yml tests them.
 groups:
   - name: quorumlog
     rules:
@@ -15,7 +15,7 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node_id }} has no leader: writes are refused"
+          summary: "{{ $labels.node_id }} has no leader or master: writes are refused"
           description: "Open the web page of any node to see which nodes are unreachable."
       - alert: QuorumlogLeaderChangesOften
         expr: max by (cluster, node_id) (increase(quorumlog_leader_changes_total[15m])) > 3
@@ -31,12 +31,26 @@ groups:
         annotations:
           summary: "{{ $labels.node_id }} refuses writes: {{ $labels.reason }}"
           description: "The web page shows the errors that producers receive."
-      - alert: QuorumlogUnknownResults
-        expr: sum by (cluster, node_id) (increase(quorumlog_writes_unknown_total[5m])) > 0
+      - alert: QuorumlogSendsFailing
+        expr: sum by (cluster, node_id) (rate(quorumlog_sends_total{result!="SEND_OK"}[5m])) / sum by (cluster, node_id) (rate(quorumlog_sends_total[5m])) >= 0.001
+        for: 0s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the sends to {{ $labels.node_id }} did not return SEND_OK in 5 minutes"
+          description: "Run `quorumlog status`, or open the web page, to see the results and the missing replicas."
+      - alert: QuorumlogWriteOutage
+        expr: max by (cluster, node_id) (increase(quorumlog_unwritable_seconds_total[15m])) > 5
         for: 0s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node_id }} returned [UNKNOWN] results for sends"
+          summary: "{{ $labels.node_id }} has recovered from more than 5 s without writes"
+          description: "`quorumlog status` shows the duration. After a promotion, check the audit records for lost messages."
+      - alert: QuorumlogUnknownResults
+        expr: sum by (cluster, node_id, reason) (increase(quorumlog_writes_unknown_total[5m])) > 0
+        for: 0s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} returned send results that leave the outcome open: {{ $labels.reason }}"
           description: "Run `quorumlog query KEY` to check whether a message was stored."
       - alert: QuorumlogReplicaNotInSync
         expr: quorumlog_replica_in_sync == 0
@@ -45,6 +59,13 @@ groups:
         annotations:
           summary: "{{ $labels.replica }} of {{ $labels.node_id }} is not in sync"
           description: "One more failure may stop writes. Start the replica, or run `quorumlog doctor` on its machine."
+      - alert: QuorumlogSingleCopy
+        expr: (quorumlog_replicas_in_sync and quorumlog_replicas > 1) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node_id }} has no replica in sync except {{ $labels.node }}"
+          description: "Sends fail, or are stored on one disk only. Start the other replicas."
       - alert: QuorumlogSlowDisk
         expr: histogram_quantile(0.99, rate(quorumlog_fsync_duration_seconds_bucket[5m])) > 0.075
         for: 10m

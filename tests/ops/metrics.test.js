@@ -55,6 +55,7 @@ const TRUTHS = {
   'quorumlog_is_leader': 1,
   'quorumlog_replicas_in_sync': 3,
   'quorumlog_writes_refused_total{reason="invalid"}': 1,
+  'quorumlog_sends_total{result!="SEND_OK"}': 1,
   'rocketmq_messages_in_total{topic="kinds",message_type="normal"}': 1,
   'rocketmq_messages_in_total{message_type="delay"}': 2,
   'rocketmq_messages_in_total{message_type="transaction"}': 2,
@@ -73,6 +74,11 @@ const TRUTHS = {
   'rocketmq_delay_message_latency_seconds_bucket{le="600.0"}': 1,
   'rocketmq_rpc_latency_milliseconds_count{request_code="end_transaction",response_code="success"}': 4,
 };
+
+test("the alert rules pass their unit tests", async () => {
+  const { status, text } = await run("promtool", ["test", "rules", `${ROOT}/tests/ops/alerts.test.yml`]);
+  assert.equal(status, 0, text);
+});
 
 test("Prometheus scrapes a group under load", async t => {
   t.after(stopAll);
@@ -114,7 +120,7 @@ test("Prometheus scrapes a group under load", async t => {
     const [, series, label] = board.templating.list[1].query.match(/^label_values\((\w+), (\w+)\)$/);
     await gives(`${series}{${label}="RaftNode00"}`);
     for (const { expr } of board.panels.flatMap(panel => panel.targets)) await gives(expr.replaceAll("$group", "RaftNode00").replace(/\$__\w+/g, "1m"));
-    for (const query of ALERTS) await gives(query.match(/^(.*) (==|<|>) [\d.]+$/)[1]);
+    for (const query of ALERTS) await gives(query.match(/^(.*) (==|<|>=?) [\d.]+$/)[1]);
   });
 
   await t.test("alerts notice a lost node and a lost majority", async () => {
@@ -124,6 +130,6 @@ test("Prometheus scrapes a group under load", async t => {
     await Promise.all(["NodeDown", "ReplicaNotInSync"].map(raised));
     await gives(`quorumlog_replica_lag_seconds{replica="${other.name}"} > 0.5 and quorumlog_replica_lag_bytes > 1000`);
     await follower.kill();
-    await Promise.all(["NoLeader", "WritesRefused"].map(raised));
+    await Promise.all(["NoLeader", "WritesRefused", "SendsFailing"].map(raised));
   });
 });

@@ -1,0 +1,58 @@
+# Unit tests of the alert rules: promtool test rules tests/ops/alerts.test.yml
+rule_files: [../../conf/alerts.yml]
+evaluation_interval: 1m
+tests:
+  - name: the share of failed sends is computed per group, over all nodes and results
+    interval: 1m
+    input_series:
+      # Group a: 0.11 % fail, but no single result or node reaches 0.1 % of the group's sends.
+      - {series: 'quorumlog_sends_total{node_id="a",node="n0",result="SEND_OK"}', values: 0+9989x10}
+      - {series: 'quorumlog_sends_total{node_id="a",node="n0",result="SLAVE_NOT_AVAILABLE"}', values: 0+4x10}
+      - {series: 'quorumlog_sends_total{node_id="a",node="n0",result="FLUSH_SLAVE_TIMEOUT"}', values: 0+4x10}
+      - {series: 'quorumlog_sends_total{node_id="a",node="n1",result="REFUSED"}', values: 0+3x10}
+      # Group b: 0.09 % fail.
+      - {series: 'quorumlog_sends_total{node_id="b",node="n0",result="SEND_OK"}', values: 0+9991x10}
+      - {series: 'quorumlog_sends_total{node_id="b",node="n0",result="UNKNOWN"}', values: 0+9x10}
+      # Group c is idle, and had failures in the past.
+      - {series: 'quorumlog_sends_total{node_id="c",node="n0",result="SEND_OK"}', values: 50x10}
+      - {series: 'quorumlog_sends_total{node_id="c",node="n0",result="REFUSED"}', values: 50x10}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="QuorumlogSendsFailing",alertstate="firing",node_id="a",severity="critical"}', value: 1}
+
+  - name: the alerts for a master without its slave fire, and end when the slave is back
+    interval: 1m
+    input_series:
+      - {series: 'quorumlog_sends_total{node_id="a",result="SEND_OK"}', values: 0 100 100 100 100 100 200+100x10}
+      - {series: 'quorumlog_sends_total{node_id="a",result="SLAVE_NOT_AVAILABLE"}', values: 0 0 100 200 300 400x11}
+      - {series: 'quorumlog_writes_unknown_total{node_id="a",reason="slave_not_available"}', values: 0 0 100 200 300 400x11}
+      - {series: 'quorumlog_replicas{node_id="a"}', values: 2x16}
+      - {series: 'quorumlog_replicas_in_sync{node_id="a"}', values: 2 2 1 1 1 1 2x10}
+      # A single broker has one copy by design.
+      - {series: 'quorumlog_replicas{node_id="b"}', values: 1x16}
+      - {series: 'quorumlog_replicas_in_sync{node_id="b"}', values: 1x16}
+    promql_expr_test:
+      - expr: count by (alertname, node_id) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="QuorumlogSendsFailing",node_id="a"}', value: 1}
+          - {labels: '{alertname="QuorumlogUnknownResults",node_id="a"}', value: 1}
+          - {labels: '{alertname="QuorumlogSingleCopy",node_id="a"}', value: 1}
+      - expr: ALERTS
+        eval_time: 12m
+        exp_samples: []
+
+  - name: a manual switch is reported, but an election or the outages before a restart are not
+    interval: 1m
+    input_series:
+      - {series: 'quorumlog_unwritable_seconds_total{node_id="a",node="h:1"}', values: 0x16 stale}
+      - {series: 'quorumlog_unwritable_seconds_total{node_id="a",node="h:2"}', values: 0x16 _ 7x5}
+      - {series: 'quorumlog_unwritable_seconds_total{node_id="b",node="n0"}', values: 90x16 _ 90.6x5}
+      - {series: 'quorumlog_unwritable_seconds_total{node_id="b",node="n3"}', values: _x18 90.6x5}
+    promql_expr_test:
+      - expr: count by (alertname, node_id) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="QuorumlogWriteOutage",node_id="a"}', value: 1}
