@@ -2,9 +2,10 @@
 // once and must update itself.
 
 import assert from "node:assert/strict";
+import fs from "node:fs";
 import test from "node:test";
 import { launch } from "./browser.js";
-import { Group, PROGRAM, patiently, run, shop, stopAll } from "./group.js";
+import { Group, PROGRAM, freePort, patiently, run, shop, start, stopAll } from "./group.js";
 
 const LOOKS = [[1280, "dark"], [360, "dark"], [360, "light"], [1280, "light"]];
 const MARKUP = "<img/src=x/onerror=alert(1)></pre><script>alert(2)</script>";
@@ -121,4 +122,37 @@ test("the page", async t => {
     await says("#health", "Unavailable");
     assert.deepEqual(errors.filter(error => !error.startsWith("Failed to load resource")), []);
   });
+});
+
+test("the page of a master and a slave", async t => {
+  t.after(stopAll);
+  const nameServer = await freePort();
+  const { dir, nodes: [master, slave] } = await Group.prepare("pair", store => ({
+    enableDLegerCommitLog: null, dLegerGroup: null, dLegerPeers: null, dLegerSelfId: null, brokerName: "broker-a", namesrvAddr: `127.0.0.1:${nameServer}`,
+    ...(store.endsWith("n0") ? { brokerRole: "SYNC_MASTER" } : { brokerRole: "SLAVE", brokerId: 1 }),
+  }));
+  fs.writeFileSync(`${dir}/namesrv.conf`, `listenPort=${nameServer}\n`);
+  start(PROGRAM, ["namesrv", "-c", `${dir}/namesrv.conf`], `${dir}/namesrv.log`);
+  [master, slave].forEach(node => node.start());
+  const browser = await launch();
+  t.after(() => browser.close());
+  const page = await browser.newPage({ viewport: { width: 1280, height: 800 } });
+  await patiently(() => page.goto(slave.url));
+  const shows = async (name, pattern) => {
+    const text = await patiently(async () => {
+      const text = await page.locator("body").innerText();
+      assert.match(text, new RegExp(pattern, "s"));
+      return text;
+    });
+    await page.screenshot({ path: `${dir}/${name}.png`, fullPage: true });
+    assert.doesNotMatch(text.split("Last drill")[0], /\b(leader|learner|follower|term|n\d)\b(?!\.conf)/i);
+  };
+
+  await shows("healthy", `mode master/slave \\(synchronous.*Healthy.*The master at 127.0.0.1:${master.port}.*brokerId 0\\s+master.*epoch\\s+0.*brokerId 1\\s+slave`);
+  await master.kill();
+  await shows("no-master", "Unavailable.*there is no master.*in the current outage");
+  const { status, text } = await run(PROGRAM, ["promote", slave.file]);
+  assert.equal(status, 0, text);
+  await patiently(() => assert.rejects(slave.send("orders", "x"), /code 11/));
+  await shows("promoted", "Degraded.*epoch\\s+[1-9].*Failed writes.*SLAVE_NOT_AVAILABLE.*in the latest outage.*brokerRole: SLAVE -> SYNC_MASTER");
 });
