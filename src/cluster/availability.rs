@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{Cluster, PEER_QUERY_TIMEOUT, wait_for_change};
 
 /// Name of the file in the data directory that holds this node's copy of the downtime ledger.
-pub(super) const FILE: &str = "downtime";
+const FILE: &str = "downtime";
 /// The interval at which a leader checks that it accepts sends.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval at which a follower copies the leader's ledger. An outage that begins with the loss
@@ -21,8 +21,10 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The duration in ms from which an outage is logged.
 const LOGGED_FROM_MS: u64 = 250;
 
-/// Maintains the downtime ledger and its file at `path` until the Raft group stops.
-pub(super) async fn run(cluster: Cluster, path: PathBuf) {
+/// Maintains the downtime ledger and its file in the data directory `dir` until the Raft group
+/// stops.
+pub(crate) async fn run(cluster: Cluster, dir: PathBuf) {
+    let path = dir.join(FILE);
     let (env, downtime) = (cluster.group.env().clone(), cluster.downtime.clone());
     let (files, file) = (env.files.clone(), path.clone());
     let load = move || downtime.load(&*files, &file);

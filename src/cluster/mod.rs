@@ -8,7 +8,7 @@
 //! whose outcome is unknown is never reported as refused.
 
 pub(crate) mod acks;
-mod availability;
+pub(crate) mod availability;
 mod barrier;
 mod clock;
 pub(crate) mod endpoint;
@@ -136,8 +136,6 @@ impl Cluster {
         tokio::spawn(watch_freshness(cluster.clone(), outdated));
         let (stats, view) = (cluster.stats.clone(), cluster.group.view());
         tokio::spawn(stats::count_leader_changes(stats, view));
-        let ledger_file = config.dir.join(availability::FILE);
-        tokio::spawn(availability::run(cluster.clone(), ledger_file));
         cluster
     }
 

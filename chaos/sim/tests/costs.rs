@@ -130,10 +130,11 @@ fn per_write(producers: u64) -> [f64; 4] {
 }
 
 /// Each of the two followers receives one append request and sends one response. The request
-/// carries the previous entry's commit index. The remaining messages are heartbeats.
+/// carries the previous entry's commit index. The remaining messages are heartbeats, and
+/// the followers' periodic queries for the time without writes.
 #[test]
 fn cost_of_a_write_with_one_producer() {
-    assert_eq!(per_write(1), [4.1, 3.0, 3960.0, 11.0]);
+    assert_eq!(per_write(1), [4.12, 3.0, 3960.0, 11.0]);
 }
 
 /// Batching depends on task order, which the runtime randomizes, so this test checks upper bounds.

@@ -97,6 +97,11 @@ async fn check_majority_loss(leader_survives: bool) {
             ids.contains(&0) && ids.iter().filter(|id| **id > 0).count() == 2
         };
         until("all nodes are listed", all_listed).await;
+        let is_routed = async || {
+            let route = name_server.route(TOPIC).await;
+            route.is_ok_and(|route| route.broker_datas.len() == 4)
+        };
+        until("the topic and its write fronts are routed", is_routed).await;
     }
 
     cluster.kill(&[(left + 1) % 3, (left + 2) % 3]);
