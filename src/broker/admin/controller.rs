@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorumlog_raft::group::VoterError;
-use quorumlog_raft::{NodeId, NodeName};
+use quorumlog_raft::{NodeId, NodeName, epoch_of};
 
 use super::ha::addresses;
 use crate::api::{Refusal, RequestKind};
@@ -65,6 +65,21 @@ fn refuse(code: i32, why: impl Into<String>) -> Refusal {
     (code, why.into()).into()
 }
 
+/// Returns the number under which RocketMQ's tools see a Raft term. It must fit a Java `int`.
+///
+/// In master/slave mode it is the number of promotions. In the other modes it is the term, so it
+/// changes with every election. A group that has grown from a master and its slaves has terms of
+/// more than 31 bits, and reports their low bits.
+fn rocketmq_epoch(term: u64, master_slave: bool) -> i32 {
+    let epoch = if master_slave { epoch_of(term) } else { term };
+    (epoch % (1 << 31)) as i32
+}
+
+fn current_epoch(node: &Node) -> i32 {
+    let term = node.cluster.group.view().borrow().term;
+    rocketmq_epoch(term, node.config.is_master_slave())
+}
+
 /// Returns the member that has this `brokerId`.
 fn node_of(node: &Node, broker_id: u64) -> Option<NodeId> {
     let nodes = node.store.nodes().into_iter();
@@ -90,7 +105,7 @@ async fn elect(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         let group = &node.cluster.group;
         group.transfer_to(to).await.map_err(failed)?;
     }
-    let term = node.cluster.group.view().borrow().term;
+    let epoch = current_epoch(node);
     let addresses = addresses(node);
     let master = addresses.get(&to).cloned().unwrap_or_default();
     let body = MemberGroup {
@@ -101,8 +116,8 @@ async fn elect(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     Ok(Reply::new(response::SUCCESS)
         .with("masterBrokerId", to)
         .with("masterAddress", master)
-        .with("masterEpoch", term)
-        .with("syncStateSetEpoch", term)
+        .with("masterEpoch", epoch)
+        .with("syncStateSetEpoch", epoch)
         .with_body(json(&body)))
 }
 
@@ -137,14 +152,19 @@ async fn epochs(node: &Node) -> Result<Reply, Refusal> {
     let group = &node.cluster.group;
     let terms = group.terms().await;
     let terms = terms.map_err(|error| refuse(response::SYSTEM_ERROR, error.to_string()))?;
+    let master_slave = node.config.is_master_slave();
+    let numbered = |(term, start)| (rocketmq_epoch(term, master_slave), start);
+    let mut terms = Vec::from_iter(terms.into_iter().map(numbered));
+    // A master that restarts begins a new term in the same epoch.
+    terms.dedup_by_key(|(epoch, _)| *epoch);
     let ends = terms.iter().skip(1).map(|(_, start)| *start as i64);
     let ends = ends.chain([i64::MAX]);
     let epochs = terms
         .iter()
         .zip(ends)
-        .map(|((term, start), end_offset)| Epoch {
+        .map(|((epoch, start), end_offset)| Epoch {
             end_offset,
-            epoch: *term,
+            epoch: *epoch,
             start_offset: *start,
         });
     let leads = group.view().borrow().leader == Some(node.id());
@@ -231,24 +251,56 @@ fn sync_state(node: &Node) -> SyncState {
     let in_sync = node.cluster.acks.in_sync();
     let unreachable = group.unreachable_peers(Duration::from_nanos(1));
     let addresses = addresses(node);
-    let replicas = addresses.iter().map(|(id, address)| {
-        let replica = Replica {
-            alive: !unreachable.contains(id),
-            broker_address: address.clone(),
-            broker_id: *id,
-            broker_name: node.config.broker_name.clone(),
-        };
-        (in_sync.contains(id), replica)
-    });
+    let broker_id = |id: NodeId| {
+        if id == node.id() && node.config.is_master_slave() {
+            return 0;
+        }
+        let announced = node.cluster.names.announced(id);
+        announced.map_or(id, |info| info.broker_id)
+    };
+    let members = group.view().borrow().members.clone();
+    let replicas = addresses
+        .iter()
+        .filter(|(id, _)| members.contains(id))
+        .map(|(id, address)| {
+            let replica = Replica {
+                alive: !unreachable.contains(id),
+                broker_address: address.clone(),
+                broker_id: broker_id(*id),
+                broker_name: node.config.broker_name.clone(),
+            };
+            (in_sync.contains(id), replica)
+        });
     let (there, others): (Vec<_>, Vec<_>) = replicas.partition(|(in_sync, _)| *in_sync);
     let only = |replicas: Vec<(bool, Replica)>| replicas.into_iter().map(|(_, it)| it).collect();
-    let term = group.view().borrow().term;
+    let epoch = current_epoch(node);
     SyncState {
         in_sync_replicas: only(there),
         master_address: addresses.get(&node.id()).cloned().unwrap_or_default(),
-        master_broker_id: node.id(),
-        master_epoch: term,
+        master_broker_id: broker_id(node.id()),
+        master_epoch: epoch,
         not_in_sync_replicas: only(others),
-        sync_state_set_epoch: term,
+        sync_state_set_epoch: epoch,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_epoch_fits_a_java_int_and_follows_elections() {
+        let promoted = (0..64)
+            .map(|bit| 1 << bit)
+            .find(|term| epoch_of(*term) == 2);
+        for (term, master_slave, expected) in [
+            (7, false, 7),
+            (7, true, 0),
+            (promoted.unwrap() + 99, true, 2),
+            ((3 << 42) + (1 << 31) + 7, false, 7),
+            ((3 << 42) + (1 << 31) + 8, false, 8),
+        ] {
+            assert_eq!(rocketmq_epoch(term, master_slave), expected, "{term}");
+        }
     }
 }

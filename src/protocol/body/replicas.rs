@@ -55,11 +55,11 @@ pub struct SyncState {
     /// The master's `brokerId`.
     pub master_broker_id: u64,
     /// Number that increases with each change of master.
-    pub master_epoch: u64,
+    pub master_epoch: i32,
     /// The replicas that are not in the in-sync set.
     pub not_in_sync_replicas: Vec<Replica>,
     /// RocketMQ's version of the in-sync set.
-    pub sync_state_set_epoch: u64,
+    pub sync_state_set_epoch: i32,
 }
 
 /// One replica in a [`SyncState`].
@@ -110,8 +110,8 @@ pub struct EpochCache {
 pub struct Epoch {
     /// End position in the log of the epoch's entries.
     pub end_offset: i64,
-    /// The epoch number, which is the Raft term of its leader.
-    pub epoch: u64,
+    /// The epoch number: the Raft term of its leader, or the number of promotions.
+    pub epoch: i32,
     /// Start position in the log of the epoch's entries.
     pub start_offset: u64,
 }
