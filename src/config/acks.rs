@@ -9,6 +9,10 @@ use super::read::{ConfigError, Source};
 /// The lower bound of `haMaxGapNotInSync`, in bytes. A healthy replica can lag this far while a
 /// large message and the entries after it are in flight.
 const IN_FLIGHT_BYTES: u64 = 8 << 20;
+/// The effective upper bound of `slaveTimeout`: the response deadline of a write.
+const WAIT_MAX: Duration = Duration::from_millis(2600);
+/// The effective upper bound of `haMaxTimeSlaveNotCatchup`: the timeout of a peer connection.
+const SILENCE_MAX: Duration = Duration::from_millis(2500);
 
 /// The replicas that must store a message before it is acknowledged, in addition to the Raft
 /// majority.
@@ -85,38 +89,61 @@ impl ReplicaConfig {
             _ => (Copies::Exactly(self.in_sync), self.in_sync),
         }
     }
+
+    /// Returns the reason why `enableAutoInSyncReplicas` changes nothing, if that is the case.
+    fn why_not_adaptive(self, majority: usize) -> Option<&'static str> {
+        if self.controller {
+            Some("in controller mode: see minInSyncReplicas and allAckInSyncStateSet")
+        } else if self.all {
+            Some("with allAckInSyncStateSet, which already follows the in-sync replicas")
+        } else if self.in_sync.max(self.min_in_sync) <= majority {
+            Some("unless inSyncReplicas requires additional replicas")
+        } else {
+            None
+        }
+    }
 }
 
-/// Reads the policy for master/slave mode. `SYNC_MASTER` without replica counts waits for one
-/// slave, as in RocketMQ 4.9.
+/// The keys that make a send wait for replicas.
+const WAIT_KEYS: [&str; 6] = [
+    "totalReplicas",
+    "inSyncReplicas",
+    "minInSyncReplicas",
+    "enableAutoInSyncReplicas",
+    "allAckInSyncStateSet",
+    "slaveTimeout",
+];
+
+/// Reads the policy for master/slave mode.
+///
+/// `SYNC_MASTER` without replica counts waits for one slave, as in RocketMQ 4.9. `ASYNC_MASTER`
+/// waits for no slave, whatever the other keys say. A slave's keys apply after its promotion.
 pub(super) fn read_master_slave(
     source: &Source<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<AckPolicy, ConfigError> {
-    let is_sync = source.value("brokerRole") == Some("SYNC_MASTER");
-    let is_counted = ["totalReplicas", "inSyncReplicas", "allAckInSyncStateSet"]
-        .iter()
-        .any(|key| source.value(key).is_some());
+    let role = source.value("brokerRole");
+    if role == Some("ASYNC_MASTER") {
+        let text = "has no effect: with brokerRole=ASYNC_MASTER, sends never wait for a slave. Set brokerRole=SYNC_MASTER to apply it";
+        let written = WAIT_KEYS.iter().filter(|key| source.value(key).is_some());
+        warnings.extend(written.map(|key| source.warn(key, text)));
+        return commit_only(source, warnings);
+    }
     let total = source.optional_number("totalReplicas")?;
-    let policy = policy(source, total.unwrap_or(usize::MAX), 1, warnings)?;
-    if is_sync && is_counted && !policy.is_enabled {
-        let text = "waits for no slave, because inSyncReplicas is 1: set inSyncReplicas=2, or remove both inSyncReplicas and totalReplicas";
-        warnings.push(source.warn("brokerRole", text));
-    }
-    if source.value("brokerRole") == Some("ASYNC_MASTER") && policy.is_enabled {
-        let text = "is overridden by inSyncReplicas: sends wait for that number of replicas";
-        warnings.push(source.warn("brokerRole", text));
-    }
-    Ok(if is_sync && !is_counted {
-        AckPolicy {
-            is_enabled: true,
-            copies: Copies::Exactly(2),
-            in_sync_min: 1,
-            ..policy
+    let mut policy = policy(source, total.unwrap_or(usize::MAX), 1, warnings)?;
+    if role == Some("SYNC_MASTER") && !policy.is_enabled {
+        if total.is_some() || source.value("inSyncReplicas").is_some() {
+            let text = "waits for no slave, because inSyncReplicas is 1: set inSyncReplicas=2, or remove both inSyncReplicas and totalReplicas";
+            warnings.push(source.warn("brokerRole", text));
+        } else {
+            policy.is_enabled = true;
+            policy.copies = Copies::Exactly(2);
         }
-    } else {
-        policy
-    })
+    }
+    if role != Some("SLAVE") {
+        warn_of_unused_timeout(source, &policy, 1, warnings);
+    }
+    Ok(policy)
 }
 
 /// Reads the acknowledgement policy for a group that elects its leader among `voters` nodes.
@@ -130,7 +157,32 @@ pub(super) fn read(
         let text = format!("has no effect: the group has {voters} nodes");
         warnings.push(source.warn("totalReplicas", &text));
     }
-    policy(source, voters, voters / 2 + 1, warnings)
+    let majority = voters / 2 + 1;
+    let policy = policy(source, voters, majority, warnings)?;
+    warn_of_unused_timeout(source, &policy, majority, warnings);
+    Ok(policy)
+}
+
+/// Warns if `slaveTimeout` is set but cannot limit any wait.
+fn warn_of_unused_timeout(
+    source: &Source<'_>,
+    policy: &AckPolicy,
+    majority: usize,
+    warnings: &mut Vec<String>,
+) {
+    let waits = match policy.copies {
+        Copies::Exactly(copies) => copies > majority,
+        Copies::AtMost(copies) => copies.max(policy.in_sync_min) > majority,
+        Copies::AllInSync => true,
+    };
+    let text = match source.value("slaveTimeout") {
+        Some(_) if !waits => "has no effect: sends wait for no additional replica",
+        Some(_) if policy.wait > WAIT_MAX => {
+            "is limited by the response deadline: every write receives a response within 2.6 s"
+        }
+        _ => return,
+    };
+    warnings.push(source.warn("slaveTimeout", text));
 }
 
 /// Reads and validates the policy for `nodes` replicas, of which `majority` store every committed
@@ -178,12 +230,29 @@ fn policy(
             "has no effect with allAckInSyncStateSet: all in-sync replicas must store each message";
         warnings.push(source.warn("inSyncReplicas", text));
     }
-    if keys.controller && keys.auto {
-        let text =
-            "has no effect in controller mode: see minInSyncReplicas and allAckInSyncStateSet";
-        warnings.push(source.warn("enableAutoInSyncReplicas", text));
+    if keys.auto
+        && let Some(why) = keys.why_not_adaptive(majority)
+    {
+        let text = format!("has no effect {why}");
+        warnings.push(source.warn("enableAutoInSyncReplicas", &text));
     }
-    let is_enabled = keys.in_sync.max(keys.min_in_sync) > 1 || keys.all;
+    let has_minimum = keys.auto || keys.controller || keys.all;
+    // In a group that elects its leader, a value up to the majority has caused a warning above.
+    let is_reported = majority > 1 && keys.min_in_sync <= majority;
+    if !has_minimum && !is_reported && source.value("minInSyncReplicas").is_some() {
+        let text = "has no effect without enableAutoInSyncReplicas or allAckInSyncStateSet";
+        warnings.push(source.warn("minInSyncReplicas", text));
+    }
+    Ok(AckPolicy {
+        is_enabled: keys.in_sync.max(keys.min_in_sync) > 1 || keys.all,
+        copies,
+        in_sync_min,
+        ..commit_only(source, warnings)?
+    })
+}
+
+/// Returns a policy that requires only the commit, with the configured limits of the in-sync set.
+fn commit_only(source: &Source<'_>, warnings: &mut Vec<String>) -> Result<AckPolicy, ConfigError> {
     let behind_max: u64 = source.number("haMaxGapNotInSync")?;
     if behind_max < IN_FLIGHT_BYTES {
         let text = format!(
@@ -191,12 +260,15 @@ fn policy(
         );
         warnings.push(source.warn("haMaxGapNotInSync", &text));
     }
+    let unreachable_after = source.millis("haMaxTimeSlaveNotCatchup")?;
+    if unreachable_after > SILENCE_MAX && source.value("haMaxTimeSlaveNotCatchup").is_some() {
+        let text = "is lowered to 2500, because a replica's connection is closed after 2.5 s without a response";
+        warnings.push(source.warn("haMaxTimeSlaveNotCatchup", text));
+    }
     Ok(AckPolicy {
-        is_enabled,
-        copies,
-        in_sync_min,
         behind_max: behind_max.max(IN_FLIGHT_BYTES),
-        unreachable_after: source.millis("haMaxTimeSlaveNotCatchup")?,
+        unreachable_after,
         wait: source.millis("slaveTimeout")?,
+        ..AckPolicy::default()
     })
 }

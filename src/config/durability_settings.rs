@@ -43,9 +43,29 @@ pub(super) fn check(
             }
         }
     }
-    if source.flag("enableSlaveActingMaster")? && shape != Shape::Pair {
-        let text = "has no effect: a slave never acts as the master";
-        warnings.push(source.warn("enableSlaveActingMaster", text));
+    if source.text("flushDiskType") == "SYNC_FLUSH"
+        && source.value("flushIntervalCommitLog").is_some()
+    {
+        let text = "has no effect without flushDiskType=ASYNC_FLUSH";
+        warnings.push(source.warn("flushIntervalCommitLog", text));
+    }
+    write_fronts(source, shape, warnings)
+}
+
+/// Warns about the keys of write fronts on a node that has no write front.
+fn write_fronts(
+    source: &Source<'_>,
+    shape: Shape,
+    warnings: &mut Vec<String>,
+) -> Result<(), ConfigError> {
+    let has_vote = matches!(shape, Shape::Single | Shape::Group);
+    if !has_vote && source.boolean("writeFronts")? == Some(true) {
+        let text = "has no effect: masters, slaves and learners have no write front";
+        warnings.push(source.warn("writeFronts", text));
+    }
+    if !(has_vote && source.flag("writeFronts")?) && source.value("writeFrontPort").is_some() {
+        let text = "has no effect: this node has no write front";
+        warnings.push(source.warn("writeFrontPort", text));
     }
     Ok(())
 }
@@ -101,6 +121,7 @@ const REPLICATION_KEYS: &[&str] = &[
     "enableAutoInSyncReplicas",
     "haMaxGapNotInSync",
     "haMaxTimeSlaveNotCatchup",
+    "slaveReadEnable",
     "slaveTimeout",
 ];
 

@@ -160,9 +160,6 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
             "0 for the master. Each slave needs its own id of 1 or more."),
         key("haListenPort", PORT, Derived("`listenPort` + 1"),
             "The peer port of a master, a slave, or a learner in controller mode."),
-        key("enableSlaveActingMaster", Flag, Fixed("false"),
-            "Accepted for compatibility. A slave never acts as the master, and adaptive quorum \
-             write does not need this key."),
     ]),
     ("Acknowledgement", &[
         key("flushDiskType", Text("`SYNC_FLUSH` or `ASYNC_FLUSH`"), Fixed("SYNC_FLUSH"),
@@ -176,7 +173,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("inSyncReplicas", REPLICAS, Fixed("1"),
             "The replicas, including the leader, that must store a message. A majority of the \
              voters is always required. `SYNC_MASTER` waits for one slave if neither this key nor \
-             `totalReplicas` is set. See [modes](modes.md)."),
+             `totalReplicas` is set. `ASYNC_MASTER` ignores this key and the next three. See \
+             [modes](modes.md)."),
         key("enableAutoInSyncReplicas", Flag, Fixed("false"),
             "Lowers `inSyncReplicas` to the number of in-sync replicas. No effect in controller \
              mode."),
@@ -347,6 +345,9 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
           "brokerNotActiveTimeoutMillis", "controllerDLegerGroup", "controllerDLegerPeers",
           "controllerDLegerSelfId", "controllerStorePath"]),
     ("every node already responds to controller requests", &["enableControllerInNamesrv"]),
+    ("a slave never acts as the master, and neither reads without a master nor adaptive quorum \
+      write need this key",
+        &["enableSlaveActingMaster"]),
     ("use haMaxGapNotInSync instead", &["haSlaveFallbehindMax"]),
     ("there are no thread pools, because all requests share one asynchronous runtime",
         &["sendMessageThreadPoolNums", "pullMessageThreadPoolNums", "queryMessageThreadPoolNums",

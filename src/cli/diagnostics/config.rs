@@ -224,6 +224,12 @@ mod tests {
                 "writes fail until the master returns",
             ),
             (
+                "brokerRole=ASYNC_MASTER\ntotalReplicas=2\ninSyncReplicas=2\n",
+                "when the message is on this node's disk",
+                "producers are not affected",
+                "writes fail until the master returns",
+            ),
+            (
                 "brokerRole=SLAVE\nbrokerId=2\n",
                 "by its master; this node forwards writes",
                 "writes fail until a slave is promoted",

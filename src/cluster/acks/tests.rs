@@ -72,7 +72,20 @@ fn the_policy_matches_rocketmqs_truth_table() {
             "all" => RequiredAcks::AllInSync,
             copies => RequiredAcks::Copies(copies.parse().unwrap()),
         };
-        let found = required(read(keys), in_sync.parse().unwrap(), waits == "yes");
+        // The parser, not `ReplicaConfig`, applies the role.
+        let (copies, in_sync_min) = if keys.starts_with("brokerRole=") {
+            let config = crate::config::Config::parse(&keys.replace(' ', "\n"), "b.conf");
+            let acks = config.unwrap().acks;
+            (acks.copies, acks.in_sync_min)
+        } else {
+            read(keys).policy()
+        };
+        let found = required_acks(
+            copies,
+            in_sync_min,
+            in_sync.parse().unwrap(),
+            waits == "yes",
+        );
         assert_eq!(found, expected, "{row}");
         checked += 1;
     }

@@ -365,6 +365,12 @@ fn a_master_waits_for_the_configured_number_of_slaves() {
             Copies::AtMost(2),
             1,
         ),
+        (
+            "brokerRole=SYNC_MASTER\nminInSyncReplicas=2\nenableAutoInSyncReplicas=true",
+            master,
+            Copies::AtMost(1),
+            2,
+        ),
         ("brokerRole=SLAVE\nbrokerId=1", slave, Copies::Exactly(1), 1),
     ] {
         let config = Config::parse(&format!("{SINGLE}{lines}\n"), "b.conf").unwrap();
@@ -393,7 +399,7 @@ fn a_role_that_contradicts_the_replica_counts_causes_a_warning() {
         ),
         (
             "brokerRole=ASYNC_MASTER\ninSyncReplicas=2",
-            "is overridden by inSyncReplicas",
+            "inSyncReplicas=2 has no effect: with brokerRole=ASYNC_MASTER",
         ),
     ] {
         let warnings = Config::parse(&format!("{SINGLE}{lines}\n"), "b.conf")
@@ -402,6 +408,63 @@ fn a_role_that_contradicts_the_replica_counts_causes_a_warning() {
         assert!(
             warnings.len() == 1 && warnings[0].contains(text),
             "{warnings:?}"
+        );
+    }
+}
+
+#[test]
+fn an_async_master_ignores_every_key_that_would_make_it_wait() {
+    for lines in [
+        "totalReplicas=2\ninSyncReplicas=2",
+        "totalReplicas=2\ninSyncReplicas=3",
+        "inSyncReplicas=3\nminInSyncReplicas=2\nenableAutoInSyncReplicas=true",
+        "allAckInSyncStateSet=true\nminInSyncReplicas=2",
+        "slaveTimeout=3000",
+    ] {
+        let text = format!("{SINGLE}brokerRole=ASYNC_MASTER\n{lines}\n");
+        let config = Config::parse(&text, "b.conf").unwrap();
+        assert_eq!(config.acks, AckPolicy::default(), "{lines}");
+        assert_eq!(config.role(true), "ASYNC_MASTER");
+        assert_eq!(config.warnings.len(), lines.lines().count(), "{lines}");
+        for line in lines.lines() {
+            let ignored = format!("{line} has no effect");
+            let warnings = &config.warnings;
+            assert!(
+                warnings.iter().any(|text| text.contains(&ignored)),
+                "{line}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_replication_key_that_changes_nothing_causes_one_warning() {
+    const SYNC: &str = "brokerRole=SYNC_MASTER\n";
+    const QUORUM: &str = "inSyncReplicas=2\n";
+    const ALL: &str = "brokerRole=SYNC_MASTER\nallAckInSyncStateSet=true\n";
+    for (base, line) in [
+        (SYNC, "enableSlaveActingMaster=true"),
+        (SYNC, "enableAutoInSyncReplicas=true"),
+        (ALL, "enableAutoInSyncReplicas=true"),
+        (GROUP, "enableAutoInSyncReplicas=true"),
+        (QUORUM, "minInSyncReplicas=1"),
+        (GROUP, "minInSyncReplicas=2"),
+        (SYNC, "slaveTimeout=5000"),
+        (GROUP, "slaveTimeout=500"),
+        ("haListenPort=7\n", "slaveTimeout=500"),
+        (SYNC, "haMaxTimeSlaveNotCatchup=15000"),
+        (SYNC, "writeFronts=true"),
+        (SYNC, "writeFrontPort=7"),
+        ("writeFronts=false\n", "writeFrontPort=7"),
+        ("", "slaveReadEnable=true"),
+        ("", "flushIntervalCommitLog=100"),
+    ] {
+        let text = format!("bindAddress=10.0.0.5\n{base}{line}\n");
+        let warnings = Config::parse(&text, "b.conf").unwrap().warnings;
+        let (key, _) = line.split_once('=').unwrap();
+        assert!(
+            warnings.len() == 1 && warnings[0].contains(&format!(": {key}")),
+            "{base}{line}: {warnings:?}"
         );
     }
 }

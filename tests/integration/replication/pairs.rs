@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorumlog_chaos::wire::{Connection, Topic, code};
 use tokio::time::sleep;
 
-use crate::common::pair::{Pair, conf, send};
+use crate::common::pair::{Pair, conf, send, until};
 
 const TOPIC: &str = "pairs";
 /// Time until the loss of a slave has taken effect. A slave leaves the in-sync set 2.5 s after its
@@ -138,6 +138,27 @@ async fn check_results((file, slaves, rows): Row) {
         let found = master.query_messages(TOPIC, &key).await.expect("an answer");
         assert_eq!(!found.is_empty(), told.is_some(), "{file}: {key}");
     }
+}
+
+/// RocketMQ's documentation recommends this role to get `SEND_OK` from the last broker of a pair.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn a_slave_promoted_to_async_master_acknowledges_alone() {
+    let mut pair = Pair::start(1, "totalReplicas=2\ninSyncReplicas=2").await;
+    let master = pair.connect(0).await;
+    let topic = Topic::new(TOPIC, 1);
+    until("a topic", async || {
+        master.create_topic(&topic).await.is_ok()
+    })
+    .await;
+    until_stored(&master, "two of two").await;
+    pair.until_filled(1).await;
+    pair.kill(0);
+    // The slave must notice the loss of its master while it is in sync.
+    sleep(SETTLED).await;
+    pair.restart_with(1, "brokerId=0\nbrokerRole=ASYNC_MASTER");
+    until_stored(&pair.connect(1).await, "ASYNC_MASTER").await;
+    assert!(pair.log(1).contains("inSyncReplicas=2 has no effect"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

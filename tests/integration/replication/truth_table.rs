@@ -80,6 +80,12 @@ fn is_elected(keys: &str) -> bool {
 
 async fn start(keys: &str) -> Pair {
     let lines = keys.replace(' ', "\n");
+    const ASYNC: &str = "brokerRole=ASYNC_MASTER";
+    if let Some(of_all_brokers) = lines.strip_prefix(ASYNC) {
+        let mut pair = Pair::start(BROKERS - 1, of_all_brokers).await;
+        pair.restart_with(0, ASYNC);
+        return pair;
+    }
     if !is_elected(keys) {
         return Pair::start(BROKERS - 1, &lines).await;
     }
