@@ -1,11 +1,16 @@
 //! Log output: standard error or size-rotated files, as text or as JSON.
 
+use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use tracing::field::{Field, Visit};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::{RecordFields, VisitOutput};
+use tracing_subscriber::fmt::FormatFields;
+use tracing_subscriber::fmt::format::{DefaultVisitor, Writer};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 use super::CliError;
@@ -16,7 +21,9 @@ use quorumlog::config::LoggingConfig;
 /// openraft's own log is off by default, because quorumlog logs the Raft events that matter to an
 /// operator, including a failure of the Raft core. Fails if the log file cannot be opened for any
 /// reason other than a full disk.
-pub(super) fn start(keys: &LoggingConfig) -> Result<(), CliError> {
+///
+/// With `master_slave`, text lines omit the field `node`, whose values are internal in that mode.
+pub(super) fn start(keys: &LoggingConfig, master_slave: bool) -> Result<(), CliError> {
     let writer = match &keys.file {
         None => BoxMakeWriter::new(io::stderr),
         Some(path) => match Rotating::open(path, keys) {
@@ -43,10 +50,31 @@ pub(super) fn start(keys: &LoggingConfig) -> Result<(), CliError> {
     // This fails only if a subscriber is already installed, and that subscriber keeps logging.
     drop(if keys.json {
         lines.json().flatten_event(true).try_init()
+    } else if master_slave {
+        lines.fmt_fields(WithoutNodeNames(())).try_init()
     } else {
         lines.try_init()
     });
     Ok(())
+}
+
+/// A field formatter, and its visitor, that skip the field `node`.
+struct WithoutNodeNames<V>(V);
+
+impl<'w> FormatFields<'w> for WithoutNodeNames<()> {
+    fn format_fields<R: RecordFields>(&self, writer: Writer<'w>, fields: R) -> fmt::Result {
+        let mut visitor = WithoutNodeNames(DefaultVisitor::new(writer, true));
+        fields.record(&mut visitor);
+        visitor.0.finish()
+    }
+}
+
+impl<V: Visit> Visit for WithoutNodeNames<V> {
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        if field.name() != "node" {
+            self.0.record_debug(field, value);
+        }
+    }
 }
 
 /// Returns the path of a log file: `broker.log` for number 0, `broker.log.1` for number 1, etc.

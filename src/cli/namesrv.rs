@@ -18,7 +18,7 @@ pub(super) struct NamesrvArgs {
 }
 
 pub(super) fn run(args: &NamesrvArgs) -> CliResult {
-    super::logging::start(&Default::default())?;
+    super::logging::start(&Default::default(), false)?;
     let mut warnings = Vec::new();
     let read = config::name_server(args.config.as_deref(), &mut warnings);
     let (address, access) = read.map_err(|error| CliError::new(error.to_string()))?;

@@ -68,7 +68,7 @@ pub(super) fn run(args: &ServeArgs) -> CliResult {
         .collect();
     let config = Config::load(&args.config, &overrides, &owner_of)
         .map_err(|e| CliError::new(e.to_string()))?;
-    logging::start(&config.log)?;
+    logging::start(&config.log, config.is_master_slave())?;
     raise_descriptor_limit();
     for warning in &config.warnings {
         tracing::warn!("{warning}");

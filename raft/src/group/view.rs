@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::storage::entry::TypeConfig;
 use crate::storage::{AppliedAt, RaftNode};
-use crate::types::{EntryId, NodeId, NodeName, Role, View};
+use crate::types::{EntryId, NodeId, NodeName, Role, View, epoch_of};
 
 /// The commit index in the first request that this process received from the leader of `term`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -180,9 +180,36 @@ fn publish(view: &watch::Sender<View>, role_state: &RoleState, ready: bool) {
     view.send_replace(next);
 }
 
-/// Logs a line whenever this node's role, the term or the leader changes.
+/// Logs a line whenever this node's role, the term or the leader changes, once the node knows its
+/// group's voters.
 fn log_change(last: &View, next: &View) {
-    if (last.role, last.term, last.leader) == (next.role, next.term, next.leader) {
+    match next.voters.len() {
+        0 => {}
+        1 => log_master_slave_change(last, next),
+        _ => log_election(last, next),
+    }
+}
+
+/// Logs a change in the terms of master/slave mode. A sole voter is the master.
+fn log_master_slave_change(last: &View, next: &View) {
+    let describe = |view: &View| {
+        let (role, state) = match (view.role, view.leader) {
+            (Role::Leader, _) => ("master", "serving"),
+            (Role::Stopped, _) => ("stopped", "stopping"),
+            (_, Some(_)) => ("slave", "following the master"),
+            (_, None) => ("standby", "no master is known"),
+        };
+        (role, epoch_of(view.term), state)
+    };
+    let (role, epoch, state) = describe(next);
+    if last.voters.is_empty() || describe(last) != (role, epoch, state) {
+        tracing::info!(%role, epoch, state, "role");
+    }
+}
+
+fn log_election(last: &View, next: &View) {
+    let is_same = (last.role, last.term, last.leader) == (next.role, next.term, next.leader);
+    if is_same && !last.voters.is_empty() {
         return;
     }
     let reason = match (next.role, next.leader) {

@@ -39,7 +39,7 @@ pub struct NodeReport {
     pub role: String,
     /// The current Raft term.
     pub term: u64,
-    /// The number of promotions and recoveries in the group's history, as far as the node knows.
+    /// The number of promotions in the group's history, as far as the node knows.
     pub epoch: u64,
     /// The name of the leader, if the node knows a leader.
     pub leader: Option<String>,

@@ -229,7 +229,7 @@ impl Pair {
         let before = self.log(at).len();
         self.resume(at);
         let begun = Instant::now();
-        while !self.log(at)[before..].contains("role=Learner") {
+        while !self.log(at)[before..].contains("role=slave") {
             assert!(begun.elapsed() < PATIENCE, "{}", self.log(at));
             sleep(Duration::from_millis(50)).await;
         }

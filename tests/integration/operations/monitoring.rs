@@ -310,6 +310,15 @@ async fn a_manual_switch_is_measured_audited_and_shown_in_master_slave_terms() {
     shown
         .iter()
         .for_each(|text| assert_master_slave_terms(text));
+    for at in 0..2 {
+        assert_master_slave_terms(&pair.log(at));
+    }
+    let request = Frame::request(1006).with_body(format!("[\"{BROKER}\"]"));
+    let states = pair.connect(1).await.call(request).await.unwrap().body;
+    let states: Value = serde_json::from_slice(&states).unwrap();
+    let state = &states["replicasInfoTable"][BROKER];
+    assert_eq!(state["masterBrokerId"], 0, "{state}");
+    assert!(state["masterEpoch"].as_u64().unwrap() < 32, "{state}");
     let request = Frame::request(28).with("report", "node");
     let report = pair.connect(1).await.call(request).await.unwrap().body;
     let report: Value = serde_json::from_slice(&report).unwrap();
