@@ -112,6 +112,14 @@ registry! {
     FollowerReads = "follower-reads";
     /// A frame's buffer is allocated at the length that the frame announces.
     AnnouncedLength = "announced-length";
+    /// A new master leads without fetching the entries that only other replicas have.
+    FetchSkipped = "fetch-skipped";
+    /// A master continues although a name server lists a master of a later term.
+    LaterTermIgnored = "later-term-ignored";
+    /// A new master that may lack messages continues the old queue offsets.
+    OffsetEpochSkipped = "offset-epoch-skipped";
+    /// A promotion waits for unreachable replicas although the operator has accepted their loss.
+    LossNotAccepted = "loss-not-accepted";
 }
 
 /// Returns whether the given bug is enabled: always false in this build, so the compiler removes

@@ -49,8 +49,7 @@ impl fmt::Display for EntryId {
     }
 }
 
-/// Returns the epoch of a term: its upper bits. Each promotion of a slave to master starts a higher
-/// epoch.
+/// Returns the epoch of a term: the number of promotions from slave to master that led to it.
 pub fn epoch_of(term: u64) -> u64 {
     term >> EPOCH_SHIFT
 }
@@ -59,10 +58,23 @@ pub(crate) fn first_term_of(epoch: u64) -> u64 {
     epoch << EPOCH_SHIFT
 }
 
-/// Number of low bits of a Raft term that count elections. The higher bits hold the epoch, which
-/// increases with each promotion. The low bits allow more elections than a master holds between two
-/// promotions, and leave room for epochs in the 32 bits in which RocketMQ reports a term.
-const EPOCH_SHIFT: u32 = 18;
+/// Number of low bits of a Raft term that order the terms of one epoch. The higher bits hold the
+/// epoch.
+const EPOCH_SHIFT: u32 = 42;
+
+/// Returns the id under which `node` promises its own ballot and appends to its own log during a
+/// takeover. openraft then treats the node as the follower of a leader that is not a member.
+pub(crate) const fn proxy_of(node: NodeId) -> NodeId {
+    node | 1 << 63
+}
+
+/// Returns the node that a vote was given to, also if that node was a slave voting for itself.
+pub fn candidate_of(voted_for: NodeId) -> NodeId {
+    voted_for & !proxy_of(0)
+}
+
+/// The candidate in the vote of a master that has learned of a later term at second hand.
+pub(crate) const UNKNOWN_CANDIDATE: NodeId = proxy_of(0);
 
 /// Class of a write, which decides how much free disk space the write requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -1,9 +1,9 @@
-//! `quorumlog promote`: turns a running slave into the master.
+//! `quorumlog promote`: turns a running broker into the master.
 //!
 //! The command automates the manual procedure. It rewrites `brokerRole` and `brokerId` in the
-//! slave's configuration file and signals the broker to restart. The promotion itself happens at
-//! startup; see [`quorumlog::node::role`]. If the broker does not become the master in time and has
-//! not voted for itself, the command restores the file.
+//! broker's configuration file and signals the broker to restart. The broker then runs the
+//! promotion itself; see [`quorumlog::node::role`]. If the broker does not become the master in time
+//! and has not asked the other brokers to follow it, the command restores the file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -14,8 +14,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use quorumlog_raft::candidate_of;
 use quorumlog_raft::env::Env;
-use quorumlog_raft::log::{identity_of, vote_of};
+use quorumlog_raft::log::{Vote, identity_of, vote_of};
 use rustix::process::{Pid, kill_process};
 use tempfile::NamedTempFile;
 use tokio::runtime::Builder;
@@ -23,18 +24,26 @@ use tokio::time::{sleep, timeout};
 
 use super::error::{CliError, CliResult, runtime};
 use super::serve::RESTART_SIGNAL;
-use quorumlog::client::{ClientError, Connector};
+use quorumlog::broker::status::health::NodeReport;
+use quorumlog::broker::status::report;
+use quorumlog::client::{ClientError, Connector, Request};
 use quorumlog::config::{BrokerRole, Config, promoted};
+use quorumlog::node::StartError;
 use quorumlog::node::role::RoleFiles;
+use quorumlog::protocol::codes::request as code;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct PromoteArgs {
-    /// Configuration file of the running slave; run this command on the slave's machine
+    /// Configuration file of the running broker; run this command on the broker's machine
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// New value of brokerRole
-    #[arg(long, default_value = "SYNC_MASTER", value_parser = ["SYNC_MASTER", "ASYNC_MASTER"])]
-    role: String,
+    /// New value of brokerRole [default: SYNC_MASTER, unless the file already has a master role]
+    #[arg(long, value_parser = ["SYNC_MASTER", "ASYNC_MASTER"])]
+    role: Option<String>,
+    /// Proceed without unreachable replicas, and remove them from the group. Messages that only
+    /// those replicas have are lost
+    #[arg(long)]
+    alone: bool,
     /// Undo the change if the broker has not become the master within this time
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(2..=86_400))]
     wait: u64,
@@ -46,15 +55,18 @@ pub(super) fn run(args: &PromoteArgs) -> CliResult {
     let owner_of = |dir: &Path| identity_of(dir).map(|identity| identity.node);
     let config =
         Config::load(&args.file, "", &owner_of).map_err(|e| CliError::new(e.to_string()))?;
-    if !matches!(config.role, Some(BrokerRole::Slave { .. })) {
+    if !matches!(
+        config.role,
+        Some(BrokerRole::Slave { .. } | BrokerRole::Master)
+    ) {
         return Err(CliError::new(format!(
-            "{} does not configure a slave (brokerRole=SLAVE). Nothing was changed",
+            "{} does not configure a master or a slave (brokerRole). Nothing was changed",
             args.file.display()
         )));
     }
     let runtime = runtime(&mut Builder::new_current_thread())?;
     let started = Instant::now();
-    runtime.block_on(promote(args, &config))?;
+    let report = runtime.block_on(promote(args, &config))?;
     println!(
         "{} is the master of {} after {:.1} s. Set brokerRole=SLAVE in the old master's \
          configuration file",
@@ -62,47 +74,71 @@ pub(super) fn run(args: &PromoteArgs) -> CliResult {
         config.broker_name,
         started.elapsed().as_secs_f64()
     );
+    if report.in_sync == Some(1) {
+        println!(
+            "no slave is in sync yet. If the mode requires one, sends do not return SEND_OK until \
+             then (docs/runbooks.md#accept-writes-without-a-slave)"
+        );
+    }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn promote(args: &PromoteArgs, config: &Config) -> Result<(), CliError> {
+async fn promote(args: &PromoteArgs, config: &Config) -> Result<NodeReport, CliError> {
     let (path, file) = (&args.file, args.file.display());
     let address = SocketAddr::from((config.broker_ip, config.listen_port)).to_string();
-    let slave = find_slave(&address, path).await?;
+    let broker = find_broker(&address, path).await?;
+    let before = node_report(&address).await.unwrap_or_default();
+    if before.role == "leader" {
+        return Err(CliError::new(format!(
+            "{address} is the master already. Nothing was changed"
+        )));
+    }
     let failed = |error: io::Error| CliError::new(format!("cannot update {file}: {error}"));
     let original = std::fs::read(path).map_err(failed)?;
-    let changed = promoted(&original, &args.role);
+    let is_slave = config.role != Some(BrokerRole::Master);
+    let role = args.role.as_deref().or(is_slave.then_some("SYNC_MASTER"));
+    let changed = role.map_or_else(|| original.clone(), |role| promoted(&original, role));
     // A broker that rejects its file exits, so check the file before the restart.
     Config::parse(&String::from_utf8_lossy(&changed), &file.to_string())
         .map_err(|error| CliError::new(format!("{error}. Nothing was changed")))?;
-    // A replaced master runs as a slave, but its last start may have recorded the master role.
-    RoleFiles::new(&Env::real(), &config.dir)
-        .record_role(config.role)
-        .map_err(|error| CliError::new(error.to_string()))?;
-    rewrite(path, &changed).map_err(failed)?;
-    if let Err(error) = kill_process(slave, RESTART_SIGNAL) {
+    let role_files = RoleFiles::new(&Env::real(), &config.dir);
+    let unwritable = |error: StartError| CliError::new(error.to_string());
+    let undo = || {
         rewrite(path, &original).map_err(failed)?;
-        return Err(CliError::new(format!(
-            "cannot signal the slave's process: {error}. Nothing was changed"
-        )));
+        role_files.cancel_promotion(config.role).map_err(unwritable)
+    };
+    let old_vote = vote_of(&config.dir);
+    rewrite(path, &changed).map_err(failed)?;
+    let requested = role_files
+        .request_promotion(args.alone)
+        .map_err(|error| error.to_string());
+    let signal = |()| {
+        kill_process(broker, RESTART_SIGNAL)
+            .map_err(|error| format!("cannot signal the broker's process: {error}"))
+    };
+    if let Err(why) = requested.and_then(signal) {
+        undo()?;
+        return Err(CliError::new(format!("{why}. Nothing was changed")));
     }
-    println!("updated {file}; waiting for the broker to become the master (see its log)");
+    println!("updated {file}; waiting for the broker to become the master");
+    let mut blocker = None;
     let wait = Duration::from_secs(args.wait);
-    if timeout(wait, wait_until_leader(&address)).await.is_ok() {
-        return Ok(());
+    if let Ok(report) = timeout(wait, wait_until_master(&address, &mut blocker)).await {
+        return Ok(report);
     }
+    let reason = blocker.unwrap_or_else(|| "see its log for the reason".to_string());
     let late = format!(
-        "the broker is not serving as the master after {} s; see its log for the reason",
+        "the broker is not serving as the master after {} s: {reason}",
         args.wait
     );
-    if has_voted_for_itself(&config.dir) {
+    if has_begun_a_term(&config.dir, old_vote) {
         return Err(CliError::new(format!(
             "{late}. The promotion can no longer be undone, so {file} keeps the master role"
         )));
     }
-    rewrite(path, &original).map_err(failed)?;
-    let next = if is_broker(slave) && kill_process(slave, RESTART_SIGNAL).is_ok() {
-        "the broker restarts as a slave"
+    undo()?;
+    let next = if is_broker(broker) && kill_process(broker, RESTART_SIGNAL).is_ok() {
+        "the broker restarts in its previous role"
     } else {
         "the broker has exited: start it again"
     };
@@ -127,18 +163,20 @@ fn rewrite(path: &Path, content: &[u8]) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Returns whether the broker has begun its own epoch. The promotion is then irreversible, because
-/// the other brokers reject a master of an older epoch.
-fn has_voted_for_itself(dir: &Path) -> bool {
-    let known = vote_of(dir).zip(identity_of(dir));
-    known.is_some_and(|(vote, own)| vote.voted_for == own.node)
+/// Returns whether the broker has voted for itself since `old_vote`. The promotion is then
+/// irreversible, because the other brokers reject the old master.
+fn has_begun_a_term(dir: &Path, old_vote: Option<Vote>) -> bool {
+    let known = vote_of(dir)
+        .filter(|vote| Some(*vote) != old_vote)
+        .zip(identity_of(dir));
+    known.is_some_and(|(vote, own)| candidate_of(vote.voted_for) == own.node)
 }
 
 /// Returns the process id of the broker at `address`, if it runs on this machine with `file`.
-async fn find_slave(address: &str, file: &Path) -> Result<Pid, CliError> {
+async fn find_broker(address: &str, file: &Path) -> Result<Pid, CliError> {
     let info = runtime_info(address).await.map_err(|error| {
         CliError::new(format!(
-            "the slave at {address} is unreachable ({error}). Start it and try again, or set \
+            "the broker at {address} is unreachable ({error}). Start it and try again, or set \
              brokerId=0 and brokerRole=SYNC_MASTER in its configuration file and then start it"
         ))
     })?;
@@ -148,7 +186,7 @@ async fn find_slave(address: &str, file: &Path) -> Result<Pid, CliError> {
     match id.and_then(Pid::from_raw) {
         Some(process) if same_file && is_broker(process) => Ok(process),
         _ => Err(CliError::new(format!(
-            "the slave at {address} was not started with this file, or runs on another machine. \
+            "the broker at {address} was not started with this file, or runs on another machine. \
              Nothing was changed"
         ))),
     }
@@ -166,12 +204,31 @@ async fn runtime_info(address: &str) -> Result<BTreeMap<String, String>, ClientE
     broker.runtime_info().await
 }
 
-async fn wait_until_leader(address: &str) {
-    let is_leader = |info: BTreeMap<String, String>| {
-        let role = info.get("raftRole");
-        role.is_some_and(|role| role.eq_ignore_ascii_case("leader"))
-    };
-    while !runtime_info(address).await.is_ok_and(is_leader) {
+async fn node_report(address: &str) -> Result<NodeReport, ClientError> {
+    let broker = Connector::tcp(REQUEST_TIMEOUT).connect(address).await?;
+    let request = Request::new(code::GET_BROKER_RUNTIME_INFO).with(report::FIELD, "node");
+    broker.call(&request).await?.json()
+}
+
+/// Waits until the broker serves as the master, and returns its report. Meanwhile prints each new
+/// reason why the promotion is blocked, and keeps the last one in `blocker`.
+async fn wait_until_master(address: &str, blocker: &mut Option<String>) -> NodeReport {
+    loop {
+        let report = node_report(address).await.unwrap_or_default();
+        if report.role == "leader" && report.ready {
+            return report;
+        }
+        if let Some(promotion) = report.promotion.filter(|promotion| promotion.is_running)
+            && let Some(mut reason) = promotion.blocker
+        {
+            if promotion.can_be_accepted {
+                reason += ". To accept a loss of messages, add --alone";
+            }
+            if blocker.as_ref() != Some(&reason) {
+                println!("blocked: {reason}");
+            }
+            *blocker = Some(reason);
+        }
         sleep(Duration::from_millis(50)).await;
     }
 }

@@ -40,8 +40,8 @@ pub(super) struct ServeArgs {
     /// other nodes. Messages that only the wiped or unreachable nodes stored are lost
     #[arg(long)]
     accept_empty: bool,
-    /// Let a master start without waiting for unreachable slaves. If such a slave was promoted, or
-    /// has messages that this broker lacks, those messages are lost
+    /// Let a master lead without its unreachable replicas, and remove them from the group. Messages
+    /// that only those replicas have are lost
     #[arg(long)]
     alone: bool,
     /// Stop when standard input is closed, so that the node does not outlive its parent process

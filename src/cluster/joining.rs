@@ -1,13 +1,12 @@
 //! The steps by which a started node becomes able to write.
 //!
-//! The node learns log time, begins a new offset epoch if it was promoted to master, and opens its
-//! send session. Each step is retried until it succeeds.
+//! The node learns log time and opens its send session. Each step is retried until it succeeds.
 
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use quorumlog_raft::{Role, epoch_of};
+use quorumlog_raft::Role;
 use tokio::time::{Instant, sleep};
 
 use super::clock::InitialTime;
@@ -29,9 +28,6 @@ pub(crate) async fn run(cluster: Cluster) {
     while !learn_time(&cluster).await {
         wait_for_change(&mut view, RETRY_DELAY).await;
     }
-    while !begin_epoch(&cluster).await {
-        wait_for_change(&mut view, RETRY_DELAY).await;
-    }
     cluster.clock.set_known();
     tokio::spawn(open_session(cluster.clone()));
     let mut was_skewed = false;
@@ -46,33 +42,6 @@ pub(crate) async fn run(cluster: Cluster) {
             );
         }
     }
-}
-
-/// Begins a new offset epoch on a promoted master, before any other write. Returns `false` if the
-/// step must be retried.
-async fn begin_epoch(cluster: &Cluster) -> bool {
-    let epoch = {
-        let view = cluster.group.view();
-        let view = view.borrow();
-        match view.leader {
-            Some(leader) if leader == cluster.node() && view.voters.len() == 1 => {
-                epoch_of(view.term)
-            }
-            Some(_) => return true,
-            // A sole voter is about to become the leader, so it must retry this step.
-            None => return view.voters.len() > 1,
-        }
-    };
-    let record = format!("promotion {epoch}");
-    let audit = cluster.store.setting_changes();
-    if epoch == 0 || audit.iter().any(|line| line.ends_with(&record)) {
-        return true;
-    }
-    let deadline = Instant::now() + REPLY_WITHIN;
-    let wall_ms = cluster.store.now_ms();
-    let command = Command::BeginEpoch { wall_ms, record };
-    let begun = cluster.proposer.command(deadline, &command).await;
-    begun.is_ok()
 }
 
 async fn learn_time(cluster: &Cluster) -> bool {

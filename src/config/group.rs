@@ -157,7 +157,7 @@ fn required<'s>(
 fn misspelt<'s>(source: &'s Source<'_>, key: &str) -> Option<&'s Property> {
     source
         .properties()
-        .find(|found| found.key != key && keys::nearest(&found.key) == Some(key))
+        .find(|found| !keys::is_read(&found.key) && keys::nearest(&found.key) == Some(key))
 }
 
 type Members = (BTreeMap<u64, String>, BTreeMap<u64, String>);

@@ -312,7 +312,12 @@ impl Config {
     pub fn broker_id(&self) -> u64 {
         match self.role {
             Some(BrokerRole::Slave { broker_id }) => broker_id,
-            Some(BrokerRole::Master | BrokerRole::Learner) | None => self.group.node,
+            // A master that waits or was replaced must not displace a slave at the name server, nor
+            // a process on a copy of its directory. Its id therefore depends on its address.
+            Some(BrokerRole::Master) => {
+                1001 + u64::from(crc32c::crc32c(self.address().as_bytes()) % 1_000_000)
+            }
+            Some(BrokerRole::Learner) | None => self.group.node,
         }
     }
 

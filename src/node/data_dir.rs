@@ -74,6 +74,16 @@ pub(super) fn write_text(files: &dyn Files, path: &Path, text: &str) -> Result<(
         .map_err(write_error(path))
 }
 
+/// Durably removes a file, if it exists.
+pub(super) fn remove(files: &dyn Files, path: &Path) -> Result<(), StartError> {
+    if !exists(files, path) {
+        return Ok(());
+    }
+    (files.remove(path))
+        .and_then(|()| path.parent().map_or(Ok(()), |dir| files.sync_dir(dir)))
+        .map_err(write_error(path))
+}
+
 fn write_error(path: &Path) -> impl FnOnce(io::Error) -> StartError {
     let path = path.to_path_buf();
     |source| StartError::Write { path, source }

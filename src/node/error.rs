@@ -38,19 +38,17 @@ pub enum StartError {
     NoNameServer,
     /// A master has no data, although other brokers with its `brokerName` are registered.
     #[error(
-        "{dir} is empty, but other brokers named {broker_name} are registered with the name \
-         server ({others}). Starting this broker as the master would create a second log. If one \
-         of them is the master, set brokerRole=SLAVE and an unused brokerId here. If this broker \
-         was the master, promote a slave and start this broker as its slave. If losing their \
-         messages is acceptable, start with --accept-empty"
+        "{dir} is empty, but other brokers named {broker_name} have data ({others}). Starting \
+         this broker as the master would create a second log. If none of them is the master, run \
+         `quorumlog promote` on one of them. Then set brokerRole=SLAVE and an unused brokerId \
+         here, and start this broker again"
     )]
     EmptyMaster {
         /// The data directory.
         dir: PathBuf,
         /// Value of `brokerName`.
         broker_name: String,
-        /// Addresses and broker ids of the other brokers that are registered under the same
-        /// `brokerName`.
+        /// Addresses of the other brokers that are registered under the same `brokerName`.
         others: String,
     },
     /// A former master or slave is started as a voter with another group name or node id.

@@ -1,29 +1,35 @@
-//! Finds the master of a slave through the name servers. A learner in controller mode finds its
+//! Connects a slave to its master through the name servers. A learner in controller mode finds its
 //! leader in the same way.
 //!
 //! The slave looks up the broker with its own `brokerName` and `brokerId` 0, and sends it an
 //! `EXCHANGE_BROKER_HA_INFO` request. The master adds the slave as a Raft learner and returns its
 //! group name, its peer address and both node ids. Replication then uses the peer connection.
 //!
-//! Nothing here blocks the runtime, not even name resolution: a slave must keep serving reads
-//! while its master is down.
+//! The same lookup supplies the master/slave protocol with its list of replicas, and shows a master
+//! that it has been replaced.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_raft::env::Env;
-use quorumlog_raft::{Group, NodeId};
-use tokio::time::{sleep, timeout};
+use quorumlog_raft::group::Roster;
+use quorumlog_raft::{Group, NodeId, Role};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::error::StartError;
+use super::lookup::Lookup;
+use crate::broker::context::node::Node;
 use crate::client::{ClientError, Connector, Request};
-use crate::config::{BrokerRole, Config};
+use crate::config::Config;
 use crate::protocol::codes::request as code;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the start of a slave that has data is delayed by the search for its master.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between the lookups of a running node.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between the lookups of a node that is starting or taking over.
+const FAST_LOOKUP_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The master's response to `EXCHANGE_BROKER_HA_INFO`.
 struct Master {
@@ -35,197 +41,203 @@ struct Master {
     slave: NodeId,
 }
 
-/// Reason why one attempt to contact the master failed.
-#[derive(Debug, PartialEq, thiserror::Error)]
-enum DiscoveryError {
-    #[error("no master with brokerName={0} is registered with the name servers")]
-    NotRegistered(String),
-    #[error("name server {0}: {1}")]
-    NameServer(String, ClientError),
-    #[error("master {0}: {1}")]
-    Master(String, ClientError),
-}
-
 /// Waits until a master accepts this node as a new slave. Returns the group name and the node id
 /// that the master assigned.
 pub(super) async fn join(config: &Config, env: &Env) -> Result<(String, NodeId), StartError> {
     if config.name_servers.is_empty() {
         return Err(StartError::NoNameServer);
     }
-    let master = Discovery::new(config, env).wait_for_master(None).await;
-    Ok((master.group, master.slave))
-}
-
-/// Makes one short attempt to find the master of a slave, so that the slave can compare its log
-/// with the master's log before it starts. Returns the master's node id and peer address.
-pub(super) async fn probe(config: &Config, env: &Env) -> Option<(NodeId, String)> {
-    let Some(BrokerRole::Slave { .. }) = config.role else {
-        return None;
-    };
-    let discovery = Discovery::new(config, env);
-    let attempt = discovery.contact_master(Some(config.group.node));
-    let master = timeout(PROBE_TIMEOUT, attempt).await.ok()?.ok()?;
-    Some((master.node, master.peer_address))
-}
-
-/// Looks up the master again whenever it is unreachable, and passes its peer address to Raft.
-/// Runs until it is cancelled, unless no name server is configured.
-pub(super) async fn follow(config: Config, group: Group) {
-    if config.name_servers.is_empty() {
-        return;
-    }
-    let discovery = Discovery::new(&config, group.env());
+    let mut discovery = Discovery::new(config, env);
     loop {
-        let master = discovery.wait_for_master(Some(config.group.node)).await;
-        group.set_peer_address(master.node, &master.peer_address);
-        sleep(RETRY_INTERVAL).await;
-        while !group
-            .unreachable_peers(RETRY_INTERVAL)
-            .contains(&master.node)
-        {
-            sleep(RETRY_INTERVAL).await;
+        let roster = discovery.lookup.roster(|_, _| false).await;
+        if let Some(master) = discovery.introduce(&roster, None).await {
+            return Ok((master.group, master.slave));
         }
+        sleep(FAST_LOOKUP_INTERVAL).await;
     }
 }
 
-/// Fails if a reachable name server lists another broker with this `brokerName`. That broker has a
-/// log, so a master without data must not create a second log.
-pub(super) async fn check_no_other_brokers(config: &Config, env: &Env) -> Result<(), StartError> {
-    let (discovery, own) = (Discovery::new(config, env), config.address());
-    for server in &config.name_servers {
-        let brokers = discovery.brokers_at(server).await.unwrap_or_default();
-        let others = brokers.iter().filter(|(_, address)| **address != own);
-        let others = others.map(|(id, address)| format!("{address} with brokerId {id}"));
-        let others = others.collect::<Vec<_>>().join(", ");
-        if !others.is_empty() {
+/// Waits until the name servers have confirmed that no other broker has this `brokerName`.
+///
+/// Only brokers with data register. If one is running, a master without data must not create a
+/// second log, and this function fails.
+pub(super) async fn confirm_first_start(config: &Config, env: &Env) -> Result<(), StartError> {
+    let mut discovery = Discovery::new(config, env);
+    loop {
+        let roster = discovery.lookup.roster(|_, _| false).await;
+        let (running, silent): (Vec<_>, Vec<_>) =
+            roster.brokers.iter().partition(|it| it.process.is_some());
+        if !running.is_empty() {
+            let others = Vec::from_iter(running.iter().map(|broker| broker.address.as_str()));
             return Err(StartError::EmptyMaster {
                 dir: config.dir.clone(),
                 broker_name: config.broker_name.clone(),
-                others,
+                others: others.join(", "),
             });
         }
+        if let Some(broker) = silent.first() {
+            discovery.warn_once(format!(
+                "this master has no data, and waits for the broker at {}, which has data and does \
+                 not respond. A name server drops a dead broker after two minutes",
+                broker.address
+            ));
+            sleep(LOOKUP_INTERVAL).await;
+        } else if roster.is_complete {
+            return Ok(());
+        }
+        if let Some(failure) = discovery.lookup.failure.clone() {
+            discovery.warn_once(format!(
+                "this master has no data, and waits for a name server to confirm that no slave has \
+                 any: {failure}"
+            ));
+        }
+        sleep(FAST_LOOKUP_INTERVAL).await;
     }
-    Ok(())
+}
+
+/// Passes a lookup to Raft every second. Introduces this node to each new master, and again while
+/// the master does not reach it. Runs until it is cancelled.
+pub(super) async fn run(node: Arc<Node>) {
+    let (config, group) = (&node.config, &node.cluster.group);
+    let mut discovery = Discovery::new(config, group.env());
+    let mut introduced_in = None;
+    loop {
+        let began = Instant::now();
+        let view = group.view().borrow().clone();
+        let leads = view.role == Role::Leader;
+        let is_candidate = group
+            .standing()
+            .is_some_and(|now| now.borrow().is_candidate);
+        let is_connected = leads || (introduced_in == Some(view.term) && has_master(group));
+        let known = (is_connected && !is_candidate).then(|| connected_members(&node));
+        let known = known.unwrap_or_default();
+        let is_known =
+            |address: &str, is_master: bool| known.contains(address) && !(is_master && leads);
+        let roster = discovery.lookup.roster(is_known).await;
+        group.set_roster(roster.clone());
+        // A node that is becoming the master must not report the lack of one.
+        let is_bootstrapping = view.term == 0 && !group.is_learner();
+        let wants_master = !(is_candidate || is_bootstrapping) || masters(&roster).next().is_some();
+        if !is_connected
+            && wants_master
+            && !config.name_servers.is_empty()
+            && let Some(master) = discovery.introduce(&roster, Some(group.node())).await
+        {
+            group.set_peer_address(master.node, &master.peer_address);
+            introduced_in = Some(view.term);
+        }
+        let interval = if is_candidate && began < discovery.fast_until {
+            FAST_LOOKUP_INTERVAL
+        } else {
+            LOOKUP_INTERVAL
+        };
+        sleep_until(began + interval).await;
+    }
+}
+
+/// Returns whether this node is being served by a master or leader.
+fn has_master(group: &Group) -> bool {
+    let leader = group.view().borrow().leader;
+    let unreachable = group.unreachable_peers(LOOKUP_INTERVAL);
+    leader.is_some_and(|leader| !unreachable.contains(&leader))
+        && group.standing().is_none_or(|now| now.borrow().has_master)
+}
+
+/// Returns the client addresses of the members that this node is connected to.
+fn connected_members(node: &Node) -> BTreeSet<String> {
+    let group = &node.cluster.group;
+    let unreachable = group.unreachable_peers(Duration::from_nanos(1));
+    let members = group.view().borrow().members.clone();
+    let mut nodes = node.store.nodes();
+    nodes.retain(|info| {
+        info.node != group.node()
+            && members.contains(&info.node)
+            && !unreachable.contains(&info.node)
+    });
+    nodes.into_iter().map(|info| info.address).collect()
+}
+
+/// Returns the addresses of the listed masters that respond, latest term first.
+fn masters(roster: &Roster) -> impl Iterator<Item = &str> {
+    let mut masters = Vec::from_iter(&roster.brokers);
+    masters.retain(|broker| broker.master_term.is_some() && broker.process.is_some());
+    masters.sort_by_key(|broker| Reverse(broker.master_term));
+    masters.into_iter().map(|broker| broker.address.as_str())
 }
 
 struct Discovery<'a> {
     config: &'a Config,
+    lookup: Lookup<'a>,
     connector: Connector,
+    /// The time after which a blocked takeover no longer needs frequent lookups.
+    fast_until: Instant,
+    /// The last warning, so that a lasting condition is logged once.
+    warning: String,
 }
 
 impl<'a> Discovery<'a> {
     fn new(config: &'a Config, env: &Env) -> Self {
-        let connector = Connector::new(env.net.clone(), REQUEST_TIMEOUT);
-        Discovery { config, connector }
-    }
-
-    /// Retries [`Discovery::contact_master`] until it succeeds. Logs an error only if it differs
-    /// from the previous error.
-    async fn wait_for_master(&self, own_id: Option<NodeId>) -> Master {
-        let mut logged = None;
-        loop {
-            match self.contact_master(own_id).await {
-                Ok(master) => return master,
-                Err(error) if logged.as_ref() == Some(&error) => {}
-                Err(error) => {
-                    tracing::warn!("this slave has no master yet: {error}");
-                    logged = Some(error);
-                }
-            }
-            sleep(RETRY_INTERVAL).await;
+        Discovery {
+            config,
+            lookup: Lookup::new(config, env),
+            connector: Connector::new(env.net.clone(), REQUEST_TIMEOUT),
+            fast_until: Instant::now() + 5 * LOOKUP_INTERVAL,
+            warning: String::new(),
         }
     }
 
-    /// Introduces this slave to the registered master. `own_id` is `None` for a new slave.
-    async fn contact_master(&self, own_id: Option<NodeId>) -> Result<Master, DiscoveryError> {
+    /// Introduces this slave to the latest listed master that accepts it, and logs the reason if
+    /// there is none. `own_id` is `None` for a new slave.
+    async fn introduce(&mut self, roster: &Roster, own_id: Option<NodeId>) -> Option<Master> {
+        let mut failure = self.lookup.failure.clone();
+        for address in masters(roster) {
+            match self.exchange(address, own_id).await {
+                Ok(master) => {
+                    self.warning.clear();
+                    return Some(master);
+                }
+                Err(error) => failure = failure.or(Some(format!("master {address}: {error}"))),
+            }
+        }
+        let name = &self.config.broker_name;
+        let failure = failure.unwrap_or_else(|| {
+            format!("no running master with brokerName={name} is registered with the name servers")
+        });
+        self.warn_once(format!("this slave has no master yet: {failure}"));
+        None
+    }
+
+    async fn exchange(&self, address: &str, own_id: Option<NodeId>) -> Result<Master, ClientError> {
         let Config { group, .. } = self.config;
         let mut request = Request::new(code::EXCHANGE_BROKER_HA_INFO)
             .with("brokerName", &self.config.broker_name)
             .with("slaveHaAddress", &group.peers[&group.node]);
-        if let Some(list) = &self.config.controllers {
-            request = request.with("controllerAddr", list);
-        }
+        request = match &self.config.controllers {
+            Some(list) => request.with("controllerAddr", list),
+            None => request.with("brokerId", self.config.broker_id()),
+        };
         if let Some(id) = own_id {
             request = request.with("group", &group.name).with("slaveNode", id);
         }
-        let address = self.master_address().await?;
-        let exchange = async {
-            let connection = self.connector.connect(&address).await?;
-            let response = connection.call(&request).await?;
-            let text = |name| response.ext.text(name).unwrap_or_default().to_string();
-            Ok(Master {
-                group: text("group"),
-                node: response.number("masterNode")? as NodeId,
-                peer_address: text("masterHaAddress"),
-                slave: response.number("slaveNode")? as NodeId,
-            })
-        };
-        let result = exchange.await;
-        result.map_err(|error| DiscoveryError::Master(address, error))
+        let response = self
+            .connector
+            .connect(address)
+            .await?
+            .call(&request)
+            .await?;
+        let text = |name| response.ext.text(name).unwrap_or_default().to_string();
+        Ok(Master {
+            group: text("group"),
+            node: response.number("masterNode")? as NodeId,
+            peer_address: text("masterHaAddress"),
+            slave: response.number("slaveNode")? as NodeId,
+        })
     }
 
-    /// Returns the master's client address from the first name server that lists a master.
-    async fn master_address(&self) -> Result<String, DiscoveryError> {
-        let mut last = DiscoveryError::NotRegistered(self.config.broker_name.clone());
-        for server in &self.config.name_servers {
-            match self.brokers_at(server).await.map(|mut all| all.remove(&0)) {
-                Ok(Some(master)) => return Ok(master),
-                Ok(None) => {}
-                Err(error) => last = DiscoveryError::NameServer(server.clone(), error),
-            }
+    fn warn_once(&mut self, warning: String) {
+        if warning != self.warning {
+            tracing::warn!("{warning}");
+            self.warning = warning;
         }
-        Err(last)
-    }
-
-    /// Returns the addresses, by `brokerId`, that a name server lists for this `brokerName`.
-    async fn brokers_at(&self, server: &str) -> Result<BTreeMap<i64, String>, ClientError> {
-        let mut cluster = self.connector.connect(server).await?.cluster_info().await?;
-        let broker = cluster.broker_addr_table.remove(&self.config.broker_name);
-        Ok(broker.map(|broker| broker.broker_addrs).unwrap_or_default())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::pending;
-    use std::io;
-    use std::sync::Arc;
-
-    use futures_util::future::BoxFuture;
-    use quorumlog_raft::env::{Net, PeerListener, PeerStream};
-    use tokio::time::Instant;
-
-    use super::*;
-
-    /// A network on which every name lookup hangs.
-    struct HangingDns;
-
-    impl Net for HangingDns {
-        fn listen<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
-            Box::pin(pending())
-        }
-
-        fn connect<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerStream>>> {
-            Box::pin(pending())
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn name_lookups_are_asynchronous_and_time_out_per_name_server() {
-        let text = "brokerIP1=127.0.0.1\nbrokerRole=SLAVE\nbrokerId=1\n\
-                    namesrvAddr=ns1.invalid:9876;ns2.invalid:9876";
-        let config = Config::parse(text, "test").unwrap();
-        let env = Env {
-            net: Arc::new(HangingDns),
-            ..Env::real()
-        };
-        let started = Instant::now();
-        assert_eq!(probe(&config, &env).await, None);
-        assert_eq!(started.elapsed(), PROBE_TIMEOUT);
-
-        let error = Discovery::new(&config, &env).master_address().await;
-        let error = error.unwrap_err().to_string();
-        assert!(error.starts_with("name server ns2.invalid:9876"), "{error}");
-        assert_eq!(started.elapsed(), PROBE_TIMEOUT + 2 * REQUEST_TIMEOUT);
     }
 }

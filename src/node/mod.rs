@@ -6,8 +6,9 @@
 //! 1. Check the data directory, and bind the client ports without listening on them. A port
 //!    conflict therefore fails the start before the log is opened.
 //! 2. Determine the node's identity and role. A new slave waits here until it finds its master.
-//! 3. Recover the log and the store, and start Raft. A promotion happens in this step.
+//! 3. Recover the log and the store, and start Raft.
 //! 4. Record the role, start the broker, listen for clients, and register with the name servers.
+//!    A master then consults its replicas in the background, and serves only reads until it leads.
 //!
 //! Files, time and outgoing connections go through [`Env`]. Only the client ports and the HTTP port
 //! use the operating system directly; see [`StartOptions::open_ports`].
@@ -15,6 +16,7 @@
 pub mod data_dir;
 mod error;
 pub mod listeners;
+mod lookup;
 mod master_discovery;
 mod registration;
 pub mod role;
@@ -37,7 +39,7 @@ use crate::broker::naming::BrokerName;
 use crate::cluster::router::Router;
 use crate::cluster::router::peer_slot::PeerSlot;
 use crate::config::{BrokerRole, Config};
-use crate::store::{Machine, Store, StoreOptions};
+use crate::store::{Machine, Store, StoreOptions, begin_epoch_payload};
 
 /// Time limit of [`RunningNode::shutdown`].
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,7 +51,8 @@ pub struct StartOptions {
     /// Treats an empty data directory as complete, so that the node votes and bootstraps without
     /// waiting for all peers. This can lose messages.
     pub accept_empty: bool,
-    /// Lets a master lead without waiting for unreachable slaves. This can lose messages.
+    /// Lets a master lead without its unreachable replicas, and removes them. This can lose
+    /// messages.
     pub alone: bool,
     /// Whether to open the client ports and the HTTP port. If `false`, the caller passes requests
     /// to [`RunningNode::router`].
@@ -84,13 +87,15 @@ pub struct RunningNode {
     /// Background tasks for name server registration, master discovery and upkeep of the role
     /// files.
     tasks: JoinSet<()>,
+    /// Set if the operator accepted a loss for this start, so that a restart can pass that on.
+    alone: Option<RoleFiles>,
 }
 
 /// Starts a node on the current Tokio runtime. The node may not know a leader yet when this
 /// returns.
 ///
-/// The call has no time limit: a new slave waits for its master, and a master may wait for its
-/// slaves. Cancelling it leaves the data directory as consistent as a crash would.
+/// The call has no time limit: a new slave waits for its master, and a new master for a name
+/// server. Cancelling it leaves the data directory as consistent as a crash would.
 ///
 /// # Errors
 ///
@@ -109,10 +114,10 @@ pub async fn start(
     };
 
     let role_files = RoleFiles::new(&env, &config.dir);
-    let history = role_files.read();
-    role::identify(&mut config, &env, &history, options.accept_empty).await?;
-    let master = master_discovery::probe(&config, &env).await;
-    let role = role::plan_start(&config, &history, options.alone, master);
+    let mut history = role_files.take()?;
+    history.alone |= options.alone;
+    role::identify(&mut config, &env, &history).await?;
+    let role = role::plan_start(&config, &history);
     let expands = role == StartRole::ExpandToVoters;
     let mut raft = RaftConfig {
         role,
@@ -142,38 +147,17 @@ pub async fn start(
     let group = Group::start(raft, env, open_store, service, options.on_fatal).await?;
     let store = store.try_recv().expect("Group::start has opened the store");
 
-    if let Err(error) = role_files.record_role(config.role) {
+    let mut tasks = JoinSet::new();
+    let alone = history.alone.then(|| role_files.clone());
+    if config.role == Some(BrokerRole::Master) {
+        tasks.spawn(role_files.track_master(group.clone()));
+    } else if expands {
+        tasks.spawn(role_files.clear_role_when_expanded(group.clone()));
+    } else if let Err(error) = role_files.record_role(config.role) {
         group.shutdown().await;
         return Err(error);
     }
-    if group.is_learner() && config.role == Some(BrokerRole::Master) {
-        tracing::warn!(
-            "another broker is now the master of {}, so this broker runs as a slave regardless of \
-             brokerRole. Set brokerRole=SLAVE and a brokerId in its configuration file and restart \
-             it. A broker is promoted only when brokerRole changes from SLAVE to a master role",
-            config.broker_name
-        );
-        let broker_id = config.group.node;
-        config.role = Some(BrokerRole::Slave { broker_id });
-    }
-    let mut tasks = JoinSet::new();
-    match config.role {
-        Some(BrokerRole::Slave { .. } | BrokerRole::Learner) => {
-            tasks.spawn(master_discovery::follow(config.clone(), group.clone()));
-        }
-        Some(BrokerRole::Master) => {
-            let lost = if options.alone {
-                group.others().into_iter().collect()
-            } else {
-                history.lost_slaves
-            };
-            tasks.spawn(role_files.track_lost_slaves(group.clone(), lost));
-        }
-        None if expands => {
-            tasks.spawn(role_files.clear_role_when_expanded(group.clone()));
-        }
-        None => {}
-    }
+    let looks_up_brokers = group.standing().is_some() || group.is_learner();
 
     let router = crate::broker::start(config, group, store, long_polls);
     slot.set(&router);
@@ -181,12 +165,17 @@ pub async fn start(
         router,
         listeners: JoinSet::new(),
         tasks,
+        alone,
     };
     if let Some(ports) = ports
         && let Err(error) = ports.serve(&node.router, &mut node.listeners)
     {
         node.shutdown().await;
         return Err(error);
+    }
+    if looks_up_brokers {
+        node.tasks
+            .spawn(master_discovery::run(node.router.node.clone()));
     }
     for server in &node.router.node.config.name_servers {
         for name in [BrokerName::Group, BrokerName::Front] {
@@ -204,9 +193,19 @@ impl RunningNode {
     }
 
     /// Waits until the node must be shut down and started again, and returns the reason. This
-    /// happens when another broker has been promoted, or when the node has received a snapshot.
+    /// happens when the node must truncate its log, or has received a snapshot.
     pub async fn must_restart(&self) -> &'static str {
-        self.router.node.cluster.group.must_restart().await
+        let group = &self.router.node.cluster.group;
+        let reason = group.must_restart().await;
+        let is_candidate = group
+            .standing()
+            .is_some_and(|now| now.borrow().is_candidate);
+        if let Some(role_files) = self.alone.as_ref().filter(|_| is_candidate)
+            && let Err(error) = role_files.set_alone(true)
+        {
+            tracing::warn!("{error}");
+        }
+        reason
     }
 
     /// Stops the node gracefully, within 5 seconds.
@@ -234,6 +233,7 @@ fn raft_config(config: &Config) -> RaftConfig {
     let (group, listen) = (&config.group, config.peer_listen());
     RaftConfig {
         peer_whitelist: [&config.access.admins[..], &config.access.peers].concat(),
+        epoch_payload: begin_epoch_payload,
         segment_bytes: config.segment_bytes,
         flush: if config.sync_flush {
             FlushMode::Sync

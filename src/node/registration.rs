@@ -10,6 +10,7 @@ use std::time::Duration;
 use quorumlog_raft::Role;
 use tokio::time::{Instant, sleep};
 
+use super::lookup::version_request;
 use crate::broker::context::node::Node;
 use crate::broker::naming::{
     ALL_TOPICS, BrokerName, LOST_MAJORITY, Registration, WANTS_HEARTBEATS, registration,
@@ -27,7 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// server must quickly drop the write front of an unreachable node.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before a failed registration is retried. It is short, because an empty master trusts the
+/// list of a name server that has been up for three seconds.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Keeps `name` registered with the name server at `server` until the node stops.
 pub(super) async fn run(node: Arc<Node>, server: String, name: BrokerName) {
@@ -53,8 +56,12 @@ async fn stay_registered(
     name: BrokerName,
     logged: &mut Option<ClientError>,
 ) -> Result<Infallible, ClientError> {
-    let mut connection = connector.connect(server).await?;
     let mut view = node.cluster.group.view();
+    // RocketMQ's name server closes idle connections, so connect only with something to register.
+    while registration(node, name, false).is_none() {
+        wait_for_change(&mut view, POLL_INTERVAL).await;
+    }
+    let mut connection = connector.connect(server).await?;
     let mut last: Option<(Registration, Instant)> = None;
     // Only quorumlog's name server asks for heartbeats.
     let mut wants_heartbeats = false;
@@ -82,6 +89,15 @@ async fn stay_registered(
             next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
             let heartbeat = broker_request(code::BROKER_HEARTBEAT, node, front);
             connection.send_oneway(&heartbeat).await?;
+        }
+        // A name server that lost power has forgotten this broker without closing the connection.
+        // A takeover relies on its list, so a master or slave must notice that within a second.
+        if let (BrokerName::Group, Some((own, _))) = (name, &last)
+            && node.cluster.group.standing().is_some()
+        {
+            connection
+                .request(&version_request(&node.config, &own.address))
+                .await?;
         }
         tokio::select! {
             biased;

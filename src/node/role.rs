@@ -5,44 +5,37 @@
 //!
 //! 1. Every successful start records the configured role in the file `brokerRole`.
 //! 2. The operator changes `brokerRole` from `SLAVE` to a master role and restarts the broker.
-//! 3. `plan_start` sees the change and returns [`StartRole::Promote`]. Raft then fetches missing
-//!    entries from the other brokers and begins a new epoch with this node as the only voter.
-//! 4. The start succeeds and records `master`. A crash before that repeats step 3.
+//! 3. `plan_start` sees the change and claims a promotion. Raft then consults the other brokers,
+//!    fetches missing entries, and makes this node the only voter.
+//! 4. The node records `master` when it leads, or when another promotion has superseded its own. A
+//!    restart before that repeats step 3.
 //!
-//! Only the change requests a promotion; a master role in the configuration does not. The
-//! old master can therefore restart with its old file: it learns of the new epoch from the other
-//! brokers and becomes a slave. This assumes that it reaches a broker that knows the new epoch, so
-//! a master waits for its slaves at every start, within the limits that `plan_start` sets.
+//! Only the change requests a promotion; a master role in the configuration does not. The old
+//! master can therefore restart with its old file: it learns of its successor from the other
+//! brokers or from a name server, and runs as a slave.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorumlog_raft::Group;
 use quorumlog_raft::env::{Env, Files};
-use quorumlog_raft::group::{LearnerWait, StartRole};
+use quorumlog_raft::group::{Claim, StartRole};
 use quorumlog_raft::log::identity_in;
-use quorumlog_raft::{Group, NodeId};
-use tokio::time::sleep;
 
-use super::data_dir::{exists, read_text, write_text};
+use super::data_dir::{exists, read_text, remove, write_text};
 use super::error::StartError;
 use super::master_discovery;
 use crate::config::{BrokerRole, Config, Copies, MembershipConfig, controller_voters};
 
-/// Name of the file that contains `master` or `slave`: the configured role at the last successful
-/// start.
+/// Name of the file that contains `master` or `slave`: the last role that the broker has
+/// assumed.
 const ROLE_FILE: &str = "brokerRole";
-/// Name of the file that contains the node ids of [`RoleHistory::lost_slaves`], separated by
-/// spaces.
-const LOST_SLAVES_FILE: &str = "lostSlaves";
+/// Name of the file that makes the next start behave as with `--alone`.
+const ALONE_FILE: &str = "alone";
 
 /// How long a master that can acknowledge writes without a slave waits for its slaves at startup.
 const SLAVE_WAIT: Duration = Duration::from_secs(30);
-/// How long a master waits for its slaves at startup with `--alone`: just enough for running slaves
-/// to respond.
-const SLAVE_WAIT_ALONE: Duration = Duration::from_secs(2);
-const LOST_SLAVES_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RecordedRole {
@@ -56,46 +49,33 @@ pub(super) struct RoleHistory {
     /// The role at the last successful start, or `None` if the data directory is new or was not
     /// used in master/slave mode.
     previous: Option<RecordedRole>,
-    /// Slaves that were unreachable at a start with `--alone` and have not connected since. The
-    /// master does not wait for them at later starts.
-    pub lost_slaves: BTreeSet<NodeId>,
+    /// Whether the operator has accepted the loss of unreachable replicas for this start.
+    pub alone: bool,
 }
 
 /// Returns the Raft role with which the node starts. This function does no I/O.
-///
-/// `alone` is the `--alone` flag. `master` is the node id and peer address of a slave's master, if
-/// the master is known.
-pub(super) fn plan_start(
-    config: &Config,
-    history: &RoleHistory,
-    alone: bool,
-    master: Option<(NodeId, String)>,
-) -> StartRole {
-    let wait = |timeout| LearnerWait {
-        timeout: alone.then_some(SLAVE_WAIT_ALONE).or(timeout),
-        lost: history.lost_slaves.clone(),
-    };
+pub(super) fn plan_start(config: &Config, history: &RoleHistory) -> StartRole {
     match config.role {
-        Some(BrokerRole::Slave { .. }) => StartRole::Learner {
-            leaders: BTreeMap::from_iter(master),
-        },
+        Some(BrokerRole::Slave { .. }) => StartRole::Slave,
         Some(BrokerRole::Learner) => {
             let voters = config.controllers.as_deref().map(controller_voters);
             let leaders = voters.unwrap_or_default();
             StartRole::Learner { leaders }
         }
-        // Another slave may have acknowledged messages that this slave lacks.
-        Some(BrokerRole::Master) if history.previous == Some(RecordedRole::Slave) => {
-            StartRole::Promote(wait(None))
-        }
         None if expands(config, history) => StartRole::ExpandToVoters,
-        None if config.group.peers.len() > 1 => StartRole::Voter,
+        None if history.previous.is_none() => StartRole::Voter,
         Some(BrokerRole::Master) | None => {
+            let is_promotion =
+                config.role.is_some() && history.previous == Some(RecordedRole::Slave);
             // If every write needs a slave's acknowledgement, the operator has chosen consistency
             // over availability, and the master waits without a limit.
             let acks = &config.acks;
             let acks_alone = !acks.is_enabled || matches!(acks.copies, Copies::AtMost(_));
-            StartRole::SoleVoter(wait(acks_alone.then_some(SLAVE_WAIT)))
+            StartRole::Master(Claim {
+                is_promotion,
+                accepts_loss: history.alone,
+                patience: (acks_alone && !is_promotion).then_some(SLAVE_WAIT),
+            })
         }
     }
 }
@@ -108,13 +88,13 @@ fn expands(config: &Config, history: &RoleHistory) -> bool {
 /// Sets the group name and node id in `config`. Only voters have them in their configuration file.
 ///
 /// Any other node uses the identity recorded in its data directory. If the directory is empty, a
-/// slave waits until its master assigns an identity. A master instead creates a group whose name
-/// includes the current time, so that slaves can distinguish its log from an earlier log.
+/// slave waits until its master assigns an identity. A master waits until the name servers confirm
+/// that no replica has data. It then creates a group whose name includes the current time, so that
+/// slaves can distinguish its log from an earlier log.
 pub(super) async fn identify(
     config: &mut Config,
     env: &Env,
     history: &RoleHistory,
-    accept_empty: bool,
 ) -> Result<(), StartError> {
     let (group, node) = match (identity_in(&*env.files, &config.dir), config.role) {
         (Some(identity), None)
@@ -127,9 +107,7 @@ pub(super) async fn identify(
         (_, None) => return Ok(()),
         (Some(identity), Some(_)) => (identity.group, identity.node),
         (None, Some(BrokerRole::Master)) => {
-            if !accept_empty {
-                master_discovery::check_no_other_brokers(config, env).await?;
-            }
+            master_discovery::confirm_first_start(config, env).await?;
             (format!("{}.{}", config.broker_name, env.clock.wall_ms()), 1)
         }
         (None, Some(BrokerRole::Slave { .. } | BrokerRole::Learner)) => {
@@ -142,10 +120,11 @@ pub(super) async fn identify(
 }
 
 /// The files in a data directory that record a broker's master/slave role between starts.
+#[derive(Clone)]
 pub struct RoleFiles {
     files: Arc<dyn Files>,
     role: PathBuf,
-    lost_slaves: PathBuf,
+    alone: PathBuf,
 }
 
 impl RoleFiles {
@@ -154,30 +133,56 @@ impl RoleFiles {
         RoleFiles {
             files: env.files.clone(),
             role: dir.join(ROLE_FILE),
-            lost_slaves: dir.join(LOST_SLAVES_FILE),
+            alone: dir.join(ALONE_FILE),
         }
     }
 
-    pub(super) fn read(&self) -> RoleHistory {
+    /// Reads the files for one start. An acceptance of loss is consumed, so it applies only once.
+    pub(super) fn take(&self) -> Result<RoleHistory, StartError> {
         let files = &*self.files;
         let role = || match read_text(files, &self.role).as_str() {
             "slave" => RecordedRole::Slave,
             _ => RecordedRole::Master,
         };
-        let lost = read_text(files, &self.lost_slaves);
-        let lost = lost.split_whitespace().filter_map(|id| id.parse().ok());
-        RoleHistory {
+        let history = RoleHistory {
             previous: exists(files, &self.role).then(role),
-            lost_slaves: lost.collect(),
+            alone: exists(files, &self.alone),
+        };
+        self.set_alone(false)?;
+        Ok(history)
+    }
+
+    /// Makes the next start with a master role a promotion. With `alone`, that promotion skips
+    /// unreachable replicas.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StartError::Write`] if a file cannot be written.
+    pub fn request_promotion(&self, alone: bool) -> Result<(), StartError> {
+        write_text(&*self.files, &self.role, "slave")?;
+        self.set_alone(alone)
+    }
+
+    /// Reverts [`RoleFiles::request_promotion`] for a broker that is configured with `role`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StartError::Write`] if a file cannot be written.
+    pub fn cancel_promotion(&self, role: Option<BrokerRole>) -> Result<(), StartError> {
+        self.set_alone(false)?;
+        self.record_role(role)
+    }
+
+    pub(super) fn set_alone(&self, alone: bool) -> Result<(), StartError> {
+        if alone {
+            write_text(&*self.files, &self.alone, "true")
+        } else {
+            remove(&*self.files, &self.alone)
         }
     }
 
     /// Durably records the role of a master or a slave. Does nothing for other nodes.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`StartError::Write`] if the role file cannot be written.
-    pub fn record_role(&self, role: Option<BrokerRole>) -> Result<(), StartError> {
+    pub(super) fn record_role(&self, role: Option<BrokerRole>) -> Result<(), StartError> {
         match role {
             Some(BrokerRole::Master) => write_text(&*self.files, &self.role, "master"),
             Some(BrokerRole::Slave { .. }) => write_text(&*self.files, &self.role, "slave"),
@@ -199,22 +204,23 @@ impl RoleFiles {
         }
     }
 
-    /// Records the `lost` slaves, and removes each slave from the record when that slave connects.
-    pub(super) async fn track_lost_slaves(self, group: Group, mut lost: BTreeSet<NodeId>) {
-        loop {
-            let ids: Vec<String> = lost.iter().map(NodeId::to_string).collect();
-            if let Err(error) = write_text(&*self.files, &self.lost_slaves, &ids.join(" ")) {
-                tracing::warn!("{error}");
-            }
-            if lost.is_empty() {
-                return;
-            }
-            let before = lost.len();
-            while lost.len() == before {
-                sleep(LOST_SLAVES_POLL_INTERVAL).await;
-                let unreachable = group.unreachable_peers(Duration::from_nanos(1));
-                lost.retain(|slave| unreachable.contains(slave));
-            }
+    /// Records the master role once the takeover has ended. Then logs a warning when this node
+    /// turns out to be a slave.
+    pub(super) async fn track_master(self, group: Group) {
+        if let Some(mut standing) = group.standing() {
+            let _ = standing.wait_for(|now| !now.is_candidate).await;
+        }
+        if let Err(error) = self.record_role(Some(BrokerRole::Master)) {
+            tracing::warn!("{error}");
+        }
+        let mut view = group.view();
+        let follows = view.wait_for(|view| view.leader.is_some_and(|leader| leader != view.node));
+        if follows.await.is_ok() {
+            tracing::warn!(
+                "another broker is now the master, so this broker runs as a slave regardless of \
+                 brokerRole. Set brokerRole=SLAVE and an unused brokerId in its configuration \
+                 file. To make this broker the master again, run `quorumlog promote`"
+            );
         }
     }
 }

@@ -3,6 +3,8 @@
 //! The request table and the handlers are in `broker::naming`. There is no log and no leader here,
 //! so every request is answered immediately instead of going through the router.
 
+use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::listener::{LIMITS, serve_with};
 use super::remoting::client::{Client, ReplySlot};
+use super::remoting::connection::identified;
 use super::remoting::read;
 use super::remoting::{Encoder, Origin};
 use crate::api::{Listener, Outcome};
@@ -24,7 +27,9 @@ use crate::protocol::frame::{Frame, Reply};
 /// Interval between checks for brokers that have stopped registering or sending heartbeats.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
-struct Service {
+/// The state and the request table of a name server, independent of its listener. The simulation
+/// serves it on its own network.
+pub struct Service {
     server: Standalone,
     endpoints: Endpoints<Standalone>,
     access: Access,
@@ -33,27 +38,43 @@ struct Service {
 /// Serves name-server requests on `socket`. Returns only if the socket fails permanently.
 pub async fn serve(socket: TcpListener, port: u16, access: Access) {
     let service = Arc::new(Service::new(port, access));
-    let expire = async {
-        loop {
-            sleep(EXPIRY_INTERVAL).await;
-            let server = &service.server;
-            server.with_registry(|registry| registry.expire(Instant::now()));
-        }
-    };
     tokio::select! {
         () = serve_with(socket, service.clone(), LIMITS) => {}
-        () = expire => {}
+        never = service.expire_brokers() => match never {},
     }
 }
 
 impl Service {
-    fn new(port: u16, access: Access) -> Service {
+    /// Creates a name server that has no registered brokers and reports `port` as its port.
+    pub fn new(port: u16, access: Access) -> Service {
         let registry = Default::default();
         Service {
             server: Standalone { port, registry },
             endpoints: Endpoints::new(&[], &[common_endpoints(), registration_endpoints()]),
             access,
         }
+    }
+
+    /// Removes the brokers that have stopped registering. Runs until it is cancelled.
+    pub async fn expire_brokers(&self) -> Infallible {
+        loop {
+            sleep(EXPIRY_INTERVAL).await;
+            let server = &self.server;
+            server.with_registry(|registry| registry.expire(Instant::now()));
+        }
+    }
+
+    /// Returns the reply to a request from `peer`. `connection` is a number that identifies the
+    /// connection in [`Service::connection_closed`].
+    pub fn answer_on(&self, connection: u64, peer: SocketAddr, frame: Frame) -> Reply {
+        let client = Arc::new(identified(connection, peer, None, &self.access));
+        self.answer(client.origin(Listener::NameServer), frame, Instant::now())
+    }
+
+    /// Unregisters the brokers that registered on a connection that has closed.
+    pub fn connection_closed(&self, connection: u64) {
+        let server = &self.server;
+        server.with_registry(|registry| registry.connection_closed(connection));
     }
 
     fn answer(&self, origin: Origin, frame: Frame, arrived: Instant) -> Reply {
@@ -88,8 +109,7 @@ impl read::Handler for Service {
     }
 
     fn closed(&self, client: &Arc<Client>) {
-        let server = &self.server;
-        server.with_registry(|registry| registry.connection_closed(client.id));
+        self.connection_closed(client.id);
     }
 }
 
@@ -103,7 +123,6 @@ mod tests {
     use crate::protocol::codes::{request as code, response};
     use crate::protocol::frame::encode_request;
     use crate::protocol::header::SentExt;
-    use crate::server::remoting::connection::identified;
     use crate::server::remoting::kind_of;
 
     const REGISTRATION: &str = r#"{"topicConfigSerializeWrapper":{"topicConfigTable":{
@@ -124,8 +143,7 @@ mod tests {
         ext.push("topic", "t");
         encode_request(code, 0, 0, &ext, REGISTRATION.as_bytes(), &mut bytes);
         let frame = Frame::decode_whole(bytes.freeze()).unwrap();
-        let client = Arc::new(identified(1, peer.parse().unwrap(), None, &service.access));
-        service.answer(client.origin(Listener::NameServer), frame, Instant::now())
+        service.answer_on(1, peer.parse().unwrap(), frame)
     }
 
     #[test]

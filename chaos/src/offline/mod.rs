@@ -17,11 +17,14 @@ mod segment;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ::bytes::Bytes;
+
 use crate::history::Got;
 
 pub use error::OfflineError;
 pub use index_file::{IndexFile, Item, Key, Row};
 pub use metadata::{Identity, Mark, Vote, vote};
+pub use payload::members;
 pub use record::{dump, record};
 pub use replay::{Replayed, Stored};
 pub use segment::{Entry, HEADER_BYTES as SEGMENT_HEADER_BYTES, Kind};
@@ -130,6 +133,23 @@ pub fn read(dir: &Path) -> Result<NodeFiles, OfflineError> {
     files.small_files()?;
     files.read_log()?;
     Ok(files)
+}
+
+/// Returns the valid entries of a log of `group` with their payloads, up to the first gap.
+/// `segments` are the contents of the log's segment files, in order.
+pub fn entries(group: &str, segments: impl Iterator<Item = Vec<u8>>) -> Vec<(Entry, Bytes)> {
+    let group = crc32c::crc32c(group.as_bytes());
+    let open = |bytes: Vec<u8>| Segment::open(PathBuf::new(), bytes.into(), group).ok();
+    let segments: Vec<Segment> = segments.filter_map(open).collect();
+    let mut entries = Vec::new();
+    for (at, segment) in segments.iter().enumerate() {
+        let limit = segments.get(at + 1).map(|next| next.first);
+        let (end, _) = segment.walk(limit, &mut |entry, payload| entries.push((entry, payload)));
+        if Some(end) != limit {
+            break;
+        }
+    }
+    entries
 }
 
 impl NodeFiles {

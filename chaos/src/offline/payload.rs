@@ -1,5 +1,7 @@
 //! Decoder for entry payloads: operations (units), message records, commands and memberships.
 
+use std::collections::BTreeMap;
+
 use bincode::Options as _;
 use bytes::Bytes;
 use serde::Deserialize;
@@ -238,9 +240,17 @@ fn command(content: &[u8]) -> Option<Command> {
     decode(command).filter(|_| *version == 3)
 }
 
+/// A membership entry: its version, the sets of voters, and the address of each member.
+type Membership = (u8, Vec<Vec<u64>>, Vec<(u64, String)>);
+
+/// Returns all members of a membership entry with their addresses, or `None` if it is invalid.
+pub fn members(payload: &[u8]) -> Option<BTreeMap<u64, String>> {
+    let (version, _voters, addresses): Membership = decode(payload)?;
+    (version == 1).then(|| addresses.into_iter().collect())
+}
+
 /// Returns all voters of a membership entry.
 pub fn voters(payload: &[u8]) -> Option<Vec<u64>> {
-    type Membership = (u8, Vec<Vec<u64>>, Vec<(u64, String)>);
     let (version, lists, _addresses): Membership = decode(payload)?;
     let mut voters = lists.concat();
     voters.sort_unstable();

@@ -1,9 +1,10 @@
 //! Configuration of a node, and its startup errors.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bytes::Bytes;
 use ipnet::IpNet;
 
 use crate::log::FlushMode;
@@ -39,15 +40,14 @@ impl Default for Timers {
 /// Role with which a node starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StartRole {
-    /// The node is one of the voters in `peers`. If it is the only voter, the role equals
-    /// [`StartRole::SoleVoter`] with the default wait.
+    /// The node is one of the voters in `peers`, or a single node without replicas.
     Voter,
-    /// The only voter, which learners may follow. Before it leads, it asks its learners whether one
-    /// of them was promoted while it was down.
-    SoleVoter(LearnerWait),
-    /// A former learner that an operator promotes to the only voter, in a new epoch.
-    Promote(LearnerWait),
-    /// A node that replicates the log without a vote. It never bootstraps the group or leads.
+    /// A node in master/slave mode that tries to become the master. If another node has replaced
+    /// it, it runs as a slave.
+    Master(Claim),
+    /// A node in master/slave mode that only follows a master.
+    Slave,
+    /// A node that replicates the log of a group of voters. It never bootstraps the group or leads.
     Learner {
         /// Peer addresses of possible leaders, which the learner's log may not list yet.
         leaders: BTreeMap<NodeId, String>,
@@ -57,15 +57,22 @@ pub enum StartRole {
     ExpandToVoters,
 }
 
-/// Limits how long a sole voter waits for unreachable learners before it leads. The default waits
-/// for all learners without a time limit. Entries that only a skipped learner has are lost.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LearnerWait {
-    /// Time after which the node leads without the unreachable learners. `None` means no limit.
-    pub timeout: Option<Duration>,
-    /// Learners that an operator has declared lost. The node does not wait for them.
-    pub lost: BTreeSet<NodeId>,
+/// The terms on which a node tries to become the master. By default it only resumes its own earlier
+/// role, and waits for all replicas without a time limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Claim {
+    /// Whether an operator has asked this node to replace the current master.
+    pub is_promotion: bool,
+    /// Whether an operator has given up the unreachable replicas, and the entries that only they
+    /// have. Those replicas are removed from the membership.
+    pub accepts_loss: bool,
+    /// Time after which the node proceeds without unreachable replicas, which remain members.
+    pub patience: Option<Duration>,
 }
+
+/// Builds the payload of the entry that a new master appends if it may lack entries that readers
+/// have seen. The arguments are the wall clock in milliseconds and a description for operators.
+pub type EpochPayload = fn(i64, &str) -> Bytes;
 
 /// Configuration of one node of a Raft group.
 #[derive(Clone, Debug)]
@@ -77,9 +84,10 @@ pub struct RaftConfig {
     /// The peer address (`host:port`) of every voter, including this node. In master/slave mode it
     /// lists only this node.
     pub peers: BTreeMap<NodeId, String>,
-    /// Role with which the node starts. Startup changes it to [`StartRole::Learner`] if another
-    /// node has been promoted in the meantime.
+    /// Role with which the node starts.
     pub role: StartRole,
+    /// Builds the entry that starts a new offset epoch. Used only in master/slave mode.
+    pub epoch_payload: EpochPayload,
     /// Address of the peer listener.
     pub listen: String,
     /// Networks that may connect to the peer port, in addition to this machine and the members.
@@ -130,6 +138,7 @@ impl RaftConfig {
             node,
             peers: peers.clone(),
             role: StartRole::Voter,
+            epoch_payload: |_, record| Bytes::copy_from_slice(record.as_bytes()),
             listen: listen.to_string(),
             peer_whitelist: Vec::new(),
             dir: dir.to_path_buf(),
@@ -153,13 +162,17 @@ impl RaftConfig {
         self.repairs && self.peers.len() > 2 && !self.expands_to_voters() && !self.accept_empty
     }
 
-    /// Returns whether this node is the sole voter.
+    /// Returns whether this node is the only voter, or wants to be.
     pub(super) fn is_sole_voter(&self) -> bool {
         self.peers.len() == 1 && !self.is_learner()
     }
 
     pub(super) fn is_learner(&self) -> bool {
-        matches!(self.role, StartRole::Learner { .. })
+        matches!(self.role, StartRole::Learner { .. } | StartRole::Slave)
+    }
+
+    pub(super) fn is_master_slave(&self) -> bool {
+        matches!(self.role, StartRole::Master(_) | StartRole::Slave)
     }
 
     pub(super) fn expands_to_voters(&self) -> bool {
@@ -167,7 +180,7 @@ impl RaftConfig {
     }
 
     pub(super) fn requests_promotion(&self) -> bool {
-        matches!(self.role, StartRole::Promote(_))
+        matches!(self.role, StartRole::Master(claim) if claim.is_promotion)
     }
 
     /// Returns the peer addresses of a learner's possible leaders.

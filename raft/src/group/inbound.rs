@@ -1,7 +1,7 @@
 //! Dispatch of peer requests to the Raft core and the `PeerService` of a running node.
 //!
 //! Votes and appends pass this node's own checks before openraft sees them: the lease after a
-//! restart, the resync rules, the promotion epoch, and disk space. This module also starts an early
+//! restart, the resync rules, the master/slave protocol, and disk space. This module also starts an early
 //! election when the connection from the leader closes.
 
 use std::sync::Arc;
@@ -26,14 +26,14 @@ use super::before_start;
 use super::gate::disk_space::DiskSpace;
 use super::maintenance::install::Install;
 use super::membership::lost_data::LostDataGuard;
-use super::promotion::handover::Handover;
+use super::promotion::replica::Replica;
 use super::view::LeaderCommitIndex;
-use crate::log::{Log, Vote};
-use crate::peer::{ConfigChecksum, Inbound, LaterEpoch, PeerStatus, SnapshotPart};
+use crate::log::Log;
+use crate::peer::{ConfigChecksum, Inbound, PeerStatus, Report, SnapshotPart};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
 use crate::storage::entry::TypeConfig;
-use crate::types::{EntryId, NodeId, PeerService, Position, Role, View, epoch_of};
+use crate::types::{NodeId, PeerService, Position, Role, View, epoch_of};
 
 /// Delay between the campaigns of successive followers after the leader disconnects. It lets the
 /// first candidate collect durable votes before the next one starts.
@@ -49,18 +49,12 @@ pub(crate) struct RaftInbound {
     pub disk_space: Arc<DiskSpace>,
     pub log: Log,
     pub install: Arc<Install>,
-    /// Tracks whether another node was promoted in a later epoch. `None` in a group with several
-    /// voters.
-    pub later_epoch: Option<LaterEpoch>,
-    /// Handles the vote requests of a slave that is being promoted. Set only on a sole voter (a
-    /// master).
-    pub handover: Option<Arc<Handover>>,
-    /// The highest epoch whose master's log was compared with this log at startup. This log is a
-    /// prefix of that master's log.
-    pub compared: u64,
-    /// True if this node must not campaign, even if the last membership in its log still lists it
-    /// as a voter.
-    pub is_learner: bool,
+    /// The state of the master/slave protocol, or `None` in other modes.
+    pub replica: Option<Arc<Replica>>,
+    /// Whether this node was a master or a slave, and is now configured as one of several voters.
+    pub is_expanding: bool,
+    /// Whether this node may start an election.
+    pub campaigns: bool,
     /// Random id of this process.
     pub incarnation: u64,
     /// Checksums of this node's configuration.
@@ -165,32 +159,25 @@ fn record(
     });
 }
 
-/// Returns whether a log that ends with `last` has no entries from an earlier epoch that the master
-/// of `epoch` might lack.
-fn may_follow(epoch: u64, last: Option<EntryId>, vote: Option<Vote>, compared: u64) -> bool {
-    // The vote is committed only after this node has accepted that master's entries. A vote that
-    // was merely granted proves nothing about the log.
-    let followed = vote.is_some_and(|vote| vote.committed && epoch_of(vote.term) == epoch);
-    followed || last.is_none_or(|last| epoch <= compared.max(epoch_of(last.term)))
-}
-
-/// Rejects a master from a later epoch if this log may have entries that the master lacks, and
-/// signals a restart. The two logs are compared at startup.
-fn check_epoch(
-    later_epoch: Option<&LaterEpoch>,
-    compared: u64,
+/// Rejects a master whose log may lack entries that this node has applied.
+///
+/// A node that is becoming a voter does not compare logs, so it rejects every later epoch.
+fn check_master(
+    replica: Option<&Replica>,
+    is_expanding: bool,
     log: &Log,
     request: &AppendEntriesRequest<TypeConfig>,
 ) -> Result<(), String> {
-    let Some(later_epoch) = later_epoch else {
-        return Ok(());
-    };
     let epoch = epoch_of(request.vote.leader_id.term);
-    if may_follow(epoch, log.appended(), log.vote(), compared) {
-        return Ok(());
+    let is_later =
+        || (log.appended()).is_some_and(|last| last.term > 0 && epoch > epoch_of(last.term));
+    match replica {
+        Some(replica) => replica.admit(request),
+        None if is_expanding && !log.needs_resync() && is_later() => {
+            Err("this node is configured as a voter, and has missed a promotion".to_string())
+        }
+        None => Ok(()),
     }
-    later_epoch.send_replace(true);
-    Err("a new master was promoted; this node is restarting to follow it".to_string())
 }
 
 /// Converts an AppendEntries response to the form used in streams.
@@ -254,12 +241,8 @@ impl Inbound for RaftInbound {
         if let Err(why) = self.lost_data.check_vote(&request) {
             return Box::pin(async { Err(why) });
         }
-        if let Some(handover) = self
-            .handover
-            .clone()
-            .filter(|_| request.leadership_transfer)
-        {
-            return handover.vote(request);
+        if let Some(replica) = self.replica.clone() {
+            return Box::pin(replica.promise(request));
         }
         let raft = self.raft.clone();
         Box::pin(async move { raft.vote(request).await.map_err(|error| error.to_string()) })
@@ -287,9 +270,9 @@ impl Inbound for RaftInbound {
         &self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> BoxFuture<'static, Result<StreamAppendResult<TypeConfig>, String>> {
-        let checked = check_epoch(
-            self.later_epoch.as_ref(),
-            self.compared,
+        let checked = check_master(
+            self.replica.as_deref(),
+            self.is_expanding,
             &self.log,
             &request,
         )
@@ -322,10 +305,10 @@ impl Inbound for RaftInbound {
     ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, String>> {
         let (leader_contact, lost_data) = (self.leader_contact.clone(), self.lost_data.clone());
         let disk_space = self.disk_space.clone();
-        let (log, later_epoch) = (self.log.clone(), self.later_epoch.clone());
-        let compared = self.compared;
+        let (log, replica) = (self.log.clone(), self.replica.clone());
+        let is_expanding = self.is_expanding;
         let (admitted, rejection) = admit(requests, move |request| {
-            check_epoch(later_epoch.as_ref(), compared, &log, request)?;
+            check_master(replica.as_deref(), is_expanding, &log, request)?;
             lost_data.check_append(request)?;
             disk_space.check_append(request)?;
             leader_contact.record(request);
@@ -394,6 +377,16 @@ impl Inbound for RaftInbound {
         })
     }
 
+    fn report(&self) -> BoxFuture<'static, Result<Report, String>> {
+        let replica = self.replica.clone();
+        Box::pin(async move {
+            replica
+                .ok_or("this node is a voter or a learner")?
+                .report()
+                .await
+        })
+    }
+
     fn entries(
         &self,
         after: Option<u64>,
@@ -407,8 +400,11 @@ impl Inbound for RaftInbound {
     }
 
     fn lost(&self, from: NodeId) {
+        if let Some(replica) = &self.replica {
+            replica.disconnected(from);
+        }
         let after = campaign_after(&self.view.borrow(), from, self.lease);
-        let may_lead = self.lost_data.may_vote() && !self.is_learner;
+        let may_lead = self.lost_data.may_vote() && self.campaigns;
         let Some(after) = after.filter(|_| may_lead) else {
             return;
         };
@@ -433,35 +429,6 @@ impl Inbound for RaftInbound {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::first_term_of;
-
-    #[test]
-    fn a_later_epoch_is_followed_only_with_an_empty_or_compared_log() {
-        // Columns: epoch of the last entry, epoch of the vote and whether it is committed, compared
-        // epoch, expected result. The master's epoch is 4.
-        for (last, (voted, committed), compared, expected) in [
-            (None, (0, false), 0, true),
-            (Some(4), (4, false), 0, true),
-            (Some(0), (0, true), 4, true),
-            (Some(0), (4, true), 0, true),
-            (Some(0), (4, false), 0, false),
-            (Some(0), (2, true), 2, false),
-        ] {
-            let last = last
-                .map(first_term_of)
-                .map(|term| EntryId { term, index: 9 });
-            let vote = Vote {
-                term: first_term_of(voted),
-                voted_for: 1,
-                committed,
-            };
-            assert_eq!(
-                may_follow(4, last, Some(vote), compared),
-                expected,
-                "{last:?} {vote:?}"
-            );
-        }
-    }
 
     #[test]
     fn a_new_process_honours_earlier_grants_for_one_lease() {

@@ -16,12 +16,12 @@ use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::Budget;
 use super::gate::quorum::Quorum;
 use super::maintenance::install::Install;
-use super::promotion::handover::Handover;
+use super::promotion::replica::Replica;
 use super::status;
 use super::view::{self, RoleState};
 use crate::env::Env;
 use crate::log::Log;
-use crate::peer::{LaterEpoch, Links};
+use crate::peer::Links;
 use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::TypeConfig;
 use crate::storage::{AppliedAt, RaftNode};
@@ -37,13 +37,11 @@ pub(super) struct Inner {
     pub log: Log,
     pub install: Arc<Install>,
     pub links: Links,
-    pub later_epoch: LaterEpoch,
-    /// Handles the vote requests of a slave that is being promoted. Set only on a sole voter (a
-    /// master).
-    pub handover: Option<Arc<Handover>>,
+    /// The state of the master/slave protocol, or `None` in other modes.
+    pub replica: Option<Arc<Replica>>,
     /// The last node id allocated to a joining learner.
     pub last_id: AtomicU64,
-    /// Serializes the steps of voter changes.
+    /// Serializes membership changes.
     pub changing_voters: tokio::sync::Mutex<()>,
     pub service: Arc<dyn PeerService>,
     pub metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
@@ -72,8 +70,7 @@ impl Inner {
             quorum: Quorum::now(&self.config, &self.links, &metrics, &view.voters),
             lease: self.config.timers.election_max,
             alone: view.voters.len() == 1,
-            // A master that has been replaced must not accept any more writes.
-            stopping: self.stopping.load(Ordering::Acquire) || *self.later_epoch.borrow(),
+            stopping: self.stopping.load(Ordering::Acquire),
         }
     }
 
@@ -86,7 +83,7 @@ impl Inner {
             input.alone = true;
         }
         admission::lead(&input)?;
-        if self.handover.as_deref().is_some_and(Handover::holds_writes) {
+        if self.replica.as_deref().is_some_and(Replica::holds_writes) {
             return Err(Refusal::NotReady);
         }
         self.disk_space

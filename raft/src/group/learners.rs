@@ -1,29 +1,48 @@
-//! Management of learners: members that replicate the log but do not vote, such as slaves.
+//! Management of learners: members that replicate the log but do not vote, such as slaves. Also the
+//! broker's interface to the master/slave protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
+use tokio::sync::watch;
 
 use super::Group;
-use crate::types::{NodeId, Peer};
+use super::promotion::replica::Standing;
+use super::promotion::roster::{Process, Roster};
+use crate::types::{NodeId, Peer, Role, epoch_of};
+
+/// Each epoch allocates node ids from its own range of this size, because a promoted slave may not
+/// know the ids that the old master allocated last.
+const IDS_PER_EPOCH: u64 = 100;
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Group {
     /// Allocates a node id that is higher than `known`, than every member's id, and than every id
     /// that this process has allocated before.
     pub fn new_id(&self, known: NodeId) -> NodeId {
-        let members = self.inner.view.borrow().members.iter().copied().max();
-        let last = members.unwrap_or_default().max(self.node()).max(known);
+        let view = self.inner.view.borrow();
+        let first = IDS_PER_EPOCH * epoch_of(view.term);
+        let used = view.members.iter().copied().chain([view.node, known]);
         let given = &self.inner.last_id;
-        given.fetch_max(last, Ordering::Relaxed);
+        given.fetch_max(used.fold(first, NodeId::max), Ordering::Relaxed);
         given.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// Sets the address of a peer's listener, and connects to the peer if there is no link yet.
     pub fn set_peer_address(&self, node: NodeId, address: &str) {
         self.inner.links.set_peer_address(node, address);
+    }
+
+    /// Returns the peer address at which `node` responds now, or `None` if it does not respond.
+    pub async fn responding_at(&self, node: NodeId) -> Option<String> {
+        let link = self.inner.links.get(node)?;
+        link.peer_status(STATUS_TIMEOUT)
+            .await
+            .map(|_| link.address())
     }
 
     /// Adds `node`, whose peer listener is at `address`, as a learner, or updates the address of an
@@ -34,6 +53,7 @@ impl Group {
     /// Fails if this node is not the leader or the membership change fails. A retry is safe.
     pub async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), String> {
         let inner = &self.inner;
+        let _alone = inner.changing_voters.lock().await;
         let peer = |address: &str| Peer {
             address: address.to_string(),
         };
@@ -55,28 +75,33 @@ impl Group {
             (wanted.iter().all(is_known), replaced)
         };
         self.set_peer_address(node, address);
-        if !replaced.is_empty() {
-            self.change(ChangeMembers::RemoveNodes(replaced)).await?;
+        if !is_known {
+            self.change(ChangeMembers::SetNodes(wanted)).await?;
         }
-        if is_known {
-            Ok(())
-        } else {
-            self.change(ChangeMembers::SetNodes(wanted)).await
-        }
+        self.remove(replaced).await
     }
 
-    /// Removes a learner permanently, so that promotions and restarts no longer wait for it.
+    /// Removes a learner, so that takeovers no longer wait for it. It can join again.
     ///
     /// # Errors
     ///
     /// Fails if `node` is a voter, if this node is not the leader, or if the membership change
     /// fails.
     pub async fn remove_learner(&self, node: NodeId) -> Result<(), String> {
+        let _alone = self.inner.changing_voters.lock().await;
         if self.inner.view.borrow().voters.contains(&node) {
             return Err("the node is a voter".to_string());
         }
-        self.change(ChangeMembers::RemoveNodes(BTreeSet::from([node])))
-            .await
+        self.remove(BTreeSet::from([node])).await
+    }
+
+    async fn remove(&self, learners: BTreeSet<NodeId>) -> Result<(), String> {
+        if !learners.is_empty() {
+            self.change(ChangeMembers::RemoveNodes(learners.clone()))
+                .await?;
+            self.inner.links.retain(|node| !learners.contains(&node));
+        }
+        Ok(())
     }
 
     async fn change(&self, change: ChangeMembers<NodeId, Peer>) -> Result<(), String> {
@@ -87,5 +112,38 @@ impl Group {
             }
             Err(error) => Err(error.to_string()),
         }
+    }
+
+    /// Returns whether this node's log has an entry.
+    pub fn has_data(&self) -> bool {
+        self.inner.log.appended().is_some()
+    }
+
+    /// Describes this process for the rosters of the other brokers.
+    pub fn process(&self) -> Process {
+        let (config, view) = (&self.inner.config, self.inner.view.borrow());
+        Process {
+            group: config.group.clone(),
+            node: config.node,
+            incarnation: self.incarnation(),
+            peer_address: config.peers[&config.node].clone(),
+            term: view.term,
+            leads: view.role == Role::Leader,
+        }
+    }
+
+    /// Passes the result of a lookup at the name servers to the master/slave protocol. A takeover
+    /// begins only after the first call.
+    pub fn set_roster(&self, roster: Roster) {
+        if let Some(replica) = &self.inner.replica {
+            let roster = Some(roster);
+            (replica.roster)
+                .send_if_modified(|known| std::mem::replace(known, roster.clone()) != roster);
+        }
+    }
+
+    /// Subscribes to this node's standing. Returns `None` unless it runs as a master or a slave.
+    pub fn standing(&self) -> Option<watch::Receiver<Standing>> {
+        Some(self.inner.replica.as_ref()?.standing.subscribe())
     }
 }

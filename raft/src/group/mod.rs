@@ -30,12 +30,15 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-pub use self::config::{LearnerWait, RaftConfig, StartError, StartRole, Timers};
+pub use self::config::{Claim, EpochPayload, RaftConfig, StartError, StartRole, Timers};
 pub use self::gate::proposal::{Done, MAX_PAYLOAD_BYTES, Proposal, ProposeError};
 use self::gate::quorum::Quorum;
 use self::gate::{admission, proposal};
 use self::inner::Inner;
 pub use self::maintenance::watchdog::{OnFatal, exit_process};
+pub use self::promotion::replica::Standing;
+pub use self::promotion::roster::{Process, Registered, Roster};
+pub use self::promotion::rules::Blocker;
 use self::view::RoleState;
 pub use self::voters::VoterError;
 use crate::env::{DEAD_AFTER, Env};
@@ -103,21 +106,25 @@ impl Group {
         self.inner.config.node
     }
 
-    /// Returns whether this node runs as a learner: as configured, or because it found at startup
-    /// that another node was promoted.
+    /// Returns whether this node is configured as a learner or a slave.
     pub fn is_learner(&self) -> bool {
         self.inner.config.is_learner()
     }
 
-    /// Waits until this node must be restarted, after a promotion or to install a snapshot, and
+    /// Waits until this node must be restarted, to truncate its log or to install a snapshot, and
     /// returns the reason.
     pub async fn must_restart(&self) -> &'static str {
-        let mut replaced = self.inner.later_epoch.subscribe();
+        let diverged = async {
+            match &self.inner.replica {
+                Some(replica) => drop(replica.has_diverged.subscribe().wait_for(|is| *is).await),
+                None => std::future::pending().await,
+            }
+        };
         let mut received = self.inner.install.saved.subscribe();
         // Cannot fail: the senders live as long as this node.
         tokio::select! {
             biased;
-            _ = replaced.wait_for(|is| *is) => "another broker has become the master: restarting as its slave",
+            () = diverged => "this broker has entries that a later master lacks: restarting to truncate them",
             _ = received.wait_for(|is| *is) => "the leader has deleted entries that this node lacks: restarting to install the \
                  leader's snapshot",
         }
@@ -388,7 +395,7 @@ impl Group {
             term: role_state.term,
             // Term 0 has no real vote, only the one under which the first membership was written.
             voted_for: (metrics.vote.leader_id.term > 0)
-                .then_some(metrics.vote.leader_id.voted_for),
+                .then_some(candidate_of(metrics.vote.leader_id.voted_for)),
             leader: role_state.leader,
             ready: inner.view.borrow().ready,
             appended: index(inner.log.appended()),
@@ -486,6 +493,9 @@ impl Group {
             return;
         }
         let _ = timeout(HANDOVER, inner.hand_over(None)).await;
+        if let Some(master) = inner.replica.as_ref().filter(|replica| replica.leads()) {
+            master.drain().await;
+        }
         let _ = timeout(STOP_TIMEOUT, inner.raft.shutdown()).await;
         let mut view = inner.view.clone();
         let stopped = view.wait_for(|view| view.role == Role::Stopped);

@@ -1,5 +1,4 @@
-//! Startup of a node: opens and repairs the log, resolves the node's role, and starts the Raft core
-//! and the background tasks.
+//! Startup of a node: opens and repairs the log, and starts the Raft core and the background tasks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +10,7 @@ use rand::Rng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::config::{RaftConfig, StartError};
+use super::config::{RaftConfig, StartError, StartRole};
 use super::gate::admission::LastOpen;
 use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::Budget;
@@ -23,13 +22,14 @@ use super::maintenance::watchdog::{self, OnFatal};
 use super::maintenance::{purge, scrub};
 use super::membership::bootstrap;
 use super::membership::lost_data::LostDataGuard;
-use super::promotion::handover::Handover;
-use super::promotion::sole_voter;
+use super::promotion::replica::Replica;
+use super::promotion::supervisor::Supervisor;
+use super::promotion::{self, expand};
 use super::view;
 use crate::env::{Env, PeerListener, WriterMode, random};
 use crate::log::lost_vote;
 use crate::log::{Log, LogReader, OpenError, Options, Vote};
-use crate::peer::{self, CatchUp, ConfigChecksum, Identity, LaterEpoch, Links, Network};
+use crate::peer::{self, CatchUp, ConfigChecksum, Identity, Links, Network};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::{LogStore, Machine, RaftNode};
 use crate::types::{NodeName, PeerService, StateMachine};
@@ -39,7 +39,7 @@ type MakeMachine = Box<dyn FnOnce(LogReader) -> Result<Box<dyn StateMachine>, St
 
 /// Implements [`super::Group::start`].
 pub(super) async fn start(
-    mut config: RaftConfig,
+    config: RaftConfig,
     env: Env,
     make: MakeMachine,
     service: Arc<dyn PeerService>,
@@ -64,6 +64,9 @@ pub(super) async fn start(
     if config.repairs {
         repairing.spawn(starting.repair_open(log.clone()));
     }
+    promotion::apply_pending_truncation(&log)
+        .await
+        .map_err(|source| OpenError::io(&config.dir, source))?;
     log.begin_at_snapshot()
         .await
         .map_err(|source| OpenError::io(&config.dir, source))?;
@@ -71,10 +74,14 @@ pub(super) async fn start(
     accept_empty_directory(&config, &log).await?;
     let tag = ConfigChecksum::of(&config.peers, &config.must_match);
     if config.expands_to_voters() {
-        sole_voter::expand_to_voters(&config, &log, &us, &env).await?;
+        expand::expand_to_voters(&config, &log, &us, &env).await?;
     }
-    let compared = sole_voter::resolve_role(&mut config, &log, &us, &env).await?;
-    // Build openraft's configuration only now, because the node may have become a learner.
+    // A master with a new directory bootstraps the group instead of running a takeover.
+    let is_new = log.appended().is_none() && !config.requests_promotion();
+    let claim = match config.role {
+        StartRole::Master(claim) if !is_new => Some(claim),
+        _ => None,
+    };
     let raft_config = raft_config(&config)?;
     let machine = make_machine(make, log.reader(), &env).await?;
     let core = |error: &dyn std::fmt::Display| StartError::Core(error.to_string());
@@ -84,20 +91,21 @@ pub(super) async fn start(
     for (node, address) in &config.leaders() {
         links.set_peer_address(*node, address);
     }
-    let voter_config = (!config.is_learner()).then_some(tag);
+    let campaigns = !config.is_learner() && !config.is_master_slave();
+    let voter_config = campaigns.then_some(tag);
     let lost_data = LostDataGuard::new(config.node, log.clone(), links.clone(), voter_config);
     let lost_data = Arc::new(lost_data);
     let voted = log.clone();
-    let later_epoch = LaterEpoch::default();
+
     let catch_up = Arc::new(CatchUp::new(log.clone(), config.catch_up_rate));
     let network = Network {
         catch_up: catch_up.clone(),
-        later_epoch: config.is_sole_voter().then(|| later_epoch.clone()),
+        is_master_slave: config.is_master_slave(),
         links: links.clone(),
         saved_term: Arc::new(move || voted.vote().map_or(0, |vote| vote.term)),
     };
-    let replaced = (config.peers.len() == 1).then(|| later_epoch.clone());
-    let store = LogStore::new(log.clone(), applied.clone(), replaced.clone());
+
+    let store = LogStore::new(log.clone(), applied.clone());
     let raft = RaftNode::new(config.node, raft_config, network, store, machine)
         .await
         .map_err(|error| core(&error))?;
@@ -128,10 +136,16 @@ pub(super) async fn start(
     let disk_space = Arc::new(DiskSpace::new(log.clone(), config.clone()));
     disk_space.update(&env);
     let stopping = Arc::new(AtomicBool::new(false));
-    let handover = config
-        .is_sole_voter()
-        .then(|| Handover::new(raft.clone(), later_epoch.clone()));
-    let install = Arc::new(Install::new(log.clone(), config.is_learner()));
+    let mut replica = None;
+    if config.is_master_slave() {
+        let (us, raft, log, links) = (us.clone(), raft.clone(), log.clone(), links.clone());
+        let opened = Replica::open(us, raft, log, links, claim.is_some()).await;
+        let supervisor = Supervisor::new(opened.clone(), env.clone(), config.epoch_payload, claim);
+        tasks.spawn(supervisor.run());
+        tasks.spawn(opened.clone().record_lost_master(stopping.clone()));
+        replica = Some(opened);
+    }
+    let install = Arc::new(Install::new(log.clone(), !campaigns));
     let inbound = Arc::new(RaftInbound {
         install: install.clone(),
         raft: raft.clone(),
@@ -141,11 +155,9 @@ pub(super) async fn start(
         lost_data: lost_data.clone(),
         disk_space: disk_space.clone(),
         log: log.clone(),
-        // A node that is expanding into a group rejects a later master, but does not restart.
-        later_epoch: replaced.or_else(|| config.expands_to_voters().then(LaterEpoch::default)),
-        handover: handover.clone(),
-        compared,
-        is_learner: config.is_learner(),
+        replica: replica.clone(),
+        is_expanding: config.expands_to_voters(),
+        campaigns,
         incarnation: us.incarnation,
         config: tag,
         lease: config.timers.election_max,
@@ -159,9 +171,12 @@ pub(super) async fn start(
         view,
     ));
     tasks.spawn(purge::run(raft.clone(), catch_up));
-    let asking = lost_data.clone();
-    tasks.spawn(async move { asking.run().await });
-    if !config.is_learner() {
+    // In master/slave mode, the supervisor removes the resync marker.
+    if !config.is_master_slave() {
+        let asking = lost_data.clone();
+        tasks.spawn(async move { asking.run().await });
+    }
+    if !config.is_learner() && claim.is_none() {
         tasks.spawn(bootstrap::bootstrap_group(
             raft.clone(),
             config.clone(),
@@ -196,8 +211,7 @@ pub(super) async fn start(
         log,
         install,
         links,
-        later_epoch,
-        handover,
+        replica,
         last_id: AtomicU64::new(0),
         changing_voters: Default::default(),
         service,
@@ -267,8 +281,9 @@ fn raft_config(config: &RaftConfig) -> Result<Arc<Config>, StartError> {
         // undetected.
         enable_leader_restore: Some(sabotage::on(Sabotage::LeaderRestored)),
         // A restarted node must not campaign while a lease that it granted may be valid; see
-        // `campaign`.
-        enable_elect: config.is_sole_voter() || sabotage::on(Sabotage::NoRestartLease),
+        // `campaign`. A master is elected only by its supervisor.
+        enable_elect: !config.is_master_slave()
+            && (config.is_sole_voter() || sabotage::on(Sabotage::NoRestartLease)),
         // A leader that receives no responses pauses its heartbeats, so that the others can elect a
         // new leader.
         quorum_loss_probe_interval: Some(2 * ms(timers.election_max)),

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::storage::entry::TypeConfig;
 use crate::storage::{AppliedAt, RaftNode};
-use crate::types::{EntryId, NodeId, NodeName, Role, View, epoch_of};
+use crate::types::{EntryId, NodeId, NodeName, Role, View, candidate_of, epoch_of};
 
 /// The commit index in the first request that this process received from the leader of `term`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,9 +37,11 @@ pub(crate) fn role_and_leader(metrics: &RaftMetrics<TypeConfig>) -> (Role, Optio
     };
     // A restarted leader still has its own committed vote, but is leader only after a new election.
     // Term 0 has no leader, only the vote under which the first membership was written.
+    // The proxy that a slave follows during its own takeover is not a leader either.
     let leader = metrics
         .current_leader
         .filter(|leader| (*leader == metrics.id) == (role == Role::Leader))
+        .filter(|leader| candidate_of(*leader) == *leader)
         .filter(|_| metrics.current_term > 0 && role != Role::Stopped);
     (role, leader)
 }

@@ -36,6 +36,7 @@ pub(crate) use self::check::Held;
 pub use self::error::{OpenError, ReadError};
 pub use self::format::header::Mark;
 pub use self::format::identity::{Identity, identity_in, identity_of};
+pub(crate) use self::format::note::Note;
 pub use self::format::purged::Purged;
 pub use self::format::vote::{Vote, vote_of};
 pub use self::options::FlushMode;
@@ -185,6 +186,20 @@ impl Log {
             Ok(())
         })
         .await
+    }
+
+    /// Returns the number in a note, or `None` if the note does not exist.
+    pub async fn note(&self, note: Note) -> io::Result<Option<u64>> {
+        let shared = self.shared.clone();
+        self.blocking(move || note.read(&*shared.files, &shared.options.dir))
+            .await
+    }
+
+    /// Durably writes a note, or removes it if `value` is `None`.
+    pub async fn set_note(&self, note: Note, value: Option<u64>) -> io::Result<()> {
+        let shared = self.shared.clone();
+        self.blocking(move || note.write(&*shared.files, &shared.options.dir, value))
+            .await
     }
 
     /// Copies the entries after index `keep` to a separate directory and returns its path, or

@@ -18,13 +18,13 @@ pub(crate) use self::client::lease_grant::LeaseGrant;
 pub use self::client::link::CALLS_PER_LINK;
 pub(crate) use self::client::link::Link;
 pub(crate) use self::client::links::Links;
-pub(crate) use self::client::network::{LaterEpoch, Network};
+pub(crate) use self::client::network::Network;
 pub(crate) use self::server::inbound::Inbound;
 pub(crate) use self::server::listener::serve;
 pub(crate) use self::wire::codec::SnapshotPart;
 pub use self::wire::frame::CALL_BYTES_MAX;
 pub(crate) use self::wire::handshake::Identity;
-pub(crate) use self::wire::peer_status::{ConfigChecksum, PeerStatus};
+pub(crate) use self::wire::peer_status::{ConfigChecksum, PeerStatus, Report};
 
 #[cfg(test)]
 mod tests;

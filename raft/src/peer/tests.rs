@@ -230,7 +230,7 @@ async fn pair() -> Pair {
         network: Network {
             catch_up: Arc::new(super::CatchUp::new(log, 1 << 20)),
             links,
-            later_epoch: None,
+            is_master_slave: false,
             saved_term: Arc::new(move || term.load(Ordering::SeqCst)),
         },
         saved_term,

@@ -4,8 +4,6 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
 
-use std::sync::Arc;
-
 use futures_util::{Stream, StreamExt, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend};
@@ -29,23 +27,11 @@ const READ_BYTES: u64 = 1 << 20;
 pub(crate) struct LogStore {
     log: Log,
     applied: watch::Receiver<AppliedAt>,
-    /// Set to true if the leader's log lacks entries that this node has applied, which can happen
-    /// only after a promotion. The node then restarts and saves a copy of those entries. `None` in
-    /// a group with several voters.
-    replaced: Option<Arc<watch::Sender<bool>>>,
 }
 
 impl LogStore {
-    pub fn new(
-        log: Log,
-        applied: watch::Receiver<AppliedAt>,
-        replaced: Option<Arc<watch::Sender<bool>>>,
-    ) -> LogStore {
-        LogStore {
-            log,
-            applied,
-            replaced,
-        }
+    pub fn new(log: Log, applied: watch::Receiver<AppliedAt>) -> LogStore {
+        LogStore { log, applied }
     }
 
     async fn read(&self, range: Range<u64>, limit: u64) -> io::Result<Vec<LogEntry>> {
@@ -55,7 +41,7 @@ impl LogStore {
 }
 
 /// Converts an openraft entry to an entry for the log.
-pub(crate) fn new_entry(entry: LogEntry) -> NewEntry {
+fn new_entry(entry: LogEntry) -> NewEntry {
     let (kind, payload) = match entry.content {
         EntryPayload::Blank => (Kind::Blank, Checksummed::default()),
         EntryPayload::Normal(Payload(payload)) => (Kind::Normal, payload),
@@ -248,15 +234,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let keep = last_log_id.map(|id| id.index());
         let applied = self.applied.borrow().id.map(|id| id.index);
         if keep < applied && !sabotage::on(Sabotage::TruncateOneShort) {
-            let Some(replaced) = &self.replaced else {
-                let text = format!(
-                    "cannot truncate after index {keep:?}: entries up to {applied:?} are \
-                     applied"
-                );
-                return Err(io::Error::other(text));
-            };
-            replaced.send_replace(true);
-            return std::future::pending().await;
+            let text = format!(
+                "cannot truncate after index {keep:?}: entries up to {applied:?} are applied"
+            );
+            return Err(io::Error::other(text));
         }
         let keep = if sabotage::on(Sabotage::TruncateOneShort) {
             // Fault injection: keeps the first conflicting entry.

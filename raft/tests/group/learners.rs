@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::support::{Cluster, eventually};
-use quorumlog_raft::group::{LearnerWait, StartRole};
+use quorumlog_raft::group::{Blocker, Claim, Roster, StartRole};
 use quorumlog_raft::log::inspect::inspect;
 use quorumlog_raft::{InSync, Role};
 
@@ -14,21 +14,34 @@ const ALL: InSync = InSync {
 
 /// Starts node 1 as the sole voter.
 async fn leader() -> Cluster {
-    let mut cluster = Cluster::new(4);
+    let mut cluster = Cluster::in_memory(4);
     start_master(&mut cluster, 1).await;
     cluster.leader().await;
     cluster
 }
 
-async fn start_learner(cluster: &mut Cluster, node: u64) {
+/// Starts a node in master/slave mode, as if its name server listed no other broker.
+async fn start_as(cluster: &mut Cluster, node: u64, role: StartRole) {
     let mut config = cluster.config(node);
     config.peers.retain(|peer, _| *peer == node);
-    config.role = StartRole::Learner { leaders: [].into() };
+    config.role = role;
     cluster.start_node_with(node, config).await;
+    cluster.group(node).set_roster(Roster {
+        is_complete: true,
+        brokers: Vec::new(),
+    });
+}
+
+async fn start_learner(cluster: &mut Cluster, node: u64) {
+    start_as(cluster, node, StartRole::Slave).await;
     cluster.group(node).set_peer_address(1, &cluster.peers[&1]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_master(cluster: &mut Cluster, node: u64) {
+    start_as(cluster, node, StartRole::Master(Claim::default())).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn learners_replicate_the_log_without_delaying_writes() {
     let mut cluster = leader().await;
     cluster.write(1, b"before").await.unwrap();
@@ -83,40 +96,36 @@ async fn with_learners(mut cluster: Cluster, learners: &[u64]) -> Cluster {
     cluster
 }
 
-/// Promotes a stopped learner to sole voter. `lost` is a learner that the operator has declared
-/// permanently lost.
-async fn promote(cluster: &mut Cluster, node: u64, lost: Option<u64>) {
-    let mut config = cluster.config(node);
-    config.peers.retain(|peer, _| *peer == node);
-    config.role = StartRole::Promote(LearnerWait {
-        timeout: None,
-        lost: lost.into_iter().collect(),
-    });
-    cluster.start_node_with(node, config).await;
+/// Promotes a stopped learner to sole voter. With `accepts_loss`, unreachable replicas are removed.
+async fn promote(cluster: &mut Cluster, node: u64, accepts_loss: bool) {
+    let claim = Claim {
+        is_promotion: true,
+        accepts_loss,
+        patience: None,
+    };
+    start_as(cluster, node, StartRole::Master(claim)).await;
     assert_eq!(cluster.leader_among(&[node]).await, node);
 }
 
-async fn until_replaced(cluster: &Cluster, node: u64) {
-    let replaced = cluster.group(node).must_restart();
-    let replaced = tokio::time::timeout(crate::support::PATIENCE, replaced).await;
-    replaced.expect("the node learns of the new leader");
+/// Introduces `node` to `master`, as the broker does through the name server.
+async fn join(cluster: &Cluster, node: u64, master: u64) {
+    (cluster.group(node)).set_peer_address(master, &cluster.peers[&master]);
+    let added = cluster
+        .group(master)
+        .add_learner(node, &cluster.peers[&node]);
+    added.await.unwrap();
 }
 
-/// Waits until a learner learns of a new leader, then restarts it as the broker would.
-async fn restart_replaced(cluster: &mut Cluster, node: u64) {
-    until_replaced(cluster, node).await;
+/// Waits until a node finds that its log has diverged, then restarts it as the broker would.
+async fn restart_diverged(cluster: &mut Cluster, node: u64) {
+    let diverged = cluster.group(node).must_restart();
+    let diverged = tokio::time::timeout(crate::support::PATIENCE, diverged).await;
+    diverged.expect("the node compares its log with the new master's");
     cluster.stop_node(node).await;
     start_learner(cluster, node).await;
 }
 
-/// Starts a node that is configured as the only voter.
-async fn start_master(cluster: &mut Cluster, node: u64) {
-    let mut config = cluster.config(node);
-    config.peers.retain(|peer, _| *peer == node);
-    cluster.start_node_with(node, config).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_promoted_learner_leads_and_the_old_leader_rejoins_as_a_learner() {
     let mut cluster = leader_with(&[2, 3]).await;
     for payload in ["a", "b", "c"] {
@@ -133,29 +142,24 @@ async fn a_promoted_learner_leads_and_the_old_leader_rejoins_as_a_learner() {
     cluster.cuts.isolate(1);
     cluster.write(1, b"only here").await.unwrap();
     cluster.stop_node(2).await;
-    promote(&mut cluster, 2, None).await;
+    promote(&mut cluster, 2, false).await;
     cluster.write(2, b"new").await.unwrap();
-    restart_replaced(&mut cluster, 3).await;
     eventually("node 3 follows", || {
         cluster.nodes[&3].machine.payloads().contains(&"new".into())
     })
     .await;
-    assert!(!cluster.group(2).is_learner());
 
     // The isolated old leader kept accepting writes. It learns of its successor when the partition
     // heals.
     cluster.cuts.heal();
-    until_replaced(&cluster, 1).await;
-    cluster.stop_node(1).await;
-    start_master(&mut cluster, 1).await;
-    assert!(cluster.group(1).is_learner());
-    let address = cluster.peers[&1].clone();
-    cluster.group(2).add_learner(1, &address).await.unwrap();
+    restart_diverged(&mut cluster, 1).await;
+    join(&cluster, 1, 2).await;
     cluster.write(2, b"newer").await.unwrap();
-    cluster.all_applied(6).await;
+    // The record of the offset epoch is a payload too.
+    cluster.all_applied(7).await;
     cluster.assert_all_the_same();
     let term = cluster.group(2).view().borrow().term;
-    assert_eq!(quorumlog_raft::epoch_of(term), 2);
+    assert_eq!(quorumlog_raft::epoch_of(term), 1);
     assert!(truncated_payloads(&cluster, 1).contains(&"only here".into()));
 }
 
@@ -177,7 +181,7 @@ fn truncated_payloads(cluster: &Cluster, node: u64) -> Vec<bytes::Bytes> {
     payloads
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_learner_ahead_of_the_new_leader_restarts_and_saves_its_tail() {
     let mut cluster = leader_with(&[2, 3]).await;
     cluster.write(1, b"a").await.unwrap();
@@ -190,18 +194,20 @@ async fn a_learner_ahead_of_the_new_leader_restarts_and_saves_its_tail() {
     .await;
     cluster.stop_node(1).await;
     cluster.stop_node(2).await;
-    promote(&mut cluster, 2, Some(3)).await;
+    promote(&mut cluster, 2, true).await;
     cluster.write(2, b"new").await.unwrap();
     cluster.cuts.heal();
-    restart_replaced(&mut cluster, 3).await;
+    join(&cluster, 3, 2).await;
+    restart_diverged(&mut cluster, 3).await;
+    join(&cluster, 3, 2).await;
     cluster.write(2, b"newer").await.unwrap();
-    cluster.all_applied(3).await;
+    cluster.all_applied(4).await;
     cluster.assert_all_the_same();
     assert!(truncated_payloads(&cluster, 3).contains(&"b".into()));
 }
 
-/// The learner's vote for the third leader proves nothing about its entries from the first leader.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// The learner's log is longer than the new master's, but ends in an earlier term.
+#[tokio::test(start_paused = true)]
 async fn a_resyncing_learner_that_missed_a_leader_compares_its_log_with_the_next_one() {
     let mut cluster = leader_with(&[2, 3, 4]).await;
     cluster.write(1, b"a").await.unwrap();
@@ -217,43 +223,80 @@ async fn a_resyncing_learner_that_missed_a_leader_compares_its_log_with_the_next
     std::fs::write(cluster.config(3).dir.join("unfilled"), "").unwrap();
 
     start_learner(&mut cluster, 4).await;
-    promote(&mut cluster, 2, Some(3)).await;
+    promote(&mut cluster, 2, true).await;
     cluster.write(2, b"new").await.unwrap();
-    restart_replaced(&mut cluster, 4).await;
-    cluster.all_applied(2).await;
+    cluster.all_applied(3).await;
     cluster.stop_node(2).await;
     cluster.stop_node(4).await;
 
     start_learner(&mut cluster, 3).await;
-    promote(&mut cluster, 4, Some(1)).await;
+    promote(&mut cluster, 4, true).await;
     cluster.write(4, b"newer").await.unwrap();
-    restart_replaced(&mut cluster, 3).await;
-    cluster.all_applied(3).await;
+    join(&cluster, 3, 4).await;
+    restart_diverged(&mut cluster, 3).await;
+    join(&cluster, 3, 4).await;
+    cluster.all_applied(5).await;
     cluster.assert_all_the_same();
     assert!(truncated_payloads(&cluster, 3).contains(&"old".into()));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_running_leader_hands_over_its_whole_log_and_stops_leading() {
     let mut cluster = leader_with(&[2]).await;
     cluster.stop_node(2).await;
     // Larger than one fetch batch.
     cluster.write(1, &vec![7; 2 << 20]).await.unwrap();
     cluster.write(1, b"behind it").await.unwrap();
-    promote(&mut cluster, 2, None).await;
+    promote(&mut cluster, 2, false).await;
     assert!(cluster.write(1, b"too late").await.is_err());
     cluster.all_applied(2).await;
     cluster.stop_node(1).await;
     cluster.stop_node(2).await;
-    // No other node is running, so only the stored vote shows that node 1 was replaced.
-    let mut config = cluster.config(1);
-    config.peers.retain(|peer, _| *peer == 1);
-    config.role = StartRole::SoleVoter(LearnerWait {
-        timeout: Some(Duration::ZERO),
-        ..LearnerWait::default()
-    });
-    cluster.start_node_with(1, config).await;
-    assert!(cluster.group(1).is_learner());
+    // No other node is running, so only its own directory shows that node 1 was replaced.
+    let patience = Some(Duration::ZERO);
+    start_as(
+        &mut cluster,
+        1,
+        StartRole::Master(Claim {
+            patience,
+            ..Claim::default()
+        }),
+    )
+    .await;
+    let mut standing = cluster.group(1).standing().unwrap();
+    standing.wait_for(|now| !now.is_candidate).await.unwrap();
+    assert!(cluster.write(1, b"after the restart").await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slave_that_was_down_when_its_master_failed_is_not_promoted_silently() {
+    let mut cluster = leader_with(&[2]).await;
+    cluster.stop_node(2).await;
+    cluster.write(1, b"only on the master").await.unwrap();
+    cluster.stop_node(1).await;
+    let claim = Claim {
+        is_promotion: true,
+        ..Claim::default()
+    };
+    start_as(&mut cluster, 2, StartRole::Master(claim)).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let blocker = cluster
+        .group(2)
+        .standing()
+        .unwrap()
+        .borrow()
+        .blocker
+        .clone();
+    assert!(
+        matches!(blocker, Some(Blocker::NoWitness(_))),
+        "{blocker:?}"
+    );
+
+    // The old master returns as a slave and hands over, so no offset epoch is recorded.
+    start_learner(&mut cluster, 1).await;
+    cluster.leader_among(&[2]).await;
+    cluster.all_applied(1).await;
+    assert_eq!(cluster.nodes[&2].machine.payloads(), ["only on the master"]);
 }
 
 /// Returns a cluster in which node 1 has stopped with an entry that no other node has. Node 2 now
@@ -269,10 +312,11 @@ async fn replaced_and_purged_at(node: u64) -> Cluster {
     cluster.stop_node(3).await;
     cluster.write(1, b"only here").await.unwrap();
     cluster.stop_node(1).await;
-    promote(&mut cluster, 2, Some(3)).await;
+    promote(&mut cluster, 2, true).await;
     start_learner(&mut cluster, 3).await;
+    join(&cluster, 3, 2).await;
     cluster.seal_segment(2).await;
-    cluster.all_applied(3).await;
+    cluster.all_applied(4).await;
     cluster.purge_sealed_segments(node);
     eventually("the node purges", || cluster.has_purged(node)).await;
     cluster
@@ -283,26 +327,25 @@ async fn a_log_that_a_slave_cannot_compare_waits_for_the_master() {
     let mut cluster = replaced_and_purged_at(3).await;
     let (cuts, marker) = (cluster.cuts.clone(), cluster.config(1).dir.join("unfilled"));
     cuts.cut_off(1, 2);
-    tokio::join!(start_master(&mut cluster, 1), async {
-        tokio::time::sleep(Duration::from_secs(10)).await;
-        assert!(
-            !marker.exists(),
-            "the log was discarded without a comparison with the master"
-        );
-        cuts.heal();
-    });
-    assert!(cluster.group(1).is_learner());
+    start_master(&mut cluster, 1).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(cluster.write(1, b"too late").await.is_err());
+    assert!(
+        !marker.exists(),
+        "the log was discarded without a comparison with the master"
+    );
+    cuts.heal();
+    join(&cluster, 1, 2).await;
+    restart_diverged(&mut cluster, 1).await;
     assert!(truncated_payloads(&cluster, 1).contains(&"only here".into()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_log_that_the_master_cannot_compare_is_replaced_by_its_snapshot() {
     let mut cluster = replaced_and_purged_at(2).await;
-    let started = tokio::time::timeout(crate::support::PATIENCE, start_master(&mut cluster, 1));
-    started.await.expect("startup does not wait");
-    let (dir, address) = (cluster.config(1).dir, &cluster.peers[&1]);
-    assert!(dir.join("unfilled").exists());
-    cluster.group(2).add_learner(1, address).await.unwrap();
+    start_master(&mut cluster, 1).await;
+    join(&cluster, 1, 2).await;
+    let dir = cluster.config(1).dir;
     eventually("the snapshot arrives", || {
         dir.join("snapshot.received").exists()
     })

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumlog_raft::{NodeId, NodeName, Role};
+use quorumlog_raft::{NodeId, Role, candidate_of};
 
 use crate::api::{Refusal, RequestKind};
 use crate::broker::context::node::Node;
@@ -16,6 +16,7 @@ use crate::protocol::body::json;
 use crate::protocol::body::replicas::{HaConnection, HaStatus};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
+use crate::store::NodeInfo;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
@@ -28,9 +29,12 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
         RequestKind::Admin(code::GET_BROKER_HA_STATUS),
         Placement::ThisNode,
         Audience::Observer,
-        |node, _| admin_read(ha_status(node)),
+        |node, request| admin_read(ha_status(node, request)),
     ),
 ];
+
+/// Extension field of `GET_BROKER_HA_STATUS` that requests only the identity of the process.
+pub(crate) const IDENTIFY: &str = "identify";
 
 /// Maximum number of slaves. Every broker that joins with an empty data directory gets a new node
 /// id and stays a member until it is removed.
@@ -53,8 +57,8 @@ fn check_mode(node: &Node, controllers: Option<&str>) -> Result<(), String> {
     Err(format!("{} {why}", node.address()))
 }
 
-/// Adds a slave as a Raft learner, and assigns it a node id on its first request. A slave whose log
-/// belongs to another Raft group is rejected.
+/// Adds a slave as a Raft learner, and assigns it a node id on its first request. A new slave
+/// replaces the unreachable members that had its `brokerId`.
 async fn add_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let refuse = |remark: String| (response::SYSTEM_ERROR, remark);
     let ext = &request.frame().header.ext;
@@ -72,41 +76,35 @@ async fn add_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         return Err(refuse(format!("this is the master of {ours}, not of {name}")).into());
     }
     let group = &node.cluster.group;
-    let slave = match (ext.text("group"), ext.i64("slaveNode")) {
-        (Some(theirs), _) if theirs != own.name => {
-            return Err(refuse(format!(
-                "the master at {} has a different log ({}) from this slave ({theirs}), because one of them was bootstrapped again. To keep \
-                 this slave's messages, make it the master; to keep the master's messages, empty this slave's data directory",
-                node.address(),
-                own.name
-            ))
-            .into());
-        }
-        (Some(_), Ok(Some(slave))) => {
-            let slave = NodeId::try_from(slave).unwrap_or_default();
-            if own.peers.contains_key(&slave) || !group.view().borrow().members.contains(&slave) {
-                return Err(refuse(format!(
-                    "the master at {} has no slave {}: the slave was removed, or its data directory is a copy. Empty the slave's data directory to join again",
-                    node.address(),
-                    NodeName(slave)
-                ))
-                .into());
-            }
-            slave
-        }
-        _ if group.view().borrow().members.len() > SLAVES_MAX => {
-            return Err(refuse(format!(
-                "the limit of {SLAVES_MAX} slaves is reached: remove lost slaves with mqadmin cleanBrokerMetadata"
-            ))
-            .into());
-        }
-        _ => {
-            let known = node.store.nodes().into_iter().map(|node| node.node).max();
-            group.new_id(known.unwrap_or_default())
-        }
-    };
-    let joined = group.add_learner(slave, address).await;
-    joined.map_err(Refusal::Busy)?;
+    let known = ext.i64("slaveNode")?.map(|id| id.unsigned_abs());
+    let mut replaced = Vec::new();
+    if let Some(slave) = known {
+        check_returning(node, slave, ext.text("group").unwrap_or_default(), address)
+            .await
+            .map_err(refuse)?;
+    } else if let Some(broker_id) = ext.i64("brokerId")? {
+        replaced = holders_of(node, broker_id.unsigned_abs(), address)
+            .await
+            .map_err(refuse)?;
+    }
+    let members = group.view().borrow().members.clone();
+    if !known.is_some_and(|slave| members.contains(&slave))
+        && members.len() > SLAVES_MAX + replaced.len()
+    {
+        return Err(refuse(format!(
+            "the limit of {SLAVES_MAX} slaves is reached: remove lost slaves with mqadmin cleanBrokerMetadata"
+        ))
+        .into());
+    }
+    let announced = node.store.nodes().into_iter().map(|node| node.node).max();
+    let slave = known.unwrap_or_else(|| group.new_id(announced.unwrap_or_default()));
+    group
+        .add_learner(slave, address)
+        .await
+        .map_err(Refusal::Busy)?;
+    for old in replaced {
+        group.remove_learner(old).await.map_err(Refusal::Busy)?;
+    }
     Ok(Reply::new(response::SUCCESS)
         .with("group", &own.name)
         .with("masterNode", own.node)
@@ -115,14 +113,73 @@ async fn add_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         .with("slaveNode", slave))
 }
 
+/// Checks that a slave with the identity `slave` of the log `group` may replicate to `address`.
+async fn check_returning(
+    node: &Node,
+    slave: NodeId,
+    group: &str,
+    address: &str,
+) -> Result<(), String> {
+    let own = &node.config.group;
+    if group != own.name {
+        return Err(format!(
+            "the master has a different log ({}) from this slave ({group}). Each log may hold the \
+             only copy of some messages (docs/runbooks.md#resolve-two-different-logs)",
+            own.name
+        ));
+    }
+    let original = match node.cluster.group.responding_at(slave).await {
+        _ if own.peers.contains_key(&slave) => "the master".to_string(),
+        _ if slave == 0 || slave != candidate_of(slave) => {
+            return Err("slaveNode is invalid".into());
+        }
+        Some(original) if original != address => format!("the slave at {original}"),
+        _ => return Ok(()),
+    };
+    Err(format!(
+        "{original} has the same identity as this broker, because a data directory was copied. \
+         Stop the broker that runs on the copy, and start it with a new, empty directory"
+    ))
+}
+
+/// Returns the slaves that have `broker_id`. Fails if one responds at another address than
+/// `address`, because clients would find only one of the two.
+async fn holders_of(node: &Node, broker_id: u64, address: &str) -> Result<Vec<NodeId>, String> {
+    let group = &node.cluster.group;
+    let view = group.view().borrow().clone();
+    let mut holders = node.store.nodes();
+    holders.retain(
+        |NodeInfo {
+             node,
+             broker_id: id,
+             ..
+         }| {
+            *id == broker_id && view.members.contains(node) && !view.voters.contains(node)
+        },
+    );
+    for holder in &holders {
+        if (group.responding_at(holder.node).await).is_some_and(|at| at != address) {
+            return Err(format!(
+                "the slave at {} has brokerId={broker_id} too: give each slave a unique brokerId, \
+                 or stop that slave to replace it",
+                holder.address
+            ));
+        }
+    }
+    Ok(holders.into_iter().map(|holder| holder.node).collect())
+}
+
 /// Returns the client address of each node that has announced one.
 pub(crate) fn addresses(node: &Node) -> BTreeMap<NodeId, String> {
     let nodes = node.store.nodes().into_iter();
     nodes.map(|node| (node.node, node.address)).collect()
 }
 
-async fn ha_status(node: &Node) -> Result<Reply, Refusal> {
+async fn ha_status(node: &Node, request: &Request) -> Result<Reply, Refusal> {
     let group = &node.cluster.group;
+    if request.frame().header.ext.text(IDENTIFY).is_some() {
+        return Ok(Reply::new(response::SUCCESS).with_body(json(&group.process())));
+    }
     let status = group.status().await;
     let in_sync = node.cluster.acks.in_sync();
     let addresses = addresses(node);

@@ -270,6 +270,14 @@ fn heartbeat(server: &impl NameServer, request: &Request) -> Result<Reply, Refus
 }
 
 /// Always reports a changed data version, which makes the broker send a full registration.
-fn data_version(_: &impl NameServer, _: &Request) -> Result<Reply, Refusal> {
-    Ok(success().with("changed", "true"))
+/// The body has the registered term, from which a replaced master learns of its successor.
+fn data_version(server: &impl NameServer, request: &Request) -> Result<Reply, Refusal> {
+    let text = |name| request.frame().header.ext.text(name).unwrap_or_default();
+    let term =
+        server.with_registry(|registry| registry.term_of(text("brokerName"), text("brokerAddr")));
+    let body =
+        term.map(|term| json!({"counter": 0, "stateVersion": term, "timestamp": 0}).to_string());
+    Ok(success()
+        .with("changed", "true")
+        .with_body(body.unwrap_or_default()))
 }

@@ -71,9 +71,10 @@ impl ClusterSnapshot {
         };
         let group = &node.cluster.group;
         let view = group.view().borrow().clone();
-        // This node is included even before its own announcement has been applied.
-        let own = std::iter::once(node_info(&node.config));
-        let nodes = own.chain(cached.iter().cloned()).chain(announced);
+        // This node's configuration overrides its announcement, which is outdated after a change of
+        // address or role and cannot be renewed without a leader.
+        let own = node_info(&node.config);
+        let nodes = cached.iter().cloned().chain(announced).chain([own]);
         ClusterSnapshot {
             config: node.live(),
             view,

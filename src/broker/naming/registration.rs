@@ -5,7 +5,7 @@
 use super::local_group::ClusterSnapshot;
 use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::settings;
-use crate::config::BrokerRole;
+
 use crate::protocol::body::{self, TopicSettings};
 use crate::protocol::permission::PERM_WRITE;
 use crate::store::TopicConfig;
@@ -52,9 +52,11 @@ pub(crate) fn registration(
     let snapshot = ClusterSnapshot::of(node);
     let view = &snapshot.view;
     let own = snapshot.nodes.get(&node.id())?;
-    // A slave serves reads of the topics that it has, even without its master.
-    let is_slave = matches!(node.config.role, Some(BrokerRole::Slave { .. }));
-    if !view.replayed && !is_slave {
+    // A master or slave registers as soon as it has data, even without a master. It serves reads,
+    // a takeover must consult it, and an empty master must not create a second log.
+    let group = &node.cluster.group;
+    let is_replica = group.standing().is_some() && group.has_data();
+    if !view.replayed && !is_replica {
         return None;
     }
     let topics = node.store.topics();
@@ -68,7 +70,7 @@ pub(crate) fn registration(
         // During an election, the previous leader's registration stays in place. Without a
         // majority, no node claims broker 0.
         let has_majority = inputs.reaches_majority();
-        if !is_slave && view.leader.is_none() && has_majority {
+        if !is_replica && view.leader.is_none() && has_majority {
             return None;
         }
         let led = view.last_leader == Some(own.node) && !node.config.is_master_slave();

@@ -138,6 +138,12 @@ impl Registry {
         Ok(master.map(|master| (master.address.clone(), master.ha_address.clone())))
     }
 
+    /// Returns the term with which the broker at `address` last registered under `name`.
+    pub fn term_of(&self, name: &str, address: &str) -> Option<i64> {
+        let mut members = self.brokers.get(name)?.members.values();
+        Some(members.find(|member| member.address == address)?.term)
+    }
+
     /// Removes a broker that reports its shutdown.
     pub fn unregister(&mut self, name: &str, address: &str) {
         self.retain(|broker, member| broker != name || member.address != address);

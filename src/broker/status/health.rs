@@ -105,6 +105,23 @@ pub struct NodeReport {
     pub in_sync_changes: Vec<String>,
     /// The client addresses of all nodes that are recorded in the replicated state.
     pub addresses: Vec<String>,
+    /// On a master or slave that does not lead, the prospects of its promotion.
+    pub promotion: Option<Promotion>,
+    /// Problems between the brokers of a master/slave group that only an operator can resolve.
+    pub conflicts: Vec<String>,
+}
+
+/// The state of a broker's promotion to master, or the state that a promotion would reach now.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Promotion {
+    /// The path of the broker's configuration file.
+    pub config_file: String,
+    /// Whether the broker is trying to become the master.
+    pub is_running: bool,
+    /// The reason why the broker cannot become the master.
+    pub blocker: Option<String>,
+    /// Whether `--alone` overrides the blocker.
+    pub can_be_accepted: bool,
 }
 
 /// The replication state of one member, as the leader sees it.
@@ -322,10 +339,9 @@ fn writes(
             }
             return (State::Healthy, text, None);
         }
-        (None, _) if reports(members).any(|report| report.master_slave) => (
-            "there is no master".to_string(),
-            Some("If the master is permanently lost, run `quorumlog promote` on a slave."),
-        ),
+        (None, _) if reports(members).any(|report| report.master_slave) => {
+            ("there is no master".to_string(), None)
+        }
         _ if reachable < needed => (
             format!("the majority is lost ({reachable} of {voters} nodes, {needed} are needed)"),
             Some("Writes resume automatically when a majority is reachable again."),

@@ -1,6 +1,7 @@
 //! Health reports and runtime information.
 
 pub mod health;
+pub mod remedy;
 pub mod report;
 pub(super) mod runtime_info;
 pub(super) mod runtime_keys;

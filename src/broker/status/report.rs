@@ -4,10 +4,12 @@
 
 use std::collections::BTreeSet;
 
+use quorumlog_raft::group::{Blocker, Standing};
 use quorumlog_raft::{NodeId, NodeName, ReplicaStatus, Role, epoch_of};
 use tokio::sync::Semaphore;
 
-use super::health::{self, GroupReport, Member, NodeReport, Replica};
+use super::health::{self, GroupReport, Member, NodeReport, Promotion, Replica};
+use super::remedy;
 use crate::api::{ClientRequest, ClientResponse, NodeReportRequest, Refusal, RequestKind};
 use crate::broker::context::node::Node;
 use crate::cluster::Freshness;
@@ -62,7 +64,7 @@ fn name(node: NodeId) -> String {
 }
 
 /// Builds this node's report.
-pub(crate) async fn of_node(node: &Node) -> NodeReport {
+pub async fn of_node(node: &Node) -> NodeReport {
     let cluster = &node.cluster;
     let status = cluster.group.status().await;
     let metrics = cluster.stats.metrics.get();
@@ -86,6 +88,7 @@ pub(crate) async fn of_node(node: &Node) -> NodeReport {
             matched: replica.matched,
         }
     };
+    let standing = cluster.group.standing().map(|now| now.borrow().clone());
     let send_results = cluster.stats.send_results.by_status().into_iter();
     let leads = status.role == Role::Leader;
     NodeReport {
@@ -139,6 +142,24 @@ pub(crate) async fn of_node(node: &Node) -> NodeReport {
         setting_changes: node.store.setting_changes(),
         in_sync_changes: cluster.acks.changes(),
         addresses: Vec::from_iter(node.store.nodes().into_iter().map(|node| node.address)),
+        promotion: standing
+            .as_ref()
+            .filter(|_| status.role != Role::Leader)
+            .map(|now| promotion(node, now)),
+        conflicts: standing.map(|now| now.conflicts).unwrap_or_default(),
+    }
+}
+
+fn promotion(node: &Node, standing: &Standing) -> Promotion {
+    Promotion {
+        config_file: (node.config.file.as_ref())
+            .map_or("FILE".into(), |file| file.display().to_string()),
+        is_running: standing.is_candidate,
+        blocker: standing.blocker.as_ref().map(ToString::to_string),
+        can_be_accepted: standing
+            .blocker
+            .as_ref()
+            .is_some_and(Blocker::can_be_accepted),
     }
 }
 
@@ -201,7 +222,7 @@ pub(crate) async fn of_group(node: &Node) -> GroupReport {
     let members: Vec<Member> = ids.into_iter().map(member).collect();
     let leader = health::leader(&members);
     GroupReport {
-        health: health::assess(&members),
+        health: remedy::amend(health::assess(&members), &members),
         cluster: node.config.cluster.clone(),
         group: node.config.broker_name.clone(),
         mode: leader.map_or_else(|| node.config.mode(false), |leader| leader.mode.clone()),

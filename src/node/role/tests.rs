@@ -17,50 +17,43 @@ fn config(lines: &str) -> Config {
 
 #[test]
 fn the_start_role_follows_from_the_configuration_the_previous_role_and_the_flag() {
-    let wait = |seconds: Option<u64>| LearnerWait {
-        timeout: seconds.map(Duration::from_secs),
-        lost: [7].into(),
-    };
-    let sole = |seconds| StartRole::SoleVoter(wait(seconds));
-    let promote = |seconds| StartRole::Promote(wait(seconds));
-    let learner = || StartRole::Learner {
-        leaders: BTreeMap::new(),
+    let master = |is_promotion, accepts_loss, seconds: Option<u64>| {
+        StartRole::Master(Claim {
+            is_promotion,
+            accepts_loss,
+            patience: seconds.map(Duration::from_secs),
+        })
     };
     for (lines, previous, alone, expected) in [
-        ("", None, false, sole(Some(30))),
+        ("", None, false, StartRole::Voter),
         // Without a master role in the file there is no promotion.
-        ("", Some(Slave), false, sole(Some(30))),
-        (ASYNC, None, false, sole(Some(30))),
-        (ASYNC, Some(Master), false, sole(Some(30))),
-        (ADAPTIVE, Some(Master), false, sole(Some(30))),
-        (SYNC, Some(Master), false, sole(None)),
-        (SYNC, Some(Master), true, sole(Some(2))),
-        (SYNC, Some(Slave), false, promote(None)),
-        (ASYNC, Some(Slave), false, promote(None)),
-        (SYNC, Some(Slave), true, promote(Some(2))),
-        (SLAVE, None, false, learner()),
-        (SLAVE, Some(Master), true, learner()),
+        ("", Some(Slave), false, master(false, false, Some(30))),
+        (ASYNC, None, false, master(false, false, Some(30))),
+        (ASYNC, Some(Master), false, master(false, false, Some(30))),
+        (
+            ADAPTIVE,
+            Some(Master),
+            false,
+            master(false, false, Some(30)),
+        ),
+        (SYNC, Some(Master), false, master(false, false, None)),
+        (SYNC, Some(Master), true, master(false, true, None)),
+        (SYNC, Some(Slave), false, master(true, false, None)),
+        (ASYNC, Some(Slave), false, master(true, false, None)),
+        (SYNC, Some(Slave), true, master(true, true, None)),
+        (SLAVE, None, false, StartRole::Slave),
+        (SLAVE, Some(Master), true, StartRole::Slave),
         (VOTER, None, false, StartRole::Voter),
         (VOTER, Some(Master), false, StartRole::ExpandToVoters),
         (VOTER, Some(Slave), false, StartRole::ExpandToVoters),
     ] {
-        let history = RoleHistory {
-            previous,
-            lost_slaves: [7].into(),
-        };
-        let planned = plan_start(&config(lines), &history, alone, None);
+        let planned = plan_start(&config(lines), &RoleHistory { previous, alone });
         assert_eq!(planned, expected, "{lines:?} after {previous:?}, {alone}");
     }
 }
 
 #[test]
-fn a_slave_starts_with_its_master_and_a_learner_with_the_voters() {
-    let master = (3, "10.0.0.3:10912".to_string());
-    let history = RoleHistory::default();
-    let planned = plan_start(&config(SLAVE), &history, false, Some(master.clone()));
-    let leaders = [master].into();
-    assert_eq!(planned, StartRole::Learner { leaders });
-
+fn a_learner_starts_with_the_voters() {
     let voters = "10.0.0.1:9878;10.0.0.2:9878;10.0.0.3:9878";
     let learner = Config {
         role: Some(BrokerRole::Learner),
@@ -69,7 +62,7 @@ fn a_slave_starts_with_its_master_and_a_learner_with_the_voters() {
     };
     let leaders = controller_voters(voters);
     assert_eq!(leaders.len(), 3);
-    let planned = plan_start(&learner, &history, false, None);
+    let planned = plan_start(&learner, &RoleHistory::default());
     assert_eq!(planned, StartRole::Learner { leaders });
 }
 
@@ -89,6 +82,13 @@ fn the_recorded_role_is_read_back_after_a_power_loss() {
     ] {
         files.record_role(role).unwrap();
         disk.power_cycle();
-        assert_eq!(files.read().previous, expected, "{role:?}");
+        assert_eq!(files.take().unwrap().previous, expected, "{role:?}");
+    }
+    // An acceptance of loss applies to one start.
+    files.request_promotion(true).unwrap();
+    for alone in [true, false] {
+        disk.power_cycle();
+        let history = files.take().unwrap();
+        assert_eq!((history.previous, history.alone), (Some(Slave), alone));
     }
 }

@@ -48,3 +48,36 @@ async fn a_new_slave_without_a_name_server_does_not_start() {
     let started = node::start(config.unwrap(), Env::real(), options).await;
     assert!(matches!(started, Err(StartError::NoNameServer)));
 }
+
+/// RocketMQ's name server closes an idle connection, which would be logged as a lost registration.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_connection_is_opened_for_a_write_front_that_does_not_exist() {
+    let dir = tempfile::tempdir().unwrap();
+    let name_server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let lines = format!(
+        "brokerIP1=127.0.0.1\nwriteFronts=false\nnamesrvAddr={}\nstorePathRootDir={}",
+        name_server.local_addr().unwrap(),
+        dir.path().display()
+    );
+    let options = StartOptions {
+        open_ports: false,
+        adjust_raft: Box::new(|raft| raft.listen = "127.0.0.1:0".into()),
+        ..StartOptions::default()
+    };
+    let config = Config::parse(&lines, "test.conf").unwrap();
+    let running = node::start(config, Env::real(), options).await.unwrap();
+
+    let (first, _) = timeout(TIMEOUT, name_server.accept())
+        .await
+        .unwrap()
+        .unwrap();
+    let second = timeout(Duration::from_secs(1), name_server.accept()).await;
+    for connection in [Some(first), second.ok().map(|it| it.unwrap().0)]
+        .into_iter()
+        .flatten()
+    {
+        let request = timeout(TIMEOUT, connection.peek(&mut [0])).await.map(drop);
+        request.expect("a request on every connection");
+    }
+    running.shutdown().await;
+}

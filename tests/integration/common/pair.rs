@@ -31,7 +31,7 @@ pub struct Pair {
     pub name_server: SocketAddr,
     brokers: Vec<Broker>,
     dir: TempDir,
-    _naming: ServerProcess,
+    naming: Option<ServerProcess>,
 }
 
 /// Reads a file of `tests/conf`.
@@ -40,6 +40,18 @@ pub fn conf(name: &str) -> String {
         .join("tests/conf")
         .join(name);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// Returns RocketMQ's example file of a master (`broker_id` 0) or a slave, with placeholders.
+fn example_file(broker_id: usize) -> String {
+    let own = match broker_id {
+        0 => conf("11-master.conf"),
+        _ => conf("12-slave.conf").replace("brokerId = 1", &format!("brokerId = {broker_id}")),
+    };
+    let own = own.replace("10911", "LISTEN").replace("10921", "LISTEN");
+    let own = own.replace("10912", "HA").replace("10922", "HA");
+    own.replace("store/master", "STORE")
+        .replace("store/slave", "STORE")
 }
 
 fn spawn(dir: &Path, log: &str, args: &[&str]) -> ServerProcess {
@@ -51,18 +63,7 @@ impl Pair {
     /// Starts a master and `slaves` slaves from RocketMQ's example files, with `lines` appended to
     /// each file.
     pub async fn start(slaves: usize, lines: &str) -> Pair {
-        let file = |at| {
-            let own = match at {
-                0 => conf("11-master.conf"),
-                _ => conf("12-slave.conf").replace("brokerId = 1", &format!("brokerId = {at}")),
-            };
-            let own = own.replace("10911", "LISTEN").replace("10921", "LISTEN");
-            let own = own.replace("10912", "HA").replace("10922", "HA");
-            let own = own
-                .replace("store/master", "STORE")
-                .replace("store/slave", "STORE");
-            format!("{own}{lines}\n")
-        };
+        let file = |at| format!("{}{lines}\n", example_file(at));
         Pair::of_files((0..=slaves).map(file).collect()).await
     }
 
@@ -74,17 +75,40 @@ impl Pair {
         let port = free_port();
         let naming = dir.path().join("namesrv.conf");
         std::fs::write(&naming, format!("listenPort={port}\n")).expect("a file");
-        let args = ["namesrv", "-c", &naming.to_string_lossy()];
+
         let mut pair = Pair {
             name_server: SocketAddr::from(([127, 0, 0, 1], port)),
             brokers: Vec::new(),
-            _naming: spawn(dir.path(), "namesrv.log", &args),
+            naming: None,
             dir,
         };
+        pair.start_name_server();
         for text in files {
             pair.add(&text).await;
         }
         pair
+    }
+
+    pub fn start_name_server(&mut self) {
+        let file = self.dir.path().join("namesrv.conf");
+        let args = ["namesrv", "-c", &file.to_string_lossy()];
+        self.naming = Some(spawn(self.dir.path(), "namesrv.log", &args));
+    }
+
+    pub fn stop_name_server(&mut self) {
+        self.naming = None;
+    }
+
+    pub async fn add_slave(&mut self, broker_id: usize) {
+        self.add(&example_file(broker_id)).await;
+    }
+
+    /// Restarts a broker with other ports, and waits until it accepts connections.
+    pub async fn move_to_new_ports(&mut self, at: usize) {
+        let port = free_port();
+        self.brokers[at].port = port;
+        self.restart_with(at, &format!("listenPort={port}\nhaListenPort={}", port + 1));
+        self.connect(at).await;
     }
 
     /// Starts one more broker.

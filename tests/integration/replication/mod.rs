@@ -13,4 +13,5 @@ mod majority_loss;
 mod pairs;
 mod promotion;
 mod shutdown;
+mod takeover;
 mod truth_table;

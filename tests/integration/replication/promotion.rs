@@ -237,7 +237,7 @@ async fn a_promotion_that_times_out_is_rolled_back() {
     let output = pair.run_promote(2, &["--wait", "4"]).await;
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(
-        !output.status.success() && said.contains("restarts as a slave"),
+        !output.status.success() && said.contains("restarts in its previous role"),
         "{said}"
     );
     assert_eq!(pair.file_text(2), before);

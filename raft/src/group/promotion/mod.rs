@@ -1,43 +1,65 @@
-//! Promotion of a slave to master in master/slave mode.
+//! The master/slave protocol: how a node becomes the master, and how the other nodes follow it.
 //!
 //! The master is the group's sole voter and the slaves are learners, so Raft cannot elect a
-//! successor. An operator promotes a slave instead. This is a forced membership change outside the
-//! protocol of the Raft thesis (chapter 4). Each promotion starts a new *epoch*, the upper bits of
-//! the term, so the new master's terms exceed every term of the old master.
+//! successor. Every node starts as a replica that only serves reads. A node that is configured as
+//! the master then runs a *takeover*, both after an ordinary restart and when an operator promotes
+//! it. A takeover is the first phase of Paxos with all replicas as the quorum. It replaces the
+//! membership outside the protocol of the Raft thesis (chapter 4).
+//!
+//! `rules` decides each step as a pure function. `supervisor` collects its inputs and performs the
+//! steps, and `replica` answers the other nodes.
 //!
 //! # Steps
 //!
-//! 1. At startup, the candidate polls every member in its log. It waits for unreachable slaves,
-//!    unless the operator has declared them lost or a configured timeout expires. It does not wait
-//!    for the old master.
-//! 2. If a peer has voted in a later epoch, the candidate follows that epoch's master instead. If a
-//!    peer has a longer log, the candidate fetches the missing entries.
-//! 3. The candidate requests a vote for the new epoch from each peer that responded, starting with
-//!    a running master. A peer grants it only if the candidate's log is at least as recent as its
-//!    own (section 3.6.1), and then rejects the old master's entries. If a peer denies the vote,
-//!    the candidate returns to step 2.
-//! 4. The candidate saves its vote, appends a membership with itself as the sole voter, and starts
-//!    Raft.
-//! 5. A node that learns of a later epoch restarts. It finds the last entry that it shares with the
-//!    new master, saves a copy of its own later entries under `cut/`, truncates them, and runs as a
-//!    slave.
+//! 1. The candidate polls every replica that a name server lists or that the best log names. The
+//!    best log is the one whose last entry has the highest term, then the highest index.
+//! 2. The candidate waits until all of them respond. It skips the old master after a timeout if a
+//!    responding slave recorded losing that master while in sync. It skips other replicas only if
+//!    the operator has accepted the loss, or has chosen a mode that acknowledges without them.
+//! 3. The candidate chooses a *ballot*: a term above every term that it has seen. Each replica
+//!    durably promises the ballot, and rejects older terms from then on. A running master promises
+//!    first, after it has finished the writes in flight.
+//! 4. The candidate polls again, and copies the best log.
+//! 5. If the old master did not vouch for the end of that log, the candidate appends an entry that
+//!    starts a new offset epoch. It appends a membership with itself as the sole voter, and leads
+//!    in the term after its ballot.
+//! 6. A replica accepts entries of a new term only after it has compared its log with the log of
+//!    that term's master. If the logs have diverged, the replica restarts, saves a copy of its own
+//!    later entries under `cut/`, and truncates them.
 //!
-//! A master that restarts performs steps 1, 2 and 5, so that it detects a promotion that happened
-//! while it was down.
+//! A candidate or master that learns of a later term gives up, and runs as a slave.
 //!
 //! # Safety
 //!
-//! Within one epoch only one node appends, so of two logs the shorter is a prefix of the longer.
-//! After step 3 the candidate therefore has every entry that any consulted peer acknowledged, and
-//! the running slaves among them acknowledge nothing more to the old master. A running master that
-//! grants its vote appends nothing afterwards, so that handover loses no entry.
+//! *A term has one writer.* A ballot exceeds all terms that the candidate has seen, and has 19 or
+//! more random bits against the terms that it has not seen. Node ids would not do, because a
+//! directory can be copied. Two logs with the same last term are therefore prefixes of one another.
+//!
+//! *The best log has every entry that a consulted replica acknowledged.* A replica reports its log
+//! after its promise, so it acknowledges nothing older afterwards. A log that ends in the same term
+//! as the best log is a prefix of it. The entries of earlier terms were collected in the same way
+//! by the master that wrote the last term.
+//!
+//! *No queue offset is reused.* Consumers see only entries that their master had. If that master
+//! responds and its log is the best log, the new master has all of them. In every other case the
+//! new master starts an offset epoch.
 //!
 //! # Assumptions
 //!
-//! Entries that exist only on nodes that were not consulted are lost. A partitioned old master
-//! keeps accepting the writes that need no slave, until it learns of the new epoch. Two concurrent
-//! candidates choose different epochs only if their ids differ modulo 16.
+//! - Entries that exist only on skipped replicas are lost.
+//! - A slave cannot distinguish a dead master from a partition. If the master continued without the
+//!   slave, and is unreachable during the takeover, its later entries are lost unless a responding
+//!   replica has them.
+//! - A replaced master that needs no slave for an acknowledgement continues until it reaches a
+//!   replica or a name server that knows the later term.
+//! - A promise survives a power loss, but an acknowledged entry does so only with `SYNC_FLUSH`.
 
-pub(crate) mod handover;
+mod compare;
+mod contact;
+pub(crate) mod expand;
+pub(crate) mod replica;
+pub(crate) mod roster;
 pub(crate) mod rules;
-pub(crate) mod sole_voter;
+pub(crate) mod supervisor;
+
+pub(crate) use self::compare::apply_pending_truncation;

@@ -7,6 +7,7 @@ pub(crate) mod codec;
 pub(crate) mod header;
 pub(crate) mod identity;
 pub(crate) mod names;
+pub(crate) mod note;
 pub(crate) mod purged;
 pub(crate) mod resync_marker;
 pub(crate) mod scan;

@@ -261,6 +261,7 @@ async fn read_answers(
             | Kind::StatusAnswer
             | Kind::CallAnswer
             | Kind::EntriesAnswer
+            | Kind::ReportAnswer
             | Kind::CopiesAnswer
             | Kind::SnapshotAnswer
             | Kind::Refused

@@ -17,7 +17,7 @@ use crate::env::Net;
 use crate::peer::wire::codec;
 use crate::peer::wire::frame::Kind;
 use crate::peer::wire::handshake::{self, HandshakeError, Hello, Identity};
-use crate::peer::wire::peer_status::PeerStatus;
+use crate::peer::wire::peer_status::{PeerStatus, Report};
 use crate::peer::wire::writer::Ticket;
 use crate::storage::entry::TypeConfig;
 use crate::types::{EntryId, NodeId, NodeName, Position};
@@ -168,6 +168,12 @@ impl Link {
     pub(crate) async fn peer_status(&self, bound: Duration) -> Option<PeerStatus> {
         let answer = tokio::time::timeout(bound, self.ask(Kind::Status, &[])).await;
         codec::decode_status(&answer.ok()?.ok()?).ok()
+    }
+
+    /// Requests the peer's report. Returns `None` on any failure or after the timeout `bound`.
+    pub(crate) async fn report(&self, bound: Duration) -> Option<Report> {
+        let answer = tokio::time::timeout(bound, self.ask(Kind::Report, &[])).await;
+        codec::decode_report(&answer.ok()?.ok()?)
     }
 
     /// Requests the peer's encoded entries starting at position `from`, for repair.

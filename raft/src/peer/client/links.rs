@@ -53,6 +53,17 @@ impl Links {
         self.all().get(&node).cloned()
     }
 
+    /// Closes and removes the links to the nodes that `keep` rejects.
+    pub(crate) fn retain(&self, keep: impl Fn(NodeId) -> bool) {
+        Arc::make_mut(&mut self.0.by_node.write()).retain(|node, link| {
+            let is_kept = keep(*node);
+            if !is_kept {
+                link.stop();
+            }
+            is_kept
+        });
+    }
+
     /// Sets a peer's address, and creates a link if there is none. Ignores this node's own id and
     /// empty addresses.
     pub(crate) fn set_peer_address(&self, node: NodeId, address: &str) {

@@ -13,7 +13,8 @@ use openraft::raft::{
     StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
-use tokio::sync::watch;
+
+use openraft::vote::{RaftLeaderId, RaftVote as _};
 use tokio::time::Instant;
 
 use super::append_stream;
@@ -25,22 +26,17 @@ use crate::env::DEAD_AFTER;
 use crate::peer::wire::codec::{self, CodecError};
 use crate::peer::wire::frame::Kind;
 use crate::storage::SnapshotData;
-use crate::storage::entry::{RaftLogId, TypeConfig, raft_log_id};
-use crate::types::{NodeId, NodeName, Peer, epoch_of};
+use crate::storage::entry::{RaftLogId, RaftVote, TypeConfig, raft_log_id};
+use crate::types::{NodeId, NodeName, Peer, UNKNOWN_CANDIDATE};
 
 /// Factory for openraft's RPC clients. All clients for one peer share that peer's link.
 pub(crate) struct Network {
     pub links: Links,
     pub saved_term: SavedTerm,
     pub catch_up: Arc<CatchUp>,
-    /// Tracks whether another node was promoted in a later epoch. Set only on a sole voter (a
-    /// master).
-    pub later_epoch: Option<LaterEpoch>,
+    /// Whether the node runs as a master or a slave.
+    pub is_master_slave: bool,
 }
-
-/// Signal that becomes true when this node learns of a master from a later epoch, and so must
-/// restart.
-pub(crate) type LaterEpoch = Arc<watch::Sender<bool>>;
 
 /// Returns the term of this node's last saved vote.
 pub(crate) type SavedTerm = Arc<dyn Fn() -> u64 + Send + Sync>;
@@ -60,7 +56,7 @@ pub(crate) struct Client {
     purpose: Purpose,
     catch_up: Arc<CatchUp>,
     saved_term: SavedTerm,
-    later_epoch: Option<LaterEpoch>,
+    is_master_slave: bool,
 }
 
 impl Network {
@@ -76,7 +72,7 @@ impl Network {
             purpose,
             catch_up: self.catch_up.clone(),
             saved_term: self.saved_term.clone(),
-            later_epoch: self.later_epoch.clone(),
+            is_master_slave: self.is_master_slave,
         }
     }
 }
@@ -140,7 +136,7 @@ impl Client {
             .await?;
         let term = request.vote.leader_id.term;
         self.link()?.answered(term, sent, 0, &answer);
-        self.checked(answer)
+        Ok(self.checked(answer))
     }
 
     /// Checks a response in a replication stream. Aborts the stream of a replica that is delaying a
@@ -153,7 +149,7 @@ impl Client {
             Ok(Some(matched)) if !self.catch_up.serves(matched.index()) => Err(unreachable(
                 "the replica is too slow: the entries that it needs are being deleted",
             )),
-            _ => self.checked(answer),
+            _ => Ok(self.checked(answer)),
         }
     }
 
@@ -191,21 +187,17 @@ impl Client {
         }
     }
 
-    /// Replaces a response that carries a vote from a later epoch with an error. If openraft saw
-    /// that vote, this sole voter would elect itself in a higher term and depose the new master.
-    fn checked(
-        &self,
-        answer: StreamAppendResult<TypeConfig>,
-    ) -> RpcResult<StreamAppendResult<TypeConfig>> {
-        match (&answer, &self.later_epoch) {
-            (Err(StreamAppendError::HigherVote(vote)), Some(later_epoch))
-                if epoch_of(vote.leader_id.term) > epoch_of((self.saved_term)()) =>
-            {
-                later_epoch.send_replace(true);
-                let name = NodeName(self.target);
-                Err(unreachable(format!("node {name} follows another master")))
+    /// Removes the candidate from a slave's later vote. The vote may be for a process on a copy of
+    /// this master's directory, and openraft would then lead in that process's term.
+    fn checked(&self, answer: StreamAppendResult<TypeConfig>) -> StreamAppendResult<TypeConfig> {
+        match answer {
+            Err(StreamAppendError::HigherVote(vote)) if self.is_master_slave => {
+                let unknown = RaftLeaderId::new(vote.leader_id.term, UNKNOWN_CANDIDATE);
+                Err(StreamAppendError::HigherVote(RaftVote::from_leader_id(
+                    unknown, false,
+                )))
             }
-            _ => Ok(answer),
+            answer => answer,
         }
     }
 }

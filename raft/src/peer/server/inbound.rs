@@ -9,7 +9,7 @@ use openraft::raft::{
 };
 
 use crate::peer::wire::codec::SnapshotPart;
-use crate::peer::wire::peer_status::PeerStatus;
+use crate::peer::wire::peer_status::{PeerStatus, Report};
 use crate::storage::entry::TypeConfig;
 use crate::types::{NodeId, Position};
 
@@ -46,6 +46,11 @@ pub(crate) trait Inbound: Send + Sync + 'static {
 
     /// Returns this node's status, or `None` while its log is being repaired.
     fn peer_status(&self) -> Option<PeerStatus>;
+
+    /// Returns this node's report, if it runs as a master or a slave.
+    fn report(&self) -> BoxFuture<'static, Result<Report, String>> {
+        Box::pin(async { Err("this node is not running as a master or a slave".to_string()) })
+    }
 
     /// Returns intact encoded entries starting at position `from`, for the peer's repair.
     fn copies(&self, from: Position) -> BoxFuture<'static, Result<Vec<u8>, String>>;

@@ -175,6 +175,12 @@ impl Session {
                     ))
                 })?;
             }
+            Kind::Report => {
+                let report = self.inbound.report();
+                self.answer(id, Kind::ReportAnswer, async move {
+                    codec::encode_report(&report.await?)
+                })?;
+            }
             Kind::Entries => {
                 let (after, wanted) = codec::decode_entries(&payload)?;
                 let entries = self.inbound.entries(after, wanted);

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::frame::FirstBytes;
-use super::peer_status::PeerStatus;
+use super::peer_status::{PeerStatus, Report};
 use crate::checksum::Checksummed;
 use crate::storage::entry::{
     LogEntry, Payload, RaftVote as Vote, TypeConfig, entry_id, members, membership, raft_log_id,
@@ -505,6 +505,15 @@ pub(crate) fn encode_status(status: &PeerStatus) -> Vec<u8> {
 
 pub(crate) fn decode_status(payload: &[u8]) -> Result<PeerStatus, CodecError> {
     decode("a status", payload)
+}
+
+pub(crate) fn encode_report(report: &Report) -> Result<Vec<u8>, String> {
+    let encoded = options(MAX_MEMBERS_BYTES).serialize(report);
+    encoded.map_err(|error| error.to_string())
+}
+
+pub(crate) fn decode_report(payload: &[u8]) -> Option<Report> {
+    options(MAX_MEMBERS_BYTES).deserialize(payload).ok()
 }
 
 #[cfg(test)]

@@ -58,6 +58,8 @@ pub(crate) enum Kind {
     TransferAnswer = 24,
     Status = 25,
     StatusAnswer = 26,
+    Report = 27,
+    ReportAnswer = 28,
     Call = 32,
     CallAnswer = 33,
     Entries = 34,
@@ -73,7 +75,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Kind; 26] = [
+    const ALL: [Kind; 28] = [
         Kind::Hello,
         Kind::Welcome,
         Kind::Reject,
@@ -90,6 +92,8 @@ impl Kind {
         Kind::TransferAnswer,
         Kind::Status,
         Kind::StatusAnswer,
+        Kind::Report,
+        Kind::ReportAnswer,
         Kind::Call,
         Kind::CallAnswer,
         Kind::Entries,

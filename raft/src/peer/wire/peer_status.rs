@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{EntryId, NodeId, WriteKind};
+use crate::types::{EntryId, Members, NodeId, WriteKind};
 
 /// A node's response to a status request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +25,29 @@ pub(crate) struct PeerStatus {
     /// Used space on the node's data disk, in percent.
     pub disk_percent: u8,
     pub config: ConfigChecksum,
+}
+
+/// The state of a master or a slave, as it reports it to a node that may become the master.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// Random id of the node's process.
+    pub incarnation: u64,
+    /// The address of the node's peer listener, from its configuration.
+    pub address: String,
+    /// The term of the node's last durable vote. The node accepts no entries of earlier masters.
+    pub term: u64,
+    /// The candidate of that vote, or 0 if the candidate is unknown.
+    pub voted_for: NodeId,
+    pub leads: bool,
+    /// The last entry in the node's log, read after the vote.
+    pub last: Option<EntryId>,
+    pub purged: Option<EntryId>,
+    /// The last membership in the node's log.
+    pub members: Members,
+    /// Whether the node is a slave that is in sync with a running master.
+    pub is_in_sync: bool,
+    /// The term of a master that fell silent while this node was in sync.
+    pub lost_master_of: Option<u64>,
 }
 
 /// Checksums of the settings that must match on all nodes. They detect a mismatch without revealing

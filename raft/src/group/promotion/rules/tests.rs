@@ -1,141 +1,252 @@
-use std::collections::BTreeMap;
-
+use super::super::roster::{Process, Registered};
 use super::*;
-use crate::types::first_term_of;
+use crate::types::Peer;
+
+/// The term of the old master, node 1, and a ballot of the next epoch.
+const TERM: u64 = 5;
+const BALLOT: u64 = (1 << 42) + 8;
+
+/// The inputs of one decision. By default, slave 2 is being promoted, and nodes 1 to 3 respond with
+/// equal logs.
+struct Case {
+    node: NodeId,
+    reports: BTreeMap<NodeId, Report>,
+    roster: Roster,
+    attempt: Attempt,
+    elapsed: Duration,
+}
 
 fn id(term: u64, index: u64) -> Option<EntryId> {
     Some(EntryId { term, index })
 }
 
-fn status(voted: (u64, NodeId), last: Option<EntryId>) -> Option<PeerStatus> {
-    Some(PeerStatus {
-        incarnation: 1,
-        needs_resync: false,
-        voted: Some(voted),
-        last,
-        leads: None,
-        disk_percent: 0,
-        accepts: None,
-        config: ConfigChecksum::of(&BTreeMap::new(), &[]),
-    })
+fn address(node: NodeId) -> String {
+    format!("peer{node}")
 }
 
-#[test]
-fn a_node_leads_only_if_no_other_node_was_promoted() {
-    let second = first_term_of(1);
-    // The log of node 1 ends with 5/90.
-    type Said = (NodeId, Option<PeerStatus>);
-    let table: [(&[Said], Step); 10] = [
-        (&[(2, status((second, 1), id(5, 90)))], Step::Lead),
-        (&[], Step::Lead),
-        (&[(2, None)], Step::Wait(vec![2])),
-        (&[(2, status((5, 1), id(5, 90)))], Step::Lead),
+fn report(node: NodeId) -> Report {
+    let peer = |node| {
         (
-            &[(2, status((5, 1), id(5, 80))), (3, None)],
-            Step::Wait(vec![3]),
-        ),
-        // Additional entries on a peer may have been acknowledged.
-        (&[(2, status((5, 1), id(5, 91))), (3, None)], Step::Fetch(2)),
-        (
-            &[
-                (2, status((5, 1), id(5, 91))),
-                (3, status((5, 1), id(5, 92))),
-            ],
-            Step::Fetch(3),
-        ),
-        (&[(2, status((second, 2), id(second, 70)))], Step::Follow(2)),
-        // Any peer with entries from the new epoch can serve for the comparison.
-        (
-            &[(2, None), (3, status((second, 2), id(second, 70)))],
-            Step::Follow(3),
-        ),
-        (
-            &[(2, None), (3, status((second, 2), id(5, 95)))],
-            Step::Find(2),
-        ),
-    ];
-    for (others, expected) in table {
-        let others = others.iter().copied().collect();
-        assert_eq!(next_step(1, id(5, 90), &others), expected, "{others:?}");
+            node,
+            Peer {
+                address: address(node),
+            },
+        )
+    };
+    Report {
+        incarnation: node,
+        address: address(node),
+        term: TERM,
+        voted_for: 1,
+        last: id(TERM, 90),
+        members: Members {
+            voters: vec![vec![1]],
+            nodes: (1..=3).map(peer).collect(),
+        },
+        ..Report::default()
     }
 }
 
-#[test]
-fn a_log_is_compared_with_the_master_in_preference_to_a_slave() {
-    let second = first_term_of(1);
-    for master in [2, 3] {
-        let both = status((second, master), id(second, 70));
-        let others = Others::from([(2, both), (3, both)]);
-        assert_eq!(next_step(1, id(5, 90), &others), Step::Follow(master));
+fn listed(node: NodeId, incarnation: u64, group: &str) -> Registered {
+    Registered {
+        address: format!("client{node}"),
+        master_term: None,
+        process: Some(Process {
+            group: group.to_string(),
+            node,
+            incarnation,
+            peer_address: address(node),
+            term: TERM,
+            leads: false,
+        }),
     }
 }
 
-#[test]
-fn a_master_that_voted_for_a_successor_is_no_longer_the_sole_voter() {
-    let second = first_term_of(1);
-    for (voters, (term, voted_for), expected) in [
-        (vec![1], (5, 1), true),
-        (vec![1], (second, 1), true),
-        (vec![1], (second, 2), false),
-        (vec![2], (5, 2), false),
-        (vec![1, 2, 3], (5, 1), false),
-    ] {
-        let members = Members {
-            voters: vec![voters],
-            ..Members::default()
-        };
-        let vote = Some(Vote {
-            term,
-            voted_for,
-            committed: false,
-        });
-        assert_eq!(
-            is_sole_voter(1, &members, vote, id(5, 90)),
-            expected,
-            "{members:?} {vote:?}"
-        );
+fn silent(master_term: Option<u64>) -> Registered {
+    Registered {
+        address: "silent".to_string(),
+        master_term,
+        process: None,
     }
 }
 
-#[test]
-fn expansion_requires_that_every_log_is_a_prefix_of_the_masters() {
-    use CannotExpand::*;
-    let (term, later) = (first_term_of(1), first_term_of(2));
-    let (slave, empty) = (status((term, 1), id(term, 80)), status((0, 0), None));
-    let resyncing = slave.map(|status| PeerStatus {
-        needs_resync: true,
-        ..status
+impl Case {
+    fn of(&mut self, node: NodeId) -> &mut Report {
+        self.reports.get_mut(&node).unwrap()
+    }
+
+    fn down(&mut self, node: NodeId) -> &mut Case {
+        self.reports.remove(&node);
+        self
+    }
+
+    /// The master is down, and slave 3 saw it fail.
+    fn witnessed(&mut self) -> &mut Case {
+        self.of(3).lost_master_of = Some(TERM);
+        self.down(1)
+    }
+
+    fn promised(&mut self) -> &mut Case {
+        self.attempt.ballot = Some(BALLOT);
+        (self.reports.values_mut()).for_each(|report| report.term = BALLOT);
+        self
+    }
+
+    fn accepted(&mut self) -> &mut Case {
+        self.attempt.claim.accepts_loss = true;
+        self
+    }
+
+    fn lists(&mut self, broker: Registered) -> &mut Case {
+        self.roster.brokers.push(broker);
+        self
+    }
+
+    /// The candidate is the old master, which has restarted.
+    fn restart(&mut self) -> &mut Case {
+        (self.node, self.attempt.claim.is_promotion) = (1, false);
+        self
+    }
+}
+
+#[track_caller]
+fn check<T>(change: impl FnOnce(&mut Case) -> T, expected: Step) {
+    let mut case = Case {
+        node: 2,
+        reports: (1..=3).map(|node| (node, report(node))).collect(),
+        roster: Roster {
+            is_complete: true,
+            brokers: Vec::new(),
+        },
+        attempt: Attempt::default(),
+        elapsed: SKIP_AFTER,
+    };
+    case.attempt.claim.is_promotion = true;
+    case.attempt.began_with = id(TERM, 90);
+    change(&mut case);
+    let step = next_step(Situation {
+        group: "g",
+        node: case.node,
+        reports: &case.reports,
+        roster: &case.roster,
+        attempt: &case.attempt,
+        elapsed: case.elapsed,
     });
-    let config = ConfigChecksum::of(&BTreeMap::from([(2, String::new())]), &[]);
-    let with_old_keys = slave.map(|status| PeerStatus { config, ..status });
-    // Columns: id of the master's slave, status of node 2, status of node 3, expected result.
-    for (known, second, third, expected) in [
-        (2, slave, empty, Ok(())),
-        (4, slave, empty, Err(LeftOut(4))),
-        (2, slave, None, Err(Absent(3))),
-        (2, with_old_keys, empty, Err(Absent(2))),
-        (2, slave, slave, Err(NotASlave(3))),
-        (2, status((term, 1), id(term, 91)), empty, Err(Differs(2))),
-        (2, status((5, 2), id(5, 80)), empty, Err(Differs(2))),
-        (2, status((later, 2), id(term, 80)), empty, Err(Differs(2))),
-        (2, resyncing, empty, Err(TooFewCopies)),
-        (2, empty, empty, Err(TooFewCopies)),
-    ] {
-        let others = Others::from([(2, second), (3, third)]);
-        let config = ConfigChecksum::of(&BTreeMap::new(), &[]);
-        assert_eq!(
-            may_expand(id(term, 90), &[known].into(), &others, config),
-            expected,
-            "{others:?}"
-        );
-    }
+    assert_eq!(step, expected);
+}
+
+fn waits_for(address: &str) -> Step {
+    Step::Wait(Blocker::Unreachable(vec![address.to_string()]))
+}
+
+fn leads(skipped: &[NodeId], may_lose: bool) -> Step {
+    let skipped = skipped.to_vec();
+    Step::Lead(Takeover { skipped, may_lose })
 }
 
 #[test]
-fn sixteen_consecutive_node_ids_start_distinct_epochs() {
-    for epoch in 0..40 {
-        let next: Vec<u64> = (1..=16).map(|node| next_epoch(epoch, node)).collect();
-        assert!(next.iter().all(|next| *next > epoch && *next <= epoch + 16));
-        assert_eq!(BTreeSet::from_iter(next).len(), 16);
+#[rustfmt::skip]
+fn a_takeover_collects_promises_then_fetches_the_best_log_then_leads() {
+    check(|_| {}, Step::ChooseBallot(TERM));
+    check(|c| { c.lists(silent(Some(TERM))); }, Step::ChooseBallot(TERM));
+    check(|c| c.attempt.ballot = Some(BALLOT), Step::RequestPromise(2));
+    check(|c| { c.attempt.ballot = Some(BALLOT); c.of(1).leads = true }, Step::RequestPromise(1));
+    check(|c| { let r = c.promised().of(3); (r.term, r.last) = (TERM, id(TERM, 99)) }, Step::RequestPromise(3));
+    check(|c| c.promised().of(3).last = id(TERM, 91), Step::Fetch(3));
+    // A later term wins over a longer log.
+    check(|c| { c.promised().of(1).last = id(TERM, 99); c.of(3).last = id(TERM + 2, 80) }, Step::Fetch(3));
+    check(|c| { c.promised(); }, leads(&[], false));
+    check(|c| c.promised().of(3).term = BALLOT + 2, Step::Yield(BALLOT + 2));
+    check(|c| { c.promised().lists(silent(Some(BALLOT + 3))); }, Step::Yield(BALLOT + 3));
+}
+
+#[test]
+#[rustfmt::skip]
+fn every_replica_in_the_best_log_or_at_a_name_server_must_respond() {
+    check(|c| { c.down(3); }, waits_for("peer3"));
+    check(|c| { c.lists(listed(4, 4, "g")); }, waits_for("peer4"));
+    check(|c| { c.lists(listed(4, 4, "other")); }, Step::ChooseBallot(TERM));
+    check(|c| { c.lists(silent(None)); }, waits_for("silent"));
+    check(|c| { c.lists(silent(Some(TERM + 2))); }, waits_for("silent"));
+    // The best log decides who is a member.
+    check(|c| { let r = c.down(3).of(1); r.last = id(TERM, 91); r.members.nodes.remove(&3) }, Step::ChooseBallot(TERM));
+    check(|c| { let r = c.of(3); r.last = id(TERM, 91); r.members = report(3).members; r.members.nodes.insert(4, Peer { address: address(4) }) }, waits_for("peer4"));
+    check(|c| { c.down(3).accepted().promised(); }, leads(&[3], true));
+    check(|c| c.down(3).accepted().elapsed = SKIP_AFTER / 2, waits_for("peer3"));
+}
+
+#[test]
+#[rustfmt::skip]
+fn the_old_master_is_skipped_only_after_a_timeout_and_with_a_witness() {
+    let no_witness = || Step::Wait(Blocker::NoWitness(address(1)));
+    check(|c| { c.witnessed().promised(); }, leads(&[1], true));
+    check(|c| { c.down(1); }, no_witness());
+    check(|c| c.witnessed().of(2).last = id(TERM + 2, 91), no_witness());
+    check(|c| c.witnessed().elapsed = SKIP_AFTER / 2, waits_for("peer1"));
+    check(|c| c.witnessed().attempt.responded.insert(1), waits_for("peer1"));
+    check(|c| { c.witnessed().lists(listed(1, 1, "g")); }, waits_for("peer1"));
+    check(|c| c.witnessed().roster.is_complete = false, Step::Wait(Blocker::NoNameServer));
+    check(|c| c.roster.is_complete = false, Step::ChooseBallot(TERM));
+    check(|c| { c.down(1).accepted().promised(); }, leads(&[1], true));
+}
+
+#[test]
+#[rustfmt::skip]
+fn some_blockers_hold_even_if_the_operator_accepts_a_loss() {
+    let duplicate = |node: NodeId| Step::Wait(Blocker::Duplicate(format!("client{node}")));
+    check(|c| { c.accepted().lists(listed(2, 77, "g")); }, duplicate(2));
+    check(|c| { c.restart().lists(listed(1, 77, "g")); }, Step::ChooseBallot(TERM));
+    check(|c| c.restart().lists(listed(1, 77, "g")).of(1).address.push('x'), duplicate(1));
+    check(|c| { c.lists(listed(3, 77, "g")); }, Step::Wait(Blocker::CopiedReplica("client3".into())));
+    check(|c| { let r = c.accepted().of(3); (r.last, r.purged) = (id(TERM, 99), id(TERM, 91)) }, Step::Wait(Blocker::TooFarBehind(address(3))));
+    check(|c| *c.accepted().down(1).down(3).of(2) = Report::default(), Step::Wait(Blocker::NoData));
+    check(|c| c.accepted().of(2).members.voters = vec![vec![1, 2, 3]], Step::Wait(Blocker::ElectedGroup));
+    check(|c| { let r = c.of(1); (r.leads, r.last) = (true, id(TERM, 9000)) }, Step::Wait(Blocker::CatchingUp));
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_restarting_master_yields_to_any_later_term_of_another_node() {
+    let patience = Some(Duration::from_secs(30));
+    check(|c| { c.restart(); }, Step::ChooseBallot(TERM));
+    check(|c| { let r = c.restart().of(3); (r.term, r.voted_for) = (BALLOT, 2) }, Step::Yield(BALLOT));
+    check(|c| { c.restart().lists(silent(Some(BALLOT))); }, Step::Yield(BALLOT));
+    check(|c| c.restart().of(1).voted_for = 2, Step::Yield(TERM));
+    check(|c| c.restart().node = 2, Step::Yield(TERM));
+    // The master's directory is an old copy.
+    check(|c| c.restart().of(3).term = TERM + 2, Step::ChooseBallot(TERM + 2));
+    check(|c| c.restart().down(3).attempt.claim.patience = patience, waits_for("peer3"));
+    check(|c| { c.restart().down(3).promised().attempt.claim.patience = patience; c.elapsed *= 10 }, leads(&[3], true));
+}
+
+#[test]
+#[rustfmt::skip]
+fn offsets_continue_only_if_the_old_master_has_the_best_log_at_its_old_address() {
+    check(|c| { c.restart().promised(); }, leads(&[], false));
+    check(|c| c.restart().promised().attempt.began_with = id(TERM, 80), leads(&[], true));
+    check(|c| c.restart().promised().of(1).address.push('x'), leads(&[], true));
+    check(|c| c.promised().of(1).last = id(TERM, 80), leads(&[], true));
+    check(|c| c.promised().of(1).address.push('x'), leads(&[], true));
+    check(|c| c.promised().attempt.began_with = id(TERM, 80), leads(&[], false));
+    // The candidate was promoted earlier, and the master that it replaced has kept its own log.
+    check(|c| { let r = c.promised().of(2); (r.last, r.members.voters) = (id(TERM + 2, 90), vec![vec![2]]); c.attempt.began_with = id(TERM + 2, 90) }, leads(&[], true));
+}
+
+#[test]
+fn ballots_are_even_and_distinct_and_only_a_promotion_starts_an_epoch() {
+    for highest in [0, TERM, BALLOT, BALLOT + 1] {
+        for is_promotion in [false, true] {
+            let randoms = (0..1000).map(|n| 2 * n).chain([u64::MAX]);
+            let ballots = randoms.map(|random| ballot_above(highest, is_promotion, random));
+            let ballots = BTreeSet::from_iter(ballots);
+            assert_eq!(ballots.len(), 1001);
+            for ballot in ballots {
+                assert!(ballot > highest && ballot % 2 == 0);
+                assert_eq!(
+                    epoch_of(ballot + 1),
+                    epoch_of(highest) + u64::from(is_promotion)
+                );
+            }
+        }
     }
 }

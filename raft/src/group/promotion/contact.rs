@@ -1,0 +1,122 @@
+//! A slave's contact with its master, and the durable record of losing it.
+//!
+//! A slave that was in sync when its master fell silent lacks at most the last few seconds of the
+//! log. It records that in the file `lost-master`, which allows a takeover without the master. A
+//! slave that was down or behind at the time has no record, because it cannot know what it lacks.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::types::EntryId;
+
+/// A slave is in sync if it has everything that its master had committed this long ago. The time
+/// exceeds the longest wait of a send, so every slave that counts for an acknowledgement qualifies.
+const LAG_MAX: Duration = Duration::from_secs(3);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The requests that this process has received from its latest master.
+#[derive(Debug, Default)]
+pub(super) struct Contact {
+    /// The master's term, or 0 if no master has contacted this process.
+    term: u64,
+    /// The time of the last request, or `None` if the connection has closed since.
+    heard: Option<Instant>,
+    /// The master's commit index during the last [`LAG_MAX`] of contact, oldest first.
+    commits: VecDeque<(Instant, Option<u64>)>,
+}
+
+/// The state of a slave's contact with its master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    /// No master has contacted this process.
+    Unknown,
+    Behind,
+    InSync,
+    /// The master is silent, and the slave was behind or had promised a later term.
+    LostBehind,
+    /// The master of this term fell silent while the slave was in sync.
+    LostInSync(u64),
+}
+
+impl Contact {
+    /// Records a request from the master of `term`, with that master's commit index.
+    pub fn record(&mut self, term: u64, committed: Option<u64>, now: Instant) {
+        if term < self.term {
+            return;
+        }
+        if term > self.term {
+            self.commits.clear();
+        }
+        (self.term, self.heard) = (term, Some(now));
+        self.commits.retain(|(at, _)| now - *at <= LAG_MAX);
+        if (self.commits.back()).is_none_or(|(at, _)| now - *at >= SAMPLE_INTERVAL) {
+            self.commits.push_back((now, committed));
+        }
+    }
+
+    pub fn disconnected(&mut self) {
+        self.heard = None;
+    }
+
+    /// Returns the state of a slave whose log ends with `last`. The master counts as lost after
+    /// `timeout` without a request.
+    pub fn state(&self, last: Option<EntryId>, timeout: Duration, now: Instant) -> State {
+        let Some((_, committed)) = self.commits.front() else {
+            return State::Unknown;
+        };
+        let in_sync =
+            last.is_some_and(|last| last.term == self.term && Some(last.index) >= *committed);
+        match (self.heard.is_some_and(|at| now - at < timeout), in_sync) {
+            (true, true) => State::InSync,
+            (true, false) => State::Behind,
+            (false, true) => State::LostInSync(self.term),
+            (false, false) => State::LostBehind,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_millis(300);
+
+    #[test]
+    fn only_a_slave_with_the_recent_commits_of_its_master_is_in_sync() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let mut contact = Contact::default();
+        assert_eq!(contact.state(None, TIMEOUT, start), State::Unknown);
+        // The master of term 5 commits one entry per millisecond.
+        for ms in (0..=5000).step_by(50) {
+            contact.record(5, Some(ms), at(ms));
+        }
+        contact.record(3, Some(9000), at(5200));
+        for ((term, index), ms, expected) in [
+            ((5, 5000), 5100, State::InSync),
+            ((5, 2000), 5100, State::InSync),
+            ((5, 1900), 5100, State::Behind),
+            ((3, 5000), 5100, State::Behind),
+            ((5, 2000), 5300, State::LostInSync(5)),
+            ((5, 2000), 60_000, State::LostInSync(5)),
+            ((5, 1900), 60_000, State::LostBehind),
+        ] {
+            let state = contact.state(Some(EntryId { term, index }), TIMEOUT, at(ms));
+            assert_eq!(state, expected, "{term}/{index} at {ms} ms");
+        }
+    }
+
+    #[test]
+    fn a_closed_connection_counts_immediately_and_a_new_term_starts_afresh() {
+        let (now, last) = (Instant::now(), Some(EntryId { term: 5, index: 9 }));
+        let mut contact = Contact::default();
+        contact.record(5, Some(9), now);
+        contact.disconnected();
+        assert_eq!(contact.state(last, TIMEOUT, now), State::LostInSync(5));
+        contact.record(7, None, now);
+        contact.disconnected();
+        assert_eq!(contact.state(last, TIMEOUT, now), State::LostBehind);
+    }
+}

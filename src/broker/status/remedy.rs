@@ -1,0 +1,123 @@
+//! Advice for a master/slave group: the command that gives it a master again, and the conflicts
+//! between its brokers.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::health::{Health, Member, NodeReport, Promotion, State};
+
+/// A call of `quorumlog promote` that restores writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Remedy {
+    /// The client address of the broker to promote.
+    pub address: String,
+    /// Whether the command needs `--alone`, and can therefore lose messages.
+    pub accepts_loss: bool,
+}
+
+/// Returns the promotion to run, given the reports of the responding brokers. Returns `None` if a
+/// broker is the master or is about to be, or if no broker can be promoted.
+pub fn of(reports: &[NodeReport]) -> Option<Remedy> {
+    let (address, best) = best(reports.iter())?;
+    let is_possible = best.can_be_accepted || (best.blocker.is_none() && !best.is_running);
+    is_possible.then(|| Remedy {
+        address: address.to_string(),
+        accepts_loss: best.blocker.is_some(),
+    })
+}
+
+/// Returns the broker whose promotion risks the least, unless a broker is the master.
+fn best<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> Option<(&'a str, &'a Promotion)> {
+    let reports = Vec::from_iter(reports);
+    if reports.iter().any(|report| report.role == "leader") {
+        return None;
+    }
+    let candidates = reports.into_iter().filter_map(|report| {
+        let promotion = report.promotion.as_ref()?;
+        let obstacle = (promotion.blocker.is_some(), !promotion.can_be_accepted);
+        Some((
+            (obstacle, !promotion.is_running, Reverse(report.appended)),
+            (report.address.as_str(), promotion),
+        ))
+    });
+    let best = candidates.min_by_key(|(rank, _)| *rank);
+    best.map(|(_, broker)| broker)
+}
+
+/// Adds the remedy and the members' conflicts to a verdict. A group with a conflict is not healthy.
+pub(super) fn amend(mut health: Health, members: &[Member]) -> Health {
+    let reports = || members.iter().filter_map(|member| member.report.as_ref());
+    let conflicts = BTreeSet::from_iter(reports().flat_map(|report| &report.conflicts));
+    for conflict in conflicts {
+        health.summary = format!("{}; {conflict}", health.summary);
+        if health.state == State::Healthy {
+            health.state = State::Degraded;
+        }
+    }
+    if let Some(advice) = advice(reports()) {
+        health.advice = format!("{} {advice}", health.advice)
+            .trim_start()
+            .to_string();
+    }
+    health
+}
+
+/// Returns the advice for a group without a master, or `None` if no report is from a replica.
+fn advice<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> Option<String> {
+    let (address, best) = best(reports)?;
+    let file = &best.config_file;
+    Some(match &best.blocker {
+        None if best.is_running => format!("{address} is becoming the master."),
+        None => {
+            format!("If the master does not return, run `quorumlog promote {file}` on {address}.")
+        }
+        Some(blocker) if best.can_be_accepted => format!(
+            "{address} cannot become the master without risk: {blocker}. To accept a loss of \
+             messages, run `quorumlog promote --alone {file}` there."
+        ),
+        Some(blocker) => format!("{address} cannot become the master: {blocker}."),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Builds one report per letter: `L` master, `s` slave that can be promoted, `c` candidate,
+    /// `b` slave that needs `--alone`, `B` candidate that needs it, `x` slave that cannot lead.
+    fn reports(letters: &str) -> Vec<NodeReport> {
+        let report = |(at, letter): (usize, char)| NodeReport {
+            role: if letter == 'L' { "leader" } else { "learner" }.to_string(),
+            appended: Some(at as u64),
+            address: at.to_string(),
+            promotion: (letter != 'L').then(|| Promotion {
+                config_file: "broker.conf".to_string(),
+                is_running: "cB".contains(letter),
+                blocker: "bBx".contains(letter).then(String::new),
+                can_be_accepted: "bB".contains(letter),
+            }),
+            ..NodeReport::default()
+        };
+        letters.char_indices().map(report).collect()
+    }
+
+    #[test]
+    fn the_remedy_is_the_promotion_with_the_least_risk() {
+        for (letters, expected) in [
+            ("", None),
+            ("Ls", None),
+            ("cs", None),
+            ("x", None),
+            ("ss", Some(("1", false))),
+            ("sBb", Some(("0", false))),
+            ("bbx", Some(("1", true))),
+            ("Bb", Some(("0", true))),
+        ] {
+            let remedy = of(&reports(letters));
+            let found = remedy
+                .as_ref()
+                .map(|it| (it.address.as_str(), it.accepts_loss));
+            assert_eq!(found, expected, "{letters}");
+        }
+    }
+}
