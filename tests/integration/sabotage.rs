@@ -64,7 +64,11 @@ fn every_row_of_the_table_can_be_run() {
         };
         assert!(["sim", "scenario", "test"].contains(&kind), "{name}");
         assert_eq!(kind == "test", check.contains('/'), "{name}");
-        assert_eq!(kind == "sim", check == "-", "{name}");
+        assert_eq!(
+            kind == "sim",
+            ["-", "master-slave"].contains(&check),
+            "{name}"
+        );
         let allowed: u32 = allowed.parse().expect(name);
         let needed = needed.parse().unwrap_or(allowed); // "?": not measured
         assert!(1 <= needed && needed <= allowed, "{name}");

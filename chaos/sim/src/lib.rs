@@ -7,6 +7,7 @@
 //! - [`world`] executes a plan on the nodes of [`host`], with the workload of [`clients`].
 //! - `check` verifies the invariants after every step and at the end. The history checker is the
 //!   one in `quorumlog-chaos`, which also checks real processes.
+//! - [`master_slave`] is a second simulation, of a master, its slaves, name servers and an operator.
 //! - [`trace`] records the events of a run.
 //! - [`sweep`] runs many seeds, and [`report`] sums up their coverage.
 
@@ -15,6 +16,7 @@ pub mod clients;
 pub mod counts;
 mod delayed;
 pub mod host;
+pub mod master_slave;
 pub mod panics;
 pub mod plan;
 pub mod report;

@@ -9,11 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use quorumlog_sim::master_slave;
 use quorumlog_sim::plan::Plan;
-use quorumlog_sim::report::{SeedResult, repeat};
-use quorumlog_sim::sweep::{self, Sweep};
+use quorumlog_sim::report::SeedResult;
+use quorumlog_sim::sweep::{self, Settings, Sweep, World};
 use quorumlog_sim::trace::Trace;
 use rustix::process::{Resource, Rlimit, setrlimit};
+use tracing_subscriber::fmt::format::Writer;
 
 const BUILD: &str = "this program was built without the flag that makes runs deterministic; build it with\n\
     RUSTFLAGS=\"--cfg tokio_unstable\" cargo build --profile sim -p quorumlog-sim";
@@ -43,17 +45,16 @@ enum What {
     Determinism {
         #[arg(long)]
         seed: u64,
-        #[arg(long, default_value_t = 20)]
-        seconds: u64,
+        #[command(flatten)]
+        settings: Settings,
     },
 }
 
 #[derive(clap::Args)]
 struct Seed {
     seed: u64,
-    /// Minimum length of the run in simulated seconds
-    #[arg(long, default_value_t = 20)]
-    seconds: u64,
+    #[command(flatten)]
+    settings: Settings,
     /// Write the trace of all events to this file
     #[arg(long)]
     trace: Option<PathBuf>,
@@ -70,7 +71,7 @@ fn main() -> ExitCode {
     let outcome = match Args::parse().command {
         What::Seed(seed) => run_seed(seed),
         What::Sweep(plan) => run_sweep(plan),
-        What::Determinism { seed, seconds } => run_twice(seed, seconds),
+        What::Determinism { seed, settings } => run_twice(seed, settings),
     };
     outcome.unwrap_or_else(|error| {
         eprintln!("quorumlog-sim: {error}");
@@ -82,24 +83,34 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
     start_logging();
     limit_run_time()?;
     quorumlog_sim::panics::install_hook();
-    let Seed { seed, seconds, .. } = args;
+    let Seed { seed, settings, .. } = args;
     let trace = Arc::new(Trace::new(args.trace.as_deref())?);
-    let plan = Plan::new(seed, seconds);
-    if args.plan {
-        eprintln!("{plan:#?}");
-    }
-    let outcome = quorumlog_sim::world::run(plan, trace.clone());
+    let show = |plan: &dyn std::fmt::Debug| {
+        if args.plan {
+            eprintln!("{plan:#?}");
+        }
+    };
+    let line = match settings.world {
+        World::Raft => {
+            let plan = Plan::new(seed, settings.seconds());
+            show(&plan);
+            let outcome = quorumlog_sim::world::run(plan, trace.clone());
+            SeedResult::new(seed, &outcome, trace.digest())
+        }
+        World::MasterSlave => {
+            let plan = master_slave::plan::Plan::new(seed, settings.seconds());
+            show(&plan);
+            let outcome = master_slave::run(plan, trace.clone());
+            SeedResult::new(seed, &outcome, trace.digest())
+        }
+    };
     trace.finish()?;
-    let line = SeedResult::new(seed, &outcome, trace.digest());
     println!("{}", serde_json::to_string(&line)?);
-    let Some(violation) = outcome.violation else {
+    let Some((invariant, evidence)) = line.violation.zip(line.evidence) else {
         return Ok(ExitCode::SUCCESS);
     };
-    eprintln!(
-        "seed {seed}: {}\n{}",
-        violation.invariant, violation.evidence
-    );
-    eprintln!("repeat: {}", repeat(seed, seconds));
+    eprintln!("seed {seed}: {invariant}\n{evidence}");
+    eprintln!("repeat: {}", settings.repeat(seed));
     Ok(ExitCode::FAILURE)
 }
 
@@ -125,18 +136,27 @@ fn start_logging() {
         let started = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .with_writer(std::io::stderr)
-            .without_time()
+            .with_timer(simulated_time as fn(&mut Writer<'_>) -> std::fmt::Result)
             .try_init();
         // This fails only if a subscriber is already installed.
         drop(started);
     }
 }
 
+/// Writes the timestamp of a log line: simulated nanoseconds, as in the trace.
+fn simulated_time(line: &mut Writer<'_>) -> std::fmt::Result {
+    write!(
+        line,
+        "{}",
+        turmoil::sim_elapsed().unwrap_or_default().as_nanos()
+    )
+}
+
 fn run_sweep(plan: Sweep) -> std::io::Result<ExitCode> {
     let swept = sweep::sweep(Path::new(OWN_EXECUTABLE), &plan);
     let (from, to) = (plan.from, plan.from + plan.count - 1);
     println!("coverage: {}", serde_json::to_string(&swept.totals)?);
-    let missing = swept.totals.missing();
+    let missing = plan.settings.missing_coverage(&swept.totals);
     for what in &missing {
         println!("insufficient coverage of {what}");
     }
@@ -158,9 +178,9 @@ fn run_sweep(plan: Sweep) -> std::io::Result<ExitCode> {
 }
 
 /// Runs a seed in two processes and compares the hash and length of their traces.
-fn run_twice(seed: u64, seconds: u64) -> std::io::Result<ExitCode> {
+fn run_twice(seed: u64, settings: Settings) -> std::io::Result<ExitCode> {
     let run = || {
-        let line = sweep::run(Path::new(OWN_EXECUTABLE), seed, seconds);
+        let line = sweep::run(Path::new(OWN_EXECUTABLE), seed, settings);
         line.map(|line| (line.trace_hash, line.trace_lines))
             .map_err(std::io::Error::other)
     };

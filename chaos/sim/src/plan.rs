@@ -320,7 +320,7 @@ impl Plan {
 }
 
 /// Picks a random element of `values`.
-fn pick<'a, T>(values: &'a [T], rng: &mut Rng) -> &'a T {
+pub(crate) fn pick<'a, T>(values: &'a [T], rng: &mut Rng) -> &'a T {
     &values[rng.below(values.len())]
 }
 

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
-use crate::counts::Counts;
 use crate::world::Outcome;
 
 /// Result of one seed, printed as one line of JSON.
@@ -21,7 +20,7 @@ pub struct SeedResult {
     pub evidence: Option<String>,
     /// Coverage counters of the run.
     #[serde(flatten)]
-    pub counts: Counts,
+    pub counts: Map<String, Value>,
     /// Hexadecimal hash of the trace. It is the same for every run of the seed.
     pub trace_hash: String,
     /// Number of lines in the trace.
@@ -30,30 +29,32 @@ pub struct SeedResult {
 
 impl SeedResult {
     /// Builds the result from the outcome of a run and the digest of its trace.
-    pub fn new(seed: u64, outcome: &Outcome, (hash, lines): (u64, u64)) -> SeedResult {
+    pub fn new(
+        seed: u64,
+        outcome: &Outcome<impl Serialize>,
+        (hash, lines): (u64, u64),
+    ) -> SeedResult {
         let violation = outcome.violation.clone();
         let verdict = if violation.is_none() { "ok" } else { "FAILED" };
         let (violation, evidence) = violation.map(|v| (v.invariant, v.evidence)).unzip();
+        let Ok(Value::Object(counts)) = serde_json::to_value(&outcome.counts) else {
+            unreachable!("counters have names");
+        };
         SeedResult {
             seed,
             verdict: verdict.to_string(),
             violation,
             evidence,
-            counts: outcome.counts.clone(),
+            counts,
             trace_hash: format!("{hash:016x}"),
             trace_lines: lines,
         }
     }
 }
 
-/// Returns the command line that reproduces a seed and writes its trace.
-pub fn repeat(seed: u64, seconds: u64) -> String {
-    format!("quorumlog-sim seed {seed} --seconds {seconds} --trace seed-{seed}.trace")
-}
-
-/// Minimum totals of the coverage counters per 100 seeds, by field name of [`Counts`]. They are far
+/// Minimum totals of the coverage counters per 100 seeds, by field name of [`crate::counts::Counts`]. They are far
 /// below the averages.
-const FLOORS: [(&str, u64); 17] = [
+pub(crate) const FLOORS: &[(&str, u64)] = &[
     ("crashes", 50),
     ("power_losses", 100),
     ("stops", 10),
@@ -82,44 +83,62 @@ pub struct Totals {
 }
 
 impl Totals {
-    pub(crate) fn add(&mut self, counts: &Counts) {
+    pub(crate) fn add(&mut self, counts: &Map<String, Value>) {
         self.seeds += 1;
-        if let Ok(Value::Object(counts)) = serde_json::to_value(counts) {
-            for (name, count) in counts {
-                *self.sums.entry(name).or_default() += count.as_u64().unwrap_or(0);
-            }
+        for (name, count) in counts {
+            *self.sums.entry(name.clone()).or_default() += count.as_u64().unwrap_or(0);
         }
     }
 
-    /// Describes each counter that is below its minimum. The minimums scale with the number of
-    /// seeds.
-    pub fn missing(&self) -> Vec<String> {
-        let floors = FLOORS.iter().filter_map(|(name, per_hundred)| {
-            let seen = self.sums.get(*name).copied().unwrap_or(0);
-            let floor = per_hundred * self.seeds / 100;
+    /// Describes each counter that is below its floor or above its ceiling. Both limits are totals
+    /// per 100 seeds.
+    pub fn missing(&self, floors: &[(&str, u64)], ceilings: &[(&str, u64)]) -> Vec<String> {
+        let seen = |name: &str| self.sums.get(name).copied().unwrap_or(0);
+        let low = floors.iter().filter_map(|(name, per_hundred)| {
+            let (seen, floor) = (seen(name), per_hundred * self.seeds / 100);
             (seen < floor).then(|| format!("{name}: {seen}, expected at least {floor}"))
         });
-        floors.collect()
+        let high = ceilings.iter().filter_map(|(name, per_hundred)| {
+            let (seen, ceiling) = (seen(name), (per_hundred * self.seeds).div_ceil(100));
+            (seen > ceiling).then(|| format!("{name}: {seen}, expected at most {ceiling}"))
+        });
+        low.chain(high).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::counts::Counts;
 
     #[test]
     fn a_sweep_without_coverage_misses_every_minimum() {
         let mut totals = Totals::default();
+        let outcome = Outcome {
+            violation: None,
+            counts: Counts::default(),
+        };
         for _ in 0..100 {
-            totals.add(&Counts::default());
+            totals.add(&SeedResult::new(1, &outcome, (0, 0)).counts);
         }
-        assert_eq!(totals.missing().len(), FLOORS.len());
-        assert!(totals.missing()[0].starts_with("crashes: 0"));
+        assert_eq!(totals.missing(FLOORS, &[]).len(), FLOORS.len());
+        assert!(totals.missing(FLOORS, &[])[0].starts_with("crashes: 0"));
         assert!(
             FLOORS
                 .iter()
                 .all(|(name, _)| totals.sums.contains_key(*name))
         );
+    }
+
+    #[test]
+    fn a_counter_above_its_maximum_is_reported() {
+        let mut totals = Totals::default();
+        for seed in 0..200 {
+            totals.add(&Map::from_iter([("excused".into(), (seed % 2).into())]));
+        }
+        assert!(totals.missing(&[], &[("excused", 50)]).is_empty());
+        let reported = totals.missing(&[], &[("excused", 49)]);
+        assert_eq!(reported, ["excused: 100, expected at most 98"]);
     }
 
     #[test]
@@ -135,8 +154,8 @@ mod tests {
         let text = serde_json::to_string(&line).unwrap();
         let back: SeedResult = serde_json::from_str(&text).unwrap();
         assert_eq!(
-            (back.seed, back.counts.crashes, back.trace_lines),
-            (7, 3, 2)
+            (back.seed, back.counts["crashes"].as_u64(), back.trace_lines),
+            (7, Some(3), 2)
         );
         assert!(back.violation.is_none());
     }

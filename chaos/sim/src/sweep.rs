@@ -5,7 +5,62 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use crate::report::{SeedResult, Totals, repeat};
+use crate::master_slave;
+use crate::report::{FLOORS, SeedResult, Totals};
+
+/// The kind of group that a run simulates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum World {
+    /// A group that elects its leader
+    Raft,
+    /// A master and its slaves, with name servers and an operator
+    MasterSlave,
+}
+
+/// Settings that determine a run together with its seed.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct Settings {
+    /// Kind of group to simulate
+    #[arg(long, value_enum, default_value_t = World::Raft)]
+    pub world: World,
+    /// Minimum length of a run in simulated seconds [default: 20 for raft, 40 for master-slave]
+    #[arg(long)]
+    seconds: Option<u64>,
+}
+
+impl Settings {
+    /// Returns the minimum length of a run in simulated seconds.
+    pub fn seconds(self) -> u64 {
+        self.seconds.unwrap_or(match self.world {
+            World::Raft => 20,
+            World::MasterSlave => 40,
+        })
+    }
+
+    /// Returns the arguments of the command that runs `seed`.
+    fn arguments(self, seed: u64) -> String {
+        let world = match self.world {
+            World::Raft => "",
+            World::MasterSlave => " --world master-slave",
+        };
+        format!("seed {seed}{world} --seconds {}", self.seconds())
+    }
+
+    /// Returns the command line that reproduces a seed and writes its trace.
+    pub fn repeat(self, seed: u64) -> String {
+        let arguments = self.arguments(seed);
+        format!("quorumlog-sim {arguments} --trace seed-{seed}.trace")
+    }
+
+    /// Describes each coverage counter of a sweep that is outside its limits.
+    pub fn missing_coverage(self, totals: &Totals) -> Vec<String> {
+        use master_slave::counts;
+        match self.world {
+            World::Raft => totals.missing(FLOORS, &[]),
+            World::MasterSlave => totals.missing(counts::FLOORS, counts::CEILINGS),
+        }
+    }
+}
 
 /// Seed range and parallelism of a sweep.
 #[derive(Clone, Debug, clap::Args)]
@@ -16,9 +71,9 @@ pub struct Sweep {
     /// Number of seeds
     #[arg(long)]
     pub count: u64,
-    /// Minimum length of each run in simulated seconds
-    #[arg(long, default_value_t = 20)]
-    pub seconds: u64,
+    /// Settings of each run
+    #[command(flatten)]
+    pub settings: Settings,
     /// Number of processes to run in parallel
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     pub jobs: usize,
@@ -45,9 +100,9 @@ pub fn sweep(program: &Path, sweep: &Sweep) -> SweepResult {
         if seed >= sweep.from + sweep.count {
             return;
         }
-        let line = run(program, seed, sweep.seconds);
+        let line = run(program, seed, sweep.settings);
         let mut swept = swept.lock().unwrap_or_else(PoisonError::into_inner);
-        swept.ended(seed, sweep.seconds, line);
+        swept.ended(seed, sweep.settings, line);
     };
     std::thread::scope(|scope| {
         for _ in 0..sweep.jobs.max(1) {
@@ -64,9 +119,9 @@ pub fn sweep(program: &Path, sweep: &Sweep) -> SweepResult {
 /// # Errors
 ///
 /// Returns a description if the process cannot be started or exits without printing a result.
-pub fn run(program: &Path, seed: u64, seconds: u64) -> Result<SeedResult, String> {
+pub fn run(program: &Path, seed: u64, settings: Settings) -> Result<SeedResult, String> {
     let run = Command::new(program)
-        .args(["seed", &seed.to_string(), "--seconds", &seconds.to_string()])
+        .args(settings.arguments(seed).split(' '))
         .stdin(Stdio::null())
         .stderr(Stdio::null())
         .output()
@@ -75,7 +130,7 @@ pub fn run(program: &Path, seed: u64, seconds: u64) -> Result<SeedResult, String
 }
 
 impl SweepResult {
-    fn ended(&mut self, seed: u64, seconds: u64, line: Result<SeedResult, String>) {
+    fn ended(&mut self, seed: u64, settings: Settings, line: Result<SeedResult, String>) {
         let why = match line {
             Ok(line) => {
                 self.totals.add(&line.counts);
@@ -88,7 +143,7 @@ impl SweepResult {
             Err(why) => why,
         };
         println!("seed {seed} FAILED: {why}");
-        println!("  repeat: {}", repeat(seed, seconds));
+        println!("  repeat: {}", settings.repeat(seed));
         self.failed.push(seed);
     }
 }

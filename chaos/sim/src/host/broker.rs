@@ -15,14 +15,13 @@ use quorumlog::protocol::frame::{Frame, Reply};
 use quorumlog::server::remoting::{Origin, dispatch};
 use quorumlog::store::{ReadLimits, ReadOutcome, Store, Wait};
 use quorumlog_raft::{Group, Status};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use turmoil::net::TcpListener;
-use turmoil::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 /// Request router of one node.
-type Broker = Router<Node>;
+pub(crate) type Broker = Router<Node>;
 
 /// Handles through which the checks observe a running node.
 #[derive(Clone)]
@@ -99,25 +98,35 @@ pub(crate) async fn serve(port: u16, broker: &Arc<Broker>) -> io::Result<()> {
     loop {
         let (stream, from) = listener.accept().await?;
         let (read, write) = stream.into_split();
-        let (replies, queued) = mpsc::unbounded_channel();
-        tokio::spawn(write_replies(write, queued));
-        tokio::spawn(read_requests(read, from, broker.clone(), replies));
+        let broker = broker.clone();
+        let handler = move |frame| handle(&broker, from, frame);
+        tokio::spawn(serve_connection(read, write, handler));
     }
 }
 
+/// Starts the writer of a remoting connection, and returns the future that passes its requests to
+/// `handler`. The future completes when the connection has closed.
+pub(crate) fn serve_connection(
+    read: impl AsyncRead + Unpin,
+    write: impl AsyncWrite + Unpin + Send + 'static,
+    handler: impl Fn(Frame) -> oneshot::Receiver<Reply>,
+) -> impl Future<Output = ()> {
+    let (replies, queued) = mpsc::unbounded_channel();
+    tokio::spawn(write_replies(write, queued));
+    read_requests(read, handler, replies)
+}
+
 async fn read_requests(
-    mut read: OwnedReadHalf,
-    from: SocketAddr,
-    broker: Arc<Broker>,
+    mut read: impl AsyncRead + Unpin,
+    handler: impl Fn(Frame) -> oneshot::Receiver<Reply>,
     replies: mpsc::UnboundedSender<oneshot::Receiver<Reply>>,
 ) {
-    let SocketAddr::V4(client) = from else { return };
     let mut buffer = BytesMut::new();
     loop {
         match Frame::decode(&mut buffer) {
             Ok(Some(frame)) => {
                 // Stop reading once the writer has failed.
-                let Ok(()) = replies.send(handle(&broker, client, frame)) else {
+                let Ok(()) = replies.send(handler(frame)) else {
                     return;
                 };
                 continue;
@@ -132,11 +141,16 @@ async fn read_requests(
     }
 }
 
-fn handle(broker: &Arc<Broker>, client: SocketAddrV4, frame: Frame) -> oneshot::Receiver<Reply> {
+/// Passes a request to the router, and returns the receiver of its response.
+pub(crate) fn handle(
+    broker: &Arc<Broker>,
+    address: SocketAddr,
+    frame: Frame,
+) -> oneshot::Receiver<Reply> {
     let (reply, replied) = oneshot::channel();
     let origin = Origin {
         principal: Principal::Admin,
-        address: client.into(),
+        address,
         listener: Listener::Broker,
         channel: None,
     };
@@ -149,7 +163,7 @@ fn handle(broker: &Arc<Broker>, client: SocketAddrV4, frame: Frame) -> oneshot::
 /// Writes responses in request order. That is sufficient, because each simulated client has at most
 /// one request in flight.
 async fn write_replies(
-    mut write: OwnedWriteHalf,
+    mut write: impl AsyncWrite + Unpin,
     mut queued: mpsc::UnboundedReceiver<oneshot::Receiver<Reply>>,
 ) {
     while let Some(replied) = queued.recv().await {

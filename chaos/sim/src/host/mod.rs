@@ -172,10 +172,11 @@ impl Host {
 
     fn start_options(self: &Arc<Self>) -> StartOptions {
         let (failing, host, cache_bytes) = (self.clone(), self.clone(), self.cache_bytes);
+        let record = move |entry: &Committed| host.record(entry);
         StartOptions {
             open_ports: false,
             on_fatal: Box::new(move |why| failing.ended(why, false)),
-            wrap_machine: Box::new(|machine| Box::new(RecordingMachine { machine, host })),
+            wrap_machine: Box::new(|machine| Box::new(RecordingMachine { machine, record })),
             adjust_raft: Box::new(move |raft| {
                 raft.cache_bytes = cache_bytes;
                 // No fault corrupts data, so a damaged file is a bug that repair must not hide.
@@ -183,6 +184,16 @@ impl Host {
             }),
             ..StartOptions::default()
         }
+    }
+
+    fn record(&self, entry: &Committed) {
+        self.process().applied.push(AppliedEntry {
+            id: entry.id,
+            payload_position: entry.payload_position,
+            payload_bytes: entry.payload.len() as u64,
+            payload_hash: workload::hash(&entry.payload),
+            end: entry.mark.end,
+        });
     }
 
     fn ended(&self, why: String, graceful: bool) {
@@ -249,7 +260,7 @@ async fn run(host: Arc<Host>) -> turmoil::Result {
 }
 
 /// Simulated time, plus the node's wall-clock offset in milliseconds.
-struct SimClock(Arc<AtomicI64>);
+pub(crate) struct SimClock(pub Arc<AtomicI64>);
 
 impl Clock for SimClock {
     fn wall_ms(&self) -> i64 {
@@ -266,37 +277,29 @@ impl Clock for SimClock {
     }
 }
 
-/// State machine wrapper that records every applied entry for the checks.
-struct RecordingMachine<M> {
-    machine: M,
-    host: Arc<Host>,
+/// State machine wrapper that passes every applied entry to `record`.
+pub(crate) struct RecordingMachine<M, F> {
+    pub machine: M,
+    pub record: F,
 }
 
-impl<M> RecordingMachine<M> {
-    fn record(&self, entry: &Committed) {
-        self.host.process().applied.push(AppliedEntry {
-            id: entry.id,
-            payload_position: entry.payload_position,
-            payload_bytes: entry.payload.len() as u64,
-            payload_hash: workload::hash(&entry.payload),
-            end: entry.mark.end,
-        });
-    }
-}
-
-impl<M: StateMachine> StateMachine for RecordingMachine<M> {
+impl<M, F> StateMachine for RecordingMachine<M, F>
+where
+    M: StateMachine,
+    F: Fn(&Committed) + Send + Sync + 'static,
+{
     fn restored(&self) -> Option<AppliedMark> {
         self.machine.restored()
     }
 
     fn apply(&mut self, entry: &Committed) -> Bytes {
         let result = self.machine.apply(entry);
-        self.record(entry);
+        (self.record)(entry);
         result
     }
 
     fn advance(&mut self, entry: &Committed) {
         self.machine.advance(entry);
-        self.record(entry);
+        (self.record)(entry);
     }
 }

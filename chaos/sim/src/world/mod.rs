@@ -37,11 +37,11 @@ const CONVERGES_WITHIN_MS: u64 = 5000;
 
 /// Result of a run.
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct Outcome<C = Counts> {
     /// The first violated invariant, or `None` if the run passed.
     pub violation: Option<Violation>,
     /// Coverage counters of the run.
-    pub counts: Counts,
+    pub counts: C,
 }
 
 /// A scheduled event. Faults are identified by their index in the plan.
@@ -248,16 +248,7 @@ impl World<'_> {
         }
         self.record_quorum_loss();
         self.clocks.step(&self.hosts);
-        let stepped = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.sim.step()));
-        self.trace.tick(self.sim.elapsed());
-        match stepped {
-            Ok(Ok(_)) => {}
-            Ok(Err(error)) => return violated("I-22 no host fails", error.to_string()),
-            Err(_) => {
-                let text = crate::panics::take().unwrap_or_default();
-                return violated("I-22 nothing panics", text);
-            }
-        }
+        step_hosts(&mut self.sim, &self.trace)?;
         self.checker.check(&self.hosts)?;
         self.reap_processes()
     }
@@ -374,6 +365,20 @@ impl World<'_> {
 
     fn up(&self, node: Node) -> bool {
         self.processes[&node] == Process::Up
+    }
+}
+
+/// Runs every host for one step, and reports a panic or a failed host as a violation.
+pub(crate) fn step_hosts(sim: &mut Sim<'_>, trace: &Trace) -> Verdict {
+    let stepped = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| sim.step()));
+    trace.tick(sim.elapsed());
+    match stepped {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => violated("I-22 no host fails", error.to_string()),
+        Err(_) => violated(
+            "I-22 nothing panics",
+            crate::panics::take().unwrap_or_default(),
+        ),
     }
 }
 

@@ -1,0 +1,66 @@
+//! Coverage counters of a master/slave run, and their limits in a sweep.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::rules::Exception;
+
+/// Minimum totals of the counters per 100 seeds. They are far below the averages.
+pub(crate) const FLOORS: &[(&str, u64)] = &[
+    ("acknowledged", 2000),
+    ("blocked_masters", 30),
+    ("copies", 10),
+    ("fenced_by_name_server", 1),
+    ("handovers", 20),
+    ("master_restarts", 25),
+    ("name_server_restarts", 25),
+    ("new_addresses", 50),
+    ("promotions_without_master", 35),
+    ("remedies", 20),
+    ("seeds_with_checked_consumer", 40),
+    ("truncations", 2),
+    ("wipes", 25),
+];
+
+/// Maximum totals per 100 seeds of the counters that measure how much the exceptions excuse.
+pub(crate) const CEILINGS: &[(&str, u64)] =
+    &[("seeds_with_losses", 35), ("seeds_with_reused_offsets", 25)];
+
+/// Numbers of faults, operator actions and outcomes in one run, by name.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Counts(BTreeMap<String, u64>);
+
+impl Counts {
+    /// Returns the value of a counter.
+    pub fn get(&self, name: &str) -> u64 {
+        self.0.get(name).copied().unwrap_or(0)
+    }
+
+    pub(super) fn set(&mut self, name: &str, value: u64) {
+        self.0.insert(name.to_string(), value);
+    }
+
+    pub(super) fn add(&mut self, name: &str) {
+        self.set(name, self.get(name) + 1);
+    }
+
+    /// Sets a counter that counts seeds instead of events.
+    pub(super) fn mark(&mut self, name: &str) {
+        self.set(name, 1);
+    }
+
+    /// Counts one use of an exception, as `prefix_name`.
+    pub(super) fn add_exception(&mut self, prefix: &str, exception: Exception) {
+        let name = match exception {
+            Exception::Wiped => "wiped",
+            Exception::LostMaster => "lost_master",
+            Exception::JoinedLostMaster => "joined_lost_master",
+            Exception::CopiedDirectory => "copied_directory",
+            Exception::Timeout => "timeout",
+            Exception::Alone => "alone",
+            Exception::SecondLog => "second_log",
+        };
+        self.add(&format!("{prefix}_{name}"));
+    }
+}

@@ -1,0 +1,53 @@
+//! Simulation of master/slave mode, with name servers and an operator.
+//!
+//! - [`plan`] derives the mode and the schedule of faults and operator actions from the seed.
+//! - `site` holds the machines, which run `processes` and `clients` on a `network`.
+//! - `world` steps the site, `faults` executes the plan, and `recovery` checks liveness.
+//! - `check` verifies the safety invariants. It judges the ground truth that `takeovers` records by
+//!   the pure functions in `rules`.
+
+mod check;
+mod clients;
+pub mod counts;
+mod faults;
+mod network;
+pub mod plan;
+mod processes;
+mod recovery;
+mod rules;
+mod site;
+mod takeovers;
+mod world;
+
+use std::sync::Arc;
+
+use self::counts::Counts;
+use self::plan::Plan;
+use self::world::World;
+use crate::check::step::Verdict;
+use crate::trace::Trace;
+use crate::world::Outcome;
+
+/// Runs a plan to its end or to the first violation.
+pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome<Counts> {
+    let mut world = World::new(plan.clone(), trace.clone());
+    let violation = run_phases(&mut world, &plan).err();
+    if let Some(violation) = &violation {
+        trace.note(format_args!("violation: {violation:?}"));
+    }
+    let counts = world.into_counts();
+    Outcome { violation, counts }
+}
+
+fn run_phases(world: &mut World, plan: &Plan) -> Verdict {
+    let mut faults = plan.faults.iter().peekable();
+    while world.site.now_ms < plan.fault_phase_ms {
+        while let Some(fault) = faults.next_if(|fault| fault.at_ms <= world.site.now_ms) {
+            world.begin(fault);
+        }
+        world.step()?;
+    }
+    let master = world.recover()?;
+    let log = world.site.directory(master).and_then(|it| it.log());
+    (world.checker).finish(&log.unwrap_or_default(), &mut world.counts)
+}

@@ -1,0 +1,142 @@
+//! The state of a master/slave run, and its step function.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use quorumlog_chaos::rng::Rng;
+use quorumlog_raft::env::Files;
+
+use super::check::Checker;
+use super::counts::Counts;
+use super::plan::{Ending, Machine, Plan};
+use super::processes::{ConfiguredRole, Exit};
+use super::site::{Site, name};
+use crate::check::step::{Verdict, violated};
+use crate::host::DIR;
+use crate::trace::Trace;
+use crate::world::step_hosts;
+
+/// Delay in milliseconds before a broker that refused to start is started again, as by systemd.
+const RETRY_START_AFTER_MS: u64 = 3000;
+/// A broker that is configured as master counts as blocked if it has not led within this time.
+const BLOCKED_AFTER_MS: u64 = 6000;
+
+/// An active partition.
+pub(super) struct Cut {
+    pub until_ms: u64,
+    pub links: Vec<(Machine, Machine)>,
+}
+
+pub(super) struct World {
+    pub site: Site,
+    pub checker: Checker,
+    pub counts: Counts,
+    pub cuts: Vec<Cut>,
+    /// Source of the choices that depend on the state of the run.
+    pub rng: Rng,
+}
+
+impl World {
+    pub fn new(plan: Plan, trace: Arc<Trace>) -> World {
+        quorumlog_raft::env::random::seed_this_thread(plan.seed ^ 0x0072_6166_7400);
+        World {
+            rng: Rng::new(plan.seed),
+            site: Site::new(plan, trace),
+            checker: Checker::default(),
+            counts: Counts::default(),
+            cuts: Vec::new(),
+        }
+    }
+
+    /// Ends and starts what is due, runs every process for one step, and checks the outcome.
+    pub fn step(&mut self) -> Verdict {
+        let now_ms = self.site.now_ms;
+        for cut in self.cuts.extract_if(.., |cut| cut.until_ms <= now_ms) {
+            (self.site.trace).note(format_args!("partition ends: {:?}", cut.links));
+            for (a, b) in cut.links {
+                self.site.network.restore(a, b);
+            }
+        }
+        for machine in 0..self.site.servers.len() {
+            if self.site.has_ended(machine) {
+                self.reap(machine)?;
+            }
+            self.site.start_if_due(machine);
+            self.count_if_blocked(machine);
+        }
+        self.site.now_ms += self.site.plan.step_ms;
+        self.site.network.advance(self.site.now_ms);
+        step_hosts(&mut self.site.sim, &self.site.trace)?;
+        self.checker.step(&self.site, &mut self.counts)
+    }
+
+    /// Removes a process that has ended, and schedules a restart if the process exited by itself.
+    fn reap(&mut self, machine: Machine) -> Verdict {
+        let server = &mut self.site.servers[machine];
+        let Some(process) = &server.process else {
+            return Ok(());
+        };
+        let loses_power = matches!(process.ending, Some((Ending::PowerLoss(_), _)));
+        let exit = process.control.exit.get().filter(|_| !loses_power);
+        let mut restart_after_ms = None;
+        match exit.cloned() {
+            Some(Exit::Failed(why)) => {
+                let evidence = format!("{}: {why}", name(machine));
+                return violated("I-22 a node exits only after a disk error", evidence);
+            }
+            Some(Exit::Refused(why)) => {
+                self.counts.add("refused_starts");
+                (self.site.trace).note(format_args!("{} cannot start: {why}", name(machine)));
+                server.refusal = Some(why);
+                restart_after_ms = Some(RETRY_START_AFTER_MS);
+            }
+            Some(Exit::Restart(why)) => {
+                self.counts.add("own_restarts");
+                (self.site.trace).note(format_args!("{} restarts: {why}", name(machine)));
+                restart_after_ms = Some(0);
+            }
+            Some(Exit::Stopped) | None => {}
+        }
+        let restart_ms = restart_after_ms.map(|after_ms| self.site.now_ms + after_ms);
+        server.start_ms = server.start_ms.or(restart_ms);
+        self.kill(machine, loses_power);
+        Ok(())
+    }
+
+    /// Ends the process of a machine immediately, if it has one.
+    pub fn kill(&mut self, machine: Machine, loses_power: bool) {
+        let Some(process) = &self.site.servers[machine].process else {
+            return;
+        };
+        let loses_power = loses_power || matches!(process.ending, Some((Ending::PowerLoss(_), _)));
+        let how = if loses_power { "loses power" } else { "exits" };
+        (self.site.trace).note(format_args!("{} {how}", name(machine)));
+        self.checker.takeovers.process_ends(&self.site, machine);
+        self.site.remove_process(machine, loses_power);
+    }
+
+    fn count_if_blocked(&mut self, machine: Machine) {
+        let Some(process) = &self.site.servers[machine].process else {
+            return;
+        };
+        let age_ms = self.site.now_ms - process.started_ms;
+        let takeovers = &self.checker.takeovers;
+        if (BLOCKED_AFTER_MS..BLOCKED_AFTER_MS + self.site.plan.step_ms).contains(&age_ms)
+            && process.role != ConfiguredRole::Slave
+            && (takeovers.all.last()).is_some_and(|last| last.at_ms < process.started_ms)
+            && takeovers.leading.is_empty()
+        {
+            self.counts.add("blocked_masters");
+        }
+    }
+
+    /// Returns the counters, completed by those that are known only at the end.
+    pub fn into_counts(mut self) -> Counts {
+        let copies = Path::new(DIR).join("cut");
+        let directories = self.site.directories.iter();
+        let truncated = directories.filter(|it| it.disk.exists(&copies).unwrap_or(false));
+        self.counts.set("truncations", truncated.count() as u64);
+        self.counts.set("simulated_ms", self.site.now_ms);
+        self.counts
+    }
+}
