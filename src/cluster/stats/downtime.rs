@@ -1,7 +1,7 @@
 //! Accounting of the time during which the group accepted no sends.
 //!
 //! No single process observes every outage, because a restart is often part of the outage. The
-//! nodes therefore share a [`Ledger`]: the total of the past outages, and the last time at which
+//! nodes therefore share a ledger: the total of the past outages, and the last time at which
 //! the group is known to have accepted sends.
 //!
 //! 1. The leader advances that time while it accepts sends, even if no producer is sending.
