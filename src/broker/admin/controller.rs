@@ -82,13 +82,14 @@ fn current_epoch(node: &Node) -> i32 {
 
 /// Returns the member that has this `brokerId`.
 fn node_of(node: &Node, broker_id: u64) -> Option<NodeId> {
-    let nodes = node.store.nodes().into_iter();
-    let members = node.cluster.group.view().borrow().members.clone();
-    let found = nodes.filter(|known| known.broker_id == broker_id && members.contains(&known.node));
-    // Prefer another node: a master announces its node id, which may equal a slave's `brokerId`.
-    found
-        .map(|known| known.node)
-        .min_by_key(|id| *id == node.id())
+    let view = node.cluster.group.view().borrow().clone();
+    if broker_id == 0 && node.config.is_master_slave() {
+        return view.leader;
+    }
+    let mut nodes = node.store.nodes().into_iter();
+    let found =
+        nodes.find(|known| known.broker_id == broker_id && view.members.contains(&known.node));
+    found.map(|known| known.node)
 }
 
 /// Transfers leadership to the broker that the request names (`mqadmin electMaster`).

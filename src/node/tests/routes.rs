@@ -137,7 +137,7 @@ pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Str
         201 => (vec![("groupSeq", "0"), ("maxGroupNum", "5")], body("")),
         352 => (vec![("group", "g")], body("")),
         30001 => (vec![("node", "n0"), ("votes", "true")], body("")),
-        1002 => (vec![("brokerId", "1")], body("")),
+        1002 => (vec![("brokerId", "0")], body("")),
         1011 => (vec![("brokerControllerIdsToClean", ";")], body("")),
         1006 => (Vec::new(), body("[\"broker-a\"]")),
         215 => (vec![("topic", "nobodys")], body("")),
