@@ -90,7 +90,7 @@ async fn stay_registered(
             let heartbeat = broker_request(code::BROKER_HEARTBEAT, node, front);
             connection.send_oneway(&heartbeat).await?;
         }
-        // A name server that lost power has forgotten this broker without closing the connection.
+        // A name server that lost power has lost this registration without closing the connection.
         // A takeover relies on its list, so a master or slave must notice that within a second.
         if let (BrokerName::Group, Some((own, _))) = (name, &last)
             && node.cluster.group.standing().is_some()

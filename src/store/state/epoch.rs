@@ -22,7 +22,7 @@ const OFFSETS_PER_MS: i64 = 4096;
 const MARGIN: i64 = 1 << 32;
 /// Period, about three days, at which the age of the log wraps around in [`first_offset`].
 const AGE_PERIOD_MS: i64 = 1 << 28;
-/// Upper bound of the offset that a wall clock can select. It leaves room for all later epochs.
+/// Upper bound of the offset that a wall clock can select. It leaves space for all later epochs.
 const BY_CLOCK_MAX: i64 = 1 << 62;
 
 /// Returns the first offset of an epoch that begins at `wall_ms`, in a log whose highest queue end

@@ -31,7 +31,7 @@ impl DemoGroup {
     pub fn start(arguments: &str) -> DemoGroup {
         let log = tempfile::NamedTempFile::new().expect("a temporary file");
         for attempt in 0.. {
-            // These base ports keep all ports of the group above those that the harness assigns.
+            // These base ports keep all ports of the group above the range of the harness.
             let seed = std::process::id() + STARTS.fetch_add(1, Ordering::Relaxed);
             let base_port = 52_100 + seed % 20 * 30;
             let file = File::create(log.path()).expect("the output file");

@@ -1,8 +1,9 @@
 //! A slave's contact with its master, and the durable record of losing it.
 //!
-//! A slave that was in sync when its master fell silent lacks at most the last few seconds of the
-//! log. It records that in the file `lost-master`, which allows a takeover without the master. A
-//! slave that was down or behind at the time has no record, because it cannot know what it lacks.
+//! A slave that was in sync when its master stopped responding lacks at most the last few seconds
+//! of the log. It records that in the file `lost-master`, which allows a takeover without the
+//! master. A slave that was down or behind at the time has no record, because it cannot determine
+//! what it lacks.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -34,9 +35,9 @@ pub(super) enum State {
     Unknown,
     Behind,
     InSync,
-    /// The master is silent, and the slave was behind or had promised a later term.
+    /// The master is unreachable, and the slave was behind.
     LostBehind,
-    /// The master of this term fell silent while the slave was in sync.
+    /// The master of this term stopped responding while the slave was in sync.
     LostInSync(u64),
 }
 

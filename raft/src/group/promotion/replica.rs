@@ -116,7 +116,7 @@ impl Replica {
     }
 
     /// Checks an append request before openraft sees it. A request from an outdated master passes,
-    /// because openraft's rejection tells that master the current term.
+    /// because openraft's rejection returns the current term to that master.
     pub fn admit(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), String> {
         let (term, master) = (
             request.vote.leader_id.term,

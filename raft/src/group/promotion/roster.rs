@@ -53,7 +53,7 @@ impl Roster {
 
     /// Returns the highest term of any listed master, and of any listed broker of `group`.
     ///
-    /// The master of another log counts, because clients cannot tell the two logs apart.
+    /// The master of another log counts, because clients cannot distinguish the two logs.
     pub(super) fn highest_term(&self, group: &str) -> u64 {
         let masters = self.brokers.iter().filter_map(|broker| broker.master_term);
         let replicas = self.of_group(group).map(|(_, process)| process.term);

@@ -208,7 +208,7 @@ impl Supervisor {
         let Some((attempt, since)) = &mut self.attempt else {
             return Ok(SLOW_POLL);
         };
-        // A replica is skipped only after it has been silent for a full timeout.
+        // A replica is skipped only after it has been unreachable for a full timeout.
         let before = std::mem::replace(&mut self.reporting, reports.keys().copied().collect());
         if !before.is_subset(&self.reporting) {
             *since = polled_at;

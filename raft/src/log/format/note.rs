@@ -10,7 +10,7 @@ use crate::env::Files;
 /// The notes of the master/slave protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Note {
-    /// The term of a master that fell silent while this node was in sync.
+    /// The term of a master that stopped responding while this node was in sync.
     LostMaster,
     /// The index after which the next start must truncate the log.
     TruncateAfter,

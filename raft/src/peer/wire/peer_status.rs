@@ -46,7 +46,7 @@ pub(crate) struct Report {
     pub members: Members,
     /// Whether the node is a slave that is in sync with a running master.
     pub is_in_sync: bool,
-    /// The term of a master that fell silent while this node was in sync.
+    /// The term of a master that stopped responding while this node was in sync.
     pub lost_master_of: Option<u64>,
 }
 
