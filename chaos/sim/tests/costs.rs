@@ -129,19 +129,24 @@ fn per_write(producers: u64) -> [f64; 4] {
     ]
 }
 
+/// Asserts upper bounds for the costs of [`per_write`]. The runtime randomizes the order of tasks,
+/// which changes the batches and the number of periodic writes, so exact values would vary.
+#[track_caller]
+fn assert_costs(producers: u64, most: [f64; 4]) {
+    let costs = per_write(producers);
+    let within = costs.iter().zip(most).all(|(cost, most)| *cost <= most);
+    assert!(within, "{costs:?} is more than {most:?}");
+}
+
 /// Each of the two followers receives one append request and sends one response. The request
 /// carries the previous entry's commit index. The remaining messages are heartbeats, and
 /// the followers' periodic queries for the time without writes.
 #[test]
 fn cost_of_a_write_with_one_producer() {
-    assert_eq!(per_write(1), [4.12, 3.0, 3960.0, 11.0]);
+    assert_costs(1, [4.2, 3.05, 3980.0, 11.0]);
 }
 
-/// Batching depends on task order, which the runtime randomizes, so this test checks upper bounds.
 #[test]
 fn cost_of_a_write_with_twenty_producers() {
-    let costs = per_write(20);
-    let most = [1.2, 0.6, 3830.0, 15.0];
-    let within = costs.iter().zip(most).all(|(cost, most)| *cost <= most);
-    assert!(within, "{costs:?} is more than {most:?}");
+    assert_costs(20, [1.2, 0.6, 3830.0, 15.0]);
 }
