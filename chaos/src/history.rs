@@ -24,7 +24,7 @@ pub const QUORUM_LOSS: &str = "quorum-loss";
 
 /// Fault name for wiping or replacing a node's data directory. The checker then discards what the
 /// node had reported about its log. The argument [`NODE`] names the node.
-pub(crate) const WIPE: &str = "wipe";
+pub const WIPE: &str = "wipe";
 
 /// Fault argument with the name of the affected node, as used in [`What::Obs`].
 pub const NODE: &str = "node";

@@ -54,6 +54,12 @@ registry! {
     WipedNodeVotes = "emptied-votes";
     /// Recovery does not detect that the newest segment is missing.
     MissingSegmentIgnored = "newest-not-missed";
+    /// Entries are acknowledged although the file of the active segment was deleted.
+    UnlinkedAcknowledged = "unlinked-acknowledged";
+    /// A lost segment is replaced with entries that the following segment does not confirm.
+    CopyUnproven = "copy-unproven";
+    /// A replica that rejects entries stays in the in-sync set.
+    RejectingInSync = "rejecting-in-sync";
     /// Recovery trusts data that a failed fsync left in the page cache.
     CacheTrusted = "cache-trusted";
     /// A restarted leader resumes leadership in its old term.

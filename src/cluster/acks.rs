@@ -296,6 +296,7 @@ impl Acks {
             {
                 "not connected".to_string()
             }
+            _ if self.group.is_rejecting(node) => "rejects entries".to_string(),
             lag if lag >= self.policy.behind_max => format!("{lag} bytes behind"),
             _ => "not responding".to_string(),
         }

@@ -12,6 +12,7 @@
 mod architecture;
 mod common;
 mod docs;
+mod full_disks;
 mod golden;
 mod messaging;
 mod offline;

@@ -110,6 +110,25 @@ pub enum FaultKind {
     Fail(Node, Op, u64),
     /// Delays each batch of log writes on the node by the given number of milliseconds.
     Slow(Node, u64),
+    /// Leaves no free space on the node's disk, except for what the node frees by deleting files.
+    NoRoom(Node),
+    /// Deletes or damages a file of the node. The node must repair it or resync.
+    Lose(Node, LostFile),
+}
+
+/// A file that a node loses. A number selects one of the sealed segments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LostFile {
+    /// The vote file is deleted.
+    Vote,
+    /// The newest segment is deleted.
+    Newest,
+    /// A sealed segment is deleted.
+    Deleted(usize),
+    /// A sealed segment is truncated to zero bytes.
+    Emptied(usize),
+    /// Every read of a sealed segment fails.
+    Unreadable(usize),
 }
 
 const KINDS: usize = 14;
@@ -159,7 +178,47 @@ impl Plan {
             plan.faults = plan.schedule(&mut rng);
             plan.skew(&mut Rng::new(seed.wrapping_mul(0xd605_1a2b_9c4f_e377)));
         }
+        if seed % 5 == 3 {
+            plan.add_file_faults(&mut Rng::new(seed.wrapping_mul(0x2545_f491_4f6c_dd1d)));
+        }
         plan
+    }
+
+    /// Returns whether the nodes run with repair and a small disk reserve.
+    pub(crate) fn has_file_faults(&self) -> bool {
+        let mut kinds = self.faults.iter().map(|fault| &fault.kind);
+        kinds.any(|kind| matches!(kind, FaultKind::Lose(..) | FaultKind::NoRoom(_)))
+    }
+
+    /// Makes one node lose files, and fills its disk if retention can free it. The other nodes keep
+    /// their files, so no acknowledged message may be lost.
+    fn add_file_faults(&mut self, rng: &mut Rng) {
+        let span = (self.fault_phase_ms - BOOTSTRAP_MS) as usize;
+        if span == 0 {
+            return;
+        }
+        let node = 1 + rng.below(self.nodes as usize) as u64;
+        for _ in 0..1 + rng.below(4) {
+            let (at_ms, number) = (BOOTSTRAP_MS + rng.below(span) as u64, rng.below(100));
+            let files = [
+                LostFile::Vote,
+                LostFile::Newest,
+                LostFile::Deleted(number),
+                LostFile::Emptied(number),
+                LostFile::Unreadable(number),
+            ];
+            let (for_ms, kind) = if self.retention_bytes.is_some() && rng.percent(50) {
+                (self.fault_phase_ms - at_ms, FaultKind::NoRoom(node))
+            } else {
+                (0, FaultKind::Lose(node, *pick(&files, rng)))
+            };
+            self.faults.push(Fault {
+                at_ms,
+                for_ms,
+                kind,
+            });
+        }
+        self.faults.sort_by_key(|fault| fault.at_ms);
     }
 
     /// Returns whether any clock runs faster than simulated time.
@@ -363,7 +422,7 @@ mod tests {
             .iter()
             .map(|kind| std::mem::discriminant(*kind))
             .collect();
-        assert_eq!(kinds.len(), 12);
+        assert_eq!(kinds.len(), 14);
         for special in [
             |kind: &FaultKind| matches!(kind, FaultKind::Crash(nodes) if nodes.len() == 1),
             |kind: &FaultKind| matches!(kind, FaultKind::PowerLoss { nodes, .. } if nodes.len() >= 3),

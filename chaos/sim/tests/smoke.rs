@@ -4,8 +4,9 @@
 //! then real but may not repeat. Use `quorumlog-sim`, built with that flag, to reproduce a seed.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use quorumlog_sim::plan::{Fault, FaultKind, MAX_RATE, NORMAL_RATE, Plan};
+use quorumlog_sim::plan::{Fault, FaultKind, LostFile, MAX_RATE, NORMAL_RATE, Plan};
 use quorumlog_sim::trace::Trace;
 use quorumlog_sim::world;
 
@@ -51,4 +52,32 @@ fn an_isolated_leader_with_a_slow_clock_serves_no_stale_reads() {
             outcome.counts
         );
     }
+}
+
+/// A node loses a sealed segment, its vote and its newest segment under load.
+#[test]
+fn a_node_that_loses_files_recovers_them() {
+    let files = [LostFile::Deleted(0), LostFile::Vote, LostFile::Newest];
+    let lose = |(file, at_ms)| Fault {
+        at_ms,
+        for_ms: 0,
+        kind: FaultKind::Lose(2, file),
+    };
+    let plan = Plan {
+        nodes: 3,
+        clock_rates: vec![NORMAL_RATE; 3],
+        producers: 2,
+        think_time: Duration::from_millis(40),
+        body: (1000, 2000),
+        segment_bytes: 16 << 10,
+        faults: files
+            .into_iter()
+            .zip([3500, 4200, 4900])
+            .map(lose)
+            .collect(),
+        ..Plan::new(50, 10)
+    };
+    let outcome = world::run(plan, Arc::new(Trace::new(None).unwrap()));
+    assert_eq!(outcome.violation, None);
+    assert!(outcome.counts.ended_by_disk > 0, "{:?}", outcome.counts);
 }

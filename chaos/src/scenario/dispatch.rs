@@ -68,6 +68,7 @@ pub async fn perform(name: &str, run: &mut Run) -> Result {
         "foreign-directory" => storage::directory::foreign(run).await,
         "missing-old-segment" => storage::directory::missing_old(run).await,
         "disk-full-follower" => storage::full::follower(run).await,
+        "disk-full-retention" => storage::retention::full_follower(run).await,
         "disk-full-leader" => storage::full::leader(run).await,
         "disk-full-all" => storage::full::all(run).await,
         "no-room-for-segment" => storage::full::segment_roll(run).await,

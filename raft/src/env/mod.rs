@@ -81,6 +81,12 @@ pub trait LogFile: Send + Sync {
     ///
     /// Fails if the file's metadata cannot be read.
     fn len(&self) -> io::Result<u64>;
+    /// Like [`LogFile::len`], but also checks that `path` still names this file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file was deleted, moved or replaced, or if its file system was unmounted.
+    fn len_at(&self, path: &Path) -> io::Result<u64>;
 }
 
 /// Returns whether `error` means that the disk is full or a quota is exceeded.

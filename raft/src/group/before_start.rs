@@ -21,11 +21,11 @@ use tokio::task::JoinSet;
 use super::config::{RaftConfig, StartError};
 use super::membership::lost_data_rules::Others;
 use crate::env::{Env, WriterMode};
-use crate::log::{Directory, Log};
+use crate::log::{Directory, Log, Wanted};
 use crate::peer::{self, ConfigChecksum, Identity, Inbound, Links, PeerStatus};
 use crate::storage::entry::{RaftVote, TypeConfig, raft_log_id};
 use crate::storage::log_entry;
-use crate::types::{NodeId, Position};
+use crate::types::NodeId;
 
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum total size in bytes of the log entries in one response to a peer.
@@ -150,7 +150,7 @@ impl Inbound for BeforeStart {
         Some(status(self.log.as_ref()?, self.incarnation, self.config))
     }
 
-    fn copies(&self, from: Position) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+    fn copies(&self, from: Wanted) -> BoxFuture<'static, Result<Vec<u8>, String>> {
         let (directory, mode) = (self.directory.clone(), self.mode);
         let copies = async move { mode.spawn_blocking(move || directory.copies(from)).await? };
         copies.map_err(|error| error.to_string()).boxed()

@@ -28,12 +28,12 @@ use super::maintenance::install::Install;
 use super::membership::lost_data::LostDataGuard;
 use super::promotion::replica::Replica;
 use super::view::LeaderCommitIndex;
-use crate::log::Log;
+use crate::log::{Log, Wanted};
 use crate::peer::{ConfigChecksum, Inbound, PeerStatus, Report, SnapshotPart};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::RaftNode;
 use crate::storage::entry::TypeConfig;
-use crate::types::{NodeId, PeerService, Position, Role, View, epoch_of};
+use crate::types::{NodeId, PeerService, Role, View, epoch_of};
 
 /// Delay between the campaigns of successive followers after the leader disconnects. It lets the
 /// first candidate collect durable votes before the next one starts.
@@ -346,7 +346,7 @@ impl Inbound for RaftInbound {
         })
     }
 
-    fn copies(&self, from: Position) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+    fn copies(&self, from: Wanted) -> BoxFuture<'static, Result<Vec<u8>, String>> {
         let (log, directory) = (self.log.clone(), self.log.directory());
         Box::pin(async move {
             let copies = log.blocking(move || directory.copies(from)).await;
@@ -360,8 +360,8 @@ impl Inbound for RaftInbound {
         part: SnapshotPart,
         bytes: Bytes,
     ) -> BoxFuture<'static, Result<u64, String>> {
-        let install = self.install.clone();
-        Box::pin(async move { install.receive(from, part, bytes).await })
+        let (install, shortage) = (self.install.clone(), self.disk_space.shortage());
+        Box::pin(async move { install.receive(from, part, bytes, shortage).await })
     }
 
     fn peer_status(&self) -> Option<PeerStatus> {

@@ -125,7 +125,7 @@ impl Group {
         tokio::select! {
             biased;
             () = diverged => "this broker has entries that a later master lacks: restarting to truncate them",
-            _ = received.wait_for(|is| *is) => "the leader has deleted entries that this node lacks: restarting to install the \
+            _ = received.wait_for(|is| *is) => "the leader has deleted entries that this node lacks or has no space for: restarting to install the \
                  leader's snapshot",
         }
     }
@@ -288,8 +288,9 @@ impl Group {
         led_for < span || links.values().any(|link| link.unchanged_for() < span)
     }
 
-    /// Returns the in-sync set: this leader, and the connected members that satisfy `rule`. Empty
-    /// if this node is not the leader. Cheap enough to call every millisecond.
+    /// Returns the in-sync set: this leader, and the connected members that accept entries and
+    /// satisfy `rule`. Empty if this node is not the leader. Cheap enough to call every
+    /// millisecond.
     pub fn in_sync(&self, rule: &InSync) -> BTreeSet<NodeId> {
         let inner = &self.inner;
         let view = inner.view.borrow();
@@ -304,6 +305,7 @@ impl Group {
             };
             let heard = link.lease_grant(term).map(|grant| grant.sent.elapsed());
             link.down_for().is_zero()
+                && (!link.is_rejecting(term) || sabotage::on(Sabotage::RejectingInSync))
                 && heard.is_some_and(|age| age < unreachable_after)
                 && self.behind(link, term) < rule.behind_max
         };
@@ -312,6 +314,14 @@ impl Group {
             Role::Leader => members.filter(keeps_up).collect(),
             _ => BTreeSet::new(),
         }
+    }
+
+    /// Returns whether `node` has rejected an entry from this leader, for example because its disk
+    /// is full, and has not stored that entry since.
+    pub fn is_rejecting(&self, node: NodeId) -> bool {
+        let term = self.inner.view.borrow().term;
+        let link = self.inner.links.get(node);
+        link.is_some_and(|link| link.is_rejecting(term))
     }
 
     /// Returns the number of bytes of this leader's log that `node` has not acknowledged.

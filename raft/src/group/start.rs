@@ -16,7 +16,7 @@ use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::Budget;
 use super::inbound::{LeaderContact, RaftInbound};
 use super::inner::Inner;
-use super::maintenance::install::Install;
+use super::maintenance::install::{self, Install};
 use super::maintenance::repair::{self, Starting};
 use super::maintenance::watchdog::{self, OnFatal};
 use super::maintenance::{purge, scrub};
@@ -91,7 +91,7 @@ pub(super) async fn start(
     for (node, address) in &config.leaders() {
         links.set_peer_address(*node, address);
     }
-    let campaigns = !config.is_learner() && !config.is_master_slave();
+    let campaigns = config.campaigns();
     let voter_config = campaigns.then_some(tag);
     let lost_data = LostDataGuard::new(config.node, log.clone(), links.clone(), voter_config);
     let lost_data = Arc::new(lost_data);
@@ -105,7 +105,7 @@ pub(super) async fn start(
         saved_term: Arc::new(move || voted.vote().map_or(0, |vote| vote.term)),
     };
 
-    let store = LogStore::new(log.clone(), applied.clone());
+    let store = LogStore::new(log.clone(), applied.clone(), config.peers.len() == 1);
     let raft = RaftNode::new(config.node, raft_config, network, store, machine)
         .await
         .map_err(|error| core(&error))?;
@@ -114,10 +114,12 @@ pub(super) async fn start(
     let mut tasks = JoinSet::new();
     if config.repairs {
         tasks.spawn(repair::while_running(
+            config.clone(),
             log.clone(),
             links.clone(),
-            env.writer,
+            env.clone(),
         ));
+        tasks.spawn(scrub::names(log.clone()));
         tasks.spawn(scrub::small_files(log.clone()));
         tasks.spawn(scrub::segments(log.clone()));
     }
@@ -169,6 +171,11 @@ pub(super) async fn start(
         applied.clone(),
         leader_commit_rx.clone(),
         view,
+    ));
+    tasks.spawn(install::offer(
+        catch_up.clone(),
+        links.clone(),
+        view_of.clone(),
     ));
     tasks.spawn(purge::run(raft.clone(), catch_up));
     // In master/slave mode, the supervisor removes the resync marker.
@@ -376,7 +383,9 @@ async fn open_repaired(
         };
         before = error.to_string();
         match &error {
-            OpenError::Damaged { path, .. } => {
+            OpenError::Damaged { path, .. }
+            | OpenError::Missing { path, .. }
+            | OpenError::Io { path, .. } => {
                 let repaired = starting.repair_unopened(path).await;
                 if !repaired.map_err(|source| OpenError::io(path, source))? {
                     return Err(error.into());

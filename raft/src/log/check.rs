@@ -113,7 +113,8 @@ impl Log {
     /// Durably overwrites damaged entries with copies that are proven to equal the originals. Fails
     /// if `held` is no longer valid.
     pub async fn patch(&self, held: &Held, entries: Proven) -> io::Result<()> {
-        self.submit_repair(held, Repair::Entries(held.extent.clone(), entries))
+        let what = Repair::Entries(held.extent.clone(), entries);
+        self.submit_repair(&held.segment, held.generation, what)
             .await?;
         self.damaged_segments()
             .repairs
@@ -121,12 +122,19 @@ impl Log {
         Ok(())
     }
 
-    async fn submit_repair(&self, held: &Held, what: Repair) -> io::Result<()> {
+    /// Has the writer repair `segment`, unless it was purged or the log is no longer in
+    /// `generation`.
+    pub(super) async fn submit_repair(
+        &self,
+        segment: &Arc<Segment>,
+        generation: u64,
+        what: Repair,
+    ) -> io::Result<()> {
         self.wait(|done| {
             // Checked under the lock, so a truncation is either detected here or queued after this
             // job.
             let state = self.shared.state.lock();
-            if state.generation != held.generation || !state.holds(&held.segment) {
+            if state.generation != generation || !state.holds(segment) {
                 return Err(io::Error::other(
                     "the segment was truncated or purged during the repair",
                 ));
@@ -154,7 +162,8 @@ impl Log {
         let Extent { file, header, .. } = held.extent.clone();
         let is_intact = move || Ok(header::repair_writes(&*file, &header, None)?.is_empty());
         if self.fails_twice(is_intact).await? {
-            self.submit_repair(held, Repair::Header(held.extent.clone()))
+            let what = Repair::Header(held.extent.clone());
+            self.submit_repair(&held.segment, held.generation, what)
                 .await?;
             self.note_repair(&held.extent.path, "a header or a durable mark");
         }
@@ -179,7 +188,8 @@ impl Log {
         self.blocking(move || {
             let (shared, segment) = (&log.shared, &held.segment);
             let path = segment.table_path();
-            if Table::read(&*shared.files, &path, &segment.header, &next)?.is_none() {
+            let found = Table::read(&*shared.files, &path, &segment.header, &next);
+            if !matches!(found, Ok(Some(_))) {
                 let table = entries::scan_table(shared, segment, &next)?;
                 if log.still_has(&held) {
                     table.write(&*shared.files, &path)?;

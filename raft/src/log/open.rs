@@ -21,6 +21,7 @@ use super::format::segment;
 use super::format::vote::{Vote, VoteFile};
 use super::options::{MAX_SEGMENT, Options};
 use super::recovery::segments::{Segments, drop_purged, find};
+use super::repair::{gaps, replacement};
 use super::shared::Shared;
 use super::shared::cache::Cache;
 use super::shared::open_files::OpenFiles;
@@ -52,9 +53,16 @@ fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
     let (mut vote_file, vote) = claim(files, &options)?;
     let needs_resync = resync_marker::exists(files, &options.dir.join(RESYNC_MARKER))?;
     let purged_path = options.dir.join(PURGED);
-    let (mut purged_file, purged) = PurgedFile::open(files, &purged_path)?;
     let group = group_tag(&options.group);
-    let found = find(files, &log_dir, group, (purged, vote_file.newest()))?;
+    let io = |source| OpenError::io(&log_dir, source);
+    replacement::discard(files, &log_dir).map_err(io)?;
+    let (mut purged_file, purged, found) = loop {
+        let (purged_file, purged) = PurgedFile::open(files, &purged_path)?;
+        match find(files, &log_dir, group, (purged, vote_file.newest())) {
+            Err(_) if gaps::skip_if_covered(files, &options.dir, group).map_err(io)? => {}
+            found => break (purged_file, purged, found?),
+        }
+    };
     vote_file
         .renew()
         .map_err(|source| OpenError::io(&options.dir.join(VOTE), source))?;
@@ -95,7 +103,6 @@ fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
         damaged_segments: Default::default(),
         fatal,
     });
-    let io = |source| OpenError::io(&log_dir, source);
     let writer = Writer::new(shared.clone(), start).map_err(io)?;
     run::start(&shared, writer, env.clock.clone()).map_err(io)?;
     Ok(Log::of(shared))

@@ -10,31 +10,22 @@ use std::io;
 use tokio::sync::watch;
 
 use super::Log;
-use super::format::snapshot::{COPIES, RECEIVED, encode, read};
+use super::format::snapshot::{COPIES, RECEIVED, read, write};
 use super::shared::Shared;
 use crate::types::{AppliedMark, Checkpoint, EntryId};
 
 impl Shared {
     /// Atomically and durably writes `snapshot` to each of the named files.
     fn write_snapshot(&self, names: &[&str], snapshot: &Checkpoint) -> io::Result<()> {
-        let (dir, bytes) = (&self.options.dir, encode(snapshot));
-        for name in names {
-            let temporary = dir.join(format!("{name}.tmp"));
-            let file = self.files.open(&temporary, true)?;
-            file.set_len(0)?;
-            file.write_all_at(&[&bytes], 0)?;
-            file.sync_data()?;
-            self.files.rename(&temporary, &dir.join(name))?;
-        }
-        self.files.sync_dir(dir)
+        write(&*self.files, &self.options.dir, names, snapshot)
     }
 
-    /// Returns the newer intact snapshot copy, and rewrites the other copy if it differs. Blocks on
-    /// disk I/O.
+    /// Returns the newest intact snapshot in the two files or in memory, and rewrites each file
+    /// that differs. Blocks on disk I/O.
     pub(super) fn snapshot(&self) -> io::Result<Option<Checkpoint>> {
-        let _copies = self.snapshots.copies.lock();
+        let mut kept = self.snapshots.copies.lock();
         let found = COPIES.map(|name| read(self.files.as_ref(), &self.options.dir.join(name)));
-        let whole = found.iter().flatten().flatten();
+        let whole = found.iter().flatten().flatten().chain(&*kept);
         let Some(newest) = whole.max_by_key(|copy| copy.mark.id.index).cloned() else {
             let [first, second] = found;
             return first.and(second);
@@ -47,7 +38,7 @@ impl Shared {
             {
                 match self.write_snapshot(&[name], &newest) {
                     Ok(()) => tracing::warn!(
-                        "{name} was damaged, missing or outdated, and was restored from the other snapshot copy"
+                        "{name} was damaged, missing or outdated, and was restored from another copy of the snapshot"
                     ),
                     Err(error) => {
                         tracing::warn!(%error, "cannot restore {name} from the other snapshot copy, so only one copy is usable; check the disk")
@@ -55,7 +46,7 @@ impl Shared {
                 }
             }
         }
-        Ok(Some(newest))
+        Ok(Some(kept.insert(newest).clone()))
     }
 }
 
@@ -79,9 +70,10 @@ impl Log {
     pub async fn save_snapshot(&self, snapshot: Checkpoint) -> io::Result<()> {
         let shared = self.shared.clone();
         self.blocking(move || {
-            let _copies = shared.snapshots.copies.lock();
+            let mut kept = shared.snapshots.copies.lock();
             shared.write_snapshot(&COPIES, &snapshot)?;
-            *shared.snapshots.mark.lock() = Some(snapshot.mark);
+            *shared.snapshots.mark.lock() = Some(snapshot.mark.clone());
+            *kept = Some(snapshot);
             Ok(())
         })
         .await
@@ -124,7 +116,11 @@ impl Log {
         if let Some(mark) = &mark {
             // The snapshot's last entry is committed. A different entry at that index, and
             // everything after it, can never commit.
-            if !self.reaches(mark.id).await? {
+            //
+            // If the log ends with the snapshot's entry, the truncation makes the purge remove the
+            // active segment too, which must not hold entries from before the snapshot.
+            let is_last = self.appended() == Some(mark.id) && self.purged() != Some(mark.id);
+            if is_last || !self.reaches(mark.id).await? {
                 self.truncate_after(mark.id.index.checked_sub(1)).await?;
             }
             self.purge(mark.id, Some(mark.end)).await?;
@@ -138,7 +134,7 @@ impl Log {
     }
 
     /// Returns whether this log contains the committed entry `id` or has purged it.
-    async fn reaches(&self, id: EntryId) -> io::Result<bool> {
+    pub async fn reaches(&self, id: EntryId) -> io::Result<bool> {
         if self.purged().is_some_and(|purged| purged.index >= id.index) {
             return Ok(true);
         }

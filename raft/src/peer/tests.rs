@@ -143,7 +143,7 @@ impl Inbound for Shared {
         Box::pin(async { Err("not here".into()) })
     }
 
-    fn copies(&self, _: u64) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+    fn copies(&self, _: crate::log::Wanted) -> BoxFuture<'static, Result<Vec<u8>, String>> {
         Box::pin(async { Err("it has none".to_string()) })
     }
 

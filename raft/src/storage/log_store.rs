@@ -16,7 +16,7 @@ use super::entry::{
 use super::machine::AppliedAt;
 use crate::checksum::Checksummed;
 use crate::log::format::codec::{Kind, Record, decode_members, encode_members};
-use crate::log::{Log, NewEntry, Vote};
+use crate::log::{Damage, Log, NewEntry, Vote};
 use crate::sabotage::{self, Sabotage};
 
 /// Maximum total size in bytes of the entries in one read for replication or apply.
@@ -27,12 +27,12 @@ const READ_BYTES: u64 = 1 << 20;
 pub(crate) struct LogStore {
     log: Log,
     applied: watch::Receiver<AppliedAt>,
+    /// Whether the group has no election that could replace this node as the leader.
+    has_sole_voter: bool,
 }
 
 impl LogStore {
-    pub fn new(log: Log, applied: watch::Receiver<AppliedAt>) -> LogStore {
-        LogStore { log, applied }
-    }
+    pub fn new(log: Log, applied: watch::Receiver<AppliedAt>, has_sole_voter: bool) -> LogStore { LogStore { log, applied, has_sole_voter } }
 
     async fn read(&self, range: Range<u64>, limit: u64) -> io::Result<Vec<LogEntry>> {
         let records = self.log.read_entries(range, limit).await?;
@@ -104,7 +104,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<LogEntry>, io::Error> {
-        let mut entries = self.read(start..end, READ_BYTES).await?;
+        let mut entries = match self.read(start..end, READ_BYTES).await {
+            // An error stops the node, so that another voter can lead. A sole voter has no such
+            // successor: it keeps serving, and its replica waits for a repair or a snapshot.
+            Err(error) if self.has_sole_voter && Damage::position_in(&error).is_some() => {
+                Vec::new()
+            }
+            entries => entries?,
+        };
         // The first entries were purged concurrently. The rest would be sent with a wrong previous
         // log id.
         if entries

@@ -3,6 +3,7 @@
 
 mod full_disks;
 mod learners;
+mod lost_files;
 mod peers;
 mod purge;
 mod replication;

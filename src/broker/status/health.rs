@@ -61,6 +61,8 @@ pub struct NodeReport {
     pub disk_full: bool,
     /// The number of damaged log segments awaiting repair.
     pub damaged_segments: u64,
+    /// A description of the oldest damage, and of anything that blocks its repair.
+    pub damage: Option<String>,
     /// On a leader that currently rejects sends, the reason for rejecting them.
     pub refuses: Option<String>,
     /// Whether the node is a leader that stores sends but returns `SLAVE_NOT_AVAILABLE`.
@@ -254,7 +256,7 @@ const FULL: Problem = (
 const DAMAGED: Problem = (
     "has a damaged log",
     "have damaged logs",
-    "The log of {} is repaired automatically from an intact replica; check the disk.",
+    "The log of {} is repaired automatically if another replica has the data; check the disk.",
 );
 const BEHIND: Problem = (
     "is behind",
@@ -291,6 +293,10 @@ pub(crate) fn assess(members: &[Member]) -> Health {
         summary.push(format!("{names} {what}"));
         advice.push(to_do.replace("{}", &names));
     }
+    advice.extend(reports(members).filter_map(|report| {
+        let damage = report.damage.as_ref()?;
+        Some(format!("On {}, {damage}.", report.label))
+    }));
     let state = match state {
         State::Healthy if !advice.is_empty() => State::Degraded,
         state => state,

@@ -116,6 +116,7 @@ pub async fn of_node(node: &Node) -> NodeReport {
         disk_bytes: (status.disk_bytes > 0).then_some(status.disk_bytes),
         disk_full: status.disk_full,
         damaged_segments: cluster.group.reader().damaged_segments() as u64,
+        damage: cluster.group.reader().damage(),
         refuses: refusal(node).filter(|_| leads),
         lacks_slaves: cluster.acks.lacks_slaves(),
         lease_left_ms: status

@@ -72,7 +72,11 @@ fn damaged(what: impl ToString) -> io::Error {
 
 /// Reads and verifies the checkpoint at position `end`.
 pub(crate) fn read(files: &dyn Files, dir: &Path, end: Position) -> io::Result<Checkpoint> {
-    let bytes = read_file(files, &path(dir, end))?.freeze();
+    verify(read_file(files, &path(dir, end))?.freeze(), end)
+}
+
+/// Verifies that `bytes` are the checkpoint at position `end`.
+pub(crate) fn verify(bytes: Bytes, end: Position) -> io::Result<Checkpoint> {
     let [mark, ..] = split(&bytes)?;
     let mark: Option<_> = codec::decode(mark).map_err(damaged)?;
     let found = mark.map(|mark| Checkpoint { mark, bytes });

@@ -63,15 +63,15 @@ impl Shared {
     /// Returns the checkpoint at the end of a sealed segment, rebuilding it if necessary. May block
     /// on disk I/O.
     pub(crate) fn checkpoint_at(&self, end: Position) -> Result<Checkpoint, StoreError> {
-        let read = || checkpoint::read(&*self.files, &self.checkpoints, end);
-        read().or_else(|error| {
+        checkpoint::read(&*self.files, &self.checkpoints, end).or_else(|error| {
             tracing::warn!("rebuilding the checkpoint at position {end} from the log: {error}");
             let writing = self.writing();
             let bytes = checkpoint::encode(&self.replay_to(end)?.0);
-            let written = self.write_checkpoint(end, &bytes, &writing);
-            written
-                .and_then(|()| read())
-                .map_err(StoreError::io(&self.checkpoints))
+            // A purge needs this checkpoint to free a full disk, so a failed write is not an error.
+            if let Err(error) = self.write_checkpoint(end, &bytes, &writing) {
+                tracing::warn!("cannot write the checkpoint at position {end}: {error}");
+            }
+            checkpoint::verify(bytes, end).map_err(StoreError::io(&self.checkpoints))
         })
     }
 
@@ -103,6 +103,10 @@ impl Shared {
         bytes: &[u8],
         _writing: &MutexGuard<'_, ()>,
     ) -> io::Result<()> {
+        // The directory may have been deleted. It is restored only while the log's directory exists.
+        if self.files.exists(&self.log.dir())? {
+            self.files.create_dir_all(&self.checkpoints)?;
+        }
         replace_file(
             &*self.files,
             &checkpoint::path(&self.checkpoints, end),

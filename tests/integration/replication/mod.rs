@@ -9,6 +9,7 @@ mod followers;
 mod growing;
 mod kill_all;
 mod last_node;
+pub(crate) mod lost_files;
 mod majority_loss;
 mod pairs;
 mod promotion;

@@ -1,5 +1,5 @@
 //! Invariant checks. They observe the nodes from outside and never change their state.
 
-mod disks;
+pub(crate) mod disks;
 pub(crate) mod end_of_run;
 pub(crate) mod step;

@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use quorumlog_chaos::history::{NODE, WIPE};
 use quorumlog_chaos::offline::Vote;
 use quorumlog_raft::{Role, Status};
 
-use super::disks::{durable_copies, durable_vote};
+use super::disks::{durable_copies, durable_vote, holds_log_end};
 use crate::host::broker::NodeHandles;
 use crate::host::{AppliedEntry, Host, host_name};
 use crate::plan::Node;
@@ -72,6 +73,13 @@ impl StepChecker {
         last.now_ms = 0;
         if let Some(status) = last.status.take() {
             last.durable_floor = status.durable;
+        }
+        if host.has_lost_files() {
+            // The next process may lack entries or a vote that this process has reported.
+            last.durable_floor = None;
+            let recorder = &host.trace.recorder;
+            recorder.fault_start(WIPE, &[(NODE, &host_name(host.node))]);
+            recorder.fault_end(WIPE);
         }
     }
 
@@ -177,6 +185,7 @@ impl StepChecker {
                 running.boot.clone()
             }
         };
+        check_linked(host, &before, &status)?;
         if status.role == Role::Stopped {
             last.status = Some(before);
             return Ok(());
@@ -207,7 +216,7 @@ impl StepChecker {
 
 /// Checks that a majority of the disks hold a vote for the new leader, or a vote of a later term.
 fn check_election(node: Node, term: u64, hosts: &[Arc<Host>]) -> Verdict {
-    let votes: Vec<_> = hosts.iter().map(|host| durable_vote(&host.disk)).collect();
+    let votes: Vec<_> = hosts.iter().map(|host| durable_vote(host)).collect();
     let agree = |vote: &&Option<Vote>| {
         vote.is_some_and(|vote| vote.term > term || (vote.term == term && vote.voted_for == node))
     };
@@ -215,6 +224,19 @@ fn check_election(node: Node, term: u64, hosts: &[Arc<Host>]) -> Verdict {
         return violated(
             "I-13 votes are durable",
             format!("n{node} leads in term {term}, but the durable votes are {votes:?}"),
+        );
+    }
+    Ok(())
+}
+
+/// Checks that a node which has lost files reports new entries as durable only if a file on its
+/// disk holds them.
+fn check_linked(host: &Host, before: &Status, now: &Status) -> Verdict {
+    let end = now.durable_position;
+    if end > before.durable_position && host.has_lost_files() && !holds_log_end(&host.disk, end) {
+        return violated(
+            "I-19 nothing is acknowledged into a deleted file",
+            format!("n{} reports {:?} as durable", host.node, now.durable),
         );
     }
     Ok(())

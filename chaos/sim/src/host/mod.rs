@@ -46,6 +46,11 @@ pub struct Host {
     pub(crate) node: Node,
     /// Simulated disk.
     pub disk: FaultyFiles,
+    /// Copies of the disk from just before each loss of a file.
+    before_losses: Mutex<Vec<FaultyFiles>>,
+    /// Whether the node repairs damage. Without faults that damage files, damage is a bug that
+    /// repair must not hide.
+    repairs: bool,
     config: Config,
     /// Size in bytes of the node's cache of recent log entries, which has no configuration key.
     cache_bytes: usize,
@@ -132,6 +137,8 @@ impl Host {
         Host {
             node,
             disk,
+            before_losses: Mutex::default(),
+            repairs: plan.has_file_faults(),
             config: config(plan, node, ips),
             cache_bytes: plan.cache_bytes,
             clock_offset: Arc::default(),
@@ -144,6 +151,24 @@ impl Host {
 
     pub(crate) fn process(&self) -> MutexGuard<'_, ProcessState> {
         self.process.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the copies of the disk from just before each loss of a file, oldest first.
+    pub(crate) fn before_losses(&self) -> MutexGuard<'_, Vec<FaultyFiles>> {
+        let copies = self.before_losses.lock();
+        copies.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn has_lost_files(&self) -> bool {
+        !self.before_losses().is_empty()
+    }
+
+    /// Returns whether a disk fault explains an exit with this reason. A node tolerates some failed
+    /// operations, such as its startup probe on a full disk, so the reason must name the failure.
+    pub(crate) fn disk_explains(&self, why: &str) -> bool {
+        let causes = ["injected failure", "no storage space", "or has failed"];
+        let names_failure = causes.iter().any(|cause| why.contains(cause));
+        self.has_lost_files() || (self.disk.failed() > 0 && names_failure)
     }
 
     /// Returns the node's name and client address.
@@ -173,14 +198,14 @@ impl Host {
     fn start_options(self: &Arc<Self>) -> StartOptions {
         let (failing, host, cache_bytes) = (self.clone(), self.clone(), self.cache_bytes);
         let record = move |entry: &Committed| host.record(entry);
+        let repairs = self.repairs;
         StartOptions {
             open_ports: false,
             on_fatal: Box::new(move |why| failing.ended(why, false)),
             wrap_machine: Box::new(|machine| Box::new(RecordingMachine { machine, record })),
             adjust_raft: Box::new(move |raft| {
                 raft.cache_bytes = cache_bytes;
-                // No fault corrupts data, so a damaged file is a bug that repair must not hide.
-                raft.repairs = false;
+                raft.repairs = repairs;
             }),
             ..StartOptions::default()
         }
@@ -225,6 +250,10 @@ fn config(plan: &Plan, node: Node, ips: &BTreeMap<Node, String>) -> Config {
     let mut config = Config::parse(&text, "sim").expect("the generated configuration is valid");
     // These values are below the minimums that the parser accepts.
     config.segment_bytes = plan.segment_bytes;
+    if plan.has_file_faults() {
+        // Deleting a few segments must be able to restore the reserve.
+        config.disk_reserve = 4096;
+    }
     config.retention.bytes = plan.retention_bytes;
     config.retention.interval /= 5;
     // `deleteWhen` uses the time zone of the real machine, which would break determinism.

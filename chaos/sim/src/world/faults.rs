@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{Event, Process, RESTART_AFTER_MS, World};
+use super::{Event, Process, RESTART_AFTER_MS, World, lost_files};
 use crate::host::{RESERVE, host_name, leader};
 use crate::plan::{CLIENTS, Fault, FaultKind, Node};
 
@@ -64,6 +64,14 @@ impl World<'_> {
                 self.host(node).disk.set_free(Some(0));
                 self.host(node).disk.set_full(true);
             }
+            FaultKind::NoRoom(node) => {
+                self.counts.disk_faults += 1;
+                self.host(node).disk.set_room(Some(0));
+            }
+            FaultKind::Lose(node, file) => {
+                self.counts.disk_faults += 1;
+                lost_files::inject(&self.host(node), file);
+            }
             FaultKind::Fail(node, op, skip) => {
                 self.counts.disk_faults += 1;
                 self.host(node).disk.fail_after(op, skip);
@@ -121,6 +129,7 @@ impl World<'_> {
                 self.host(node).disk.set_free(None);
                 self.host(node).disk.set_full(false);
             }
+            FaultKind::NoRoom(node) => self.host(node).disk.set_room(None),
             FaultKind::Slow(node, _) => {
                 let (from, below) = self.plan.disk_latency;
                 self.host(node).disk.set_pace(from, below);

@@ -2,6 +2,7 @@
 //! invariants after every step. It then heals all faults and checks that the group recovers.
 
 mod faults;
+mod lost_files;
 mod majority;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,8 +14,8 @@ use quorumlog_chaos::history::QUORUM_LOSS;
 use turmoil::Sim;
 
 use self::majority::Connectivity;
-use crate::check::end_of_run;
 use crate::check::step::{StepChecker, Verdict, Violation, violated};
+use crate::check::{disks, end_of_run};
 use crate::clients::{self, Signals};
 use crate::counts::Counts;
 use crate::delayed;
@@ -224,6 +225,7 @@ impl World<'_> {
             {
                 return Err(format!("n{} has undelivered delayed messages", host.node));
             }
+            disks::has_all_segments(host)?;
             states.push((status.appended, status.committed, status.applied));
         }
         let first = states[0];
@@ -297,7 +299,7 @@ impl World<'_> {
                         }
                         self.kill_process(&host);
                     }
-                    Some((why, false)) if host.disk.failed() > 0 => {
+                    Some((why, false)) if host.disk_explains(&why) => {
                         self.counts.ended_by_disk += 1;
                         self.trace
                             .note(format_args!("n{node} exited after a disk error: {why}"));

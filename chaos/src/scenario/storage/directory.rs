@@ -5,7 +5,7 @@
 //! rolled-back directory is consistent and cannot be detected, so a rollback is tested only while
 //! the other nodes are up.
 
-use super::readback::read_back;
+use super::readback::read_all;
 use super::{
     exits_with_error, kill_one, may_exit, note_loss, refuses_to_start, require_no_leader, segments,
     start, start_large, wait_segments, wipe,
@@ -47,6 +47,10 @@ pub async fn lacking(run: &mut Run, lack: Lack) -> Result {
     drop(pause);
     let why = "neither node has the acknowledged entries";
     require_no_leader(run, [lacking, outdated], why).await?;
+    if lack == Lack::NewestSegment {
+        // The node gives up the end of its log once there is a leader.
+        note_loss(run, lacking);
+    }
     run.quorum_back();
     run.cluster.resume(leader)?;
     drop(leader_pause);
@@ -127,21 +131,27 @@ async fn second_process(run: &mut Run, at: usize) -> Result {
     Ok(())
 }
 
+/// Deletes an old segment of the running leader, and then of a stopped follower.
 pub async fn missing_old(run: &mut Run) -> Result {
     start_large(run).await?;
-    let at = run.some_follower().await?;
-    wait_segments(run, at, 4).await?;
-    let old = damage::segments(&run.cluster[at].store)?.swap_remove(1);
-    let removed = run.fault("remove", old.path.display());
-    fs_err::remove_file(&old.path)?;
-    // Wrong data is a violation. Reads may succeed or fail, depending on whether the node still has
-    // the file open.
-    let back = read_back(run, at).await?;
-    run.measurement("messages that could not be read", back.failed.len() as f64);
-    run.wait_acknowledged(100).await?;
-    kill_one(run, at).await?;
-    refuses_to_start(run, at, &["missing"]).await?;
-    run.wait_acknowledged(100).await?;
-    wipe(run, at)?;
-    run.end(removed).await
+    for is_running in [true, false] {
+        let leader = run.cluster.leader().await?;
+        let at = if is_running { leader } else { (leader + 1) % 3 };
+        wait_segments(run, at, 4).await?;
+        let old = damage::segments(&run.cluster[at].store)?.swap_remove(1);
+        let removed = run.fault("remove", old.path.display());
+        if !is_running {
+            kill_one(run, at).await?;
+        }
+        fs_err::remove_file(&old.path)?;
+        run.cluster.restart_dead().await?;
+        wait_until(PROGRESS_TIMEOUT, async || {
+            let is_back = old.path.exists().then_some(());
+            is_back.ok_or("the segment is not repaired")
+        })
+        .await?;
+        run.end(removed).await?;
+        read_all(run, at, "after the repair").await?;
+    }
+    Ok(())
 }

@@ -59,10 +59,14 @@ async fn is_purged(run: &Run, at: usize) -> Result {
 }
 
 async fn gets_snapshot(run: &Run, at: usize) -> Result {
+    wait_logged(run, at, RECEIVED).await
+}
+
+async fn wait_logged(run: &Run, at: usize, text: &str) -> Result {
     wait_until(PROGRESS_TIMEOUT, async || {
         match run.cluster[at].log_text() {
-            Ok(log) if log.contains(RECEIVED) => Ok(()),
-            _ => Err(format!("n{at} got no snapshot")),
+            Ok(log) if log.contains(text) => Ok(()),
+            _ => Err(format!("n{at} did not log {text:?}")),
         }
     })
     .await
@@ -162,28 +166,52 @@ pub async fn crashes(run: &mut Run) -> Result {
     Ok(())
 }
 
-pub async fn idle(run: &mut Run) -> Result {
-    start_with(
-        run,
-        small_segments(run)
-            .with("fileReservedTime", "0")
-            .with("diskMaxUsedSpaceRatio", "100")
-            .with("deleteWhen", &other_hour()?),
-    )
-    .await?;
+/// Starts a cluster whose messages expire at once, but are deleted only by [`delete_expired`]. Stops
+/// the load when n0 has `segments` segments.
+async fn start_expired(run: &mut Run, setup: Setup, segments: usize) -> Result {
+    let setup = setup
+        .with("fileReservedTime", "0")
+        .with("diskMaxUsedSpaceRatio", "100")
+        .with("deleteWhen", &other_hour()?);
+    start_with(run, setup).await?;
     run.wait_acknowledged(400).await?;
+    wait_segments(run, 0, segments).await?;
     run.stop_load().await;
     if let Some(committing) = run.committing.take() {
         committing.stop().await;
     }
+    Ok(())
+}
+
+async fn delete_expired(run: &Run, at: usize) -> Result {
+    let connection = run.cluster.connect(at).await?;
+    let reply = connection.call(Frame::request(329)).await;
+    reply.map(drop).map_err(violated)
+}
+
+/// A follower's disk has no free byte, so the follower cannot append the entry that deletes the old
+/// segments.
+pub async fn full_follower(run: &mut Run) -> Result {
+    run.disks = Disks::create(3, Kind::Xfs, Disk::create)?;
+    let setup = small_segments(run).with("diskReserveBytes", "4194304");
+    start_expired(run, setup, 10).await?;
     let at = run.some_follower().await?;
-    let delete_expired = Frame::request(329);
-    run.cluster
-        .connect(at)
-        .await?
-        .call(delete_expired)
-        .await
-        .map_err(violated)?;
+    run.catches_up(at, PROGRESS_TIMEOUT).await?;
+    let full = run.fault("disk-full", format!("n{at}"));
+    run.disks[at].fill(0)?;
+    wait_logged(run, at, "the disk is nearly full").await?;
+    delete_expired(run, run.cluster.leader().await?).await?;
+    gets_snapshot(run, at).await?;
+    is_back(run, at).await?;
+    super::readback::read_back(run, at).await?;
+    run.disks[at].empty()?;
+    run.end(full).await
+}
+
+pub async fn idle(run: &mut Run) -> Result {
+    start_expired(run, small_segments(run), 3).await?;
+    let at = run.some_follower().await?;
+    delete_expired(run, at).await?;
     let has_one = |at| bounds(run, at).is_ok_and(|(first, last)| first == last);
     wait_until(PROGRESS_TIMEOUT, async || {
         (0..3)

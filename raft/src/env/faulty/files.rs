@@ -35,7 +35,7 @@ impl Files for FaultyFiles {
         disk.alive(epoch)?;
         if create && !disk.names.contains_key(path) {
             disk.attempt(Op::Name, epoch)?;
-            disk.grow()?;
+            disk.grow(1)?;
             disk.inodes.push(Inode::default());
             let inode = disk.inodes.len() - 1;
             disk.rename(Rename::Put(path.to_path_buf(), inode));
@@ -111,7 +111,8 @@ impl Files for FaultyFiles {
     }
 
     fn free_bytes(&self, _: &Path) -> io::Result<u64> {
-        Ok(self.disk().free.unwrap_or(u64::MAX))
+        let disk = self.disk();
+        Ok(disk.free.unwrap_or(u64::MAX).min(disk.room()))
     }
 
     fn write_time(&self) -> Duration {
@@ -146,8 +147,9 @@ impl FaultyFile {
             Change::SetLen(len) => *len,
             Change::Write { offset, bytes } => offset + bytes.len(),
         };
-        if end > inode.now.len() {
-            disk.grow()?;
+        let added = end.saturating_sub(inode.now.len());
+        if added > 0 {
+            disk.grow(added as u64)?;
         }
         if let Change::Write { bytes, .. } = &change {
             disk.written += bytes.len() as u64;
@@ -173,6 +175,9 @@ impl LogFile for FaultyFile {
     fn read_at(&self, into: &mut BytesMut, len: usize, offset: u64) -> io::Result<usize> {
         let disk = self.disk.disk();
         disk.alive(self.epoch)?;
+        if disk.inodes[self.inode].unreadable {
+            return Err(io::Error::other("injected read error"));
+        }
         let bytes = &disk.inodes[self.inode].now;
         let start = bytes.len().min(offset as usize);
         let end = bytes.len().min(start + len);
@@ -257,5 +262,13 @@ impl LogFile for FaultyFile {
         let disk = self.disk.disk();
         disk.alive(self.epoch)?;
         Ok(disk.inodes[self.inode].now.len() as u64)
+    }
+
+    fn len_at(&self, path: &Path) -> io::Result<u64> {
+        let len = self.len()?;
+        if self.disk.disk().inode(path)? != self.inode {
+            return Err(io::Error::other("another file has its name"));
+        }
+        Ok(len)
     }
 }

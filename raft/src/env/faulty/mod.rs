@@ -46,6 +46,8 @@ struct Inode {
     durable: Vec<u8>,
     /// The file's changes since the last fsync, in order.
     pending: Vec<Change>,
+    /// If set, every read fails.
+    unreadable: bool,
 }
 
 #[derive(Clone)]
@@ -85,6 +87,8 @@ struct Disk {
     free: Option<u64>,
     /// If set, creating or extending a file fails.
     full: bool,
+    /// Maximum total length of all files, or `None` for no limit.
+    capacity: Option<u64>,
     /// Half-open range of the simulated latency of one write batch.
     pace: (Duration, Duration),
     /// If set, file fsyncs block.
@@ -119,6 +123,28 @@ impl FaultyFiles {
     /// While `full` is set, creating or extending a file fails with `StorageFull`.
     pub fn set_full(&self, full: bool) {
         self.disk().full = full;
+    }
+
+    /// Limits the total length of all files to their current length plus `free`, so that writes use
+    /// up space and deletions free it. `None` removes the limit.
+    pub fn set_room(&self, free: Option<u64>) {
+        let mut disk = self.disk();
+        disk.capacity = free.map(|free| disk.used() + free);
+    }
+
+    /// Durably deletes a file as another process would: open handles keep working.
+    pub fn unlink(&self, path: &Path) {
+        let mut disk = self.disk();
+        disk.names.remove(path);
+        disk.durable_names.remove(path);
+    }
+
+    /// Makes every later read of a file fail, as on a bad disk. A new file of that name is readable.
+    pub fn make_unreadable(&self, path: &Path) {
+        let mut disk = self.disk();
+        if let Ok(inode) = disk.inode(path) {
+            disk.inodes[inode].unreadable = true;
+        }
     }
 
     /// Sets the simulated latency of each write batch to a random value in `from..below`.
@@ -273,7 +299,7 @@ impl FaultyFiles {
         disk.inodes[inode] = Inode {
             now: bytes.clone(),
             durable: bytes,
-            pending: Vec::new(),
+            ..Inode::default()
         };
     }
 }
@@ -383,9 +409,20 @@ impl Disk {
         }
     }
 
-    /// Fails if the disk is full. Called before a file is created or extended.
-    fn grow(&mut self) -> io::Result<()> {
-        if self.full {
+    fn used(&self) -> u64 {
+        let lengths = self.names.values().map(|at| self.inodes[*at].now.len());
+        lengths.sum::<usize>() as u64
+    }
+
+    /// Returns the number of bytes by which the files can grow within the capacity.
+    fn room(&self) -> u64 {
+        self.capacity
+            .map_or(u64::MAX, |capacity| capacity.saturating_sub(self.used()))
+    }
+
+    /// Fails if the disk has no space for `bytes`. Called before a file is created or extended.
+    fn grow(&mut self, bytes: u64) -> io::Result<()> {
+        if self.full || bytes > self.room() {
             self.failed += 1;
             return Err(io::ErrorKind::StorageFull.into());
         }

@@ -3,7 +3,8 @@
 //! As free space falls, a node first stops proposing messages, then stops proposing anything, and
 //! finally rejects entries from the leader. It still votes, answers heartbeats and learns the
 //! commit index. Writes therefore stop before the disk is full, and resume automatically when space
-//! is freed. A leader with a full disk transfers leadership to a node that has space.
+//! is freed. A leader with a full disk transfers leadership to a node that has space. A replica
+//! with a full disk frees space by accepting the leader's snapshot (`maintenance::install`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -164,11 +165,7 @@ impl DiskSpace {
         if !request.entries.iter().any(adds) {
             return Ok(());
         }
-        let no_segment = self
-            .log
-            .bytes_before_roll()
-            .is_some_and(|left| left < MAX_IN_FLIGHT_BYTES);
-        if no_segment || self.disk.borrow().refuse_entries {
+        if self.shortage().is_some() {
             Err(format!(
                 "the disk of node {} is full: it rejects entries until space is freed",
                 NodeName(self.config.node)
@@ -176,6 +173,15 @@ impl DiskSpace {
         } else {
             Ok(())
         }
+    }
+
+    /// If this node rejects entries for lack of disk space, returns the number of bytes that must be
+    /// freed before a restarted node accepts them.
+    pub fn shortage(&self) -> Option<u64> {
+        let (disk, left) = (*self.disk.borrow(), self.log.bytes_before_roll());
+        let no_segment = left.is_some_and(|left| left < MAX_IN_FLIGHT_BYTES);
+        let needed = self.config.disk_reserve / 2 + left.map_or(0, |_| self.config.segment_bytes);
+        (no_segment || disk.refuse_entries).then(|| needed.saturating_sub(disk.free))
     }
 
     /// Counts the voters with and without space for the given kind of write.

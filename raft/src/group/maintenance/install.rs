@@ -4,16 +4,78 @@
 //! (`log::snapshot`), so the same code runs with or without a crash. A running Raft core never
 //! installs a snapshot, because this version of openraft has bugs in that path (openraft issues
 //! 2116 and 2170).
+//!
+//! # Full disks
+//!
+//! A replica with a full disk cannot append the entry that would let it delete old segments. The
+//! leader therefore offers its snapshot to every replica that rejects entries. The replica accepts
+//! once the leader's remaining log fits on its disk, and deletes the segments that the snapshot
+//! covers. It keeps all later entries, so it still has every retained entry that it acknowledged.
+//! If the disk has no space even for the snapshot, the segments are deleted first.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Mutex, watch};
+use tokio::time::sleep;
 
 use crate::log::format::snapshot;
 use crate::log::{Log, Vote};
-use crate::peer::SnapshotPart;
-use crate::types::{Checkpoint, EntryId, NodeId, NodeName};
+use crate::peer::{CatchUp, Links, SnapshotPart};
+use crate::types::{Checkpoint, EntryId, NodeId, NodeName, Role, View};
 
-const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
+pub(super) const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
+/// Interval between two offers of the snapshot to a replica that rejects entries.
+const OFFER_INTERVAL: Duration = Duration::from_millis(500);
+
+/// While this node is the leader, offers its snapshot to the replicas that reject entries. Never
+/// returns.
+pub(crate) async fn offer(catch_up: Arc<CatchUp>, links: Links, view: watch::Receiver<View>) {
+    loop {
+        sleep(OFFER_INTERVAL).await;
+        let View { role, term, .. } = *view.borrow();
+        for link in links.all().values() {
+            if role == Role::Leader && link.is_rejecting(term) {
+                // The replica declines until the snapshot would free enough space.
+                let _ = catch_up.send_snapshot(link, term).await;
+            }
+        }
+    }
+}
+
+/// The facts on which a replica accepts or declines a snapshot.
+#[derive(Clone, Copy, Debug)]
+struct Offer {
+    /// True if the local log contains or has purged the snapshot's last entry.
+    is_reached: bool,
+    /// True if the snapshot replaces at least one whole local segment, and no part of a segment
+    /// that is kept. Indexes are built from whole segments.
+    replaces_segments: bool,
+    /// If the disk is full, the number of bytes that must be freed.
+    shortage: Option<u64>,
+    /// Size of the local log in bytes.
+    local: u64,
+    /// Size in bytes of the leader's log after the snapshot.
+    retained: u64,
+}
+
+impl Offer {
+    /// Accepts the snapshot if it lets the replica catch up. A replica that accepted too early
+    /// would restart for every segment that the leader deletes.
+    fn check(self) -> Result<(), &'static str> {
+        match self.shortage {
+            None if self.is_reached => Err("this node does not need the snapshot"),
+            Some(_) if self.is_reached && !self.replaces_segments => {
+                Err("the snapshot would free no disk space")
+            }
+            Some(shortage) if self.local < self.retained.saturating_add(shortage) => {
+                Err("the leader's log does not fit on this node's disk")
+            }
+            _ => Ok(()),
+        }
+    }
+}
 
 pub(crate) struct Install {
     log: Log,
@@ -67,13 +129,39 @@ impl Install {
         self.log.save_received(snapshot).await
     }
 
+    /// Saves the snapshot, and deletes the segments that it covers.
+    async fn save_on_full_disk(&self, snapshot: Checkpoint) -> std::io::Result<()> {
+        let saved = self.save(snapshot.clone()).await;
+        self.log.delete_segments_before(snapshot.mark.id).await?;
+        match saved {
+            Ok(()) => Ok(()),
+            Err(_) => self.save(snapshot).await,
+        }
+    }
+
+    async fn check_offer(&self, part: &SnapshotPart, shortage: Option<u64>) -> Result<(), String> {
+        let log = &self.log;
+        let is_reached = log.reaches(part.id).await;
+        let end = log.end_position();
+        let is_aligned = part.end == end || log.segment_of(part.end) == Some(part.end);
+        let offer = Offer {
+            is_reached: is_reached.map_err(|error| error.to_string())?,
+            replaces_segments: is_aligned && log.has_segments_before(part.id),
+            shortage,
+            local: end.saturating_sub(log.reader().first_position()),
+            retained: part.retained,
+        };
+        Ok(offer.check()?)
+    }
+
     /// Accepts a chunk of the leader's snapshot, and saves the snapshot once it is complete.
-    /// Returns the number of bytes received so far.
+    /// Returns the number of bytes received so far. `shortage` is set if the disk is full.
     pub async fn receive(
         &self,
         from: NodeId,
         part: SnapshotPart,
         bytes: Bytes,
+        shortage: Option<u64>,
     ) -> Result<u64, String> {
         let leader = Vote {
             term: part.term,
@@ -87,6 +175,10 @@ impl Install {
         if *self.saved.borrow() {
             return Ok(part.total);
         }
+        self.check_offer(&part, shortage).await?;
+        if part.total == 0 {
+            return Ok(0);
+        }
         let received = partial.add(&part, &bytes);
         if received < part.total.min(SNAPSHOT_BYTES_MAX) {
             return Ok(received);
@@ -95,7 +187,11 @@ impl Install {
         let whole = whole
             .filter(|whole| whole.mark.id == part.id)
             .ok_or("the snapshot is damaged")?;
-        if let Err(error) = self.save(whole).await {
+        let saved = match shortage {
+            Some(_) => self.save_on_full_disk(whole).await,
+            None => self.save(whole).await,
+        };
+        if let Err(error) = saved {
             tracing::warn!(%error, "cannot save the leader's snapshot, so this node cannot catch up; check the disk");
             return Err(error.to_string());
         }
@@ -107,6 +203,31 @@ impl Install {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_snapshot_is_accepted_only_if_it_lets_the_replica_catch_up() {
+        // Columns: reached, replaces segments, shortage, the leader's log, accepted. The local log
+        // has 100 bytes.
+        for (is_reached, replaces_segments, shortage, retained, accepted) in [
+            (false, false, None, 900, true),
+            (true, true, None, 10, false),
+            (true, true, Some(30), 70, true),
+            (true, true, Some(30), 71, false),
+            (true, false, Some(30), 10, false),
+            (false, false, Some(30), 70, true),
+            (false, true, Some(101), 0, false),
+            (false, true, Some(1), u64::MAX, false),
+        ] {
+            let offer = Offer {
+                is_reached,
+                replaces_segments,
+                shortage,
+                local: 100,
+                retained,
+            };
+            assert_eq!(offer.check().is_ok(), accepted, "{offer:?}");
+        }
+    }
 
     #[test]
     fn an_interrupted_snapshot_transfer_resumes_at_its_offset() {
@@ -124,6 +245,8 @@ mod tests {
             let part = SnapshotPart {
                 term: 1,
                 id: EntryId { term: 1, index },
+                end: 0,
+                retained: 0,
                 total: 16,
                 offset,
             };

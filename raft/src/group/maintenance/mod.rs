@@ -2,6 +2,7 @@
 //! watchdog.
 
 pub(crate) mod install;
+mod lost_segments;
 pub(crate) mod purge;
 pub(crate) mod repair;
 pub(crate) mod scrub;

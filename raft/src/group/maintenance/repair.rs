@@ -2,7 +2,8 @@
 //!
 //! Raft assumes that a disk keeps what was written to it (Raft thesis section 3.8). Truncating the
 //! log at damage would discard acknowledged entries, so they are repaired in place instead. Repair
-//! runs before the log opens, during startup, and on a running node.
+//! runs before the log opens, during startup, and on a running node. `lost_segments` handles files
+//! that cannot be repaired in place.
 //!
 //! # Steps
 //!
@@ -37,18 +38,20 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::lost_segments::{COPIES_TIMEOUT, Reasons, Sources};
 use crate::env::{Env, WriterMode};
 use crate::group::before_start::{BeforeStart, RESPONSE_TIMEOUT};
 use crate::group::config::RaftConfig;
 use crate::log::format::codec::Expected;
-use crate::log::{Checked, Directory, Extent, Held, Locked, Log, Patch, Proven};
+use crate::log::{
+    Checked, Directory, Extent, Held, Locked, Log, Loss, Patch, Proven, Survey, Wanted, is_lost,
+};
 use crate::peer::{self, Identity, Link, Links};
 use crate::types::{NodeId, NodeName, Position};
 
 /// Maximum time that a read on a running node waits for a repair. If the Raft core made the read,
 /// the node then exits, so that another node can lead.
 const PATIENCE: Duration = Duration::from_secs(10);
-const COPIES_TIMEOUT: Duration = Duration::from_secs(3);
 const TRY_AGAIN: Duration = Duration::from_millis(200);
 
 /// A segment to repair.
@@ -67,20 +70,23 @@ impl Target<'_> {
 
 /// Fetches copies from peers and applies them.
 struct Fetcher {
-    links: Links,
-    mode: WriterMode,
+    sources: Sources,
     /// The last repair failure logged for each segment, to avoid repeating it.
     logged: BTreeMap<Position, String>,
 }
 
 impl Fetcher {
-    fn new(links: Links, mode: WriterMode) -> Fetcher {
-        let logged = BTreeMap::new();
-        Fetcher {
+    fn new(config: &RaftConfig, links: Links, env: &Env) -> Fetcher {
+        let sources = Sources {
             links,
-            mode,
-            logged,
-        }
+            directory: Directory::new(env.files.clone(), &config.dir, &config.group),
+            mode: env.writer,
+            segment_bytes: config.segment_bytes,
+            // Half of the space that a full node keeps for votes, checkpoints and indexes.
+            reserve: config.disk_reserve / 4,
+        };
+        let logged = BTreeMap::new();
+        Fetcher { sources, logged }
     }
 
     /// Repairs each damaged range of a segment. Returns false if no peer supplied a usable copy,
@@ -93,7 +99,7 @@ impl Fetcher {
         let first = extent.beginning();
         let mut written = None;
         while let Some((damaged, text)) =
-            next_damage(self.mode, extent, written.unwrap_or(first)).await?
+            next_damage(self.sources.mode, extent, written.unwrap_or(first)).await?
         {
             if written.replace(damaged) == Some(damaged) {
                 return Err(io::Error::other(format!(
@@ -103,7 +109,11 @@ impl Fetcher {
             let mut reasons = BTreeMap::new();
             let Some(entries) = self.fetch(extent, damaged, &mut reasons).await? else {
                 if !target.has_changed() {
-                    self.log_failure(first.position, &text, &reasons);
+                    let text = no_copy(&text, &reasons);
+                    if let Target::Open(log, _) = target {
+                        log.damaged_segments().explain(first.position, text.clone());
+                    }
+                    self.log_failure(first.position, &text);
                 }
                 return Ok(false);
             };
@@ -112,7 +122,7 @@ impl Fetcher {
                 Target::Unopened(locked) => {
                     let locked = locked.clone();
                     let write = move || locked.write(&entries);
-                    self.mode.spawn_blocking(write).await??;
+                    self.sources.mode.spawn_blocking(write).await??;
                 }
             }
             tracing::warn!("{text}: repaired from another node's copy");
@@ -126,15 +136,15 @@ impl Fetcher {
         &self,
         extent: &Extent,
         damaged: Expected,
-        reasons: &mut BTreeMap<NodeId, String>,
+        reasons: &mut Reasons,
     ) -> io::Result<Option<Proven>> {
-        let mut links: Vec<Arc<Link>> = self.links.all().values().cloned().collect();
+        let mut links: Vec<Arc<Link>> = self.sources.links.all().values().cloned().collect();
         for _ in 0..links.len() {
             let mut patch = Patch::new(damaged);
             let mut choices = links.iter();
             while let Some(link) = choices.next() {
                 let from = patch.next.position;
-                let copies = match link.copies(from, COPIES_TIMEOUT).await {
+                let copies = match link.copies(Wanted::Entries(from), COPIES_TIMEOUT).await {
                     Ok(copies) => copies,
                     Err(why) => {
                         reasons.insert(link.target, why);
@@ -143,7 +153,7 @@ impl Fetcher {
                 };
                 let extent = extent.clone();
                 let extend = move || extent.extend(&mut patch, copies).map(|()| patch);
-                patch = self.mode.spawn_blocking(extend).await??;
+                patch = self.sources.mode.spawn_blocking(extend).await??;
                 if let Some(entries) = patch.take_proven() {
                     return Ok(Some(entries));
                 }
@@ -160,18 +170,72 @@ impl Fetcher {
         Ok(None)
     }
 
-    fn log_failure(&mut self, segment: Position, damage: &str, reasons: &BTreeMap<NodeId, String>) {
-        let reason = |(node, why): (&NodeId, _)| format!("; {}: {why}", NodeName(*node));
-        let reasons: String = reasons.iter().map(reason).collect();
+    fn log_failure(&mut self, segment: Position, failure: &str) {
         let text = format!(
-            "{damage}, and no other node can supply a copy{reasons}. The entry is not served, \
-             and the log was not truncated; this node keeps retrying. Start the nodes that are \
-             down, or restore this file. If the group works without this node, you can also stop \
-             this node and wipe its data directory, so that it resyncs"
+            "{failure}. The damaged entries are not served, and the log was not truncated; this \
+             node keeps retrying. If the group works without this node, you can also stop this \
+             node and wipe its data directory, so that it resyncs"
         );
         if self.logged.insert(segment, text.clone()).as_ref() != Some(&text) {
             tracing::error!("{text}");
         }
+    }
+
+    /// Repairs a segment of an open log in place. Fails if its file is lost.
+    async fn patch_segment(&mut self, log: &Log, first: Position) -> io::Result<bool> {
+        if let Some(closed) = log.closed(first) {
+            let probing = log.clone();
+            log.blocking(move || probing.probe(&closed)).await?;
+        }
+        let Some(held) = log.hold(first).await? else {
+            return Ok(true);
+        };
+        let target = Target::Open(log, held);
+        match self.repair(&target).await {
+            Err(_) if target.has_changed() => Ok(false),
+            repaired => repaired,
+        }
+    }
+
+    /// Replaces the lost file of a segment of an open log. `text` describes the loss. The error
+    /// adds the reason why the segment is still lost.
+    async fn replace_segment(&self, log: &Log, first: Position, text: &str) -> Result<(), String> {
+        let Some(closed) = log.closed(first) else {
+            return Err(format!(
+                "{text}, and is replaced when it is no longer active"
+            ));
+        };
+        let failed = |error| format!("{text}, and cannot be replaced yet: {error}");
+        let mut reasons = Reasons::new();
+        let fetched = self.sources.fetch(&closed.gap(), &mut reasons).await;
+        let new = fetched.map_err(failed)?;
+        let new = new.ok_or_else(|| no_copy(text, &reasons))?;
+        log.replace(&closed, new).await.map_err(failed)
+    }
+
+    /// Makes one attempt to repair a segment of an open log. Returns true if the segment is intact
+    /// or no longer in the log.
+    async fn repair_segment(&mut self, log: &Log, first: Position) -> bool {
+        let error = match self.patch_segment(log, first).await {
+            Ok(is_done) => return is_done,
+            Err(error) if is_lost(&error) => error,
+            Err(_) => return false,
+        };
+        let path = self.sources.directory.path(first);
+        let text = format!("{} is missing or unreadable ({error})", path.display());
+        if !self.logged.contains_key(&first) {
+            log.damaged_segments().explain(first, text.clone());
+        }
+        match self.replace_segment(log, first, &text).await {
+            Ok(()) => tracing::warn!("{text}: repaired from another node's copy"),
+            Err(_) if log.segment_of(first) != Some(first) => {}
+            Err(failure) => {
+                self.log_failure(first, &failure);
+                log.damaged_segments().explain(first, failure);
+                return false;
+            }
+        }
+        true
     }
 
     /// Repairs the reported segments of an open log until none is left. Purged segments are
@@ -182,30 +246,24 @@ impl Fetcher {
             let begun = Instant::now();
             let segments = damaged_segments.borrow_and_update().clone();
             for first in segments {
-                let repaired = async {
-                    let Some(held) = log.hold(first).await? else {
-                        return Ok(true);
-                    };
-                    let target = Target::Open(log, held);
-                    match self.repair(&target).await {
-                        Err(_) if target.has_changed() => Ok(false),
-                        repaired => repaired,
-                    }
-                };
-                // After an error, drop the report. The next reader that finds the damage reports it
-                // again.
-                let is_done = repaired.await.unwrap_or_else(|error| {
-                    tracing::warn!(segment = first, %error, "cannot repair a damaged log segment; the repair is retried when the damage is found again");
-                    true
-                });
-                if is_done {
-                    log.damaged_segments().remove(first);
+                if self.repair_segment(log, first).await {
+                    log.mark_repaired(first);
+                    self.logged.remove(&first);
                 }
             }
             let _ = timeout(pause_after(begun), damaged_segments.changed()).await;
         }
-        self.logged.clear();
     }
+}
+
+/// Describes damage that no peer could repair.
+fn no_copy(damage: &str, reasons: &Reasons) -> String {
+    let reason = |(node, why): (&NodeId, _)| format!("; {}: {why}", NodeName(*node));
+    let reasons: String = reasons.iter().map(reason).collect();
+    format!(
+        "{damage}, and no other node can supply a copy{reasons}. Start the nodes that are down, or \
+         restore this file"
+    )
 }
 
 /// Returns the delay before the next attempt. It grows with the attempt's duration, because each
@@ -228,8 +286,8 @@ async fn next_damage(
 }
 
 /// Repairs the damage that readers and the scrub of a running node report.
-pub(crate) async fn while_running(log: Log, links: Links, mode: WriterMode) {
-    let mut fetcher = Fetcher::new(links, mode);
+pub(crate) async fn while_running(config: RaftConfig, log: Log, links: Links, env: Env) {
+    let mut fetcher = Fetcher::new(&config, links, &env);
     let mut damaged_segments = log.damaged_segments().watch();
     while damaged_segments
         .wait_for(|all| !all.is_empty())
@@ -269,8 +327,49 @@ impl Starting {
     }
 
     /// Repairs a segment that prevents the log from opening, waiting indefinitely for copies.
-    /// Returns false if the damage is not in an entry, or if the node has no peers.
+    /// Returns false if the damage is of another kind, or if the node has no peers.
     pub async fn repair_unopened(&self, path: &Path) -> io::Result<bool> {
+        if self.survey(path).await?.is_none() {
+            return self.patch_unopened(path).await;
+        }
+        let Some(links) = self.links().await else {
+            return Ok(false);
+        };
+        let _lock = self.directory.lock()?;
+        let mut fetcher = Fetcher::new(&self.config, links.clone(), &self.env);
+        self.serving_copies(&links, async {
+            // Survey before each attempt, because an operator may have restored the file.
+            while let Some(survey) = self.survey(path).await? {
+                let (begun, mut reasons) = (Instant::now(), Reasons::new());
+                let recovered = fetcher.sources.recover(&self.config, &survey, &mut reasons);
+                let failure = match (recovered.await?, &survey.loss) {
+                    (true, _) => {
+                        sleep(TRY_AGAIN).await;
+                        continue;
+                    }
+                    (false, Loss::Gap(_)) => no_copy(&survey.text, &reasons),
+                    (false, Loss::Tail(_)) => format!(
+                        "{}, and no other node is the leader. Start the nodes that are down, or \
+                         restore this file. If this broker is the master, promote a slave",
+                        survey.text
+                    ),
+                };
+                fetcher.log_failure(0, &failure);
+                sleep(pause_after(begun)).await;
+            }
+            Ok(true)
+        })
+        .await
+    }
+
+    async fn survey(&self, path: &Path) -> io::Result<Option<Survey>> {
+        let (directory, path) = (self.directory.clone(), path.to_path_buf());
+        let survey = move || directory.survey(&path);
+        self.env.writer.spawn_blocking(survey).await?
+    }
+
+    /// Repairs damaged entries of a segment in place.
+    async fn patch_unopened(&self, path: &Path) -> io::Result<bool> {
         let mode = self.env.writer;
         let (directory, path) = (self.directory.clone(), path.to_path_buf());
         let locked = mode.spawn_blocking(move || directory.lock_segment(&path));
@@ -285,7 +384,7 @@ impl Starting {
             return Ok(false);
         };
         let target = Target::Unopened(Arc::new(locked));
-        let mut fetcher = Fetcher::new(links.clone(), mode);
+        let mut fetcher = Fetcher::new(&self.config, links.clone(), &self.env);
         self.serving_copies(&links, async {
             loop {
                 let begun = Instant::now();
@@ -314,7 +413,7 @@ impl Starting {
                     log.damaged_segments().set_max_wait(Duration::ZERO);
                     return std::future::pending().await;
                 };
-                let mut fetcher = Fetcher::new(links.clone(), self.env.writer);
+                let mut fetcher = Fetcher::new(&self.config, links.clone(), &self.env);
                 self.serving_copies(&links, fetcher.repair_damaged_segments(log))
                     .await;
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::log::{Checked, Log};
+use crate::log::{Checked, Log, is_lost};
 use crate::types::Position;
 
 /// Rate, in bytes per second, at which the background scrub reads the log to detect damage.
@@ -14,6 +14,24 @@ const STEP_BYTES: u64 = 4 << 20;
 /// The pause after a scrub round lasts this many times as long as the round.
 const PAUSE_FACTOR: u32 = 9;
 const PAUSE_MIN: Duration = Duration::from_secs(5);
+
+/// Minimum pause between two checks of the file names. In a long log, the pause is
+/// `NAMES_PAUSE_FACTOR` times as long as the check.
+const NAMES_PAUSE: Duration = Duration::from_millis(500);
+const NAMES_PAUSE_FACTOR: u32 = 50;
+const NAMES_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Periodically checks that no file of the log was deleted or truncated.
+pub(crate) async fn names(log: Log) {
+    let mut took = Duration::ZERO;
+    loop {
+        sleep((NAMES_PAUSE_FACTOR * took).clamp(NAMES_PAUSE, NAMES_PAUSE_MAX)).await;
+        let begun = Instant::now();
+        // An error means that the writer has stopped, which the watchdog handles.
+        let _ = log.check_files().await;
+        took = begun.elapsed();
+    }
+}
 
 /// Periodically checks the data that startup requires: the metadata files and the header of the
 /// newest segment.
@@ -45,6 +63,9 @@ pub(crate) async fn segments(log: Log) {
                 && log.segment_of(first) == Some(first)
             {
                 tracing::warn!(segment = first, %error, "cannot scrub a log segment (verify its checksums); if this repeats, check the disk");
+                if is_lost(&error) {
+                    log.damaged_segments().add(first);
+                }
             }
         }
         took = begun.elapsed();

@@ -56,15 +56,20 @@ impl PurgedFile {
         if let Some(slots) = &mut self.0 {
             return slots.save(&encode(purged));
         }
-        // Write a temporary file first, so that a crash cannot leave a partial `purged` file.
-        let temporary = path.with_extension("tmp");
-        SlotFile::create(files, &temporary, MAGIC, &encode(purged))?;
-        files.rename(&temporary, path)?;
-        if let Some(dir) = path.parent() {
-            files.sync_dir(dir)?;
-        }
-        self.0 = SlotFile::open(files, path, MAGIC)?.map(|(slots, _)| slots);
+        let content = encode(purged);
+        self.0 = Some(SlotFile::create_atomically(files, path, MAGIC, &content)?);
         Ok(())
+    }
+
+    /// Returns false if the file was created, but `path` no longer names it.
+    pub fn is_at(&self, path: &Path) -> bool {
+        self.0.as_ref().is_none_or(|slots| slots.is_at(path))
+    }
+
+    /// Durably writes the watermark to a new file at `path`.
+    pub fn restore(&mut self, files: &dyn Files, path: &Path) -> std::io::Result<()> {
+        let slots = self.0.as_mut();
+        slots.map_or(Ok(()), |slots| slots.restore(files, path))
     }
 }
 

@@ -70,6 +70,12 @@ pub(crate) fn parse_name(name: &str) -> Option<Position> {
         .then(|| digits.parse().ok())?
 }
 
+/// Returns the first positions of the segment files in `dir`, in ascending order.
+pub(crate) fn list(files: &dyn Files, dir: &Path) -> io::Result<Vec<Position>> {
+    let names = files.list(dir)?;
+    Ok(names.iter().filter_map(|name| parse_name(name)).collect())
+}
+
 /// Creates, preallocates and fsyncs the file for the next segment.
 ///
 /// Fails with `StorageFull`, without keeping any space, if fewer than `reserve` bytes would remain
@@ -122,10 +128,23 @@ pub(crate) fn install(files: &dyn Files, dir: &Path, segment: &Segment) -> io::R
 pub(crate) fn remove(files: &dyn Files, path: &Path) -> io::Result<()> {
     for path in [&path.with_extension("entries"), path] {
         if files.exists(path)? {
-            files.remove(path)?;
+            match files.remove(path) {
+                Err(error) if error.kind() == io::ErrorKind::IsADirectory => {
+                    set_aside(files, path)?;
+                }
+                removed => removed?,
+            }
         }
     }
     Ok(())
+}
+
+/// Takes a file out of the log without deleting it, by appending `.damaged` to its name. Does not
+/// fsync the directory.
+pub(crate) fn set_aside(files: &dyn Files, path: &Path) -> io::Result<()> {
+    let mut aside = path.as_os_str().to_owned();
+    aside.push(".damaged");
+    files.rename(path, Path::new(&aside))
 }
 
 /// Frees the preallocated space after `end` in a segment that was sealed before it was full. No

@@ -56,6 +56,8 @@ pub(crate) struct SlotFile {
     file: Arc<dyn LogFile>,
     magic: u32,
     sequence: u64,
+    /// The record that was last read or written.
+    content: [u8; CONTENT],
 }
 
 impl SlotFile {
@@ -73,9 +75,35 @@ impl SlotFile {
             file,
             magic,
             sequence: 0,
+            content: *content,
         };
         slots.save(content)?;
         Ok(slots)
+    }
+
+    /// Like [`SlotFile::create`], but atomic and durable: a crash cannot leave a partial file.
+    pub fn create_atomically(
+        files: &dyn Files,
+        path: &Path,
+        magic: u32,
+        content: &[u8; CONTENT],
+    ) -> io::Result<SlotFile> {
+        let temporary = path.with_extension("tmp");
+        let slots = SlotFile::create(files, &temporary, magic, content)?;
+        files.rename(&temporary, path)?;
+        path.parent().map_or(Ok(()), |dir| files.sync_dir(dir))?;
+        Ok(slots)
+    }
+
+    /// Returns whether `path` still names the open file.
+    pub fn is_at(&self, path: &Path) -> bool {
+        self.file.len_at(path).is_ok()
+    }
+
+    /// Writes the current record to a new file at `path`, and uses that file from now on.
+    pub fn restore(&mut self, files: &dyn Files, path: &Path) -> io::Result<()> {
+        *self = SlotFile::create_atomically(files, path, self.magic, &self.content)?;
+        Ok(())
     }
 
     /// Opens the file and reads the current record. Returns `Ok(None)` if both slots are damaged.
@@ -94,6 +122,7 @@ impl SlotFile {
             file,
             magic,
             sequence,
+            content,
         };
         Ok(Some((slots, content)))
     }
@@ -115,6 +144,7 @@ impl SlotFile {
     /// Writes the record to the older of the file's two slots, without fsync.
     pub fn put(&mut self, content: &[u8; CONTENT]) -> io::Result<()> {
         self.sequence += 1;
+        self.content = *content;
         let slot = encode_slot(self.magic, self.sequence, content);
         self.file
             .write_all_at(&[&slot], (self.sequence % 2) * BLOCK)

@@ -44,6 +44,25 @@ pub(crate) fn read(files: &dyn Files, path: &Path) -> io::Result<Option<Checkpoi
     Ok(decode(&bytes.freeze()))
 }
 
+/// Atomically and durably writes `snapshot` to each of the named files in `dir`.
+pub(crate) fn write(
+    files: &dyn Files,
+    dir: &Path,
+    names: &[&str],
+    snapshot: &Checkpoint,
+) -> io::Result<()> {
+    let bytes = encode(snapshot);
+    for name in names {
+        let temporary = dir.join(format!("{name}.tmp"));
+        let file = files.open(&temporary, true)?;
+        file.set_len(0)?;
+        file.write_all_at(&[&bytes], 0)?;
+        file.sync_data()?;
+        files.rename(&temporary, &dir.join(name))?;
+    }
+    files.sync_dir(dir)
+}
+
 /// Returns the membership in the snapshot of the data directory `dir`. The log need not be open.
 pub(crate) fn members(files: &dyn Files, dir: &Path) -> Option<Members> {
     let whole = COPIES

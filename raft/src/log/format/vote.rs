@@ -97,6 +97,16 @@ impl VoteFile {
         self.slots.save(&encode(self.vote.as_ref(), self.newest))
     }
 
+    /// Returns whether `path` still names the open file.
+    pub fn is_at(&self, path: &Path) -> bool {
+        self.slots.is_at(path)
+    }
+
+    /// Durably writes the record to a new file at `path`.
+    pub fn restore(&mut self, files: &dyn Files, path: &Path) -> std::io::Result<()> {
+        self.slots.restore(files, path)
+    }
+
     /// Returns the first position of the newest recorded segment, or `None` if the log was empty.
     /// Recovery must find that segment or a newer one.
     pub fn newest(&self) -> Option<Position> {

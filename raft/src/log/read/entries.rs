@@ -11,7 +11,7 @@ use crate::log::format::header::Header;
 use crate::log::format::scan::{Scanner, Step};
 use crate::log::format::segment::Segment;
 use crate::log::format::table::Table;
-use crate::log::repair::damaged_segments::Damage;
+use crate::log::repair::damaged_segments::{Damage, is_lost};
 use crate::log::shared::Shared;
 use crate::log::shared::state::State;
 use crate::types::{EntryId, Position};
@@ -165,7 +165,7 @@ fn read_part(
     );
     let mut bytes = 0;
     for index in part.indexes.clone() {
-        match scanner.step()? {
+        match scanner.step().map_err(|error| unreadable(segment, error))? {
             Step::Entry(record) => {
                 bytes += record.framed();
                 if bytes > limit && !into.is_empty() {
@@ -184,10 +184,18 @@ fn read_part(
 
 /// Opens the segment's file and adds its path to any error.
 fn file(shared: &Shared, segment: &Arc<Segment>) -> io::Result<Arc<dyn LogFile>> {
-    shared.file(segment).map_err(|source| {
-        let text = format!("{}: {source}", segment.path.display());
-        io::Error::new(source.kind(), text)
-    })
+    let file = shared.file(segment);
+    file.map_err(|error| unreadable(segment, error))
+}
+
+/// Adds the segment's path to an I/O error, and marks a fault of the file as damage.
+fn unreadable(segment: &Segment, error: io::Error) -> io::Error {
+    let text = format!("{}: {error}", segment.path.display());
+    if !is_lost(&error) {
+        return io::Error::new(error.kind(), text);
+    }
+    let position = segment.header.first;
+    io::Error::new(error.kind(), Damage { position, text })
 }
 
 fn damaged(
@@ -218,9 +226,9 @@ fn load_table(shared: &Shared, segment: &Arc<Segment>, next: &Header) -> io::Res
     }
     let files = shared.files.as_ref();
     let path = segment.table_path();
-    let table = match Table::read(files, &path, &segment.header, next)? {
-        Some(table) => table,
-        None => {
+    let table = match Table::read(files, &path, &segment.header, next) {
+        Ok(Some(table)) => table,
+        Ok(None) | Err(_) => {
             tracing::info!(path = %path.display(), "rebuilding the entry table from its segment");
             let table = scan_table(shared, segment, next)?;
             if let Err(error) = table.write(files, &path) {
@@ -250,7 +258,7 @@ pub(crate) fn scan_table(
         crate::log::recovery::tail::beginning(header),
     );
     loop {
-        match scanner.step()? {
+        match scanner.step().map_err(|error| unreadable(segment, error))? {
             Step::Entry(record) => table.push(&record),
             Step::End if table.fits(header, next) => return Ok(table),
             Step::End => {

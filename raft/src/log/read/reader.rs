@@ -73,7 +73,7 @@ impl LogReader {
         let mut bytes = BytesMut::with_capacity(len);
         let read = file
             .read_at_cached(&mut bytes, in_file, segment.offset(position))
-            .map_err(|source| io_error(&segment, source))?;
+            .map_err(|source| self.io_error(&segment, source))?;
         // A short read means that the remaining bytes are not in the page cache.
         if read != Some(in_file) {
             return Ok(None);
@@ -97,7 +97,7 @@ impl LogReader {
         let mut bytes = BytesMut::with_capacity(len);
         let read = file
             .read_at(&mut bytes, in_file, segment.offset(position))
-            .map_err(|source| io_error(&segment, source))?;
+            .map_err(|source| self.io_error(&segment, source))?;
         if read < in_file {
             self.report_damage(position);
             return Err(ReadError::Damaged {
@@ -119,11 +119,20 @@ impl LogReader {
     ) -> Result<Arc<dyn LogFile>, ReadError> {
         self.shared.file(segment).map_err(|source| {
             if self.shared.state.lock().holds(segment) {
-                io_error(segment, source)
+                self.io_error(segment, source)
             } else {
                 ReadError::OutOfRange(position)
             }
         })
+    }
+
+    /// Reports the segment for repair, and adds its path to the error.
+    fn io_error(&self, segment: &Arc<Segment>, source: std::io::Error) -> ReadError {
+        self.shared.report_lost(segment, &source);
+        ReadError::Io {
+            path: segment.path.clone(),
+            source,
+        }
     }
 
     /// Locates a byte range.
@@ -253,7 +262,7 @@ impl LogReader {
         visit: &mut dyn FnMut(ScannedEntry),
     ) -> Result<Expected, ReadError> {
         let limit = until.min(self.shared.state.lock().written);
-        let io = |source| io_error(segment, source);
+        let io = |source| self.io_error(segment, source);
         let file = self.file(segment, from.position)?;
         let header = &segment.header;
         let mut scanner = Scanner::new(file, header.group, header.first, limit, from);
@@ -303,6 +312,11 @@ impl LogReader {
     /// Returns the number of segments that are waiting for repair.
     pub fn damaged_segments(&self) -> usize {
         self.shared.damaged_segments.watch().borrow().len()
+    }
+
+    /// Describes the oldest damage that is waiting for repair, and anything that blocks the repair.
+    pub fn damage(&self) -> Option<String> {
+        self.shared.damaged_segments.reason()
     }
 
     /// Returns the number of repairs made since the log was opened.
@@ -364,12 +378,5 @@ fn scanned(record: &crate::log::format::codec::Record) -> ScannedEntry {
             Kind::Normal => Bytes::clone(&record.payload),
             Kind::Blank | Kind::Membership => Bytes::new(),
         },
-    }
-}
-
-fn io_error(segment: &Segment, source: std::io::Error) -> ReadError {
-    ReadError::Io {
-        path: segment.path.clone(),
-        source,
     }
 }

@@ -61,13 +61,7 @@ pub(crate) fn find(
     group: u32,
     (purged, newest): (Option<Purged>, Option<Position>),
 ) -> Result<Segments, OpenError> {
-    let names = files
-        .list(dir)
-        .map_err(|source| OpenError::io(dir, source))?;
-    let mut firsts: Vec<Position> = names
-        .iter()
-        .filter_map(|name| segment::parse_name(name))
-        .collect();
+    let mut firsts = segment::list(files, dir).map_err(|source| OpenError::io(dir, source))?;
     for first in firsts.drain(..count_purged(&firsts, purged, newest)) {
         let path = dir.join(segment::file_name(first));
         segment::remove(files, &path).map_err(|source| OpenError::io(&path, source))?;
@@ -265,15 +259,18 @@ pub(crate) fn is_beginning(header: &Header, purged: Option<Purged>) -> bool {
     header.prev.map(|prev| prev.index) <= purged.map(|purged| purged.id.index)
 }
 
-/// Checks that the segment with `header` directly follows `before`, whose file has `len` bytes.
+/// Returns whether the segment with `header` directly follows `before`, whose file has `len` bytes.
+pub(crate) fn follows(before: &Header, len: u64, header: &Header) -> bool {
+    let used = header.first - before.first;
+    used <= before.capacity
+        && len >= HEADER_BYTES + used
+        && header.prev.is_some_and(|prev| {
+            prev.index + 1 == header.first_index && prev.index >= before.first_index
+        })
+}
+
 fn check_neighbours(before: &Segment, len: u64, header: &Header) -> Result<(), OpenError> {
-    let used = header.first - before.header.first;
-    let missing = used > before.header.capacity
-        || len < HEADER_BYTES + used
-        || header.prev.is_none_or(|prev| {
-            prev.index + 1 != header.first_index || prev.index < before.header.first_index
-        });
-    if missing {
+    if !follows(&before.header, len, header) {
         return Err(OpenError::Damaged {
             path: before.path.clone(),
             offset: len.min(HEADER_BYTES + before.header.capacity),

@@ -1,10 +1,12 @@
 //! The set of segments in which damage was reported, and the time that readers wait for a repair.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use rustix::io::Errno;
 use tokio::sync::watch;
 
 use crate::types::Position;
@@ -25,10 +27,19 @@ impl Damage {
     }
 }
 
+/// Returns whether a failure to open or read a file is a fault of that file, rather than a shortage
+/// of descriptors or memory.
+pub(crate) fn is_lost(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    !matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
+}
+
 #[derive(Default)]
 pub(crate) struct DamagedSegments {
     /// First positions of the segments that are waiting for repair.
     segments: watch::Sender<BTreeSet<Position>>,
+    /// Description of the damage and of the state of its repair, for each examined segment.
+    reasons: Mutex<BTreeMap<Position, String>>,
     /// Maximum time in milliseconds that a reader waits for a repair. 0 if no repair task is
     /// running.
     max_wait_ms: AtomicU64,
@@ -43,6 +54,17 @@ impl DamagedSegments {
 
     pub fn remove(&self, segment: Position) {
         self.segments.send_if_modified(|all| all.remove(&segment));
+        self.reasons.lock().remove(&segment);
+    }
+
+    /// Records why a segment is waiting for repair.
+    pub fn explain(&self, segment: Position, reason: String) {
+        self.reasons.lock().insert(segment, reason);
+    }
+
+    /// Returns the reason that was recorded for the oldest damaged segment.
+    pub fn reason(&self) -> Option<String> {
+        self.reasons.lock().values().next().cloned()
     }
 
     pub fn watch(&self) -> watch::Receiver<BTreeSet<Position>> {

@@ -17,7 +17,7 @@ use self::queue::Queue;
 use self::state::State;
 use super::format::segment::Segment;
 use super::options::Options;
-use super::repair::damaged_segments::DamagedSegments;
+use super::repair::damaged_segments::{DamagedSegments, is_lost};
 use crate::env::{Files, LogFile, WriterMode};
 use crate::types::{AppliedMark, Checkpoint};
 
@@ -42,8 +42,9 @@ pub(crate) struct Shared {
 
 #[derive(Default)]
 pub(crate) struct Snapshots {
-    /// Held while the snapshot files are read or written.
-    pub copies: Mutex<()>,
+    /// The snapshot that was last read or written, from which lost files are restored. The lock is
+    /// held while the snapshot files are read or written.
+    pub copies: Mutex<Option<Checkpoint>>,
     /// The last entry and the membership that the durable snapshot includes.
     pub mark: Mutex<Option<AppliedMark>>,
     /// The checkpoint that the state machine has requested as the next snapshot.
@@ -51,6 +52,14 @@ pub(crate) struct Snapshots {
 }
 
 impl Shared {
+    /// Reports a segment as damaged after its file could not be opened or read. Errors of a segment
+    /// that is no longer in the log are expected.
+    pub fn report_lost(&self, segment: &Arc<Segment>, error: &io::Error) {
+        if is_lost(error) && self.state.lock().holds(segment) {
+            self.damaged_segments.add(segment.header.first);
+        }
+    }
+
     /// Returns the segment's file for reading. Blocks if the file has to be opened.
     pub fn file(&self, segment: &Arc<Segment>) -> io::Result<Arc<dyn LogFile>> {
         if let Some(file) = self.state.lock().open_files.get(segment) {

@@ -15,6 +15,7 @@ use crate::log::format::segment::Segment;
 use crate::log::format::table::Table;
 use crate::log::format::vote::Vote;
 use crate::log::repair::patch::{Extent, Proven};
+use crate::log::repair::replacement::Replacement;
 use crate::types::{EntryId, Position};
 
 /// Completion callback of a job. The log writer calls it once, so it must not block.
@@ -31,6 +32,10 @@ pub(crate) enum Repair {
     /// Rewrites the slots of the vote file and, if a purge watermark is given, of the `purged`
     /// file.
     Slots(Option<Purged>),
+    /// Puts a new file in place of a lost segment.
+    Segment(Replacement),
+    /// Checks that the writer's open files still have their names, and restores the metadata files.
+    Files,
 }
 
 /// A unit of work for the log writer.

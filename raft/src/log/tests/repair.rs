@@ -9,7 +9,7 @@ use super::support::*;
 use crate::env::faulty::FaultyFiles;
 use crate::log::format::header::HEADER_BYTES;
 use crate::log::format::names::{NODE_ID, VOTE};
-use crate::log::{Checked, Directory, Extent, OpenError, Patch, Proven};
+use crate::log::{Checked, Directory, Extent, OpenError, Patch, Proven, Wanted};
 
 const BIG: u64 = 8192;
 const HEADER: usize = HEADER_BYTES as usize;
@@ -45,7 +45,9 @@ fn proven(extent: &Extent, other: &FaultyFiles) -> Option<Proven> {
     let Ok(Checked::Damaged(damaged, _)) = extent.check(extent.beginning(), u64::MAX) else {
         panic!("no damage is found");
     };
-    let copies = directory(other).copies(damaged.position).ok()?;
+    let copies = directory(other)
+        .copies(Wanted::Entries(damaged.position))
+        .ok()?;
     let mut patch = Patch::new(damaged);
     extent.extend(&mut patch, copies.into()).expect("read");
     patch.take_proven()

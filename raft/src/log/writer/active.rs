@@ -8,12 +8,15 @@ use std::thread::JoinHandle;
 use crate::env::LogFile;
 use crate::log::format::header::{self, Mark};
 use crate::log::format::segment::Segment;
+use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Position};
 
 /// The writer's state for the active segment.
 pub(super) struct Active {
     pub segment: Arc<Segment>,
     pub file: Arc<dyn LogFile>,
+    /// Length of the file when the segment became active. The writer never shortens it.
+    pub len: u64,
     pub mark_sequence: u64,
     pub mark: Mark,
     /// Number of batches written since the durable mark was last updated.
@@ -28,6 +31,20 @@ pub(super) struct Syncing {
 }
 
 impl Active {
+    /// Fails if the file no longer has the segment's name, or was truncated.
+    pub fn check_linked(&self) -> io::Result<()> {
+        let what = match self.file.len_at(&self.segment.path) {
+            Ok(len) if len >= self.len => return Ok(()),
+            _ if sabotage::on(Sabotage::UnlinkedAcknowledged) => return Ok(()),
+            Ok(len) => format!("it was truncated to {len} bytes"),
+            Err(error) => error.to_string(),
+        };
+        let path = self.segment.path.display();
+        Err(io::Error::other(format!(
+            "{path}, the active segment, was lost while in use: {what}"
+        )))
+    }
+
     /// Writes the durable mark if `durable` has advanced, and returns whether it did. Does not
     /// fsync.
     pub fn write_mark(

@@ -86,13 +86,17 @@ pub(crate) struct Start {
 impl Writer {
     pub fn new(shared: Arc<Shared>, start: Start) -> io::Result<Writer> {
         let active = match start.active {
-            Some((segment, mark_sequence, mark)) => Some(Active {
-                file: shared.files.open(&segment.path, false)?,
-                segment,
-                mark_sequence,
-                mark,
-                unmarked_groups: 0,
-            }),
+            Some((segment, mark_sequence, mark)) => {
+                let file = shared.files.open(&segment.path, false)?;
+                Some(Active {
+                    len: file.len()?,
+                    file,
+                    segment,
+                    mark_sequence,
+                    mark,
+                    unmarked_groups: 0,
+                })
+            }
             None => None,
         };
         let mut writer = Writer {
@@ -155,6 +159,7 @@ impl Writer {
             Job::Roll { segment, sealed } => self.roll(segment, sealed),
             Job::Vote { vote, done } => {
                 let saved = self.flush().and_then(|()| self.vote.save(&vote));
+                let saved = saved.and_then(|()| self.restore_files());
                 if saved.is_ok() {
                     self.shared.state.lock().vote = Some(vote);
                 }
@@ -220,6 +225,8 @@ impl Writer {
         self.write()?;
         if self.dirty && self.shared.options.flush.waits() && !self.leaves_unsynced() {
             self.sync()?;
+        } else if !self.pending.dones.is_empty() {
+            self.check_active()?;
         }
         self.complete_written();
         if self.shared.options.flush.waits() {
@@ -301,7 +308,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Fsyncs the active segment.
+    /// Fsyncs the active segment, and checks that its file still has its name.
     fn sync(&mut self) -> io::Result<()> {
         if let Some(active) = &self.active {
             let synced = active.file.sync_data();
@@ -312,6 +319,7 @@ impl Writer {
                 synced?
             }
         }
+        self.check_active()?;
         self.dirty = false;
         self.durable = self.written;
         self.progress(self.written, true);

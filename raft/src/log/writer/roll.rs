@@ -44,6 +44,7 @@ impl Writer {
             segment::release_unused(files.as_ref(), &full, end)?;
         }
         self.active = Some(Active {
+            len: file.len()?,
             file,
             unmarked_groups: 0,
             mark_sequence: 1,
@@ -80,11 +81,15 @@ impl Writer {
     /// Returns the file for the next segment, using the preallocated file if it has the right
     /// capacity.
     fn next_file(&mut self, capacity: u64) -> io::Result<Arc<dyn LogFile>> {
+        let is_usable = |prepared: &dyn LogFile| {
+            let path = self.shared.log_dir.join(segment::PREPARED);
+            capacity == self.shared.options.segment_bytes && prepared.len_at(&path).is_ok()
+        };
         // Always wait for the preallocation, because a replacement file has the same name.
         match self.prepared.take().map(wait) {
-            Some(Ok(prepared)) if capacity == self.shared.options.segment_bytes => Ok(prepared),
+            Some(Ok(prepared)) if is_usable(&*prepared) => Ok(prepared),
             Some(Err(error)) if !is_full(&error) => Err(error),
-            // The file has the wrong size, or the disk was full earlier and may have space now.
+            // The file has the wrong size or was deleted, or the disk was full earlier.
             _ => self.make(capacity),
         }
     }

@@ -32,6 +32,7 @@ impl Writer {
         let mut active = Active {
             segment: keep,
             file,
+            len: 0,
             unmarked_groups: 0,
             mark_sequence,
             mark,
@@ -47,6 +48,7 @@ impl Writer {
         self.vote.save_newest(Some(active.segment.header.first))?;
         self.unlink(dropped.iter().rev())?;
         segment::truncate(active.file.as_ref(), &active.segment, end)?;
+        active.len = active.file.len()?;
         self.active = Some(active);
         self.moved_to(last, end, generation);
         Ok(())

@@ -47,6 +47,8 @@ struct Sent {
     at: Instant,
     /// End position of the request's last entry; 0 if it has no entries.
     end: Position,
+    /// Index of the request's last entry, if it has entries.
+    last: Option<u64>,
 }
 
 /// A delayed empty request. It is sent at `until`, unless a request with entries replaces it.
@@ -226,6 +228,7 @@ where
             term: request.vote.leader_id.term,
             at: Instant::now(),
             end: request.entries.last().map_or(0, LogEntry::end),
+            last: request.entries.last().map(|entry| entry.id.index()),
         };
         permit.send(Outgoing {
             frame,
@@ -245,6 +248,11 @@ where
         self.window_bytes -= sent.as_ref().map_or(0, |sent| sent.bytes);
         self.progress = Instant::now();
         let frame = answer.map_err(unreachable)?;
+        if frame.kind == Kind::Failed
+            && let Some((term, Some(last))) = sent.as_ref().map(|sent| (sent.term, sent.last))
+        {
+            self.link.rejected(term, last);
+        }
         let frame = accepted(frame).map_err(unreachable)?;
         let answer = codec::decode_append_answer(&frame.payload).map_err(unreachable)?;
         if let Some(sent) = sent {

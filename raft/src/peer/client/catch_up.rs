@@ -19,7 +19,7 @@ use crate::log::format::snapshot;
 use crate::peer::wire::codec::{self, SnapshotPart};
 use crate::peer::wire::frame::Kind;
 use crate::storage::entry::TypeConfig;
-use crate::types::EntryId;
+use crate::types::{AppliedMark, EntryId};
 
 /// Size of one snapshot chunk in bytes. Heartbeats queue behind a chunk.
 const PART_BYTES: usize = 128 << 10;
@@ -67,33 +67,33 @@ impl CatchUp {
     }
 
     /// Sends the snapshot in chunks as the leader of `term`, resuming at the offset that the
-    /// replica reports.
+    /// replica reports. An offer comes first, so that a replica which declines costs no disk read.
     pub(crate) async fn send_snapshot(&self, link: &Link, term: u64) -> Result<(), String> {
+        let describe = |mark: &AppliedMark, total: usize| SnapshotPart {
+            term,
+            id: mark.id,
+            end: mark.end,
+            retained: self.log.end_position().saturating_sub(mark.end),
+            total: total as u64,
+            offset: 0,
+        };
+        let mark = self.log.snapshot_mark().ok_or("there is no snapshot")?;
+        send_part(link, &describe(&mark, 0), &[]).await?;
         let snapshot = self
             .log
             .snapshot()
             .await
             .map_err(|error| error.to_string())?;
         let snapshot = snapshot.ok_or("both copies of the snapshot are damaged")?;
-        let (id, bytes) = (snapshot.mark.id, snapshot::encode(&snapshot));
-        let mut part = SnapshotPart {
-            term,
-            id,
-            total: bytes.len() as u64,
-            offset: 0,
-        };
+        let bytes = snapshot::encode(&snapshot);
+        let mut part = describe(&snapshot.mark, bytes.len());
         while part.offset < part.total {
             let rest = &bytes[part.offset as usize..];
-            let request = codec::encode_snapshot(&part, &rest[..rest.len().min(PART_BYTES)]);
-            let answer = timeout(DEAD_AFTER, link.ask(Kind::Snapshot, &request)).await;
-            let answer = answer
-                .map_err(|late| late.to_string())?
-                .map_err(|error| error.to_string())?;
-            part.offset =
-                codec::decode_snapshot_answer(&answer).map_err(|error| error.to_string())?;
+            let chunk = &rest[..rest.len().min(PART_BYTES)];
+            part.offset = send_part(link, &part, chunk).await?;
             *self.sent.lock() = Some(Instant::now());
             sleep(Duration::from_secs_f64(
-                request.len() as f64 / self.bytes_per_second as f64,
+                chunk.len() as f64 / self.bytes_per_second as f64,
             ))
             .await;
         }
@@ -123,6 +123,16 @@ impl CatchUp {
             },
         ))
     }
+}
+
+/// Sends one chunk of a snapshot, and returns the number of bytes that the replica has received.
+async fn send_part(link: &Link, part: &SnapshotPart, chunk: &[u8]) -> Result<u64, String> {
+    let request = codec::encode_snapshot(part, chunk);
+    let answer = timeout(DEAD_AFTER, link.ask(Kind::Snapshot, &request)).await;
+    let answer = answer
+        .map_err(|late| late.to_string())?
+        .map_err(|error| error.to_string())?;
+    codec::decode_snapshot_answer(&answer).map_err(|error| error.to_string())
 }
 
 /// Limits the rate at which a replica's lag shrinks, rather than the bytes sent, so that the

@@ -14,6 +14,7 @@ use super::conn::{self, Conn, RequestError};
 use super::lease_grant::{LatestGrant, LeaseGrant};
 use super::matched::Matched;
 use crate::env::Net;
+use crate::log::Wanted;
 use crate::peer::wire::codec;
 use crate::peer::wire::frame::Kind;
 use crate::peer::wire::handshake::{self, HandshakeError, Hello, Identity};
@@ -176,12 +177,12 @@ impl Link {
         codec::decode_report(&answer.ok()?.ok()?)
     }
 
-    /// Requests the peer's encoded entries starting at position `from`, for repair.
-    pub(crate) async fn copies(&self, from: Position, bound: Duration) -> Result<Bytes, String> {
+    /// Requests the peer's encoded entries or a chunk of its snapshot, for repair.
+    pub(crate) async fn copies(&self, wanted: Wanted, bound: Duration) -> Result<Bytes, String> {
         // A new link may not be connected yet.
         let wait = CALL_CONNECT_WAIT.saturating_sub(self.down_for());
         let _ = tokio::time::timeout(wait, self.connected()).await;
-        let head = codec::encode_copies(from);
+        let head = codec::encode_copies(wanted);
         match tokio::time::timeout(bound, self.ask(Kind::Copies, &head)).await {
             Ok(answer) => answer.map_err(|error| error.to_string()),
             Err(_) => Err(format!("no response within {bound:?}")),
@@ -235,6 +236,19 @@ impl Link {
             let grant = LeaseGrant { term, sent, lease };
             self.latest_grant.record(grant, answer);
         }
+    }
+
+    /// Records that the peer rejected entries up to `index` from this node, the leader of `term`.
+    pub(crate) fn rejected(&self, term: u64, index: u64) {
+        self.matched
+            .send_modify(|matched| *matched = matched.after_rejection(term, index));
+    }
+
+    /// Returns whether the peer has rejected an entry from the leader of `term`, for example because
+    /// its disk is full, and has not stored that entry since.
+    pub(crate) fn is_rejecting(&self, term: u64) -> bool {
+        self.matched(term)
+            .is_some_and(|matched| matched.index < matched.rejected)
     }
 
     /// Returns the peer's newest lease grant to this node as the leader of `term`.

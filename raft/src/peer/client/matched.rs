@@ -13,9 +13,23 @@ pub(crate) struct Matched {
     /// End position of the last entry that the replica acknowledged; 0 if the entry was
     /// acknowledged by a request without entries.
     pub end: Position,
+    /// Index of the last entry of the latest request that the replica rejected, or 0.
+    pub rejected: u64,
 }
 
 impl Matched {
+    /// Returns the state after the replica has rejected a request from the leader of `term`, whose
+    /// last entry has this index.
+    pub(crate) fn after_rejection(self, term: u64, index: u64) -> Matched {
+        if term < self.term {
+            return self;
+        }
+        Matched {
+            rejected: index,
+            ..self.after(term, 0, &Ok(None))
+        }
+    }
+
     /// Returns the state after a response to the leader of `term`. `end` is the end position of the
     /// request's last entry, or 0.
     pub(crate) fn after(
@@ -62,7 +76,12 @@ mod tests {
     fn only_responses_in_the_newest_term_count() {
         let id = |index| raft_log_id(EntryId { term: 1, index });
         let vote = RaftVote::from_leader_id(RaftLeaderId::new(9, 2), false);
-        let at = |term, index, end| Matched { term, index, end };
+        let at = |term, index, end| Matched {
+            term,
+            index,
+            end,
+            rejected: 0,
+        };
         let mut matched = Matched::default();
         for (term, end, answer, expected) in [
             (4, 700, Ok(Some(id(7))), at(4, 7, 700)),
@@ -81,5 +100,9 @@ mod tests {
             matched = matched.after(term, end, &answer);
             assert_eq!(matched, expected, "{term} {end} {answer:?}");
         }
+        assert_eq!(matched.after_rejection(4, 9), matched);
+        let rejected = matched.after_rejection(5, 9);
+        assert_eq!((rejected.index, rejected.rejected), (3, 9));
+        assert_eq!(rejected.after(6, 0, &Ok(None)), at(6, 0, 0));
     }
 }

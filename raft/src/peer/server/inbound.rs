@@ -8,10 +8,11 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 
+use crate::log::Wanted;
 use crate::peer::wire::codec::SnapshotPart;
 use crate::peer::wire::peer_status::{PeerStatus, Report};
 use crate::storage::entry::TypeConfig;
-use crate::types::{NodeId, Position};
+use crate::types::NodeId;
 
 /// Handler for requests from peers. An `Err` is sent to the peer as the reason why there is no
 /// result.
@@ -52,8 +53,8 @@ pub(crate) trait Inbound: Send + Sync + 'static {
         Box::pin(async { Err("this node is not running as a master or a slave".to_string()) })
     }
 
-    /// Returns intact encoded entries starting at position `from`, for the peer's repair.
-    fn copies(&self, from: Position) -> BoxFuture<'static, Result<Vec<u8>, String>>;
+    /// Returns intact encoded entries or a chunk of the snapshot, for the peer's repair.
+    fn copies(&self, wanted: Wanted) -> BoxFuture<'static, Result<Vec<u8>, String>>;
     /// Accepts a chunk of the leader's snapshot, and returns the number of bytes received so far.
     fn snapshot(
         &self,

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::frame::FirstBytes;
 use super::peer_status::{PeerStatus, Report};
 use crate::checksum::Checksummed;
+use crate::log::Wanted;
 use crate::storage::entry::{
     LogEntry, Payload, RaftVote as Vote, TypeConfig, entry_id, members, membership, raft_log_id,
 };
@@ -461,11 +462,11 @@ pub(crate) fn decode_entries(payload: &[u8]) -> Result<(Option<u64>, bool), Code
     decode("a request for entries", payload)
 }
 
-pub(crate) fn encode_copies(position: u64) -> Vec<u8> {
-    encode(&position)
+pub(crate) fn encode_copies(wanted: Wanted) -> Vec<u8> {
+    encode(&wanted)
 }
 
-pub(crate) fn decode_copies(payload: &[u8]) -> Result<u64, CodecError> {
+pub(crate) fn decode_copies(payload: &[u8]) -> Result<Wanted, CodecError> {
     decode("a request for copies", payload)
 }
 
@@ -476,7 +477,11 @@ pub(crate) struct SnapshotPart {
     pub term: u64,
     /// The last entry that the snapshot covers.
     pub id: EntryId,
-    /// Length of the whole encoded snapshot in bytes.
+    /// Log position after the last entry that the snapshot covers.
+    pub end: u64,
+    /// Number of bytes in the leader's log after the snapshot.
+    pub retained: u64,
+    /// Length of the whole encoded snapshot in bytes; 0 in an offer, which has no data.
     pub total: u64,
     pub offset: u64,
 }

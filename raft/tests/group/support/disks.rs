@@ -59,6 +59,10 @@ impl LogFile for TestFile {
     fn len(&self) -> io::Result<u64> {
         self.real.len()
     }
+
+    fn len_at(&self, path: &Path) -> io::Result<u64> {
+        self.real.len_at(path)
+    }
 }
 
 impl Files for TestFiles {

@@ -1,0 +1,96 @@
+//! Nodes whose files are deleted while they run.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, SendOutcome, Topic, code};
+
+use crate::common::pair::{Pair, send, until};
+use crate::common::{Cluster, Setup, read_at_least};
+
+const TOPIC: &str = "lost";
+
+/// Returns the segment files of a data directory, oldest first.
+fn segments(store: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(store.join("log")).unwrap();
+    let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    paths.retain(|path| path.extension().is_some_and(|found| found == "seg"));
+    paths.sort();
+    paths
+}
+
+/// Sends `count` messages of 128 KiB to queue 0, and expects `SEND_OK`.
+pub(crate) async fn send_large(to: &Connection, topic: &str, count: usize) {
+    for number in 0..count {
+        let message = Message::new(topic, 0, &format!("k{number}"), vec![7; 128 << 10]);
+        let outcome = to.send(&message, &SendOptions::default()).await;
+        let is_ok = matches!(&outcome, SendOutcome::Ok(stored) if stored.code == 0);
+        assert!(is_ok, "{outcome:?}");
+    }
+}
+
+async fn status(cluster: &Cluster, at: usize) -> String {
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_quorumlog"));
+    command.args(["status", "--namesrv", &cluster.name_server(at).to_string()]);
+    String::from_utf8_lossy(&command.output().await.unwrap().stdout).into_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deleted_segment_is_reported_and_repaired_from_a_peer() {
+    // The messages exceed the cache of recent entries, so that the oldest are read from disk.
+    const MESSAGES: usize = 100;
+    let setup = Setup::default().with("mappedFileSizeCommitLog", "1048576");
+    let cluster = Cluster::start_with(setup).await;
+    cluster.create_topic(TOPIC, 1).await;
+    let leader = cluster.leader().await;
+    let connection = cluster.connect(leader).await;
+    send_large(&connection, TOPIC, MESSAGES).await;
+    let has_all = |at: usize| segments(&cluster[at].store).len() > 10;
+    until("all nodes have the segments", async || (0..3).all(has_all)).await;
+
+    // No node has the segment at first, so that the damage lasts until the status shows it.
+    let paths = [0, 1, 2].map(|at| segments(&cluster[at].store).swap_remove(1));
+    let backup = cluster.dir().join("backup.seg");
+    fs::copy(&paths[(leader + 1) % 3], &backup).unwrap();
+    paths.iter().try_for_each(fs::remove_file).unwrap();
+    let name = paths[0].file_name().unwrap().to_string_lossy();
+    until("the status names the file and the cause", async || {
+        let text = status(&cluster, leader).await;
+        let words = ["degraded", &name, "no other node can supply a copy"];
+        words.iter().all(|word| text.contains(word))
+    })
+    .await;
+
+    fs::rename(&backup, &paths[(leader + 1) % 3]).unwrap();
+    until("the group is healthy", async || {
+        status(&cluster, leader).await.contains("healthy")
+    })
+    .await;
+    assert!(paths.iter().all(|path| path.exists()));
+    let pull = Pull::new("readers", TOPIC, 0, 0);
+    read_at_least(&connection, pull, MESSAGES, Duration::from_secs(60)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; run by .ci/run"]
+async fn a_slave_confirms_nothing_into_a_deleted_segment_and_resyncs_at_its_next_start() {
+    let mut pair = Pair::start(1, "").await;
+    pair.until_filled(1).await;
+    let master = pair.connect(0).await;
+    master.create_topic(&Topic::new(TOPIC, 1)).await.unwrap();
+    let replicates = async || send(&master, TOPIC, "replicated").await == Some(0);
+    until("the slave is in sync", replicates).await;
+
+    let newest = segments(&pair.store(1)).pop().unwrap();
+    fs::remove_file(&newest).unwrap();
+    let result = send(&master, TOPIC, "not replicated").await;
+    let failures = [code::SLAVE_NOT_AVAILABLE, code::FLUSH_SLAVE_TIMEOUT].map(Some);
+    assert!(failures.contains(&result), "{result:?}");
+    pair.until_said(1, "was lost while in use").await;
+
+    pair.restart_with(1, "");
+    pair.until_filled(1).await;
+    until("the slave is in sync again", replicates).await;
+    assert!(newest.exists());
+}
