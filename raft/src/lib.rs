@@ -8,6 +8,7 @@
 //! A module imports only the modules below it:
 //!
 //! ```text
+//! offline    backup of a data directory, and recovery of a group from one directory
 //! group      a running node: startup, gate, proposals, membership, promotion, repair
 //! peer       peer connections: handshake, frames, pipelined AppendEntries, votes, calls
 //! storage    openraft's storage traits over the log and the state machine
@@ -32,6 +33,7 @@ mod checksum;
 pub mod env;
 pub mod group;
 pub mod log;
+pub mod offline;
 mod peer;
 pub mod sabotage;
 mod storage;

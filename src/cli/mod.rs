@@ -14,6 +14,7 @@ mod logging;
 mod manual;
 mod namesrv;
 mod promote;
+mod recover;
 mod serve;
 mod table;
 
@@ -60,6 +61,10 @@ enum Command {
     Namesrv(namesrv::NamesrvArgs),
     /// Promote a slave to master after the master has failed
     Promote(promote::PromoteArgs),
+    /// Take a consistent, verified copy of a node's data directory (running or stopped)
+    Backup(recover::BackupArgs),
+    /// Make a new group from the last surviving node or from a backup; can lose messages
+    Recover(recover::RecoverArgs),
     /// Add a voter to a running Raft group, or remove a voter
     Voter(admin::voter::VoterArgs),
     /// Not required: brokers with enableControllerMode=true elect a leader without a controller
@@ -147,6 +152,8 @@ impl Cli {
             Command::Serve(args) => serve::run(&args),
             Command::Namesrv(args) => namesrv::run(&args),
             Command::Promote(args) => promote::run(&args),
+            Command::Backup(args) => recover::backup(&args),
+            Command::Recover(args) => recover::recover(&args),
             Command::Voter(args) => admin::voter::run(&args),
             Command::Controller { .. } => {
                 println!(

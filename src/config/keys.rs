@@ -314,8 +314,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
 pub(super) const UNSUPPORTED: &[(&[&str], &str, &str)] = &[
     (&["enableElectUncleanMaster"],
         "a replica without all acknowledged messages can never become the leader",
-        "Remove the key. If the disks of a majority are permanently lost, start the empty nodes \
-         once with `quorumlog serve --accept-empty`"),
+        "Remove the key. If the disks of a majority are permanently lost, run \
+         `quorumlog recover` on the surviving node"),
     (&["duplicationEnable"], "external duplication of a broker is not supported", "Remove the key"),
     (&["asyncLearner"], "asynchronous learners are not supported",
         "Remove the key, or make the node a slave with brokerRole=SLAVE"),

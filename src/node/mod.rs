@@ -18,6 +18,8 @@ mod error;
 pub mod listeners;
 mod lookup;
 mod master_discovery;
+mod raft_config;
+pub mod recover;
 mod registration;
 pub mod role;
 
@@ -25,13 +27,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumlog_raft::env::Env;
-use quorumlog_raft::group::{FlushMode, OnFatal, StartRole, Timers, exit_process};
+use quorumlog_raft::group::{OnFatal, StartRole, exit_process};
 use quorumlog_raft::{Group, LogReader, RaftConfig, StateMachine};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 pub use self::error::StartError;
 use self::listeners::BoundPorts;
+use self::raft_config::raft_config;
 use self::role::RoleFiles;
 use crate::broker::context::long_poll::LongPolls;
 use crate::broker::context::node::Node;
@@ -39,7 +42,7 @@ use crate::broker::naming::BrokerName;
 use crate::cluster::router::Router;
 use crate::cluster::router::peer_slot::PeerSlot;
 use crate::config::{BrokerRole, Config};
-use crate::store::{Machine, Store, StoreOptions, begin_epoch_payload};
+use crate::store::{Machine, Store, StoreOptions};
 
 /// Time limit of [`RunningNode::shutdown`].
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -226,37 +229,6 @@ impl RunningNode {
                  already in the log"
             );
         }
-    }
-}
-
-fn raft_config(config: &Config) -> RaftConfig {
-    let (group, listen) = (&config.group, config.peer_listen());
-    RaftConfig {
-        peer_whitelist: [&config.access.admins[..], &config.access.peers].concat(),
-        epoch_payload: begin_epoch_payload,
-        segment_bytes: config.segment_bytes,
-        flush: if config.sync_flush {
-            FlushMode::Sync
-        } else {
-            FlushMode::Async {
-                interval: config.flush_interval,
-            }
-        },
-        timers: Timers {
-            heartbeat: config.heartbeat,
-            election_min: config.election_min,
-            election_max: config.election_max,
-        },
-        disk_reserve: config.disk_reserve,
-        disk_percent_max: config.retention.refused_percent,
-        catch_up_rate: config.retention.catch_up_rate,
-        must_match: vec![
-            ("brokerName", config.broker_name.clone()),
-            ("brokerClusterName", config.cluster.clone()),
-            ("writeFronts", config.write_fronts.to_string()),
-            ("messageDelayLevel", format!("{:?}", config.delay_levels)),
-        ],
-        ..RaftConfig::voter(&group.name, group.node, &group.peers, &listen, &config.dir)
     }
 }
 

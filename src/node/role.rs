@@ -190,6 +190,16 @@ impl RoleFiles {
         }
     }
 
+    /// Removes the role files, without an fsync of the directory.
+    pub(super) fn clear(&self) -> std::io::Result<()> {
+        for path in [&self.role, &self.alone] {
+            if self.files.exists(path)? {
+                self.files.remove(path)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Removes the role file once the former master and slaves serve as a group of voters.
     pub(super) async fn clear_role_when_expanded(self, group: Group) {
         let mut view = group.view();

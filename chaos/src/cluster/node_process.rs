@@ -74,15 +74,25 @@ impl NodeProcess {
         })
     }
 
-    /// Starts the process. Its standard input is a pipe from this process, so it exits when this
-    /// process exits for any reason.
-    pub(super) fn start(&self, server: &Path) -> Result<ServerProcess, ClusterError> {
+    /// Writes the node's configuration file, and returns its path.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be written.
+    pub fn write_configuration(&self) -> Result<&Path, ClusterError> {
         let lines = self
             .lines
             .iter()
             .map(|(key, value)| format!("{key}={value}\n"));
         let text: String = lines.collect();
         fs_err::write(&self.conf, text)?;
+        Ok(&self.conf)
+    }
+
+    /// Starts the process. Its standard input is a pipe from this process, so it exits when this
+    /// process exits for any reason.
+    pub(super) fn start(&self, server: &Path) -> Result<ServerProcess, ClusterError> {
+        self.write_configuration()?;
         let mut words = self.launch.wrapper.iter().map(PathBuf::from);
         let mut command = match words.next() {
             None => Command::new(server),

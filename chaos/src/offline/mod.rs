@@ -184,7 +184,11 @@ impl NodeFiles {
     fn read_log(&mut self) -> Result<(), OfflineError> {
         let dir = self.dir.join("log");
         let names = names(&dir)?;
-        let group = crc32c::crc32c(self.identity.group.as_bytes());
+        let name = self.identity.group.as_str();
+        let base = name
+            .rsplit_once(".recovered-")
+            .map_or(name, |(base, _)| base);
+        let group = crc32c::crc32c(base.as_bytes());
         let mut segments: Vec<Segment> = Vec::new();
         for first in names.iter().filter_map(|name| position(name, ".seg")) {
             let path = dir.join(format!("{first:020}.seg"));

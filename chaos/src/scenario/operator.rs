@@ -238,22 +238,6 @@ pub async fn topics(run: &mut Run) -> Result {
     routes_converge(run, apart, &mut topics).await
 }
 
-/// Copies the directory of a running node with the log last, as
-/// `docs/runbooks.md#back-up-and-restore` describes.
-fn back_up(run: &Run, at: usize, to: &Path) -> Result {
-    fs_err::create_dir_all(to)?;
-    damage::wipe_dir(to)?;
-    let mut paths = damage::files_ending(&run.cluster[at].store, "")?;
-    paths.retain(|path| !path.ends_with("tables"));
-    paths.sort_by_key(|path| path.ends_with("log"));
-    for path in paths {
-        damage::copy_dir(&path, &to.join(path.file_name().unwrap_or_default()))?;
-    }
-    Ok(tool(&run.server.to_string_lossy(), "log verify")
-        .arg(to)
-        .run()?)
-}
-
 pub async fn backup(run: &mut Run) -> Result {
     super::storage::damage::start_sealed(run).await?;
     let at = run.cluster.leader().await?;
@@ -261,17 +245,19 @@ pub async fn backup(run: &mut Run) -> Result {
     let ends = join_all((0..QUEUES).map(|queue| leader.max_offset(TOPIC, queue))).await;
     let dir = run.dir.join("restored");
     let copying = run.fault("backup", dir.display());
-    // Retry, because a file may be renamed during the copy.
-    wait_until(RECOVERS_WITHIN, async || {
-        back_up(run, at, &dir.join(format!("n{at}")))
-    })
-    .await?;
+    let (server, backup) = (
+        run.server.to_string_lossy().into_owned(),
+        run.dir.join("backup"),
+    );
+    let from = &run.cluster[at].store;
+    tool(&server, "backup").arg(from).arg(&backup).run()?;
     run.end(copying).await?;
     run.stop_load().await;
     let site = Arc::new(Site::create(Placement::Loopback, 3)?);
     let mut restored = Cluster::prepare(&site, &Setup::new(&run.server, &dir))?;
-    let accept_empty = ["sh", "-c", r#"exec "$@" --accept-empty"#, "sh"];
-    restored[(at + 1) % 3].launch.wrapper = accept_empty.map(String::from).to_vec();
+    let file = restored[(at + 1) % 3].write_configuration()?;
+    let recover = tool(&server, "recover --yes --from");
+    recover.arg(&backup).arg("-c").arg(file).run()?;
     restored.restart_dead().await?;
     restored.create_topic("after-restore", 1).await?;
     let copy = restored.connect(restored.leader().await?).await?;

@@ -182,6 +182,7 @@ pub(super) fn status(log: &Log, incarnation: u64, config: ConfigChecksum) -> Pee
     PeerStatus {
         incarnation,
         needs_resync: log.needs_resync(),
+        is_founder: log.is_founder() && !log.needs_resync(),
         voted: log
             .vote()
             .filter(|vote| vote.term > 0)

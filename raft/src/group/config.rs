@@ -175,6 +175,11 @@ impl RaftConfig {
         matches!(self.role, StartRole::Master(_) | StartRole::Slave)
     }
 
+    /// Returns whether this node takes part in Raft's elections.
+    pub(super) fn campaigns(&self) -> bool {
+        !self.is_learner() && !self.is_master_slave()
+    }
+
     pub(super) fn expands_to_voters(&self) -> bool {
         self.role == StartRole::ExpandToVoters
     }
@@ -199,6 +204,14 @@ pub enum StartError {
     /// The data directory cannot be opened.
     #[error("{0}")]
     Log(#[from] crate::log::OpenError),
+    /// The data directory is a backup, or its recovery was interrupted.
+    #[error(
+        "{0} is a backup, or its recovery was interrupted. A node that starts with it could lose \
+         acknowledged messages and reuse queue offsets. To make a new group from it, run \
+         `quorumlog recover` (docs/runbooks.md#restore). To join a group that works, start with an \
+         empty directory"
+    )]
+    Unrecovered(PathBuf),
     /// The peer listener cannot bind its address.
     #[error(
         "cannot listen for peers on {address}: {source}. Is another process using the port (dLegerPeers)?"

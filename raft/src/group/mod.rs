@@ -39,6 +39,7 @@ pub use self::maintenance::watchdog::{OnFatal, exit_process};
 pub use self::promotion::replica::Standing;
 pub use self::promotion::roster::{Process, Registered, Roster};
 pub use self::promotion::rules::Blocker;
+pub(crate) use self::start::identity as peer_identity;
 use self::view::RoleState;
 pub use self::voters::VoterError;
 use crate::env::{DEAD_AFTER, Env};
@@ -104,6 +105,11 @@ impl Group {
     /// Returns this node's id.
     pub fn node(&self) -> NodeId {
         self.inner.config.node
+    }
+
+    /// Returns the name of the group. After a recovery it differs from the configured name.
+    pub fn name(&self) -> String {
+        self.inner.log.group_name()
     }
 
     /// Returns whether this node is configured as a learner or a slave.
@@ -400,7 +406,7 @@ impl Group {
         let index = |id: Option<EntryId>| id.map(|id| id.index);
         Status {
             node: inner.config.node,
-            group: inner.config.group.clone(),
+            group: self.name(),
             role: role_state.role,
             term: role_state.term,
             // Term 0 has no real vote, only the one under which the first membership was written.

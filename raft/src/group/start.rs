@@ -20,8 +20,8 @@ use super::maintenance::install::{self, Install};
 use super::maintenance::repair::{self, Starting};
 use super::maintenance::watchdog::{self, OnFatal};
 use super::maintenance::{purge, scrub};
-use super::membership::bootstrap;
 use super::membership::lost_data::LostDataGuard;
+use super::membership::{bootstrap, generation};
 use super::promotion::replica::Replica;
 use super::promotion::supervisor::Supervisor;
 use super::promotion::{self, expand};
@@ -39,9 +39,7 @@ type MakeMachine = Box<dyn FnOnce(LogReader) -> Result<Box<dyn StateMachine>, St
 
 /// Implements [`super::Group::start`].
 pub(super) async fn start(
-    config: RaftConfig,
-    env: Env,
-    make: MakeMachine,
+    mut config: RaftConfig, env: Env, make: MakeMachine,
     service: Arc<dyn PeerService>,
     on_fatal: OnFatal,
 ) -> Result<Inner, StartError> {
@@ -57,6 +55,7 @@ pub(super) async fn start(
             config.listen
         );
     }
+    generation::load(&mut config, &*env.files)?;
     let us = identity(&config);
     let starting = Starting::new(&config, &us, &env);
     let log = open_repaired(&config, &env, &starting).await?;
@@ -165,6 +164,17 @@ pub(super) async fn start(
         lease: config.timers.election_max,
     });
     let incarnation = us.incarnation;
+    let superseded = generation::follow(
+        config.clone(),
+        us.group.clone(),
+        log.clone(),
+        lost_data.clone(),
+    );
+    tasks.spawn(generation::retire_founder(
+        config.clone(),
+        log.clone(),
+        links.clone(),
+    ));
     tasks.spawn(peer::serve(listener, us, links.clone(), inbound));
     tasks.spawn(view::follow(
         raft.clone(),
@@ -208,7 +218,7 @@ pub(super) async fn start(
             .ask(raft.clone(), links.clone(), view_of.clone()),
     );
     let dying = watchdog::wait(raft.clone(), log.fatal());
-    tasks.spawn(end_with(dying, stopping.clone(), on_fatal));
+    tasks.spawn(end_with(dying, superseded, stopping.clone(), on_fatal));
     Ok(Inner {
         metrics: raft.metrics(),
         config,
@@ -431,9 +441,10 @@ async fn make_machine(
         .map_err(StartError::State)
 }
 
-fn identity(config: &RaftConfig) -> Identity {
+/// Returns the identity with which the node `config` connects to its peers.
+pub(crate) fn identity(config: &RaftConfig) -> Identity {
     Identity {
-        group: config.group.clone(),
+        group: config.group.as_str().into(),
         node: config.node,
         address: config.peers.get(&config.node).cloned().unwrap_or_default(),
         // The incarnation id only needs to differ from that of the previous process.
@@ -446,10 +457,15 @@ fn identity(config: &RaftConfig) -> Identity {
 
 async fn end_with(
     dying: impl Future<Output = String>,
+    superseded: impl Future<Output = String>,
     stopping: Arc<AtomicBool>,
     on_fatal: OnFatal,
 ) {
-    let reason = dying.await;
+    let reason = tokio::select! {
+        biased;
+        reason = dying => reason,
+        reason = superseded => reason,
+    };
     // During a shutdown the core is expected to stop.
     if !stopping.load(Ordering::Acquire) {
         on_fatal(reason);

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use super::Log;
 use super::format::header::{self, Header};
-use super::format::identity::{self, Identity};
+use super::format::identity;
 use super::format::names::{NODE_ID, PURGED, VOTE};
 use super::format::segment::Segment;
 use super::format::slots;
@@ -227,10 +227,7 @@ impl Log {
                 self.note_repair(&options.dir.join(name), "one of the file's two slots");
             }
         }
-        let own = Identity {
-            group: options.group.clone(),
-            node: options.node,
-        };
+        let own = self.shared.identity.lock().clone();
         let (files, path) = (self.shared.files.clone(), options.dir.join(NODE_ID));
         if self
             .blocking(move || identity::repair(&*files, &path, &own))

@@ -35,6 +35,7 @@ use tokio::sync::{oneshot, watch};
 
 pub(crate) use self::check::Held;
 pub use self::error::{OpenError, ReadError};
+pub use self::format::generation::{base_name, supersedes};
 pub use self::format::header::Mark;
 pub use self::format::identity::{Identity, identity_in, identity_of};
 pub(crate) use self::format::note::Note;
@@ -44,6 +45,7 @@ pub use self::options::FlushMode;
 pub(crate) use self::options::Options;
 pub use self::read::reader::{LogReader, ScannedEntry};
 pub(crate) use self::recovery::lost_vote::lost_vote;
+pub(crate) use self::recovery::tail::beginning;
 pub(crate) use self::repair::damaged_segments::{Damage, is_lost};
 pub(crate) use self::repair::gaps::{Gap, Loss, Survey};
 pub(crate) use self::repair::patch::{Checked, Extent, Patch, Proven};
@@ -52,7 +54,8 @@ pub(crate) use self::repair::replacement::Replacement;
 pub(crate) use self::shared::state::NewEntry;
 
 use self::format::codec::{self, Record};
-use self::format::names::RESYNC_MARKER;
+use self::format::identity;
+use self::format::names::{FOUNDER, NODE_ID, RESYNC_MARKER};
 use self::format::resync_marker;
 use self::read::entries;
 use self::shared::Shared;
@@ -136,6 +139,41 @@ impl Log {
             Ok(())
         })
         .await
+    }
+
+    /// Returns the group name, including its generation.
+    pub fn group_name(&self) -> String {
+        self.shared.identity.lock().group.clone()
+    }
+
+    /// Durably changes the generation in the group name.
+    pub async fn set_group_name(&self, name: &str) -> io::Result<()> {
+        let (shared, group) = (self.shared.clone(), name.to_string());
+        self.blocking(move || {
+            let (path, node) = (shared.options.dir.join(NODE_ID), shared.options.node);
+            let new = Identity { group, node };
+            identity::write(shared.files.as_ref(), &path, &new).map_err(io::Error::other)?;
+            *shared.identity.lock() = new;
+            Ok(())
+        })
+        .await
+    }
+
+    /// Returns whether a recovery started this log's generation on this node, and no majority is
+    /// known to have resynced from it yet.
+    pub fn is_founder(&self) -> bool {
+        self.shared.is_founder.load(Ordering::Acquire)
+    }
+
+    /// Durably removes the marker for which [`Log::is_founder`] returns true.
+    pub async fn remove_founder_marker(&self) -> io::Result<()> {
+        self.shared.is_founder.store(false, Ordering::Release);
+        let (files, path) = (
+            self.shared.files.clone(),
+            self.shared.options.dir.join(FOUNDER),
+        );
+        self.blocking(move || resync_marker::remove(files.as_ref(), &path))
+            .await
     }
 
     /// Returns the bytes left in the active segment if the disk was too full to preallocate the

@@ -14,7 +14,7 @@ use super::Log;
 use super::error::OpenError;
 use super::format::codec::group_tag;
 use super::format::identity::{self, Identity};
-use super::format::names::{LOCK, LOG, NODE_ID, PURGED, RESYNC_MARKER, VOTE};
+use super::format::names::{FOUNDER, LOCK, LOG, NODE_ID, PURGED, RESYNC_MARKER, VOTE};
 use super::format::purged::{Purged, PurgedFile};
 use super::format::resync_marker;
 use super::format::segment;
@@ -52,6 +52,7 @@ fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
     sync_names(files, &options.dir, &log_dir)?;
     let (mut vote_file, vote) = claim(files, &options)?;
     let needs_resync = resync_marker::exists(files, &options.dir.join(RESYNC_MARKER))?;
+    let is_founder = resync_marker::exists(files, &options.dir.join(FOUNDER))?;
     let purged_path = options.dir.join(PURGED);
     let group = group_tag(&options.group);
     let io = |source| OpenError::io(&log_dir, source);
@@ -90,6 +91,11 @@ fn open(mut options: Options, env: &Env) -> Result<Log, OpenError> {
     };
     let (fatal, _) = watch::channel(None);
     let shared = Arc::new(Shared {
+        identity: Mutex::new(Identity {
+            group: options.group.clone(),
+            node: options.node,
+        }),
+        is_founder: AtomicBool::new(is_founder),
         options,
         log_dir: log_dir.clone(),
         group,

@@ -23,6 +23,7 @@ pub(crate) use self::server::inbound::Inbound;
 pub(crate) use self::server::listener::serve;
 pub(crate) use self::wire::codec::SnapshotPart;
 pub use self::wire::frame::CALL_BYTES_MAX;
+pub(crate) use self::wire::group_name::GroupName;
 pub(crate) use self::wire::handshake::Identity;
 pub(crate) use self::wire::peer_status::{ConfigChecksum, PeerStatus, Report};
 

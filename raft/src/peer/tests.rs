@@ -150,6 +150,7 @@ impl Inbound for Shared {
     fn peer_status(&self) -> Option<PeerStatus> {
         Some(PeerStatus {
             incarnation: 4,
+            is_founder: false,
             needs_resync: true,
             voted: Some((3, 1)),
             last: None,

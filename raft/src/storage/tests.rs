@@ -101,7 +101,7 @@ impl StoreBuilder<TypeConfig, LogStore, Positioned, tempfile::TempDir> for Fresh
         let log = Log::open(options, &Env::real()).expect("a fresh directory opens");
         let machine = Machine::new(log.clone(), Box::new(Stateless))
             .expect("an empty state machine is accepted");
-        let store = LogStore::new(log, machine.applied());
+        let store = LogStore::new(log, machine.applied(), false);
         Ok((dir, store, Positioned(machine, None)))
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use quorumlog_raft::log::supersedes;
 use quorumlog_raft::{NodeId, Role, candidate_of};
 
 use crate::api::{Refusal, RequestKind};
@@ -106,7 +107,7 @@ async fn add_slave(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         group.remove_learner(old).await.map_err(Refusal::Busy)?;
     }
     Ok(Reply::new(response::SUCCESS)
-        .with("group", &own.name)
+        .with("group", group.name())
         .with("masterNode", own.node)
         .with("masterHaAddress", &own.peers[&own.node])
         .with("masterAddress", node.address())
@@ -121,6 +122,15 @@ async fn check_returning(
     address: &str,
 ) -> Result<(), String> {
     let own = &node.config.group;
+    if supersedes(&own.name, group) {
+        return Err(format!(
+            "the group was recovered as {}, and this broker's data directory belongs to the group \
+             before that recovery. It cannot rejoin, and may hold the only copy of messages that \
+             the recovery lost. Move it to a safe place, and start this broker with an empty \
+             directory (docs/runbooks.md#recover-from-the-last-surviving-node)",
+            own.name
+        ));
+    }
     if group != own.name {
         return Err(format!(
             "the master has a different log ({}) from this slave ({group}). Each log may hold the \

@@ -350,13 +350,15 @@ fn writes(
         }
         _ if reachable < needed => (
             format!("the majority is lost ({reachable} of {voters} nodes, {needed} are needed)"),
-            Some("Writes resume automatically when a majority is reachable again."),
+            Some(
+                "Writes resume automatically when a majority is reachable again. Only if the data of a majority is permanently lost, run `quorumlog recover` on a surviving node: it loses the messages that this node lacks.",
+            ),
         ),
         (_, Some(why)) => (why.clone(), None),
         (None, None) => (
             "no leader is reachable".to_string(),
             Some(
-                "An election takes about a second. If this persists, check the nodes' logs for a node that may not vote.",
+                "An election takes about a second. If this persists, check the nodes' logs for a node that may not vote. Only if the data of a majority is permanently lost, see `quorumlog recover`.",
             ),
         ),
     };

@@ -192,6 +192,11 @@ impl Cluster {
         done(self.processes.terminate(at).await)
     }
 
+    /// Waits until a node exits by itself, and returns its exit status.
+    pub async fn wait_end(&mut self, at: usize) -> ExitStatus {
+        done(self.processes.wait_end(at, Duration::from_secs(30)).await)
+    }
+
     /// Process id of a running node.
     pub fn pid(&self, at: usize) -> u32 {
         done(self.processes[at].pid())

@@ -137,6 +137,11 @@ impl Pair {
         self.dir.path().join(format!("store{at}"))
     }
 
+    /// Returns the path of a broker's configuration file.
+    pub fn file(&self, at: usize) -> &Path {
+        &self.brokers[at].file
+    }
+
     pub fn file_text(&self, at: usize) -> String {
         std::fs::read_to_string(&self.brokers[at].file).expect("a file")
     }

@@ -160,21 +160,21 @@ async fn a_wiped_name_server_does_not_report_topics_as_missing() {
     );
 }
 
-/// Operators copy options from this log line, so no log field may look like the option's argument.
+/// Operators copy from this log line, so no log field may look like a part of the command.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_waiting_for_peers_logs_a_usable_option_and_claims_no_resync() {
+async fn a_node_waiting_for_peers_logs_a_usable_command_and_claims_no_resync() {
     let mut cluster = Cluster::prepare(Setup::default()).await;
     cluster.spawn(0);
     let log = cluster[0].log.clone();
     let lines = || std::fs::read_to_string(&log).expect("the log");
     let begun = Instant::now();
-    while !lines().contains("--accept-empty") {
+    while !lines().contains("`quorumlog recover`") {
         assert!(begun.elapsed() < PATIENCE, "{}", lines());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let status = cluster.terminate(0).await;
     assert!(status.success());
     let lines = lines();
-    assert!(!lines.contains("--accept-empty node="), "{lines}");
+    assert!(!lines.contains("quorumlog recover node="), "{lines}");
     assert!(!lines.contains("resyncing from the leader"), "{lines}");
 }

@@ -13,6 +13,7 @@ pub(crate) mod lost_files;
 mod majority_loss;
 mod pairs;
 mod promotion;
+mod recovery;
 mod shutdown;
 mod takeover;
 mod truth_table;

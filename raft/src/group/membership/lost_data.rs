@@ -28,8 +28,8 @@
 //!
 //! # Assumptions
 //!
-//! The loss is detectable: a directory restored from an old backup has no marker. `--accept-empty`
-//! removes the marker without these checks and can lose messages. A learner has no vote, so its
+//! The loss is detectable: a directory that was rolled back by hand has no marker. In a recovered
+//! group the founder replaces the other voters; see `generation`. A learner has no vote, so its
 //! marker only blocks its promotion until it has caught up.
 
 use std::collections::BTreeMap;
@@ -125,7 +125,7 @@ impl LostDataGuard {
         }
         let vote = request.vote.leader_id;
         let last = request.last_log_id.as_ref().map(entry_id);
-        let others = self.others();
+        let others = rules::witnesses(&self.others(), vote.voted_for);
         rules::vote(&others, vote.voted_for, vote.term, last).map_err(|why| self.rejection(&why))
     }
 
@@ -136,7 +136,7 @@ impl LostDataGuard {
             return Ok(());
         }
         let leader = request.vote.leader_id;
-        let others = self.others();
+        let others = rules::witnesses(&self.others(), leader.voted_for);
         rules::follow(&others, leader.voted_for, leader.term).map_err(|why| self.rejection(&why))
     }
 
@@ -149,6 +149,14 @@ impl LostDataGuard {
 
     fn others(&self) -> Others {
         self.others.lock().clone()
+    }
+
+    /// Discards the statuses received so far, which describe another generation of the group.
+    pub fn forget_responses(&self) {
+        self.others
+            .lock()
+            .values_mut()
+            .for_each(|status| *status = None);
     }
 
     /// Polls the peers until this node has resynced. If the resync marker cannot be removed,
@@ -223,7 +231,7 @@ impl LostDataGuard {
         let Some(vote) = self.log.vote() else {
             return false;
         };
-        let others = self.others();
+        let others = rules::witnesses(&self.others(), vote.voted_for);
         let of_this_term = target.is_some_and(|target: EntryId| target.term == vote.term);
         if !of_this_term {
             *target = rules::target(&others, vote.term);
@@ -252,6 +260,9 @@ impl LostDataGuard {
     /// Logs which nodes block the resync and what an operator can do, whenever that message
     /// changes.
     fn log_waiting(&self, round: &Others, last_warning: &mut String) {
+        if round.values().flatten().any(|status| status.is_founder) {
+            return;
+        }
         let unreachable = round.iter().filter(|(_, status)| status.is_none());
         let unreachable = self.describe_nodes(unreachable.map(|(node, _)| *node));
         let wiped = self.describe_nodes(rules::also_without_data(round));
@@ -261,16 +272,16 @@ impl LostDataGuard {
                 "the data directory is empty, and so is that of {wiped}: too few intact nodes \
                  are left to guarantee that every acknowledged message survives, so no leader \
                  can be elected. Restore a data directory if you can. Only if the data is \
-                 permanently lost, start this node once with --accept-empty while all others are \
-                 up: the group then continues with the data that they have"
+                 permanently lost, run `quorumlog recover` on a node that still has its data \
+                 (docs/runbooks.md#recover-from-the-last-surviving-node)"
             ),
             (unreachable, _) => format!(
                 "the data directory is empty and {unreachable} is unreachable. This node will not \
                  vote, bootstrap the group or accept log entries until every other node has \
                  responded: one of them may hold the only copy of acknowledged messages. Start \
-                 the unreachable node. Only if its data is permanently lost, or if no node of \
-                 the group ever had data, start this node once with --accept-empty: it then \
-                 joins immediately"
+                 the unreachable node. If its data is permanently lost, start it with an empty \
+                 directory. If a majority of the nodes has lost its data, see `quorumlog recover` \
+                 (docs/runbooks.md#recover-from-the-last-surviving-node)"
             ),
         };
         if !text.is_empty() && text != *last_warning {

@@ -31,6 +31,15 @@ fn needed(nodes: usize) -> usize {
     nodes - majority + 1
 }
 
+/// Returns the peers whose status decides whether this node may vote for `sender` or follow it.
+/// The founder of a recovered group has every committed entry, so no other peer matters then.
+pub(crate) fn witnesses(others: &Others, sender: NodeId) -> Others {
+    match others.get(&sender) {
+        Some(Some(status)) if status.is_founder => Others::from([(sender, Some(*status))]),
+        _ => others.clone(),
+    }
+}
+
 /// Returns the peers that also need a resync, if too few intact nodes are left for any election.
 /// Returns no peers while no node has data, as before bootstrap.
 pub(crate) fn also_without_data(others: &Others) -> Vec<NodeId> {

@@ -258,7 +258,7 @@ impl Expected {
 
 /// Returns the tag that identifies a group in every frame and header: the CRC32C of its name.
 pub(crate) fn group_tag(group: &str) -> u32 {
-    crc32c::crc32c(group.as_bytes())
+    crc32c::crc32c(super::generation::base_name(group).as_bytes())
 }
 
 /// Serialized form of a membership entry's payload.

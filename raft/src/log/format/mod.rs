@@ -4,6 +4,7 @@
 //! twice.
 
 pub(crate) mod codec;
+pub(crate) mod generation;
 pub(crate) mod header;
 pub(crate) mod identity;
 pub(crate) mod names;

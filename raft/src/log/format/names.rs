@@ -1,8 +1,10 @@
 //! Names of the files in the data directory.
 
+pub(crate) const FOUNDER: &str = "founder";
 pub(crate) const LOCK: &str = "LOCK";
 pub(crate) const LOG: &str = "log";
 pub(crate) const NODE_ID: &str = "node.id";
 pub(crate) const PURGED: &str = "purged";
 pub(crate) const RESYNC_MARKER: &str = "unfilled";
+pub(crate) const UNRECOVERED: &str = "unrecovered";
 pub(crate) const VOTE: &str = "vote";

@@ -10,7 +10,7 @@ use crate::env::Files;
 use crate::log::error::OpenError;
 
 /// Content of the resync marker file: an explanation for an operator who finds the file.
-const TEXT: &[u8] = b"This node needs a resync. Its voting is restricted until it has caught up.\n";
+const TEXT: &str = "This node needs a resync. Its voting is restricted until it has caught up.\n";
 
 pub(crate) fn exists(files: &dyn Files, path: &Path) -> Result<bool, OpenError> {
     files
@@ -20,15 +20,20 @@ pub(crate) fn exists(files: &dyn Files, path: &Path) -> Result<bool, OpenError> 
 
 /// Durably creates the marker file which records that this node must resync.
 pub(crate) fn create(files: &dyn Files, path: &Path) -> Result<(), OpenError> {
+    write(files, path, TEXT)
+}
+
+/// Durably creates a marker file of any kind, with an explanation as its content.
+pub(crate) fn write(files: &dyn Files, path: &Path, text: &str) -> Result<(), OpenError> {
     let io = |source| OpenError::io(path, source);
     let file = files.open(path, true).map_err(io)?;
     file.set_len(0).map_err(io)?;
-    file.write_all_at(&[TEXT], 0).map_err(io)?;
+    file.write_all_at(&[text.as_bytes()], 0).map_err(io)?;
     file.sync_data().map_err(io)?;
     sync_parent(files, path).map_err(io)
 }
 
-/// Durably removes the marker file which records that this node must resync.
+/// Durably removes a marker file.
 pub(crate) fn remove(files: &dyn Files, path: &Path) -> std::io::Result<()> {
     files.remove(path)?;
     sync_parent(files, path)

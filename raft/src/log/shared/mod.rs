@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use self::queue::Queue;
 use self::state::State;
+use super::format::identity::Identity;
 use super::format::segment::Segment;
 use super::options::Options;
 use super::repair::damaged_segments::{DamagedSegments, is_lost};
@@ -24,6 +25,10 @@ use crate::types::{AppliedMark, Checkpoint};
 /// Shared state of one open log.
 pub(crate) struct Shared {
     pub options: Options,
+    /// The content of `node.id`. An empty node may adopt a later generation than in `options`.
+    pub identity: Mutex<Identity>,
+    /// Whether the founder marker exists.
+    pub is_founder: AtomicBool,
     pub log_dir: PathBuf,
     pub group: u32,
     pub files: Arc<dyn Files>,

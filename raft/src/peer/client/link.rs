@@ -17,7 +17,7 @@ use crate::env::Net;
 use crate::log::Wanted;
 use crate::peer::wire::codec;
 use crate::peer::wire::frame::Kind;
-use crate::peer::wire::handshake::{self, HandshakeError, Hello, Identity};
+use crate::peer::wire::handshake::{self, HandshakeError, Identity};
 use crate::peer::wire::peer_status::{PeerStatus, Report};
 use crate::peer::wire::writer::Ticket;
 use crate::storage::entry::TypeConfig;
@@ -69,13 +69,8 @@ impl Link {
         let address = watch::Sender::new(address);
         let refused = Arc::<AtomicBool>::default();
         let dialer = Dialer {
-            hello: Hello {
-                group: us.group.clone(),
-                from: us.node,
-                to: target,
-                incarnation: us.incarnation,
-            },
-            own_address: us.address.clone(),
+            us: us.clone(),
+            target,
             address: address.subscribe(),
             net,
             conn,
@@ -328,8 +323,8 @@ impl Link {
 
 /// The background task that connects and reconnects a link.
 struct Dialer {
-    hello: Hello,
-    own_address: String,
+    us: Identity,
+    target: NodeId,
     address: watch::Receiver<String>,
     net: Arc<dyn Net>,
     conn: watch::Sender<Option<Arc<Conn>>>,
@@ -360,7 +355,7 @@ impl Dialer {
             let failure = match connected {
                 Ok((conn, work)) => {
                     if !logged.is_empty() {
-                        tracing::info!(node = %NodeName(self.hello.to), address = %*self.address.borrow(), "peer connected");
+                        tracing::info!(node = %NodeName(self.target), address = %*self.address.borrow(), "peer connected");
                         logged.clear();
                     }
                     let since = Instant::now();
@@ -390,7 +385,7 @@ impl Dialer {
     fn log_failure_once(&self, logged: String, failure: String) -> String {
         if failure != logged {
             tracing::warn!(
-                node = %NodeName(self.hello.to), address = %*self.address.borrow(), reason = %failure,
+                node = %NodeName(self.target), address = %*self.address.borrow(), reason = %failure,
                 "peer not connected; retrying"
             );
         }
@@ -401,15 +396,26 @@ impl Dialer {
         &self,
     ) -> Result<(Arc<Conn>, impl Future<Output = String> + Send + use<>), HandshakeError> {
         let address = self.address.borrow().clone();
-        let connect = self.net.connect_from(&self.own_address, &address);
+        let connect = self.net.connect_from(&self.us.address, &address);
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect)
             .await
             .map_err(|_| HandshakeError::Slow)?
             .map_err(crate::peer::wire::frame::FrameError::Io)?;
         let (reader, mut writer) = tokio::io::split(stream);
         let mut reader = handshake::reader(reader);
-        let welcome = handshake::greet(&mut reader, &mut writer, &self.hello).await?;
-        Ok(Conn::start(reader, writer, welcome.lease))
+        let (name, hello) = (self.us.group.clone(), self.us.hello(self.target));
+        let welcome = handshake::greet(&mut reader, &mut writer, &hello).await;
+        if let Err(HandshakeError::Superseded(later)) = &welcome {
+            name.observe(later);
+        }
+        let (conn, work) = Conn::start(reader, writer, welcome?.lease);
+        Ok((conn, async move {
+            tokio::select! {
+                biased;
+                reason = work => reason,
+                () = name.changed_from(&hello.group) => "this node joined a recovered group".into(),
+            }
+        }))
     }
 }
 

@@ -135,6 +135,7 @@ async fn connection(
     let (reader, mut writer) = tokio::io::split(stream);
     let mut reader = handshake::reader(reader);
     let knows = |node| acceptor.links.get(node).is_some();
+    let group = acceptor.us.group.get();
     let hello = match handshake::welcome(&mut reader, &mut writer, &acceptor.us, knows).await {
         Ok(hello) => hello,
         Err(error) if error.is_malformed() => {
@@ -154,9 +155,13 @@ async fn connection(
     let mut task = JoinSet::new();
     let handle = task.spawn(session);
     let number = acceptor.admit(&hello, handle);
-    let reason = match task.join_next().await {
-        Some(Ok(reason)) => reason,
-        _ => "replaced by a newer connection".into(),
+    let reason = tokio::select! {
+        biased;
+        ended = task.join_next() => match ended {
+            Some(Ok(reason)) => reason,
+            _ => "replaced by a newer connection".into(),
+        },
+        () = acceptor.us.group.changed_from(&group) => "this node joined a recovered group".into(),
     };
     let last = acceptor.leave(from, number);
     tracing::debug!(node = %NodeName(from), %reason, last, "peer connection ended");

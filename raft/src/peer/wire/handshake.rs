@@ -9,7 +9,8 @@
 //! 3. The accepting node checks the version, the group, that it is the intended node, and that the
 //!    caller is a different, known node. A node in master/slave mode also accepts unknown ids.
 //! 4. It responds with `Welcome`, which carries its lease duration, or with `Reject` and a reason.
-//!    Data that is not a `Hello` gets no response.
+//!    Data that is not a `Hello` gets no response. A caller of an earlier generation of the group
+//!    gets this node's own `Hello`, from which it learns of the recovery.
 //!
 //! # Safety
 //!
@@ -35,6 +36,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use super::frame::{
     FirstBytes, Frame, FrameError, FrameReader, Kind, MAX_HANDSHAKE_BYTES, OutFrame,
 };
+use super::group_name::GroupName;
+use crate::log::supersedes;
 use crate::sabotage::{self, Sabotage};
 use crate::types::{NodeId, NodeName};
 
@@ -48,7 +51,7 @@ const MAX_REASON_BYTES: usize = 512;
 /// This node's identity and parameters for the handshake.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
-    pub group: String,
+    pub group: GroupName,
     pub node: NodeId,
     /// This node's configured peer address (`host:port`), from which it connects to its peers.
     pub address: String,
@@ -62,6 +65,18 @@ pub(crate) struct Identity {
     pub accepts_unknown_nodes: bool,
     /// Networks that may connect, in addition to this machine and the members.
     pub whitelist: Vec<ipnet::IpNet>,
+}
+
+impl Identity {
+    /// Returns the greeting for the node `to`, with this node's current group name.
+    pub(crate) fn hello(&self, to: NodeId) -> Hello {
+        Hello {
+            group: self.group.get(),
+            from: self.node,
+            to,
+            incarnation: self.incarnation,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +112,9 @@ pub(crate) enum HandshakeError {
     /// The peer rejected this node.
     #[error("{0}")]
     Rejected(String),
+    /// The peer belongs to the later generation with this name.
+    #[error("the group was recovered as {0}, and this node is not a member of it yet")]
+    Superseded(String),
     /// This node rejected the peer.
     #[error("refused: {0}")]
     Refused(String),
@@ -142,11 +160,21 @@ fn admit(greeting: &Greeting, us: &Identity, knows: impl Fn(NodeId) -> bool) -> 
         Greeting::Hello(_) if sabotage::on(Sabotage::HelloUnchecked) => return Ok(()),
         Greeting::Hello(hello) => hello,
     };
-    if hello.group != us.group {
+    let group = us.group.get();
+    if supersedes(&hello.group, &group) || supersedes(&group, &hello.group) {
+        return Err(format!(
+            "this is node {} of {group}, and node {} belongs to {}: the group was recovered, and \
+             only an empty node can change to the recovered group",
+            NodeName(us.node),
+            NodeName(hello.from),
+            hello.group
+        ));
+    }
+    if hello.group != group {
         return Err(format!(
             "this is node {} of group {:?}, not of {:?}: check dLegerGroup and dLegerPeers",
             NodeName(us.node),
-            us.group,
+            group,
             hello.group
         ));
     }
@@ -243,6 +271,10 @@ where
                 let reason = String::from_utf8_lossy(reason).into_owned();
                 Err(HandshakeError::Rejected(reason))
             }
+            Kind::Hello => match read_hello(&answer)? {
+                Greeting::Hello(theirs) => Err(HandshakeError::Superseded(theirs.group)),
+                Greeting::OtherVersion(_) => Err(foreign()),
+            },
             _ => Err(foreign()),
         }
     };
@@ -274,7 +306,18 @@ where
                 send(to, &OutFrame::new(Kind::Welcome, 0, &body, &[])?).await?;
                 Ok(hello)
             }
-            (admitted, _) => {
+            (Err(reason), Greeting::Hello(hello))
+                if hello.to == us.node && supersedes(&us.group.get(), &hello.group) =>
+            {
+                send(to, &hello_frame(&us.hello(hello.from))?).await?;
+                Err(HandshakeError::Refused(reason))
+            }
+            (admitted, greeting) => {
+                if let Greeting::Hello(hello) = greeting
+                    && hello.to == us.node
+                {
+                    us.group.observe(&hello.group);
+                }
                 let mut reason = admitted.err().unwrap_or_default();
                 reason.truncate(reason.floor_char_boundary(MAX_REASON_BYTES));
                 send(to, &OutFrame::new(Kind::Reject, 0, reason.as_bytes(), &[])?).await?;

@@ -2,6 +2,7 @@
 
 pub(crate) mod codec;
 pub(crate) mod frame;
+pub(crate) mod group_name;
 pub(crate) mod handshake;
 pub(crate) mod peer_status;
 pub(crate) mod writer;

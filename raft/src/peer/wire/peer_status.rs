@@ -14,6 +14,8 @@ pub(crate) struct PeerStatus {
     pub incarnation: u64,
     /// True if the node may have lost entries or votes that it acknowledged earlier.
     pub needs_resync: bool,
+    /// True if the node was recovered, and is the only node that can have led since.
+    pub is_founder: bool,
     /// Term and candidate of the node's last durable vote.
     pub voted: Option<(u64, NodeId)>,
     /// The last entry in the node's log, which may not be durable yet.

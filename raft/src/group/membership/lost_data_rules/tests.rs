@@ -18,6 +18,7 @@ fn peers(nodes: u64) -> ConfigChecksum {
 fn intact(voted: Option<(u64, NodeId)>, last: Option<EntryId>) -> Option<PeerStatus> {
     Some(PeerStatus {
         incarnation: 7,
+        is_founder: false,
         needs_resync: false,
         voted,
         last,
@@ -219,5 +220,30 @@ fn wiped_peers_are_reported_when_they_prevent_any_election() {
     ];
     for (others, wiped) in table {
         assert_eq!(also_without_data(&group(others)), wiped, "{others:?}");
+    }
+}
+
+#[test]
+fn only_the_founder_of_a_recovered_group_is_trusted_alone() {
+    let last = Some(EntryId { term: 4, index: 9 });
+    let survivor = intact(Some((4, 1)), last);
+    let founder = survivor.map(|status| PeerStatus {
+        is_founder: true,
+        ..status
+    });
+    // Columns: status of node 1, status of node 2, the candidate or leader, whether it is accepted.
+    for (first, second, sender, accepted) in [
+        (founder, None, 1, true),
+        (founder, needs_resync(None), 1, true),
+        (survivor, None, 1, false),
+        (survivor, needs_resync(None), 1, false),
+    ] {
+        let others = witnesses(&Others::from([(1, first), (2, second)]), sender);
+        assert_eq!(
+            vote(&others, sender, 5, last).is_ok(),
+            accepted,
+            "{others:?}"
+        );
+        assert_eq!(follow(&others, sender, 5).is_ok(), accepted, "{others:?}");
     }
 }

@@ -89,6 +89,29 @@ async fn a_rejected_peer_receives_the_reason() {
     assert!(matches!(accepting, Err(HandshakeError::Refused(_))));
 }
 
+#[tokio::test]
+async fn the_earlier_generation_learns_of_the_later_one_whichever_dials() {
+    const LATER: &str = "g.recovered-5";
+    for (calling, accepting) in [("g", LATER), (LATER, "g")] {
+        let (near, far) = tokio::io::duplex(MAX_HANDSHAKE_BYTES);
+        let (near_reader, mut near_writer) = tokio::io::split(near);
+        let (far_reader, mut far_writer) = tokio::io::split(far);
+        let (mut near_reader, mut far_reader) = (reader(near_reader), reader(far_reader));
+        let (mut hello, mut us) = (hello(), us());
+        (hello.group, us.group) = (calling.into(), accepting.into());
+        let (greeted, welcomed) = tokio::join!(
+            greet(&mut near_reader, &mut near_writer, &hello),
+            welcome(&mut far_reader, &mut far_writer, &us, knows)
+        );
+        assert!(welcomed.is_err());
+        let learned = match greeted.unwrap_err() {
+            HandshakeError::Superseded(name) => Some(name),
+            _ => us.group.later(),
+        };
+        assert_eq!(learned.as_deref(), Some(LATER), "{calling} dials");
+    }
+}
+
 /// Feeds `bytes` to the accepting side, and returns its error and its response.
 async fn welcome_bytes(bytes: &[u8]) -> (HandshakeError, Vec<u8>) {
     let mut reader = reader(bytes);

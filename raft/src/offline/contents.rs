@@ -1,0 +1,100 @@
+//! Verification, locking and marking of the directories that backup and recovery work on.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use super::error::{OfflineError, at};
+use crate::env::{DirLock, Files};
+use crate::log::Identity;
+use crate::log::format::codec::decode_members;
+use crate::log::format::names::{LOCK, NODE_ID, RESYNC_MARKER, UNRECOVERED};
+use crate::log::format::{identity, resync_marker, snapshot};
+use crate::log::inspect::{Inspected, inspect};
+use crate::types::{EntryId, Members};
+
+const UNRECOVERED_TEXT: &str =
+    "This is a backup or an unfinished recovery. A node can use it after `quorumlog recover`.\n";
+
+/// Callback that receives the payload of every normal entry during verification. An error marks the
+/// log as damaged. It may see an entry more than once.
+pub type CheckPayload<'a> = &'a mut (dyn FnMut(&[u8]) -> Result<(), String> + Send);
+
+/// Summary of a verified log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Contents {
+    /// The node that wrote the log.
+    pub identity: Identity,
+    /// The last entry, which may not have been committed.
+    pub last: EntryId,
+    /// Total size of the retained entries in bytes.
+    pub bytes: u64,
+    /// Whether the node had not finished a resync, so that it may lack most of the group's log.
+    pub was_resyncing: bool,
+    /// The newest membership in the log.
+    pub members: Members,
+}
+
+pub(super) fn has(files: &dyn Files, dir: &Path, name: &str) -> Result<bool, OfflineError> {
+    files.exists(&dir.join(name)).map_err(at(dir))
+}
+
+/// Returns the owner of `dir`. Fails if `dir` is neither a data directory nor a complete backup.
+pub(super) fn owner(files: &dyn Files, dir: &Path) -> Result<Identity, OfflineError> {
+    match identity::read(files, &dir.join(NODE_ID))? {
+        Some(identity) => Ok(identity),
+        None if has(files, dir, UNRECOVERED)? => Err(OfflineError::Incomplete(dir.into())),
+        None => Err(OfflineError::NoLog(dir.into())),
+    }
+}
+
+/// Takes the lock that a running node holds, and creates the directory if necessary.
+pub(super) fn lock(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>, OfflineError> {
+    files.create_dir_all(dir).map_err(at(dir))?;
+    let path = dir.join(LOCK);
+    files.lock(&path).map_err(|error| match error.kind() {
+        ErrorKind::WouldBlock => OfflineError::InUse(dir.into()),
+        _ => at(&path)(error),
+    })
+}
+
+/// Durably creates the marker that keeps a node from starting with `dir`.
+pub(super) fn mark_unrecovered(files: &dyn Files, dir: &Path) -> Result<(), OfflineError> {
+    let path = dir.join(UNRECOVERED);
+    Ok(resync_marker::write(files, &path, UNRECOVERED_TEXT)?)
+}
+
+/// Reads and verifies the whole log in `dir`. Problems of the file `ignored` are not errors.
+pub(super) fn verify(
+    files: &dyn Files,
+    dir: &Path,
+    identity: Identity,
+    ignored: &str,
+    check: CheckPayload<'_>,
+) -> Result<Contents, OfflineError> {
+    let (mut members, mut invalid) = (snapshot::members(files, dir), None);
+    let mut visit = |entry: &Inspected<'_>| match entry.kind {
+        "membership" => members = decode_members(&entry.payload),
+        "normal" if invalid.is_none() && !entry.payload.is_empty() => {
+            let error = check(&entry.payload).err();
+            invalid = error.map(|what| format!("entry {}: {what}", entry.id));
+        }
+        _ => {}
+    };
+    let report = inspect(dir, files, &mut visit)?;
+    let mut findings = report.findings.iter();
+    let fatal = findings.find(|finding| finding.fatal && finding.path != dir.join(ignored));
+    if let Some(what) = fatal.map(ToString::to_string).or(invalid) {
+        let dir = dir.into();
+        return Err(OfflineError::Damaged { dir, what });
+    }
+    let segments = report.segments.iter();
+    let last = segments.clone().filter_map(|segment| segment.last).max();
+    let last = last.max(report.purged.map(|purged| purged.id));
+    Ok(Contents {
+        identity,
+        last: last.ok_or_else(|| OfflineError::NoLog(dir.into()))?,
+        bytes: segments.map(|segment| segment.end - segment.first).sum(),
+        was_resyncing: has(files, dir, RESYNC_MARKER)?,
+        members: members.unwrap_or_default(),
+    })
+}

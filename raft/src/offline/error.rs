@@ -1,0 +1,98 @@
+//! Errors of backup and recovery.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::log::OpenError;
+use crate::types::{EntryId, NodeId, NodeName};
+
+/// Reason why a backup or a recovery failed. Each message states the cause and the remedy.
+#[derive(Debug, thiserror::Error)]
+pub enum OfflineError {
+    /// A file cannot be read or written.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// Another process holds the lock of the directory.
+    #[error("{0} is in use by a running node or by another command. Stop it first")]
+    InUse(PathBuf),
+    /// The directory has no identity or no entries.
+    #[error("{0} holds no log. Specify the data directory of a node with data, or a backup")]
+    NoLog(PathBuf),
+    /// The directory is the target of a copy that did not finish.
+    #[error("{0} is an incomplete copy. Repeat the command that created it")]
+    Incomplete(PathBuf),
+    /// The source of a restore is not a backup.
+    #[error(
+        "{0} is not a backup. To recover from a data directory, make it the node's \
+         storePathRootDir and omit --from"
+    )]
+    NotABackup(PathBuf),
+    /// The target of a backup has other content.
+    #[error("{0} is not empty. Specify a new directory")]
+    NotEmpty(PathBuf),
+    /// The target of a restore has other content.
+    #[error(
+        "{0} is not empty, and may be more recent than the backup. To recover from it, or to \
+         finish an interrupted restore, omit --from. Otherwise move it to a safe place"
+    )]
+    Occupied(PathBuf),
+    /// The source of a backup lacks entries that its group has committed.
+    #[error("{0} has not finished its resync. Back up another node, or wait until it is in sync")]
+    Resyncing(PathBuf),
+    /// Retention deleted segments faster than they were copied.
+    #[error(
+        "retention deletes the segments of {0} faster than they are copied. Use a faster disk for \
+         the backup, or retain more data"
+    )]
+    Outrun(PathBuf),
+    /// The log failed verification.
+    #[error("the log of {dir} is damaged: {what}. Use another node or another backup")]
+    Damaged {
+        /// The data directory or backup that was read.
+        dir: PathBuf,
+        /// Description of the first problem.
+        what: String,
+    },
+    /// The log belongs to another group than the configured one.
+    #[error(
+        "{dir} belongs to the group {found}, but the configuration names the group {configured}. \
+         Use the mode, brokerName and dLegerGroup of the node that wrote it"
+    )]
+    OtherGroup {
+        /// The data directory or backup that was read.
+        dir: PathBuf,
+        /// The group name in the directory, without its generation.
+        found: String,
+        /// The configured group name.
+        configured: String,
+    },
+    /// Another node of the group is running with data.
+    #[error(
+        "node {} at {address} is running and has data: its log ends with entry {theirs}, and this \
+         log with entry {ours}. If the group still works, do not recover it. Otherwise stop all \
+         nodes that have data, and recover the one whose last entry has the highest term, then \
+         the highest index",
+        NodeName(*node)
+    )]
+    PeerHasData {
+        /// The running node.
+        node: NodeId,
+        /// Peer address of the running node.
+        address: String,
+        /// Last entry of the running node.
+        theirs: EntryId,
+        /// Last entry of the log that was to be recovered.
+        ours: EntryId,
+    },
+    /// A node of a later generation is running.
+    #[error(
+        "the group was already recovered as {0}, and one of its nodes is running. To join it, \
+         start this node with an empty directory. To replace it, stop all of its nodes first"
+    )]
+    Superseded(String),
+}
+
+/// Returns a function that attaches `path` to an I/O error.
+pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> OfflineError {
+    move |source| OpenError::io(path, source).into()
+}

@@ -1,0 +1,17 @@
+//! Operator procedures on a data directory: backup and recovery.
+//!
+//! Both mark their target with the file `unrecovered` before they change it. A node refuses to
+//! start while that file exists, and only a completed recovery removes it. Neither a backup nor an
+//! interrupted procedure can therefore enter a group as if it were a current replica.
+
+mod backup;
+mod contents;
+mod error;
+mod recovery;
+#[cfg(test)]
+mod tests;
+
+pub use self::backup::backup;
+pub use self::contents::{CheckPayload, Contents};
+pub use self::error::OfflineError;
+pub use self::recovery::Recovery;

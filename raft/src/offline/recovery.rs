@@ -1,0 +1,205 @@
+//! Recovery of a group from one data directory or from a backup.
+//!
+//! [`Recovery::plan`] verifies the log and changes nothing. [`Recovery::execute`] then makes the
+//! log the start of a new generation, with the configured nodes as its voters. Every entry of the
+//! log is kept, whether or not the old group committed it. `group::membership::generation`
+//! describes how the other nodes join.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use super::backup;
+use super::contents::{self, CheckPayload, Contents, has};
+use super::error::{OfflineError, at};
+use crate::env::{DirLock, Env};
+use crate::group::{RaftConfig, peer_identity};
+use crate::log::format::codec::{Kind, encode_members};
+use crate::log::format::generation::{base_name, next_name};
+use crate::log::format::names::{FOUNDER, NODE_ID, UNRECOVERED, VOTE};
+use crate::log::format::vote::VoteFile;
+use crate::log::format::{identity, resync_marker};
+use crate::log::{FlushMode, Identity, Log, NewEntry, OpenError, Options, Vote};
+use crate::peer::Links;
+use crate::types::{EntryId, Members, Peer, epoch_of, first_term_of};
+
+/// Time that another node gets to accept a connection, and then to report its status.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const FOUNDER_TEXT: &str =
+    "This node was recovered. Empty nodes resync from it until a majority has its log.\n";
+
+/// A recovery that has been checked but not executed. It holds the lock of the data directory.
+pub struct Recovery {
+    config: RaftConfig,
+    env: Env,
+    source: Option<PathBuf>,
+    contents: Contents,
+    lock: Box<dyn DirLock>,
+}
+
+impl Recovery {
+    /// Checks that the node `config` can be recovered from its data directory, or from the backup
+    /// `source`. Blocks on disk I/O, because it verifies the whole log.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node or another node with data is running, if the log is missing, damaged or of
+    /// another group, or if a backup would replace other data.
+    pub async fn plan(
+        mut config: RaftConfig,
+        env: &Env,
+        source: Option<&Path>,
+        check: CheckPayload<'_>,
+    ) -> Result<Recovery, OfflineError> {
+        let (files, dir) = (&*env.files, source.unwrap_or(&config.dir).to_path_buf());
+        let owner = contents::owner(files, &dir)?;
+        let is_copy = has(files, &dir, UNRECOVERED)?;
+        if source.is_some() && !is_copy {
+            return Err(OfflineError::NotABackup(dir));
+        }
+        if base_name(&owner.group) != base_name(&config.group) {
+            return Err(OfflineError::OtherGroup {
+                dir,
+                found: base_name(&owner.group).to_string(),
+                configured: config.group,
+            });
+        }
+        let lock = contents::lock(files, &config.dir)?;
+        if source.is_some() && !backup::is_vacant(files, &config.dir)? {
+            return Err(OfflineError::Occupied(config.dir));
+        }
+        config.group.clone_from(&owner.group);
+        // The new generation needs no vote of the old one.
+        let contents = contents::verify(files, &dir, owner, VOTE, check)?;
+        let recovery = Recovery {
+            config,
+            env: env.clone(),
+            source: source.map(Path::to_path_buf),
+            contents,
+            lock,
+        };
+        recovery.check_peers(is_copy).await?;
+        Ok(recovery)
+    }
+
+    /// Returns a summary of the log that the recovered group will have.
+    pub fn contents(&self) -> &Contents {
+        &self.contents
+    }
+
+    /// Fails if another node is running with data. Its group may still work, or its log may be more
+    /// recent. The recovered node would stop it.
+    async fn check_peers(&self, is_copy: bool) -> Result<(), OfflineError> {
+        let us = peer_identity(&self.config);
+        let links = Links::start(&us, &self.config.peers, self.env.net.clone());
+        // Only the log names a master's slaves. A backup may be restored next to its running group.
+        if self.config.peers.len() == 1 && !is_copy {
+            let members = self.contents.members.nodes.iter();
+            members.for_each(|(node, peer)| links.set_peer_address(*node, &peer.address));
+        }
+        let all = links.all();
+        let asked = all.values().map(|link| async move {
+            timeout(PROBE_TIMEOUT, link.connected()).await.ok()?;
+            let theirs = link.peer_status(PROBE_TIMEOUT).await?.last?;
+            Some(OfflineError::PeerHasData {
+                node: link.target,
+                address: link.address(),
+                theirs,
+                ours: self.contents.last,
+            })
+        });
+        let running = join_all(asked).await.into_iter().flatten().next();
+        let superseded = us.group.later().map(OfflineError::Superseded);
+        running.or(superseded).map_or(Ok(()), Err)
+    }
+
+    /// Executes the recovery, and returns the group name of the new generation. Blocks on disk I/O.
+    ///
+    /// `payload` becomes the entry after the new membership. `prepare` is called before the node
+    /// may start, so that the caller can update its own files in the data directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error. After an error or a crash, the directory is unchanged or no node can
+    /// start with it, and the recovery can be repeated.
+    pub async fn execute(
+        self,
+        payload: Bytes,
+        prepare: impl FnOnce() -> std::io::Result<()>,
+    ) -> Result<String, OfflineError> {
+        let (config, files, dir) = (&self.config, &*self.env.files, &self.config.dir);
+        match &self.source {
+            Some(source) => drop(backup::copy(files, source, dir, &mut |_| Ok(()))?),
+            None => contents::mark_unrecovered(files, dir)?,
+        }
+        let identity = Identity {
+            group: next_name(&config.group, self.env.clock.wall_ms()),
+            node: config.node,
+        };
+        identity::write(files, &dir.join(NODE_ID), &identity)?;
+        if let Err(OpenError::Vote { path, .. }) = VoteFile::open(files, &dir.join(VOTE)) {
+            VoteFile::create(files, &path)?;
+        }
+        if config.peers.len() > 1 {
+            resync_marker::write(files, &dir.join(FOUNDER), FOUNDER_TEXT)?;
+        }
+        prepare().map_err(at(dir))?;
+        let options = Options {
+            dir: dir.clone(),
+            group: identity.group.clone(),
+            node: config.node,
+            segment_bytes: config.segment_bytes,
+            cache_bytes: 0,
+            reserve: 0,
+            flush: FlushMode::Sync,
+        };
+        // The log takes the lock itself. The marker keeps a node from starting in between.
+        drop(self.lock);
+        let log = Log::open(options, &self.env)?;
+        let begun = begin_generation(&log, config, payload).await;
+        begun.and(log.close().await).map_err(at(dir))?;
+        resync_marker::remove(files, &dir.join(UNRECOVERED)).map_err(at(dir))?;
+        Ok(identity.group)
+    }
+}
+
+/// Appends the new membership and `payload` in a new term, and declares the log complete.
+async fn begin_generation(log: &Log, config: &RaftConfig, payload: Bytes) -> std::io::Result<()> {
+    log.begin_at_snapshot().await?;
+    let last = log.appended().unwrap_or_default();
+    let known = log.vote().map_or(0, |vote| vote.term).max(last.term);
+    let term = match config.peers.len() {
+        // The sole voter changes only with the epoch.
+        1 => first_term_of(epoch_of(known) + 1),
+        _ => known + 1,
+    };
+    let vote = Vote {
+        term,
+        voted_for: config.node,
+        committed: false,
+    };
+    log.save_vote(vote).await?;
+    let voters = || config.peers.keys().copied();
+    let members = Members {
+        voters: vec![voters().collect()],
+        nodes: voters().map(|node| (node, Peer::default())).collect(),
+    };
+    let entry = |kind, after: u64, payload: Bytes| NewEntry {
+        kind,
+        id: EntryId {
+            term,
+            index: last.index + after,
+        },
+        payload: payload.into(),
+    };
+    let entries = vec![
+        entry(Kind::Membership, 1, encode_members(&members)),
+        entry(Kind::Normal, 2, payload),
+    ];
+    log.append(entries, Box::new(|_| {}))?;
+    log.barrier().await?;
+    log.mark_resynced().await
+}

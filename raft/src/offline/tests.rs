@@ -1,0 +1,143 @@
+//! Tests of backup and recovery on the in-memory file system, with a power cut after every change.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bytes::Bytes;
+
+use super::{OfflineError, Recovery, backup};
+use crate::env::Files;
+use crate::env::faulty::FaultyFiles;
+use crate::group::RaftConfig;
+use crate::log::tests::support::{DIR, contents, env, options, segment_path, three_segments};
+use crate::log::{Log, Options, identity_in};
+
+const COPY: &str = "/data/backup";
+const RESTORED: &str = "/data/restored";
+
+fn back_up(files: &FaultyFiles) -> Result<(), OfflineError> {
+    backup(files, Path::new(DIR), Path::new(COPY), &mut |_| Ok(())).map(drop)
+}
+
+async fn recover(files: &FaultyFiles, dir: &str, from: Option<&str>) -> Result<(), OfflineError> {
+    let peers = BTreeMap::from([(2, String::new())]);
+    let mut config = RaftConfig::voter("g", 2, &peers, "", Path::new(dir));
+    config.segment_bytes = 1000;
+    let env = env(files);
+    let planned = Recovery::plan(config, &env, from.map(Path::new), &mut |_| Ok(())).await?;
+    let executed = planned.execute(Bytes::from_static(b"epoch"), || Ok(()));
+    executed.await.map(drop)
+}
+
+fn has(files: &FaultyFiles, dir: &str, name: &str) -> bool {
+    files.exists(&Path::new(dir).join(name)).unwrap()
+}
+
+/// Asserts that `dir` has the six entries of `three_segments` and ends with a finished recovery.
+async fn assert_recovered(files: &FaultyFiles, dir: &str) {
+    assert!(!has(files, dir, "unrecovered"));
+    let identity = identity_in(files, Path::new(dir)).unwrap();
+    assert!(identity.group.starts_with("g.recovered-"), "{identity}");
+    let options = Options {
+        dir: dir.into(),
+        group: identity.group,
+        node: 2,
+        ..options(1000)
+    };
+    let log = Log::open(options, &env(files)).unwrap();
+    assert!(!log.needs_resync());
+    assert_eq!(log.last_members().await.unwrap().unwrap().voters, [[2]]);
+    let payloads = Vec::from_iter(contents(&log).await.into_iter().map(|entry| entry.2));
+    assert_eq!(payloads[..6], ["00", "01", "02", "03", "04", "05"]);
+    assert_eq!(payloads.last().unwrap(), "epoch");
+    log.close().await.unwrap();
+}
+
+/// Returns a disk with the closed log of a node that has finished its resync.
+async fn intact_node() -> FaultyFiles {
+    let files = three_segments().await;
+    files.remove(&Path::new(DIR).join("unfilled")).unwrap();
+    files.sync_dir(Path::new(DIR)).unwrap();
+    files
+}
+
+#[tokio::test]
+async fn an_interrupted_recovery_cannot_be_served_and_can_be_repeated() {
+    for changes in 0.. {
+        let files = three_segments().await;
+        files.reseed(changes);
+        files.cut_after(changes);
+        let finished = recover(&files, DIR, None).await.is_ok();
+        files.power_cycle();
+        let is_unchanged = identity_in(&files, Path::new(DIR)).unwrap().group == "g";
+        if is_unchanged || has(&files, DIR, "unrecovered") {
+            assert!(!finished, "cut after {changes}");
+            recover(&files, DIR, None).await.unwrap();
+        }
+        assert_recovered(&files, DIR).await;
+        if finished {
+            return assert!(changes > 10);
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_interrupted_backup_cannot_be_restored_and_can_be_repeated() {
+    for changes in 0.. {
+        let files = intact_node().await;
+        files.reseed(changes);
+        files.cut_after(changes);
+        let finished = back_up(&files).is_ok();
+        files.power_cycle();
+        if !has(&files, COPY, "node.id") {
+            assert!(!finished, "cut after {changes}");
+            assert!(recover(&files, RESTORED, Some(COPY)).await.is_err());
+            back_up(&files).unwrap();
+        }
+        recover(&files, RESTORED, Some(COPY)).await.unwrap();
+        assert_recovered(&files, RESTORED).await;
+        assert!(has(&files, COPY, "unrecovered"));
+        if finished {
+            return assert!(changes > 10);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_copy_never_replaces_other_data() {
+    let files = intact_node().await;
+    back_up(&files).unwrap();
+    assert!(matches!(back_up(&files), Err(OfflineError::NotEmpty(_))));
+    let over_a_node = recover(&files, DIR, Some(COPY)).await;
+    assert!(matches!(over_a_node, Err(OfflineError::Occupied(_))));
+    let from_a_node = recover(&files, RESTORED, Some(DIR)).await;
+    assert!(matches!(from_a_node, Err(OfflineError::NotABackup(_))));
+    assert!(!has(&files, DIR, "unrecovered"));
+}
+
+#[tokio::test]
+async fn a_damaged_or_resyncing_node_yields_no_backup() {
+    let files = three_segments().await;
+    assert!(matches!(back_up(&files), Err(OfflineError::Resyncing(_))));
+    for is_missing in [false, true] {
+        let files = intact_node().await;
+        let mut bytes = files.bytes(&segment_path(0)).unwrap();
+        bytes[16_384 + 20] ^= 1;
+        files.put(&segment_path(0), bytes);
+        if is_missing {
+            files.remove(&segment_path(0)).unwrap();
+        }
+        assert!(matches!(back_up(&files), Err(OfflineError::Damaged { .. })));
+        assert!(!has(&files, COPY, "node.id"));
+        let recovered = recover(&files, DIR, None).await;
+        assert!(matches!(recovered, Err(OfflineError::Damaged { .. })));
+    }
+}
+
+#[tokio::test]
+async fn a_lost_vote_does_not_prevent_a_recovery() {
+    let files = intact_node().await;
+    files.remove(&Path::new(DIR).join("vote")).unwrap();
+    recover(&files, DIR, None).await.unwrap();
+    assert_recovered(&files, DIR).await;
+}

@@ -1,0 +1,39 @@
+//! Conversion of the broker's configuration into Raft's.
+
+use quorumlog_raft::RaftConfig;
+use quorumlog_raft::group::{FlushMode, Timers};
+
+use crate::config::Config;
+use crate::store::begin_epoch_payload;
+
+/// Returns the Raft configuration of the node, with the role of a voter.
+pub(super) fn raft_config(config: &Config) -> RaftConfig {
+    let (group, listen) = (&config.group, config.peer_listen());
+    RaftConfig {
+        peer_whitelist: [&config.access.admins[..], &config.access.peers].concat(),
+        epoch_payload: begin_epoch_payload,
+segment_bytes: config.segment_bytes,
+        flush: if config.sync_flush {
+            FlushMode::Sync
+        } else {
+            FlushMode::Async {
+                interval: config.flush_interval,
+            }
+        },
+        timers: Timers {
+            heartbeat: config.heartbeat,
+            election_min: config.election_min,
+            election_max: config.election_max,
+        },
+        disk_reserve: config.disk_reserve,
+        disk_percent_max: config.retention.refused_percent,
+        catch_up_rate: config.retention.catch_up_rate,
+        must_match: vec![
+            ("brokerName", config.broker_name.clone()),
+            ("brokerClusterName", config.cluster.clone()),
+            ("writeFronts", config.write_fronts.to_string()),
+            ("messageDelayLevel", format!("{:?}", config.delay_levels)),
+        ],
+        ..RaftConfig::voter(&group.name, group.node, &group.peers, &listen, &config.dir)
+    }
+}

@@ -1,0 +1,165 @@
+//! Backup of a node, and recovery of a group from one data directory or from a backup.
+//!
+//! [`quorumlog_raft::offline`] copies and changes the log. This module adds the broker's part: the
+//! verification of messages, the new offset epoch with its audit record, and the role files.
+
+use std::path::Path;
+
+use chrono::DateTime;
+use quorumlog_raft::env::Env;
+use quorumlog_raft::log::identity_in;
+use quorumlog_raft::offline::{self, Contents, OfflineError};
+
+use super::raft_config::raft_config;
+use super::role::RoleFiles;
+use crate::config::{BrokerRole, CONTROLLERS_FILE, Config, MembershipConfig};
+use crate::store::begin_epoch_payload;
+use crate::store::format::describe::{Described, describe};
+
+/// Reason why a backup or a recovery failed. Each message states the cause and the remedy.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoverError {
+    /// The configuration is that of a slave.
+    #[error(
+        "the recovered broker becomes the master, but it is configured as a slave. Set brokerId=0 \
+         and brokerRole=SYNC_MASTER or ASYNC_MASTER in its file"
+    )]
+    Slave,
+    /// The configuration is that of a learner in controller mode.
+    #[error(
+        "the recovered broker must be a voter, but controllerAddr does not list it, or its address \
+         is in use. Add it to controllerAddr, and stop it if it is running"
+    )]
+    Learner,
+    /// The log cannot be copied or recovered.
+    #[error(transparent)]
+    Offline(#[from] OfflineError),
+}
+
+/// Summary of a verified data directory or backup.
+#[derive(Clone, Debug)]
+pub struct Summary {
+    /// The owner and the extent of the log.
+    pub log: Contents,
+    /// Store time of the newest retained message, in Unix milliseconds.
+    pub newest_message_ms: Option<i64>,
+}
+
+impl Summary {
+    /// Describes the end of the log for operators.
+    pub fn end(&self) -> String {
+        let time = self.newest_message_ms;
+        let message = match time.and_then(DateTime::from_timestamp_millis) {
+            Some(time) => format!("newest message stored at {}", time.format("%F %T%.3fZ")),
+            None => "no retained messages".to_string(),
+        };
+        format!("entry {} ({message})", self.log.last)
+    }
+}
+
+/// Verifies the operations of a payload, and raises `newest_ms` to the store times of its messages.
+fn check_payload(payload: &[u8], newest_ms: &mut Option<i64>) -> Result<(), String> {
+    for operation in describe(payload)? {
+        let record = match &operation {
+            Described::Send(records) => records.last(),
+            Described::Delivery { record, .. } => Some(record),
+            Described::Command(_) => None,
+        };
+        *newest_ms = record.map(|record| record.store_ms()).max(*newest_ms);
+    }
+    Ok(())
+}
+
+/// Copies the data directory `from`, whose node may be running, to the new directory `to`, and
+/// verifies the copy. A node can use the copy only after a [`Recovery`]. Blocks on disk I/O.
+///
+/// # Errors
+///
+/// See [`offline::backup`].
+pub fn backup(env: &Env, from: &Path, to: &Path) -> Result<Summary, RecoverError> {
+    let mut newest_message_ms = None;
+    let mut check = |payload: &[u8]| check_payload(payload, &mut newest_message_ms);
+    let log = offline::backup(&*env.files, from, to, &mut check)?;
+    Ok(Summary {
+        log,
+        newest_message_ms,
+    })
+}
+
+/// A recovery that has been checked but not executed. The node cannot start while this value exists.
+pub struct Recovery {
+    log: offline::Recovery,
+    config: Config,
+    env: Env,
+    summary: Summary,
+}
+
+impl Recovery {
+    /// Checks that the group of `config` can be recovered from the node's data directory, or from
+    /// the backup `from`. Changes no data. Blocks on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configured node cannot lead. See also [`offline::Recovery::plan`].
+    pub async fn plan(
+        mut config: Config,
+        env: &Env,
+        from: Option<&Path>,
+    ) -> Result<Recovery, RecoverError> {
+        let owner = identity_in(&*env.files, from.unwrap_or(&config.dir));
+        match (config.role, owner) {
+            (Some(BrokerRole::Slave { .. }), _) => return Err(RecoverError::Slave),
+            (Some(BrokerRole::Learner), _) => return Err(RecoverError::Learner),
+            // The file of a master names neither its group nor its node id.
+            (Some(BrokerRole::Master), Some(owner)) => {
+                let address = config.group.peers[&config.group.node].clone();
+                config.group = MembershipConfig::single_node(&owner.group, owner.node, address);
+            }
+            _ => {}
+        }
+        let mut newest_message_ms = None;
+        let mut check = |payload: &[u8]| check_payload(payload, &mut newest_message_ms);
+        let log = offline::Recovery::plan(raft_config(&config), env, from, &mut check).await?;
+        let summary = Summary {
+            log: log.contents().clone(),
+            newest_message_ms,
+        };
+        Ok(Recovery {
+            log,
+            config,
+            env: env.clone(),
+            summary,
+        })
+    }
+
+    /// Returns what the recovered group will have. Everything after it may be lost.
+    pub fn summary(&self) -> &Summary {
+        &self.summary
+    }
+
+    /// Executes the recovery, and returns the name of the recovered group. `reason` is added to the
+    /// audit record. Blocks on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// See [`offline::Recovery::execute`].
+    pub async fn execute(self, reason: &str) -> Result<String, RecoverError> {
+        let record = format!(
+            "recovered from the log of {}, everything after {} may be lost: {reason}",
+            self.summary.log.identity,
+            self.summary.end()
+        );
+        let payload = begin_epoch_payload(self.env.clock.wall_ms(), &record);
+        let (files, dir) = (&*self.env.files, &self.config.dir);
+        // The next start records the configured role and voters, as for a new directory.
+        let forget_old_group = || {
+            let controllers = dir.join(CONTROLLERS_FILE);
+            if files.exists(&controllers)? {
+                files.remove(&controllers)?;
+            }
+            RoleFiles::new(&self.env, dir).clear()?;
+            files.sync_dir(dir)
+        };
+        Ok(self.log.execute(payload, forget_old_group).await?)
+    }
+}

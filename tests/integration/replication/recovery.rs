@@ -1,0 +1,316 @@
+//! `quorumlog backup` and `quorumlog recover`, in every replication mode.
+
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, Topic};
+use tokio::process::Command;
+
+use crate::common::pair::{Pair, conf, until};
+use crate::common::requests::min_offset;
+use crate::common::{Cluster, Setup, free_port};
+
+const TOPIC: &str = "recovered";
+const GROUP: &str = "readers";
+
+/// Runs the program without input. Returns its output, as an error if it failed.
+async fn quorumlog(args: &[&dyn AsRef<OsStr>]) -> Result<String, String> {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
+    command.args(args).stdin(Stdio::null()).kill_on_drop(true);
+    let output = command.output().await.expect("the program starts");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    match output.status.success() {
+        true => Ok(text),
+        false => Err(text),
+    }
+}
+
+async fn recover(file: &Path) -> Result<String, String> {
+    quorumlog(&[&"recover", &"-c", &file, &"--yes", &"--reason", &"fire"]).await
+}
+
+async fn restore(file: &Path, backup: &Path) {
+    let restored = quorumlog(&[&"recover", &"-c", &file, &"--yes", &"--from", &backup]).await;
+    restored.unwrap();
+}
+
+#[track_caller]
+fn assert_refused(result: Result<String, String>, reason: &str) {
+    let text = result.expect_err("the command is refused");
+    assert!(text.contains(reason), "{text}");
+}
+
+fn file(cluster: &Cluster, at: usize) -> PathBuf {
+    cluster.dir().join(format!("n{at}.conf"))
+}
+
+fn wipe(cluster: &Cluster, at: usize) {
+    std::fs::remove_dir_all(&cluster[at].store).expect("the node's directory");
+}
+
+fn keys(name: &str, count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("{name}{number}")).collect()
+}
+
+/// Stores one message per key. Repeats only sends that were definitely refused.
+async fn store(to: &Connection, keys: &[String]) {
+    for key in keys {
+        let message = Message::new(TOPIC, 0, key, key.clone());
+        until("the message is stored", async || {
+            let outcome = to.send(&message, &SendOptions::default()).await;
+            outcome.stored().is_some()
+        })
+        .await;
+    }
+}
+
+/// Consumes from `offset` to the end of the queue as a push consumer does: it adopts and commits
+/// every offset that the broker returns. Returns the bodies.
+async fn consume(from: &Connection, offset: &mut i64) -> Vec<String> {
+    let mut bodies = Vec::new();
+    until("the consumer is at the end of the queue", async || {
+        let mut pull = Pull::new(GROUP, TOPIC, 0, *offset);
+        pull.commit = Some(*offset);
+        let Ok(pulled) = from.pull(&pull).await else {
+            return false;
+        };
+        let records = pulled.records.iter();
+        bodies.extend(records.map(|record| String::from_utf8_lossy(&record.body).into_owned()));
+        std::mem::replace(offset, pulled.next) == pulled.max
+    })
+    .await;
+    bodies
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consumer_misses_nothing_after_each_restore_of_a_backup() {
+    let setup = Setup {
+        nodes: 1,
+        ..Setup::default()
+    };
+    let mut cluster = Cluster::start_with(setup).await;
+    cluster.create_topic(TOPIC, 1).await;
+    let (broker, backup) = (cluster.connect(0).await, cluster.dir().join("backup"));
+    store(&broker, &keys("kept", 100)).await;
+    let backed_up = quorumlog(&[&"backup", &cluster[0].store, &backup]).await;
+    backed_up.unwrap();
+    store(&broker, &keys("lost", 100)).await;
+    let mut offset = 0;
+    assert_eq!(consume(&broker, &mut offset).await.len(), 200);
+
+    // The backup cannot be used as a data directory.
+    cluster.kill(&[0]);
+    wipe(&cluster, 0);
+    std::fs::rename(&backup, &cluster[0].store).unwrap();
+    let served = quorumlog(&[&"serve", &"-c", &file(&cluster, 0)]).await;
+    assert_refused(served, "`quorumlog recover`");
+    std::fs::rename(&cluster[0].store, &backup).unwrap();
+
+    for name in ["first", "second"] {
+        restore(&file(&cluster, 0), &backup).await;
+        cluster.restart_dead().await;
+        let broker = cluster.connect(0).await;
+        store(&broker, &keys(name, 150)).await;
+        assert_eq!(consume(&broker, &mut offset).await, keys(name, 150));
+        // An offset beyond the end, as from a branch that a wrong clock started, skips nothing.
+        store(&broker, &keys("late", 1)).await;
+        let again = consume(&broker, &mut (offset << 1)).await;
+        assert_eq!(again.last(), keys("late", 1).last());
+        assert_eq!(consume(&broker, &mut 0).await[..100], keys("kept", 100));
+        cluster.kill(&[0]);
+        wipe(&cluster, 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_is_recovered_from_one_node_and_excludes_its_old_nodes() {
+    let mut cluster = Cluster::start().await;
+    cluster.create_topic(TOPIC, 1).await;
+    let survivor = cluster.leader().await;
+    let (emptied, old) = ((survivor + 1) % 3, (survivor + 2) % 3);
+    store(&cluster.connect(survivor).await, &keys("before", 20)).await;
+    let own = file(&cluster, survivor);
+    assert_refused(recover(&own).await, "in use by a running node");
+
+    cluster.kill(&[emptied, old]);
+    wipe(&cluster, emptied);
+    let address = cluster.address(survivor).to_string();
+    until("status names the command", async || {
+        let status = quorumlog(&[&"status", &"--broker", &address]).await;
+        status.is_err_and(|text| text.contains("permanently lost, run `quorumlog recover`"))
+    })
+    .await;
+    assert_refused(recover(&file(&cluster, old)).await, "running and has data");
+    cluster.kill(&[survivor]);
+    assert_refused(quorumlog(&[&"recover", &"-c", &own]).await, "not confirmed");
+    recover(&own).await.unwrap();
+
+    // The old node finds the empty node first, and must not resync it.
+    cluster.spawn(old);
+    cluster.spawn(emptied);
+    let says = |cluster: &Cluster, at: usize, text| cluster[at].log_text().unwrap().contains(text);
+    until("the empty node waits", async || {
+        says(&cluster, emptied, "is unreachable")
+    })
+    .await;
+    cluster.spawn(survivor);
+    assert_eq!(cluster.wait_end(old).await.code(), Some(70));
+    assert!(says(&cluster, old, "may hold the only copy"));
+
+    // A majority suffices.
+    cluster.wait_serving().await;
+    let leader = cluster.connect_leader().await;
+    store(&leader, &keys("after", 20)).await;
+    let audit = leader.runtime_info().await.unwrap()["settingChanges"].clone();
+    assert!(audit.contains("may be lost: fire"), "{audit}");
+
+    // Once the old node has been replaced, the group tolerates the loss of the recovered node.
+    wipe(&cluster, old);
+    cluster.restart_dead().await;
+    until("all nodes have resynced", async || {
+        let is_marked = |at: usize, name| cluster[at].store.join(name).exists();
+        !(0..3).any(|at| is_marked(at, "unfilled") || is_marked(at, "founder"))
+    })
+    .await;
+    cluster.kill(&[survivor]);
+    cluster.wait_serving().await;
+    let all = consume(&cluster.connect_leader().await, &mut 0).await;
+    assert_eq!(all, [keys("before", 20), keys("after", 20)].concat());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn backups_under_load_and_retention_restore_on_another_node() {
+    let setup = Setup::default()
+        .with("mappedFileSizeCommitLog", "1048576")
+        .with("fileReservedBytes", "4194304")
+        .with("cleanResourceInterval", "50");
+    let mut cluster = Cluster::start_with(setup).await;
+    cluster.create_topic(TOPIC, 1).await;
+    let leader = cluster.leader().await;
+    let (to, stop) = (
+        cluster.connect(leader).await,
+        Arc::new(AtomicBool::new(false)),
+    );
+    let stopped = stop.clone();
+    let load = tokio::spawn(async move {
+        for number in (0..).take_while(|_| !stopped.load(Ordering::Relaxed)) {
+            let message = Message::new(TOPIC, 0, &format!("{number}"), vec![b'x'; 100_000]);
+            to.send(&message, &SendOptions::default()).await;
+        }
+    });
+    let broker = cluster.connect(leader).await;
+    let (mut backup, mut min, mut end) = (PathBuf::new(), 0, 0);
+    // The last backup is the leader's, so it has every message that was stored before it.
+    for round in 1..=9 {
+        let before = min;
+        until("retention deletes a segment", async || {
+            min = min_offset(&broker, TOPIC, 0).await.unwrap_or(before);
+            min > before
+        })
+        .await;
+        end = broker.max_offset(TOPIC, 0).await.unwrap();
+        backup = cluster.dir().join(format!("backup{round}"));
+        let from = &cluster[(leader + round) % 3].store;
+        quorumlog(&[&"backup", from, &backup]).await.unwrap();
+        quorumlog(&[&"log", &"verify", &backup]).await.unwrap();
+    }
+    stop.store(true, Ordering::Relaxed);
+    load.await.unwrap();
+
+    cluster.kill(&[0, 1, 2]);
+    (0..3).for_each(|at| wipe(&cluster, at));
+    restore(&file(&cluster, (leader + 1) % 3), &backup).await;
+    // A node restarts to install a snapshot, so wait until no node needs one.
+    (0..3).for_each(|at| cluster.spawn(at));
+    until("all nodes have resynced", async || {
+        let has = |at: usize, name| cluster[at].store.join(name).exists();
+        (0..3).all(|at| has(at, "node.id") && !has(at, "unfilled"))
+    })
+    .await;
+    cluster.wait_serving().await;
+    let broker = cluster.connect_leader().await;
+    let mut offset = min_offset(&broker, TOPIC, 0).await.unwrap();
+    let first = offset;
+    let restored = consume(&broker, &mut offset).await.len() as i64;
+    assert!(
+        restored > 0 && first + restored >= end,
+        "{first} {restored} {end}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn a_pair_is_recovered_from_either_role() {
+    let mut pair = Pair::start(1, "").await;
+    pair.until_filled(1).await;
+    let master = pair.connect(0).await;
+    master.create_topic(&Topic::new(TOPIC, 1)).await.unwrap();
+    let mut stored = keys("before", 10);
+    store(&master, &stored).await;
+    // First from the slave, and then from the same broker as the master.
+    for name in ["slave", "master"] {
+        pair.kill(1);
+        pair.kill(0);
+        if name == "slave" {
+            assert_refused(recover(pair.file(1)).await, "configured as a slave");
+            pair.set_master(1, true);
+        }
+        recover(pair.file(1)).await.unwrap();
+        pair.spawn(1);
+        pair.connect(1).await;
+        let before = pair.log(0).len();
+        pair.spawn(0);
+        until("the old broker is excluded", async || {
+            pair.log(0)[before..].contains("may hold the only copy")
+        })
+        .await;
+        pair.empty(0);
+        pair.set_master(0, false);
+        pair.spawn(0);
+        pair.until_filled(0).await;
+        let master = pair.connect(1).await;
+        store(&master, &keys(name, 10)).await;
+        stored.extend(keys(name, 10));
+        assert_eq!(consume(&master, &mut 0).await, stored);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn a_group_in_controller_mode_is_recovered_from_one_node_and_from_a_backup() {
+    let text = conf("07-controller.conf").replace("9878", &free_port().to_string());
+    let text = format!("{text}brokerName=broker-a\nlistenPort=LISTEN\nstorePathRootDir=STORE\n");
+    let mut group = Pair::of_files(vec![text; 3]).await;
+    let mut at = group.master_of(3).await;
+    let leader = group.connect(at).await;
+    leader.create_topic(&Topic::new(TOPIC, 1)).await.unwrap();
+    let mut stored = keys("before", 10);
+    store(&leader, &stored).await;
+    for name in ["survivor", "backup"] {
+        let backup = group.store(at).with_extension(name);
+        let backed_up = quorumlog(&[&"backup", &group.store(at), &backup]).await;
+        backed_up.unwrap();
+        group.kill(at);
+        group.empty((at + 1) % 3);
+        group.empty((at + 2) % 3);
+        if name == "backup" {
+            group.empty(at);
+            restore(group.file((at + 1) % 3), &backup).await;
+        } else {
+            recover(group.file(at)).await.unwrap();
+        }
+        (0..3).for_each(|at| group.spawn(at));
+        for at in 0..3 {
+            group.until_filled(at).await;
+        }
+        at = group.master_of(3).await;
+        let leader = group.connect(at).await;
+        store(&leader, &keys(name, 10)).await;
+        stored.extend(keys(name, 10));
+        assert_eq!(consume(&leader, &mut 0).await, stored);
+    }
+}
