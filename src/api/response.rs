@@ -75,11 +75,21 @@ impl ClientResponse {
         self
     }
 
-    /// Marks a successful admin response as possibly stale. Returns `None` for other responses.
+    /// Marks a successful response as possibly stale, if its format has room for a mark. Returns
+    /// `None` for a response that must not be based on stale state.
     pub fn unconfirmed(self) -> Option<ClientResponse> {
         const REMARK: &str = "no majority confirmed these values, so they may be stale";
-        let reply = self.into_reply()?;
-        (reply.code == response::SUCCESS).then(|| reply.with_remark(REMARK).into())
+        match self {
+            ClientResponse::Admin(reply) if reply.code == response::SUCCESS => {
+                Some(reply.with_remark(REMARK).into())
+            }
+            ClientResponse::Offset(found) => Some(ClientResponse::Offset(OffsetResponse {
+                confirmed: false,
+                ..found
+            })),
+            ClientResponse::StoreTime(_) | ClientResponse::Assignment(_) => Some(self),
+            _ => None,
+        }
     }
 
     /// Returns the reply of an admin response, or `None` for other responses.

@@ -60,11 +60,13 @@ pub(crate) enum Placement {
     /// The request is served by any node that has replayed its log and is not behind what it
     /// returned earlier.
     StaleRead,
-    /// The request is served by any node as a possibly stale read if `slaveReadEnable` is set, and
-    /// otherwise by the leader.
+    /// The request is served by any node as a possibly stale read if `slaveReadEnable` is set or
+    /// the node is a slave without a master, and otherwise by the leader.
     SlaveRead,
     /// The leader serves the request while it holds the lease.
     FreshRead,
+    /// The leader serves the request, but a slave without a master returns its last known state.
+    FreshOrSlave,
     /// The leader serves the request, but without a majority the receiving node returns its last
     /// known state with a remark. Otherwise `mqadmin` would print a consumer lag of 0, as it does
     /// when any request needed to compute the lag is refused.

@@ -269,6 +269,11 @@ impl Forwarding {
             .fetch_max(applied, Ordering::AcqRel);
     }
 
+    /// Drops the guarantee that later reads reflect the responses forwarded so far.
+    pub fn reset_monotonic_read_index(&self) {
+        self.monotonic_read_index.store(0, Ordering::Release);
+    }
+
     /// Returns the log index that this node must have applied before it serves a local read.
     pub fn monotonic_read_index(&self) -> u64 {
         self.monotonic_read_index.load(Ordering::Acquire)

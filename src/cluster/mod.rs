@@ -80,6 +80,9 @@ pub struct Cluster {
     pub(crate) clock: Arc<Clock>,
     session: Arc<Session>,
     slave_read: bool,
+    /// In master/slave mode, the time without a request from a master after which this node serves
+    /// reads from its own state. `None` in the other modes.
+    master_timeout: Option<Duration>,
     /// Whether this node registers with external name servers (`namesrvAddr`).
     registers: bool,
     lag: Arc<Lag>,
@@ -91,8 +94,8 @@ pub struct Cluster {
 /// Whether this node's state is current enough to report that a queue has no new message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
-    /// This node is the leader with a valid lease, or a follower that serves reads and has reached
-    /// the monotonic read index.
+    /// This node is the leader with a valid lease, a follower that serves reads and has reached the
+    /// monotonic read index, or a slave without a master.
     Current,
     /// This node is a leader that is new or whose lease has lapsed, or a follower that serves reads
     /// but is behind the monotonic read index.
@@ -126,6 +129,9 @@ impl Cluster {
             session: Arc::default(),
             forwarding: Arc::new(Forwarding::new(group.clone())),
             slave_read: config.slave_read,
+            master_timeout: config
+                .is_master_slave()
+                .then(|| LOST_AFTER.max(2 * config.election_max)),
             registers: !config.name_servers.is_empty(),
             lag: Arc::default(),
             barrier: Arc::default(),
@@ -265,9 +271,35 @@ impl Cluster {
     }
 
     /// Returns whether this node may serve pulls as a follower: `slaveReadEnable` is set, and the
-    /// node has replayed its log since it started.
+    /// node has replayed its log since it started, as far as it can without a majority.
     pub(crate) fn follower_serves(&self) -> bool {
-        self.slave_read && self.has_replayed()
+        self.slave_read && (self.has_replayed() || self.has_lost_majority())
+    }
+
+    /// Returns whether this node is a slave, or a master that does not lead, and has had no request
+    /// from a master for a second. Such a node serves reads from its own state.
+    ///
+    /// The silence covers every cause alike: the master is stopped, unreachable or paused, or it
+    /// runs but does not lead. Always false outside master/slave mode, and for an empty node.
+    pub(crate) fn has_no_master(&self) -> bool {
+        self.master_timeout.is_some_and(|limit| {
+            let view = self.group.view();
+            let view = view.borrow();
+            view.voters.len() == 1
+                && !matches!(view.role, Role::Leader | Role::Stopped)
+                && self.group.leader_silence() >= limit
+        })
+    }
+
+    /// Resolves when [`Cluster::has_no_master`] is true.
+    async fn loses_master(&self) {
+        let Some(limit) = self.master_timeout else {
+            return std::future::pending().await;
+        };
+        while !self.has_no_master() {
+            let left = limit.saturating_sub(self.group.leader_silence());
+            sleep(left.max(UNCERTAIN_INTERVAL)).await;
+        }
     }
 
     fn has_replayed(&self) -> bool {
@@ -282,6 +314,15 @@ impl Cluster {
         leave_no_majority(&unreachable, &self.group.view().borrow().voters)
     }
 
+    /// Returns whether a request should stop waiting for a leader, because this node has lost its
+    /// master or cannot reach a majority.
+    pub(crate) fn has_no_leader(&self) -> bool {
+        match self.master_timeout {
+            Some(_) => self.has_no_master(),
+            None => self.has_lost_majority(),
+        }
+    }
+
     /// Returns whether so many voters are known to be stopped that no leader can exist. A
     /// partitioned node cannot know this, so it returns `false`.
     pub(crate) fn is_without_majority(&self) -> bool {
@@ -292,8 +333,9 @@ impl Cluster {
     /// Returns whether admin tools may be given the last known state because they can reach no
     /// leader. An external name server would have directed them to a leader beyond a partition.
     fn may_serve_last_known(&self) -> bool {
-        self.has_replayed()
-            && (self.is_without_majority() || (self.registers && self.has_lost_majority()))
+        let has_no_leader =
+            self.is_without_majority() || (self.registers && self.has_lost_majority());
+        self.has_no_master() || (self.has_replayed() && has_no_leader)
     }
 
     /// Waits briefly for this node to reach the monotonic read index, and returns whether it did.
@@ -316,6 +358,7 @@ impl Cluster {
     pub(crate) fn freshness(&self) -> Freshness {
         match self.group.lease_read() {
             Ok(()) => Freshness::Current,
+            Err(_) if self.has_no_master() => Freshness::Current,
             Err(LogRefusal::NoLease { .. } | LogRefusal::NotReady) => Freshness::Uncertain,
             Err(_) if self.follower_serves() => {
                 if self.forwarding.has_reached_monotonic_read_index() {
@@ -372,6 +415,11 @@ async fn watch_freshness(cluster: Cluster, outdated: watch::Sender<bool>) {
     let mut uncertain_since: Option<Instant> = None;
     loop {
         let now = Instant::now();
+        let had_master = !cluster.has_no_master();
+        if !had_master {
+            // The next master may have a shorter log than the previous one.
+            cluster.forwarding.reset_monotonic_read_index();
+        }
         let freshness = cluster.freshness();
         if freshness != Freshness::Uncertain {
             uncertain_since = None;
@@ -386,7 +434,11 @@ async fn watch_freshness(cluster: Cluster, outdated: watch::Sender<bool>) {
             Freshness::Uncertain => UNCERTAIN_INTERVAL,
             Freshness::Current | Freshness::NotServing => FRESHNESS_INTERVAL,
         };
-        wait_for_change(&mut view, pause).await;
+        tokio::select! {
+            biased;
+            () = wait_for_change(&mut view, pause) => {}
+            () = cluster.loses_master(), if had_master && over => {}
+        }
     }
 }
 

@@ -1,10 +1,11 @@
 //! Membership in controller mode.
 //!
-//! There is no controller process. The addresses in `controllerAddr` are the voters of the group,
-//! and node ids follow from their sorted order. The list therefore must not change after the first
-//! start.
+//! There is no controller process. The addresses in `controllerAddr` are the voters of the group.
+//! A voter's id is in its data directory, so the addresses may change, but their number may not.
+//! This module finds the broker's own address and guesses the ids at the other addresses.
+//! `node::controller_voters` corrects the guess.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::os::linux::net::SocketAddrExt;
@@ -18,15 +19,38 @@ use super::read::{ConfigError, Source};
 
 const FORM: &str = "Set controllerAddr=host:port;host:port;host:port to the addresses of the brokers, with the same value on every broker";
 
-/// The name of the file in the data directory that stores the sorted `controllerAddr` list.
+/// The name of the file in the data directory that stores the last known address of each voter,
+/// in the order of their ids.
 pub const CONTROLLERS_FILE: &str = "controllerAddr";
 
 /// A function that returns the node id stored in a data directory, or `None` for a new directory.
 pub type OwnerOf<'a> = &'a dyn Fn(&Path) -> Option<u64>;
 
-/// Assigns node ids, starting at 1, to the addresses of a sorted `controllerAddr` list.
+/// Assigns node ids, starting at 1, to the addresses of a list in their order.
 pub fn voters(list: &str) -> BTreeMap<u64, String> {
     (1..).zip(list.split(';').map(str::to_string)).collect()
+}
+
+/// Assigns one address of `list` to each node id from 1 to the length of the list.
+///
+/// The pairs in `known` apply in their order, unless the id or the address is foreign or already
+/// assigned. The remaining ids get the remaining addresses in order.
+pub fn assign_voters<'a>(
+    list: &str,
+    known: impl IntoIterator<Item = (u64, &'a str)>,
+) -> BTreeMap<u64, String> {
+    let mut addresses: Vec<&str> = list.split(';').collect();
+    let mut ids = BTreeSet::from_iter(1..=addresses.len() as u64);
+    let mut voters = BTreeMap::new();
+    for (id, address) in known {
+        if let Some(at) = addresses.iter().position(|free| *free == address)
+            && ids.remove(&id)
+        {
+            voters.insert(id, addresses.remove(at).to_string());
+        }
+    }
+    voters.extend(ids.into_iter().zip(addresses.into_iter().map(String::from)));
+    voters
 }
 
 /// Returns the membership, or `None` if this broker is a learner, and the sorted address list.
@@ -55,7 +79,7 @@ pub(super) fn read(
         ));
     };
     let addresses = list.split(';').map(str::trim).filter(|one| !one.is_empty());
-    // Sort the addresses, so that node ids do not depend on their order in the file.
+    // Sort the addresses, so that nothing depends on their order in the file.
     let mut addresses: Vec<&str> = addresses.collect();
     addresses.sort_unstable();
     for (at, address) in addresses.iter().enumerate() {
@@ -79,23 +103,7 @@ pub(super) fn read(
         _ => {}
     }
     let list = addresses.join(";");
-    let peers = voters(&list);
-    let dir = source.data_dir();
-    // A changed list would assign the node ids to different nodes.
-    if let Ok(before) = std::fs::read_to_string(dir.join(CONTROLLERS_FILE))
-        && before.trim() != list
-    {
-        return Err(source.error(
-            "controllerAddr",
-            &format!(
-                "controllerAddr was {} when this group was created",
-                before.trim()
-            ),
-            "Restore that value, because voters cannot be added, removed or moved in controller mode. A broker that is not in the list joins as a learner",
-        ));
-    }
-    let node = owner_of(&dir).or_else(|| find_own_id(source.value("brokerIP1"), &peers));
-    let Some(node) = node.filter(|node| peers.contains_key(node)) else {
+    let Some((node, peers)) = place(source, &list, owner_of)? else {
         let text = "does not list this broker, or its address is in use: the broker joins as a learner, which replicates the log but does not vote";
         warnings.push(source.warn("controllerAddr", text));
         return Ok((None, list));
@@ -112,6 +120,54 @@ pub(super) fn read(
     Ok((Some(group), list))
 }
 
+/// A voter's own id, and the address of each voter.
+type Place = (u64, BTreeMap<u64, String>);
+
+/// Finds this broker in the sorted `list`. Returns `None` if the broker is a learner.
+fn place(
+    source: &Source<'_>,
+    list: &str,
+    owner_of: OwnerOf<'_>,
+) -> Result<Option<Place>, ConfigError> {
+    let (listed, dir, ip) = (voters(list), source.data_dir(), source.value("brokerIP1"));
+    let Some(node) = owner_of(&dir) else {
+        return Ok(find_own_id(ip, &listed).map(|node| (node, listed)));
+    };
+    let recorded = std::fs::read_to_string(dir.join(CONTROLLERS_FILE));
+    let recorded = recorded.map_or_else(|_| listed.clone(), |text| voters(text.trim()));
+    if recorded.len() != listed.len() {
+        return Err(source.error(
+            "controllerAddr",
+            &format!(
+                "controllerAddr names {} nodes, but this group has {} voters",
+                listed.len(),
+                recorded.len()
+            ),
+            "List one address for each voter, because voters cannot be added or removed in controller mode. A broker that is not in the list joins as a learner",
+        ));
+    }
+    let Some(last) = recorded.get(&node) else {
+        return Ok(None);
+    };
+    // Brokers that share a machine keep their addresses, in whatever order they start.
+    let last_listed = listed.values().find(|address| *address == last);
+    let own = last_listed.filter(|last| claim(last) == Claim::Ours);
+    let own = own.or_else(|| find_own_id(ip, &listed).map(|at| &listed[&at]));
+    let Some(own) = own.or(last_listed) else {
+        return Err(source.error(
+            "controllerAddr",
+            &format!(
+                "{} belongs to a voter that last ran at {last}, but controllerAddr lists no free address of this machine",
+                dir.display()
+            ),
+            "Put this broker's new address into controllerAddr on every broker, and set brokerIP1 to its host",
+        ));
+    };
+    let known = recorded.iter().map(|(id, address)| (*id, address.as_str()));
+    let known = std::iter::once((node, own.as_str())).chain(known);
+    Ok(Some((node, assign_voters(list, known))))
+}
+
 /// The result of trying to reserve a peer address on this machine.
 #[derive(PartialEq, Eq)]
 enum Claim {
@@ -121,7 +177,7 @@ enum Claim {
     Ours,
 }
 
-/// Returns the id of this node among the voters.
+/// Returns the key of this node's address in `peers`.
 ///
 /// If exactly one voter has the host `ip` and no other local process uses its address, that voter
 /// is this node. Otherwise this node is the first voter whose address it can reserve.

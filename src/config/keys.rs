@@ -257,7 +257,8 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         live("autoCreateSubscriptionGroup", Flag, Fixed("true"),
             "Creates a consumer group at its first use."),
         key("slaveReadEnable", Flag, Fixed("false"),
-            "Lets [followers and slaves serve pulls](modes.md#reads-from-followers-and-slaves)."),
+            "Lets [followers and slaves serve pulls](modes.md#reads-from-followers-and-slaves). A \
+             slave without a master serves them in any case."),
         key("accessMessageInMemoryMaxRatio", number("percent", 0, 100), Fixed("40"),
             "The backlog, relative to the machine's memory, above which a consumer is redirected \
              to a follower."),

@@ -58,8 +58,7 @@ pub struct Config {
     /// The role in master/slave mode, or of a controller-mode learner. `None` for a single broker
     /// and for a voter in DLedger or controller mode.
     pub role: Option<BrokerRole>,
-    /// In controller mode, the addresses of `controllerAddr`, sorted and joined with `;`. Node ids
-    /// follow from this order, so the data directory stores a copy to detect changes.
+    /// In controller mode, the addresses of `controllerAddr`, sorted and joined with `;`.
     pub controllers: Option<String>,
     /// The replicas that must store a message before it is acknowledged.
     pub acks: AckPolicy,

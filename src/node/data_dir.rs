@@ -6,19 +6,12 @@ use std::path::Path;
 use quorumlog_raft::env::{Files, is_full};
 
 use super::error::StartError;
-use crate::config::{CONTROLLERS_FILE, Config};
+use crate::config::Config;
 use crate::store::{read_file, replace_file};
 
-/// Creates the data directory, checks that it is usable, and records `controllerAddr` in it.
+/// Creates the data directory, and checks that it is usable.
 pub(super) fn prepare(files: &dyn Files, config: &Config) -> Result<(), StartError> {
-    check(files, &config.dir)?;
-    // Node ids are derived from the order of `controllerAddr`, so the configuration parser rejects
-    // a list that differs from the recorded list. A learner's list is checked by the leader.
-    let path = config.dir.join(CONTROLLERS_FILE);
-    match (&config.controllers, config.role) {
-        (Some(list), None) if !exists(files, &path) => write_text(files, &path, list),
-        _ => Ok(()),
-    }
+    check(files, &config.dir)
 }
 
 fn check(files: &dyn Files, dir: &Path) -> Result<(), StartError> {

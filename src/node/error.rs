@@ -64,6 +64,20 @@ pub enum StartError {
         /// The group name and node id that the data directory records.
         identity: Identity,
     },
+    /// Another running broker has the node id of this data directory.
+    #[error(
+        "{dir} belongs to node {node}, which is already running at {other}, so one of the two \
+         data directories is a copy. Start this broker with its own directory. If that directory \
+         is lost, start it with an empty one (docs/runbooks.md#replace-a-disk)"
+    )]
+    DuplicateNode {
+        /// The data directory.
+        dir: PathBuf,
+        /// The node that the data directory belongs to.
+        node: NodeName,
+        /// The peer address of the other broker.
+        other: String,
+    },
     /// The log, the store or Raft failed to start.
     #[error(transparent)]
     Raft(#[from] quorumlog_raft::StartError),

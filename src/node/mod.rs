@@ -13,6 +13,7 @@
 //! Files, time and outgoing connections go through [`Env`]. Only the client ports and the HTTP port
 //! use the operating system directly; see [`StartOptions::open_ports`].
 
+mod controller_voters;
 pub mod data_dir;
 mod error;
 pub mod listeners;
@@ -29,6 +30,7 @@ use std::time::Duration;
 use quorumlog_raft::env::Env;
 use quorumlog_raft::group::{OnFatal, StartRole, exit_process};
 use quorumlog_raft::{Group, LogReader, RaftConfig, StateMachine};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -92,6 +94,8 @@ pub struct RunningNode {
     tasks: JoinSet<()>,
     /// Set if the operator accepted a loss for this start, so that a restart can pass that on.
     alone: Option<RoleFiles>,
+    /// Notified if another broker in controller mode turns out to have this node's id.
+    id_conflict: Arc<Notify>,
 }
 
 /// Starts a node on the current Tokio runtime. The node may not know a leader yet when this
@@ -116,6 +120,7 @@ pub async fn start(
         None
     };
 
+    controller_voters::locate(&mut config, &env).await?;
     let role_files = RoleFiles::new(&env, &config.dir);
     let mut history = role_files.take()?;
     history.alone |= options.alone;
@@ -162,6 +167,10 @@ pub async fn start(
     }
     let looks_up_brokers = group.standing().is_some() || group.is_learner();
 
+    let id_conflict = Arc::new(Notify::new());
+    let voters = controller_voters::follow(config.clone(), group.clone(), id_conflict.clone());
+    tasks.spawn(voters);
+
     let router = crate::broker::start(config, group, store, long_polls);
     slot.set(&router);
     let mut node = RunningNode {
@@ -169,6 +178,7 @@ pub async fn start(
         listeners: JoinSet::new(),
         tasks,
         alone,
+        id_conflict,
     };
     if let Some(ports) = ports
         && let Err(error) = ports.serve(&node.router, &mut node.listeners)
@@ -196,10 +206,16 @@ impl RunningNode {
     }
 
     /// Waits until the node must be shut down and started again, and returns the reason. This
-    /// happens when the node must truncate its log, or has received a snapshot.
+    /// happens when the node must truncate its log, has received a snapshot, or may have a wrong id.
     pub async fn must_restart(&self) -> &'static str {
         let group = &self.router.node.cluster.group;
-        let reason = group.must_restart().await;
+        let reason = tokio::select! {
+            biased;
+            reason = group.must_restart() => reason,
+            () = self.id_conflict.notified() => {
+                "this node's id conflicts with the ids of the other brokers: restarting to check it"
+            }
+        };
         let is_candidate = group
             .standing()
             .is_some_and(|now| now.borrow().is_candidate);

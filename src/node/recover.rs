@@ -10,6 +10,7 @@ use quorumlog_raft::env::Env;
 use quorumlog_raft::log::identity_in;
 use quorumlog_raft::offline::{self, Contents, OfflineError};
 
+use super::lookup::Lookup;
 use super::raft_config::raft_config;
 use super::role::RoleFiles;
 use crate::config::{BrokerRole, CONTROLLERS_FILE, Config, MembershipConfig};
@@ -31,6 +32,12 @@ pub enum RecoverError {
          is in use. Add it to controllerAddr, and stop it if it is running"
     )]
     Learner,
+    /// A name server lists a running broker with this `brokerName`, at this address.
+    #[error(
+        "the broker at {0} is running and has data of this brokerName. If the group still works, \
+         do not recover it. Otherwise stop that broker, and recover the most recent log"
+    )]
+    BrokerRunning(String),
     /// The log cannot be copied or recovered.
     #[error(transparent)]
     Offline(#[from] OfflineError),
@@ -100,7 +107,8 @@ impl Recovery {
     ///
     /// # Errors
     ///
-    /// Fails if the configured node cannot lead. See also [`offline::Recovery::plan`].
+    /// Fails if the configured node cannot lead, or if a name server lists another broker of the
+    /// group that is running. See also [`offline::Recovery::plan`].
     pub async fn plan(
         mut config: Config,
         env: &Env,
@@ -120,6 +128,10 @@ impl Recovery {
         let mut newest_message_ms = None;
         let mut check = |payload: &[u8]| check_payload(payload, &mut newest_message_ms);
         let log = offline::Recovery::plan(raft_config(&config), env, from, &mut check).await?;
+        let roster = Lookup::new(&config, env).roster(|_, _| false).await;
+        if let Some(running) = roster.brokers.into_iter().find(|it| it.process.is_some()) {
+            return Err(RecoverError::BrokerRunning(running.address));
+        }
         let summary = Summary {
             log: log.contents().clone(),
             newest_message_ms,
@@ -157,7 +169,12 @@ impl Recovery {
             if files.exists(&controllers)? {
                 files.remove(&controllers)?;
             }
-            RoleFiles::new(&self.env, dir).clear()?;
+            let role_files = RoleFiles::new(&self.env, dir);
+            role_files.clear()?;
+            // A promotion outranks any old master that a name server still lists.
+            if self.config.role == Some(BrokerRole::Master) {
+                role_files.request_promotion(true).map_err(std::io::Error::other)?;
+            }
             files.sync_dir(dir)
         };
         Ok(self.log.execute(payload, forget_old_group).await?)

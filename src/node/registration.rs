@@ -24,8 +24,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval between checks for changed topics that must be registered with the name server. A
 /// change of leader is registered immediately.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Heartbeat interval of a write front. `mqadmin` contacts every broker in a route, so the name
-/// server must quickly drop the write front of an unreachable node.
+/// Interval between heartbeats. Clients and `mqadmin` contact every broker in a route, so the name
+/// server must quickly drop an unreachable node.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay before a failed registration is retried. It is short, because an empty master trusts the
@@ -82,12 +82,12 @@ async fn stay_registered(
             }
             last = Some((current, Instant::now()));
         }
-        if let (BrokerName::Front, Some((front, _))) = (name, &last)
+        if let Some((registered, _)) = &last
             && wants_heartbeats
             && next_heartbeat <= Instant::now()
         {
             next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
-            let heartbeat = broker_request(code::BROKER_HEARTBEAT, node, front);
+            let heartbeat = broker_request(code::BROKER_HEARTBEAT, node, registered);
             connection.send_oneway(&heartbeat).await?;
         }
         // A name server that lost power has lost this registration without closing the connection.

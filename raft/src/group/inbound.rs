@@ -98,7 +98,8 @@ impl LeaderContact {
             && previous_lease_may_last(self.start.elapsed(), lease)
     }
 
-    fn silence(&self) -> Duration {
+    /// Returns the time since the last request from a leader, or since the start if there was none.
+    pub(crate) fn silence(&self) -> Duration {
         let last = Duration::from_millis(self.last_ms.load(Ordering::Relaxed));
         self.start.elapsed().saturating_sub(last)
     }

@@ -15,6 +15,7 @@ use super::gate::admission::{self, GateInput, LastOpen};
 use super::gate::disk_space::DiskSpace;
 use super::gate::proposal::Budget;
 use super::gate::quorum::Quorum;
+use super::inbound::LeaderContact;
 use super::maintenance::install::Install;
 use super::promotion::replica::Replica;
 use super::status;
@@ -39,6 +40,7 @@ pub(super) struct Inner {
     pub links: Links,
     /// The state of the master/slave protocol, or `None` in other modes.
     pub replica: Option<Arc<Replica>>,
+pub leader_contact: Arc<LeaderContact>,
     /// The last node id allocated to a joining learner.
     pub last_id: AtomicU64,
     /// Serializes membership changes.

@@ -286,6 +286,12 @@ impl Group {
         stopped
     }
 
+    /// Returns the time since this node last accepted a request from a leader, or since its start
+    /// if it has accepted none. Cheap.
+    pub fn leader_silence(&self) -> Duration {
+        self.inner.leader_contact.silence()
+    }
+
     /// Returns whether this node started, the leader changed, or a peer connected or disconnected
     /// within the last `span`. Cheap.
     pub fn changed_within(&self, span: Duration) -> bool {

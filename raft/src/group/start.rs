@@ -24,7 +24,7 @@ use super::membership::lost_data::LostDataGuard;
 use super::membership::{bootstrap, generation};
 use super::promotion::replica::Replica;
 use super::promotion::supervisor::Supervisor;
-use super::promotion::{self, expand};
+use super::promotion::{self, expand, masterless};
 use super::view;
 use crate::env::{Env, PeerListener, WriterMode, random};
 use crate::log::lost_vote;
@@ -81,7 +81,11 @@ pub(super) async fn start(
         StartRole::Master(claim) if !is_new => Some(claim),
         _ => None,
     };
-    let raft_config = raft_config(&config)?;
+    if config.is_master_slave() {
+let committed = masterless::commit_stored(&log).await;
+committed.map_err(|source| OpenError::io(&config.dir, source))?;
+}
+let raft_config = raft_config(&config)?;
     let machine = make_machine(make, log.reader(), &env).await?;
     let core = |error: &dyn std::fmt::Display| StartError::Core(error.to_string());
     let machine = Machine::new(log.clone(), machine).map_err(|error| core(&error))?;
@@ -137,8 +141,10 @@ pub(super) async fn start(
     let disk_space = Arc::new(DiskSpace::new(log.clone(), config.clone()));
     disk_space.update(&env);
     let stopping = Arc::new(AtomicBool::new(false));
-    let mut replica = None;
+    let leader_contact = Arc::new(LeaderContact::new(leader_commit));
+let mut replica = None;
     if config.is_master_slave() {
+        tasks.spawn(masterless::commit_when_silent(raft.clone(), log.clone(), leader_contact.clone(), config.timers.election_max));
         let (us, raft, log, links) = (us.clone(), raft.clone(), log.clone(), links.clone());
         let opened = Replica::open(us, raft, log, links, claim.is_some()).await;
         let supervisor = Supervisor::new(opened.clone(), env.clone(), config.epoch_payload, claim);
@@ -151,7 +157,7 @@ pub(super) async fn start(
         install: install.clone(),
         raft: raft.clone(),
         service: service.clone(),
-        leader_contact: Arc::new(LeaderContact::new(leader_commit)),
+        leader_contact: leader_contact.clone(),
         view: view_of.clone(),
         lost_data: lost_data.clone(),
         disk_space: disk_space.clone(),
@@ -227,9 +233,7 @@ pub(super) async fn start(
         raft,
         log,
         install,
-        links,
-        replica,
-        last_id: AtomicU64::new(0),
+        links, replica, leader_contact, last_id: AtomicU64::new(0),
         changing_voters: Default::default(),
         service,
         applied,

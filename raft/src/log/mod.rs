@@ -41,6 +41,7 @@ pub use self::format::identity::{Identity, identity_in, identity_of};
 pub(crate) use self::format::note::Note;
 pub use self::format::purged::Purged;
 pub use self::format::vote::{Vote, vote_of};
+pub use self::open::{forget_identity, is_blank};
 pub use self::options::FlushMode;
 pub(crate) use self::options::Options;
 pub use self::read::reader::{LogReader, ScannedEntry};

@@ -147,6 +147,36 @@ fn take_lock(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>, OpenErro
     })
 }
 
+/// Returns whether nothing in the data directory `dir` depends on a node id: the directory has no
+/// identity, or it has no log and has never voted.
+pub fn is_blank(files: &dyn Files, dir: &Path) -> bool {
+    let has_no_log = || {
+        let names = files.list(&dir.join(LOG));
+        names.is_ok_and(|names| names.iter().all(|name| segment::parse_name(name).is_none()))
+    };
+    matches!(files.exists(&dir.join(NODE_ID)), Ok(false))
+        || (has_no_log() && matches!(VoteFile::open(files, &dir.join(VOTE)), Ok((_, None))))
+}
+
+/// Removes the identity of the data directory `dir` if it [`is_blank`], so that it can be opened
+/// under another node id.
+///
+/// # Errors
+///
+/// Fails if another process has the directory open, or if the file cannot be removed.
+pub fn forget_identity(files: &dyn Files, dir: &Path) -> Result<(), OpenError> {
+    let path = dir.join(NODE_ID);
+    let io = |source| OpenError::io(&path, source);
+    if !files.exists(&path).map_err(io)? {
+        return Ok(());
+    }
+    let _lock = take_lock(files, dir)?;
+    if is_blank(files, dir) {
+        files.remove(&path).map_err(io)?;
+    }
+    Ok(())
+}
+
 /// Checks that the directory belongs to this node, or initializes it if it has no log and no vote.
 fn claim(files: &dyn Files, options: &Options) -> Result<(VoteFile, Option<Vote>), OpenError> {
     let path = options.dir.join(NODE_ID);

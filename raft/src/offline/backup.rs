@@ -128,7 +128,7 @@ impl Copier<'_> {
         for _ in 0..SNAPSHOTS_MAX {
             let start = snapshot.as_ref().map_or(0, |snapshot| snapshot.mark.end);
             let source = self.from.join(LOG);
-            let mut firsts = self.segments(&source).map_err(at(&source))?;
+            let mut firsts = segment::list(self.files, &source).map_err(at(&source))?;
             let covered = firsts.partition_point(|first| *first <= start);
             firsts.drain(..covered.saturating_sub(1));
             let is_complete = covered > 0 && self.copy_segments(&firsts, &mut sealed)?;
@@ -154,16 +154,9 @@ impl Copier<'_> {
         Ok(found.into_iter().max_by_key(|copy| copy.mark.end))
     }
 
-    /// Returns the first positions of the segments in the directory `log`, in ascending order.
-    fn segments(&self, log: &Path) -> io::Result<Vec<Position>> {
-        let names = self.files.list(log)?;
-        let firsts = names.iter().filter_map(|name| segment::parse_name(name));
-        Ok(firsts.collect())
-    }
-
     fn remove_segments_except(&self, kept: &[Position]) -> io::Result<()> {
         let log = self.to.join(LOG);
-        for first in self.segments(&log)? {
+        for first in segment::list(self.files, &log)? {
             if kept.binary_search(&first).is_err() {
                 segment::remove(self.files, &log.join(segment::file_name(first)))?;
             }
@@ -264,10 +257,7 @@ impl Copier<'_> {
                 }
             }
             if let Some(snapshot) = snapshot {
-                let bytes = snapshot::encode(snapshot);
-                for name in snapshot::COPIES {
-                    self.create(&self.to.join(name), &bytes)?.sync_data()?;
-                }
+                snapshot::write(files, self.to, &snapshot::COPIES, snapshot)?;
                 let id = snapshot.mark.id;
                 let end = firsts.first().copied().unwrap_or(snapshot.mark.end);
                 let (mut file, _) = PurgedFile::open(files, &purged).map_err(other)?;

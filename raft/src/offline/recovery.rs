@@ -22,9 +22,9 @@ use crate::log::format::generation::{base_name, next_name};
 use crate::log::format::names::{FOUNDER, NODE_ID, UNRECOVERED, VOTE};
 use crate::log::format::vote::VoteFile;
 use crate::log::format::{identity, resync_marker};
-use crate::log::{FlushMode, Identity, Log, NewEntry, OpenError, Options, Vote};
+use crate::log::{FlushMode, Identity, Log, NewEntry, Note, OpenError, Options, Vote};
 use crate::peer::Links;
-use crate::types::{EntryId, Members, Peer, epoch_of, first_term_of};
+use crate::types::{EntryId, Members, Peer};
 
 /// Time that another node gets to accept a connection, and then to report its status.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -170,12 +170,11 @@ impl Recovery {
 async fn begin_generation(log: &Log, config: &RaftConfig, payload: Bytes) -> std::io::Result<()> {
     log.begin_at_snapshot().await?;
     let last = log.appended().unwrap_or_default();
-    let known = log.vote().map_or(0, |vote| vote.term).max(last.term);
-    let term = match config.peers.len() {
-        // The sole voter changes only with the epoch.
-        1 => first_term_of(epoch_of(known) + 1),
-        _ => known + 1,
-    };
+    // The notes describe masters of the old generation.
+    for note in [Note::LostMaster, Note::TruncateAfter] {
+        log.set_note(note, None).await?;
+    }
+    let term = log.vote().map_or(0, |vote| vote.term).max(last.term) + 1;
     let vote = Vote {
         term,
         voted_for: config.node,

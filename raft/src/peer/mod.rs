@@ -7,8 +7,10 @@
 //! - `wire`: frames, payload encoding, the handshake, and the prioritized frame writer.
 //! - `client`: outgoing links, pipelined replication, and openraft's network traits.
 //! - `server`: the listener and the dispatch of incoming requests.
+//! - `roll_call`: the query for the identity of the node at an address.
 
 mod client;
+mod roll_call;
 mod server;
 mod wire;
 
@@ -19,6 +21,7 @@ pub use self::client::link::CALLS_PER_LINK;
 pub(crate) use self::client::link::Link;
 pub(crate) use self::client::links::Links;
 pub(crate) use self::client::network::Network;
+pub use self::roll_call::{RollCallAnswer, roll_call};
 pub(crate) use self::server::inbound::Inbound;
 pub(crate) use self::server::listener::serve;
 pub(crate) use self::wire::codec::SnapshotPart;

@@ -67,6 +67,32 @@ async fn invalid_data_on_the_peer_port_only_closes_that_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_process_with_the_id_of_a_connected_voter_is_rejected() {
+    const TWIN: u64 = 9;
+    let mut cluster = Cluster::start(3).await;
+    cluster.acknowledge(b"before").await;
+    eventually("all voters are connected", || {
+        let down = |node| {
+            cluster
+                .group(node)
+                .unreachable_peers(Duration::from_nanos(1))
+        };
+        (1..=3).all(|node| down(node).is_empty())
+    })
+    .await;
+    let mut twin = cluster.config(3);
+    twin.dir = cluster.dir.path().join("twin");
+    twin.listen = "127.0.0.1:0".to_string();
+    cluster.start_node_with(TWIN, twin).await;
+    // The span exceeds the longest reconnect delay.
+    eventually("no voter accepts the twin", || {
+        let span = Duration::from_secs(1);
+        cluster.group(TWIN).unreachable_peers(span).len() == 2
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_with_a_wrong_group_or_id_receive_no_data() {
     let mut cluster = Cluster::new(3);
     cluster.start_two_of_three().await;

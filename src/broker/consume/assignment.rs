@@ -15,7 +15,7 @@ use crate::protocol::pop::{Mode, QueryAssignment, RequestMode};
 
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::QueryAssignment,
-    Placement::FreshRead,
+    Placement::FreshOrSlave,
     Audience::Client,
     |node, request| Box::pin(query(node, request, request.payload())),
 )];

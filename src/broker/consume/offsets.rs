@@ -14,6 +14,7 @@ use crate::broker::context::offset_commits::OffsetKey;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
+use crate::protocol::names;
 use crate::store::{CommandOutcome, WriteOutcome};
 
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
@@ -33,7 +34,7 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     ),
     Endpoint::read(
         RequestKind::QueuePosition,
-        Placement::FreshRead,
+        Placement::FreshOrSlave,
         Audience::Client,
         |node, request| Box::pin(queue_position(node, request.payload())),
     ),
@@ -101,7 +102,7 @@ fn error_meaning(language: Language, version: i32) -> ErrorMeaning {
     }
 }
 
-fn consumer_offset(node: &Node, args: &QueryOffsetRequest) -> Outcome {
+fn local_offset(node: &Node, args: &QueryOffsetRequest) -> KnownOffset {
     let (topic, queue) = (&args.topic, args.queue);
     let store = &node.store;
     let stored = store.consumer_offset(&args.group, topic, queue);
@@ -111,7 +112,11 @@ fn consumer_offset(node: &Node, args: &QueryOffsetRequest) -> Outcome {
         .flatten();
     let first = store.is_untrimmed(topic, queue).then_some(min);
     let zero = args.may_start_at_first;
-    let remark = match known_offset(stored, zero, first, behind, node.recent_bytes()) {
+    known_offset(stored, zero, first, behind, node.recent_bytes())
+}
+
+fn consumer_offset(node: &Node, args: &QueryOffsetRequest) -> Outcome {
+    let remark = match local_offset(node, args) {
         KnownOffset::Offset(offset) => return Ok(offset_response(offset, true)),
         KnownOffset::Unknown => "Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first",
         KnownOffset::UnknownNotZero => "Not found, do not set to zero, maybe this group boot first",
@@ -119,12 +124,33 @@ fn consumer_offset(node: &Node, args: &QueryOffsetRequest) -> Outcome {
     Err(Cause::OffsetNotFound.refusal(remark))
 }
 
+/// Returns the offset at which a slave without a master starts a group, if it can choose one.
+///
+/// The master may have an offset that this slave has not received, so the slave never reports "not
+/// found": the client could then skip to the end of the queue. A group without a stored offset
+/// starts at the first offset if the master would start a new group there too, or if the queue is
+/// empty. Any other group waits for a master.
+fn offset_without_master(node: &Node, args: &QueryOffsetRequest) -> Option<i64> {
+    match local_offset(node, args) {
+        KnownOffset::Offset(offset) => Some(offset),
+        KnownOffset::UnknownNotZero => None,
+        KnownOffset::Unknown => {
+            // The retry topic of a new group cannot be created without a master.
+            let is_known =
+                node.store.topic(&args.topic).is_some() || names::is_retry_topic(&args.topic);
+            let bounds = node.store.queue_bounds(&args.topic, args.queue);
+            let (min, max) = bounds.unwrap_or((0, 0));
+            (is_known && min == max).then_some(min)
+        }
+    }
+}
+
 /// Handles an offset query that no leader can serve, so that the client does not conclude that its
 /// group has never consumed.
 ///
 /// A stale offset causes only redelivery. This node therefore returns its local offset to clients
-/// that would not retry, and to all clients while no majority is running. A client that misreads
-/// errors but retries after a timeout gets no response.
+/// that would not retry, and to all clients while no majority or no master is running. A client
+/// that misreads errors but retries after a timeout gets no response.
 fn refuse_consumer_offset(node: &Node, request: &Request, refusal: Refusal) -> Option<Outcome> {
     if refusal.cause().is_some() {
         return Some(Err(refusal));
@@ -133,10 +159,14 @@ fn refuse_consumer_offset(node: &Node, request: &Request, refusal: Refusal) -> O
     let meaning = error_meaning(sdk.language, sdk.version);
     let may_be_stale =
         meaning == ErrorMeaning::NoOffsetEvenOnTimeout || node.cluster.is_without_majority();
-    let known = node
-        .store
-        .consumer_offset(&args.group, &args.topic, args.queue);
-    match (known.filter(|_| may_be_stale), meaning) {
+    let known = if node.cluster.has_no_master() {
+        offset_without_master(node, args)
+    } else {
+        let store = &node.store;
+        let stored = store.consumer_offset(&args.group, &args.topic, args.queue);
+        stored.filter(|_| may_be_stale)
+    };
+    match (known, meaning) {
         (Some(offset), _) => Some(Ok(offset_response(offset, false))),
         (None, ErrorMeaning::NoOffset) => None,
         (None, _) => Some(Err(refusal.for_read())),
@@ -217,6 +247,10 @@ async fn queue_position(node: &Node, args: &QueuePositionRequest) -> Outcome {
         (QueuePosition::FirstStoreTime, Some((first, _))) => {
             let time = node.blocking(move |store| store.store_time(&topic, queue, first));
             return Ok(ClientResponse::StoreTime(time.await?.map_err(unreadable)?));
+        }
+        // Only the leader can confirm that a topic does not exist.
+        (_, None) if node.store.topic(&topic).is_none() => {
+            return Err(Refusal::NotHere(Box::new(Ok(offset_response(0, true)))));
         }
         (_, None) => 0,
         (QueuePosition::First, Some((first, _))) => first,

@@ -1,8 +1,9 @@
 //! Pull consumption with long polling.
 //!
 //! Any node that serves reads may return committed messages. Only a node with current state may
-//! report that there is no new message. `subscription` selects the filter, and `pull_rules` holds
-//! the checks and limits.
+//! report that there is no new message. A slave without a master counts as current, and serves
+//! pulls without the writes that they otherwise cause. `subscription` selects the filter, and
+//! `pull_rules` holds the checks and limits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +52,9 @@ struct Plan {
 }
 
 async fn pull(node: &Node, request: &Request, pull: &PullRequest) -> Outcome {
-    node.ensure_group(&pull.group, request).await?;
+    if !node.cluster.has_no_master() {
+        node.ensure_group(&pull.group, request).await?;
+    }
     let plan = plan(node, pull, request).map_err(Refusal::not_here)?;
     if let Some(moved) = follow_reset(node, pull, &plan).await? {
         return Ok(moved);
@@ -74,6 +77,11 @@ async fn pull(node: &Node, request: &Request, pull: &PullRequest) -> Outcome {
     }
     let resumed = (node.store).resume_offset(&pull.group, &pull.topic, pull.queue, pull.offset);
     found.next = resumed.unwrap_or(found.next);
+    // The first offset of a queue never decreases, so the master has deleted these messages too. An
+    // offset beyond the end may be valid at the master.
+    if found.status == PullStatus::OffsetTooSmall && node.cluster.has_no_master() {
+        return Ok(respond(node, &plan, found));
+    }
     Err(Refusal::NotHere(Box::new(Ok(redirect(node, &plan, found)))))
 }
 
@@ -98,7 +106,11 @@ fn redirect(node: &Node, plan: &Plan, found: PullResponse) -> ClientResponse {
 /// Validates a pull in RocketMQ's order of checks and selects its filter. Also commits the consumer
 /// offset that the pull carries.
 fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refusal> {
-    let group = node.store.group(&pull.group);
+    let group = if node.cluster.has_no_master() {
+        node.group_or_new(&pull.group).ok()
+    } else {
+        node.store.group(&pull.group)
+    };
     let topic = node.store.topic(&pull.topic);
     let (group, topic) = check(pull, group, topic, request.caller.address)?;
     let registered = node.clients.registered(&pull.group, &pull.topic);
@@ -133,14 +145,15 @@ fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refu
 /// Redirects the consumer to the new offset while an offset reset is pending.
 ///
 /// The redirect is sent at least once, so the client drops its cached messages. It is repeated
-/// until the client pulls from the new offset, because a response can be lost.
+/// until the client pulls from the new offset, because a response can be lost. Both steps are
+/// writes, so a reset stays pending while there is no master.
 async fn follow_reset(
     node: &Node,
     pull: &PullRequest,
     plan: &Plan,
 ) -> Result<Option<ClientResponse>, Refusal> {
     let (group, topic, queue) = (&pull.group, &pull.topic, pull.queue);
-    if node.store.pending_reset(group, topic, queue).is_none() {
+    if node.store.pending_reset(group, topic, queue).is_none() || node.cluster.has_no_master() {
         return Ok(None);
     }
     // This node may not have applied the end of the reset yet. The futures are boxed to keep the
@@ -246,6 +259,8 @@ async fn long_poll(
                 return match node.cluster.freshness() {
                     // The client's next pull is forwarded to the leader.
                     Freshness::NotServing if request.channel.is_some() => Ok(retry_immediately(node, plan, from)),
+                    // This node has just lost its master, and serves the next pull itself.
+                    _ if node.cluster.has_no_master() => Ok(retry_immediately(node, plan, from)),
                     _ => Err(outdated()),
                 };
             }

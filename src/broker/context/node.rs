@@ -180,7 +180,8 @@ impl Node {
     /// for a single broker.
     pub(crate) fn knows_all_clients(&self) -> bool {
         let group = &self.cluster.group;
-        self.config.group.peers.len() == 1 || !group.changed_within(CLIENTS_KNOWN_AFTER)
+        let is_single = self.config.role.is_none() && self.config.group.peers.len() == 1;
+        is_single || !group.changed_within(CLIENTS_KNOWN_AFTER)
     }
 
     /// Returns a consumer group's settings, or the defaults if the group may be created
@@ -215,7 +216,8 @@ impl Node {
         created.map_err(|refusal| Refusal::Busy(refusal.to_string()))
     }
 
-    /// Creates the missing consumer groups and their missing retry topics.
+    /// Creates the missing consumer groups and their missing retry topics. Fails immediately if no
+    /// leader is expected, so that a heartbeat does not wait for its deadline.
     pub(crate) async fn create_groups(
         &self,
         groups: &[String],
@@ -233,6 +235,10 @@ impl Node {
                 let topic = TopicConfig::plain(&retry, config.retry_queues, PERM_READ_WRITE);
                 commands.push(Command::EnsureTopic(topic));
             }
+        }
+        if !commands.is_empty() && self.cluster.has_no_leader() {
+            let why = "a consumer group cannot be created without a leader";
+            return Err(Refusal::NoQuorum(why.to_string()));
         }
         for some in commands.chunks(CONCURRENT_COMMANDS_MAX) {
             let written = some.iter();

@@ -24,6 +24,9 @@ impl Node {
     /// Returns the broker id for the next pull of a consumer at `offset`: the group's `brokerId`,
     /// or its `whichBrokerWhenConsumeSlowly` if the pull would read from the disk. Falls back to
     /// the leader if no suitable follower serves reads.
+    ///
+    /// A slave without a master keeps the consumer until the end of the queue, but no longer: the
+    /// slave may only be partitioned from a master that has newer messages.
     pub(crate) fn broker_for(
         &self,
         group: &SubscriptionGroupConfig,
@@ -31,6 +34,11 @@ impl Node {
         queue: i32,
         offset: i64,
     ) -> u64 {
+        if self.cluster.has_no_master() {
+            let bounds = self.store.queue_bounds(topic, queue);
+            let has_more = bounds.is_some_and(|(_, end)| offset < end);
+            return if has_more { self.config.broker_id() } else { 0 };
+        }
         if !self.config.slave_read {
             return self.suggested_broker();
         }

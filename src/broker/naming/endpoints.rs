@@ -26,7 +26,7 @@ use crate::store::Command;
 pub(crate) const ALL_TOPICS: &str = "allTopics";
 /// Extension field of a registration that sets [`Registrant::lost_majority`].
 pub(crate) const LOST_MAJORITY: &str = "lostMajority";
-/// Extension field of the reply to a registration. It asks a write front to send heartbeats.
+/// Extension field of the reply to a registration. It asks the broker to send heartbeats.
 pub(crate) const WANTS_HEARTBEATS: &str = "wantsHeartbeats";
 
 /// Builds the row of a request that does not write to the log.
@@ -248,7 +248,8 @@ fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusa
         Ok(None) => Ok(success().with(WANTS_HEARTBEATS, true)),
         Ok(Some((address, ha_address))) => Ok(success()
             .with("masterAddr", address)
-            .with("haServerAddr", ha_address)),
+            .with("haServerAddr", ha_address)
+            .with(WANTS_HEARTBEATS, true)),
         Err(why) => {
             tracing::warn!("rejected the registration of broker {label}: {why}");
             Err(reject(why))

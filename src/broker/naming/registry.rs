@@ -15,6 +15,9 @@ use crate::protocol::permission::PERM_WRITE;
 
 /// Time without a registration or heartbeat after which a broker is removed, as in RocketMQ.
 const EXPIRES_AFTER: Duration = Duration::from_secs(120);
+/// Time without a heartbeat after which topic routes omit a broker that used to send heartbeats.
+/// It is the default of RocketMQ's `brokerNotActiveTimeoutMillis`.
+const SILENT_AFTER: Duration = Duration::from_secs(10);
 const MASTER: u64 = 0;
 /// Maximum number of topics over all brokers.
 const TOPICS_MAX: usize = 200_000;
@@ -46,6 +49,10 @@ struct Member {
     is_unreachable: bool,
     /// See [`Registrant::lost_majority`].
     lost_majority: bool,
+    sends_heartbeats: bool,
+    /// Whether the member's heartbeats stopped [`SILENT_AFTER`] ago, for example because its
+    /// machine is off.
+    is_silent: bool,
 }
 
 /// All members that share a broker name.
@@ -117,6 +124,9 @@ impl Registry {
             last_seen: now,
             is_unreachable: false,
             lost_majority: registrant.lost_majority,
+            // A quorumlog node sends heartbeats from its first registration on.
+            sends_heartbeats: registrant.lists_all_topics,
+            is_silent: false,
         };
         broker.members.insert(registrant.id, member);
         let first = broker.members.keys().next();
@@ -161,6 +171,7 @@ impl Registry {
             .filter(|member| member.connection == connection)
         {
             member.last_seen = now;
+            member.sends_heartbeats = true;
         }
     }
 
@@ -170,11 +181,13 @@ impl Registry {
             .flat_map(|broker| broker.members.values_mut())
     }
 
-    /// Marks members as unreachable after [`UNREACHABLE_AFTER`], and removes them after
-    /// [`EXPIRES_AFTER`].
+    /// Marks members as unreachable after [`UNREACHABLE_AFTER`] and as silent after
+    /// [`SILENT_AFTER`], and removes them after [`EXPIRES_AFTER`].
     pub fn expire(&mut self, now: Instant) {
         for member in self.members() {
-            member.is_unreachable = now.duration_since(member.last_seen) >= UNREACHABLE_AFTER;
+            let silence = now.duration_since(member.last_seen);
+            member.is_unreachable = silence >= UNREACHABLE_AFTER;
+            member.is_silent = member.sends_heartbeats && silence >= SILENT_AFTER;
         }
         self.retain(|_, member| now.duration_since(member.last_seen) < EXPIRES_AFTER);
     }
@@ -254,6 +267,7 @@ impl Registry {
             .into_iter()
             .filter_map(|(name, topic)| {
                 let mut broker = self.broker(name)?;
+                self.omit_silent(&mut broker);
                 let members = self.serving(name)?.members.values();
                 let former_leaders = members.filter(|member| member.lost_majority);
                 if let Some(latest) = former_leaders.max_by_key(|member| member.term) {
@@ -274,6 +288,15 @@ impl Registry {
                 Some(broker)
             });
         named.collect()
+    }
+
+    /// Removes the silent members from a route, unless all members are silent. Consumers turn to a
+    /// slave only when the route has no master.
+    fn omit_silent(&self, broker: &mut RouteBroker) {
+        let members = self.serving(&broker.name).map(|broker| &broker.members);
+        if let Some(members) = members.filter(|all| all.values().any(|one| !one.is_silent)) {
+            broker.addresses.retain(|id, _| !members[id].is_silent);
+        }
     }
 
     /// Returns the entries of the cluster table.
@@ -461,6 +484,35 @@ mod tests {
         registry.connection_closed(1);
         assert_eq!(addresses(&registry, "A"), "h:0");
         assert_eq!(registry.brokers.len(), 1);
+    }
+
+    #[test]
+    fn a_route_omits_a_silent_broker_while_another_one_responds() {
+        let (mut registry, start) = (Registry::default(), Instant::now());
+        for id in 0..3 {
+            let all = topics(1, &["A", "B"]);
+            let registered = registry.register(broker(id, id as u16), all, id, start);
+            registered.unwrap();
+        }
+        // Broker 2 never sends heartbeats, like a RocketMQ broker with default settings.
+        for (seconds, heartbeats, unregistered, routed) in [
+            (0, &[0, 1][..], None, &[0, 1, 2][..]),
+            (9, &[1], None, &[0, 1, 2]),
+            (10, &[1], None, &[1, 2]),
+            (11, &[1], Some("h:2"), &[1]),
+            (30, &[], None, &[0, 1]),
+            (31, &[0], None, &[0]),
+        ] {
+            let now = start + Duration::from_secs(seconds);
+            heartbeats
+                .iter()
+                .for_each(|id| registry.heartbeat(*id, now));
+            registry.unregister("b", unregistered.unwrap_or_default());
+            registry.expire(now);
+            let ids = Vec::from_iter(registry.route("A")[0].addresses.keys().copied());
+            assert_eq!(ids, routed, "after {seconds} s");
+            assert!(members(&registry).starts_with("0=h:0 1=h:1"));
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -113,7 +113,7 @@ fn explain_pair(config: &Config, part: BrokerRole, here: &str) -> Vec<(String, S
         let reads = if config.slave_read {
             "serves reads, even while its master is down"
         } else {
-            "serves no reads (slaveReadEnable)"
+            "serves reads only while its master is down (slaveReadEnable)"
         };
         return vec![
             row("mode", format!("a slave (brokerId {broker_id}): it {reads}")),

@@ -19,6 +19,13 @@
 //! reflected. The index is kept in memory for each node, so the guarantee does not extend to a
 //! client that switches nodes. A read that requires the lease checks it both before and after the
 //! handler runs.
+//!
+//! # Reads without a master
+//!
+//! In master/slave mode no election replaces a failed master, so a slave that has lost its master
+//! serves reads from its own state and gives up monotonic reads. Its state is a prefix of the
+//! master's, so a stale response can cause redelivery but never skips a message. A read that only
+//! the master can decide, such as "this topic does not exist", is refused without a wait.
 
 use std::time::Duration;
 
@@ -62,6 +69,9 @@ impl<N: Send + Sync> Pending<N> {
                             known.and_then(ClientResponse::unconfirmed).ok_or(refusal),
                         );
                     }
+                    Some(Served::Here(Err(_))) if may_be_stale && self.serves_without_master() => {
+                        continue;
+                    }
                     Some(served) => return served,
                     None => continue,
                 }
@@ -77,9 +87,10 @@ impl<N: Send + Sync> Pending<N> {
                 fresh && router.decide(self.endpoint.placement, &self.request) == Decision::Local
             };
             match (self.endpoint.placement, reply) {
-                (Placement::FreshRead | Placement::FreshOrLastKnown, _) if !fresh() => {
-                    self.request.was_delayed = true
-                }
+                (
+                    Placement::FreshRead | Placement::FreshOrSlave | Placement::FreshOrLastKnown,
+                    _,
+                ) if !fresh() => self.request.was_delayed = true,
                 (
                     Placement::ThisNode | Placement::StaleRead | Placement::SlaveRead,
                     Err(Refusal::NotHere(_)),
@@ -115,10 +126,22 @@ impl<N: Send + Sync> Pending<N> {
     }
 
     fn may_return_last_known(&self, refusal: &Refusal) -> bool {
-        matches!(self.endpoint.placement, Placement::FreshOrLastKnown)
-            && refusal.is_retryable()
-            && self.request.forwarded_by.is_none()
-            && self.router.cluster.may_serve_last_known()
+        let cluster = &self.router.cluster;
+        let allowed = match self.endpoint.placement {
+            Placement::FreshOrSlave => cluster.has_no_master(),
+            Placement::FreshOrLastKnown => cluster.may_serve_last_known(),
+            _ => false,
+        };
+        allowed && refusal.is_retryable() && self.request.forwarded_by.is_none()
+    }
+
+    /// Returns whether this node serves a possibly stale read because it has no master.
+    fn serves_without_master(&self) -> bool {
+        matches!(
+            self.endpoint.placement,
+            Placement::StaleRead | Placement::SlaveRead
+        ) && self.request.forwarded_by.is_none()
+            && self.router.cluster.has_no_master()
     }
 
     /// Returns whether this node may serve the read from its own state.
@@ -127,6 +150,9 @@ impl<N: Send + Sync> Pending<N> {
     /// immediately would raise the index further, and a busy follower would never serve reads
     /// again.
     async fn may_serve_stale(&mut self) -> bool {
+        if self.serves_without_master() {
+            return true;
+        }
         let cluster = &self.router.cluster;
         let serves = match self.endpoint.placement {
             Placement::StaleRead => cluster.has_replayed(),
@@ -160,6 +186,7 @@ impl<N: Send + Sync> Pending<N> {
         loop {
             let leader = view.borrow_and_update().leader;
             let give_up = Instant::now() + PEER_QUERY_TIMEOUT;
+            let leader = leader.filter(|_| !cluster.has_no_master());
             if let Some(leader) = leader.filter(|leader| *leader != cluster.node()) {
                 let call = cluster.forwarding.ask(leader, &self.request, give_up);
                 if let Ok(Some((outcome, _))) = call.await {
@@ -170,7 +197,7 @@ impl<N: Send + Sync> Pending<N> {
             if let Some(outcome) = others.into_iter().next() {
                 return Some(Served::Elsewhere(outcome));
             }
-            if Instant::now() >= self.request.deadline || cluster.has_lost_majority() {
+            if Instant::now() >= self.request.deadline || cluster.has_no_leader() {
                 return Some(Served::Here(Err(self.router.no_leader())));
             }
             wait_for_change(&mut view, RETRY_INTERVAL).await;
@@ -187,12 +214,20 @@ impl<N: Send + Sync> Pending<N> {
         let mut view = router.cluster.group.view();
         loop {
             view.borrow_and_update();
-            let refusal = match self.forward_once().await {
+            // A call to a powered-off master would fail only when its connection times out.
+            let attempt = tokio::select! {
+                biased;
+                () = router.cluster.loses_master() => {
+                    return Some(Served::Here(Err(router.no_leader())));
+                }
+                attempt = self.forward_once() => attempt,
+            };
+            let refusal = match attempt {
                 Forwarded::NotNeeded => return None,
                 Forwarded::Served(served) => return Some(served),
                 Forwarded::NotYet(refusal) => refusal,
             };
-            if Instant::now() >= self.request.deadline || router.cluster.has_lost_majority() {
+            if Instant::now() >= self.request.deadline || router.cluster.has_no_leader() {
                 return Some(Served::Here(Err(refusal)));
             }
             if let Err(refusal) = self.admit() {

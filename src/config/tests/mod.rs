@@ -509,8 +509,9 @@ fn a_broker_finds_its_node_id_in_controller_addr() {
     assert_eq!(config.warnings, Vec::<String>::new());
     // The id in the data directory takes precedence, because the address may have changed.
     let known = Config::read(&text("10.0.0.6", addresses), "b.conf", &|_| Some(3));
-    assert_eq!(known.unwrap().group.node, 3);
-    // A different list is rejected, because it would change the node ids.
+    let known = known.unwrap().group;
+    assert_eq!((known.node, &*known.peers[&3]), (3, "10.0.0.6:9878"));
+    // A list of another length is rejected, because it would change the majority.
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(
         dir.path().join(CONTROLLERS_FILE),
@@ -522,17 +523,19 @@ fn a_broker_finds_its_node_id_in_controller_addr() {
         dir.path().display(),
         text("10.0.0.6", addresses)
     );
-    let changed = Config::parse(&in_dir, "b.conf").unwrap_err();
+    let read = |text: &str| Config::read(text, "b.conf", &|_| Some(1));
     assert_eq!(
-        changed.problem,
-        "controllerAddr was 10.0.0.5:9878;10.0.0.8:9878 when this group was created"
+        read(&in_dir).unwrap_err().problem,
+        "controllerAddr names 3 nodes, but this group has 2 voters"
     );
-    std::fs::write(
-        dir.path().join(CONTROLLERS_FILE),
-        config.controllers.unwrap(),
-    )
-    .unwrap();
-    Config::parse(&in_dir, "b.conf").unwrap();
+    // A voter that has moved keeps its id, and the others keep their recorded addresses.
+    let recorded = "10.0.0.8:9878;10.0.0.7:9878;10.0.0.5:9878\n";
+    std::fs::write(dir.path().join(CONTROLLERS_FILE), recorded).unwrap();
+    let moved = controller_voters("10.0.0.6:9878;10.0.0.7:9878;10.0.0.5:9878");
+    assert_eq!(read(&in_dir).unwrap().group.peers, moved);
+    // A voter never becomes a learner because its address is missing.
+    let unlisted = read(&in_dir.replace("IP1=10.0.0.6", "IP1=10.0.0.9")).unwrap_err();
+    assert!(unlisted.problem.contains("last ran at 10.0.0.8:9878"));
     let outside = Config::parse(&text("10.0.0.9", addresses), "b.conf").unwrap();
     assert_eq!(outside.role, Some(BrokerRole::Learner));
     // On one machine, each broker takes the first free address.

@@ -1,8 +1,10 @@
-//! Admin commands, drills, listeners, monitoring and log output.
+//! Admin commands, drills, listeners, monitoring, log output, address changes and master outages.
 
+mod addresses;
 mod admin;
 mod drill;
 mod listeners;
 mod monitoring;
+pub mod no_master;
 mod output;
 mod smoke;

@@ -6,6 +6,7 @@ mod history;
 mod java;
 mod mqadmin;
 mod name_server;
+mod no_master;
 mod pauses;
 mod script;
 mod switch;

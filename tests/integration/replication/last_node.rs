@@ -111,6 +111,27 @@ async fn check_last_node(leader_survives: bool) {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_restarts_without_a_majority_serves_committed_data() {
+    let mut cluster = start(Setup::default()).await;
+    let node = cluster.connect(0).await;
+    send(&node, &Message::new(TOPIC, 0, "key", "text")).await;
+    read_at_least(&node, Pull::new(GROUP, TOPIC, 0, 0), 1, PATIENCE).await;
+    // A node records its commit index with later entries, so add one before the node stops.
+    send(&node, &Message::new(TOPIC, 1, "later", "text")).await;
+    read_at_least(&node, Pull::new(GROUP, TOPIC, 1, 0), 1, PATIENCE).await;
+    cluster.kill(&[1, 2]);
+    assert!(cluster.terminate(0).await.success());
+    cluster.spawn(0);
+    let node = loop {
+        match Connection::open(cluster.address(0), PATIENCE).await {
+            Ok(connection) => break connection,
+            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+        }
+    };
+    read_at_least(&node, Pull::new(GROUP, TOPIC, 0, 0), 1, PATIENCE).await;
+}
+
 /// The other nodes may have elected a new leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_leader_does_not_list_itself_as_master() {

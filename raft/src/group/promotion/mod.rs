@@ -57,6 +57,7 @@
 mod compare;
 mod contact;
 pub(crate) mod expand;
+pub(crate) mod masterless;
 pub(crate) mod replica;
 pub(crate) mod roster;
 pub(crate) mod rules;

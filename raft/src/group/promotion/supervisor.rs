@@ -116,7 +116,7 @@ impl Supervisor {
         let is_looked_up = roster.is_some();
         let roster = roster.unwrap_or_default();
         if replica.leads() {
-            let listed = roster.highest_term(&replica.us.group);
+            let listed = roster.highest_term(&replica.us.group.get());
             if listed > replica.term() && !sabotage::on(Sabotage::LaterTermIgnored) {
                 self.give_up(listed).await?;
             }
@@ -157,7 +157,8 @@ impl Supervisor {
         let mut addresses =
             BTreeMap::from_iter(recorded.map(|(node, peer)| (*node, &peer.address)));
         // Of two processes with one node id, the one with the later term wins.
-        let mut listed = Vec::from_iter(roster.of_group(&us.group).map(|(_, process)| process));
+        let group = us.group.get();
+let mut listed = Vec::from_iter(roster.of_group(&group).map(|(_, process)| process));
         listed.sort_by_key(|process| (process.term, process.leads));
         addresses.extend(
             listed
@@ -188,7 +189,7 @@ impl Supervisor {
         let mut attempt = Attempt::default();
         attempt.claim.is_promotion = true;
         let step = rules::next_step(Situation {
-            group: &self.replica.us.group,
+            group: &self.replica.us.group.get(),
             node: self.replica.us.node,
             reports: &self.poll().await?,
             roster,
@@ -217,7 +218,7 @@ impl Supervisor {
         attempt.responded.extend(reports.keys());
         let node = self.replica.us.node;
         let step = rules::next_step(Situation {
-            group: &self.replica.us.group,
+            group: &self.replica.us.group.get(),
             node,
             reports: &reports,
             roster,
@@ -463,18 +464,19 @@ impl Supervisor {
 
     fn conflicts(&self, roster: &Roster) -> Vec<String> {
         let Replica { us, links, .. } = &*self.replica;
-        let listed = roster.brokers.iter().filter_map(|broker| {
+        let group = us.group.get();
+let listed = roster.brokers.iter().filter_map(|broker| {
             let (address, other) = (&broker.address, broker.process.as_ref()?);
             let link = links
                 .get(other.node)
                 .filter(|link| link.current().is_some());
-            if other.group != us.group {
+            if other.group != group {
                 Some(format!(
                     "the broker at {address} has a different log ({}) from this broker ({}), \
                      because a master was started on an empty or recovered directory. Each log \
                      may hold the only copy of some messages \
                      (docs/runbooks.md#resolve-two-different-logs)",
-                    other.group, us.group
+                    other.group, group
                 ))
             } else if other.node == us.node
                 || link.is_some_and(|link| link.address() != other.peer_address)
@@ -529,7 +531,7 @@ fn audit_record(ballot: u64, claim: &Claim, own: &Report, takeover: &Takeover) -
             .map(|peer| peer.address.as_str()),
     );
     let loss = match (takeover.may_lose, &skipped[..]) {
-        (false, _) => "no message was lost".to_string(),
+        (false, _) => "this takeover lost no message".to_string(),
         (true, []) => "messages that only an earlier master had may be lost, so queue offsets jump"
             .to_string(),
         (true, _) => format!(

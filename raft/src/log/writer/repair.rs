@@ -6,7 +6,7 @@ use std::io;
 use super::Writer;
 use super::active::Active;
 use crate::log::format::header;
-use crate::log::format::identity::{self, Identity};
+use crate::log::format::identity;
 use crate::log::format::names::{NODE_ID, PURGED, VOTE};
 use crate::log::shared::queue::Repair;
 
@@ -61,10 +61,7 @@ impl Writer {
                 VOTE => self.vote.restore(files, &path)?,
                 PURGED => self.purged.restore(files, &path)?,
                 _ => {
-                    let own = Identity {
-                        group: options.group.clone(),
-                        node: options.node,
-                    };
+                    let own = self.shared.identity.lock().clone();
                     identity::write(files, &path, &own).map_err(io::Error::other)?;
                 }
             }

@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::checksum::Checksummed;
 use crate::env::{DEAD_AFTER, PeerStream};
 use crate::peer::wire::frame::{Frame, FrameError, FrameReader, Kind, MAX_FRAME_BYTES, OutFrame};
+use crate::peer::wire::handshake::Welcome;
 use crate::peer::wire::writer::{Lanes, Outgoing, Progress, Ticket, lanes, write_frames};
 use crate::storage::entry::TypeConfig;
 
@@ -55,6 +56,8 @@ pub(crate) struct Conn {
     pub progress: Arc<Progress>,
     /// The peer's lease duration, as reported in the handshake.
     pub lease: Duration,
+    /// Random id of the peer's process, as reported in the handshake.
+    pub incarnation: u64,
 }
 
 /// A pending response. Dropping it unregisters the request.
@@ -91,7 +94,7 @@ impl Conn {
     pub(crate) fn start(
         mut reader: FrameReader<ReadHalf<Box<dyn PeerStream>>>,
         writer: WriteHalf<Box<dyn PeerStream>>,
-        lease: Duration,
+        welcome: Welcome,
     ) -> (Arc<Conn>, impl Future<Output = String> + Send) {
         let (lanes, ends) = lanes();
         let progress = Arc::new(Progress::new());
@@ -101,7 +104,8 @@ impl Conn {
             waiting: waiting.clone(),
             next_id: AtomicU64::new(1),
             progress: progress.clone(),
-            lease,
+            lease: welcome.lease,
+            incarnation: welcome.incarnation,
         });
         reader.set_bounds(MAX_FRAME_BYTES, HARD_IDLE_TIMEOUT);
         let work = async move {

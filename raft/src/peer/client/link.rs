@@ -408,7 +408,7 @@ impl Dialer {
         if let Err(HandshakeError::Superseded(later)) = &welcome {
             name.observe(later);
         }
-        let (conn, work) = Conn::start(reader, writer, welcome?.lease);
+        let (conn, work) = Conn::start(reader, writer, welcome?);
         Ok((conn, async move {
             tokio::select! {
                 biased;

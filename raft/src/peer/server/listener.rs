@@ -16,6 +16,7 @@ use super::inbound::Inbound;
 use super::session;
 use crate::env::{PeerListener, PeerStream};
 use crate::peer::client::links::Links;
+use crate::peer::roll_call;
 use crate::peer::wire::handshake::{self, Hello, Identity};
 use crate::types::{NodeId, NodeName};
 
@@ -136,7 +137,14 @@ async fn connection(
     let mut reader = handshake::reader(reader);
     let knows = |node| acceptor.links.get(node).is_some();
     let group = acceptor.us.group.get();
-    let hello = match handshake::welcome(&mut reader, &mut writer, &acceptor.us, knows).await {
+let check = |hello: &Hello| acceptor.check_unique(hello);
+    let hello = match handshake::welcome(&mut reader, &mut writer, &acceptor.us, knows, check).await
+    {
+        Ok(hello) if hello == Hello::roll_call() => {
+            // The caller repeats a roll call that fails.
+            let _ = roll_call::answer(writer, &acceptor.us, acceptor.inbound.peer_status()).await;
+            return;
+        }
         Ok(hello) => hello,
         Err(error) if error.is_malformed() => {
             tracing::warn!(reason = %error, "rejected a connection on the peer port: not a quorumlog node");
@@ -171,6 +179,28 @@ async fn connection(
 }
 
 impl PeerAcceptor {
+    /// Rejects a caller if this voter's link to the caller's id is connected to another process.
+    /// Two processes with one id could both win the same term. After an ordinary restart, the old
+    /// connection has ended or soon times out.
+    fn check_unique(&self, hello: &Hello) -> Result<(), String> {
+        let Some(link) = self.links.get(hello.from) else {
+            return Ok(());
+        };
+        let is_other = link
+            .current()
+            .is_some_and(|conn| conn.incarnation != hello.incarnation);
+        if self.us.accepts_unknown_nodes || !is_other {
+            return Ok(());
+        }
+        Err(format!(
+            "node {} is still connected to another process of node {} at {}. If that process is \
+             running, one of the two has a copied data directory or a wrong dLegerSelfId: stop it",
+            NodeName(self.us.node),
+            NodeName(hello.from),
+            link.address()
+        ))
+    }
+
     /// Registers a connection. Closes all connections from an earlier incarnation of the peer, and
     /// the oldest ones above the limit.
     fn admit(&self, hello: &Hello, task: AbortHandle) -> u64 {

@@ -7,7 +7,8 @@
 //! 2. The dialing node sends `Hello`: a magic number, the protocol version, its group and node id,
 //!    the id of the node that it wants to reach, and its incarnation.
 //! 3. The accepting node checks the version, the group, that it is the intended node, and that the
-//!    caller is a different, known node. A node in master/slave mode also accepts unknown ids.
+//!    caller is a different, known node. A node in master/slave mode also accepts unknown ids. A
+//!    voter rejects a second process with the id of a peer that it is connected to.
 //! 4. It responds with `Welcome`, which carries its lease duration, or with `Reject` and a reason.
 //!    Data that is not a `Hello` gets no response. A caller of an earlier generation of the group
 //!    gets this node's own `Hello`, from which it learns of the recovery.
@@ -87,10 +88,23 @@ pub(crate) struct Hello {
     pub incarnation: u64,
 }
 
+impl Hello {
+    /// Returns the greeting of a roll call, which names neither a group nor a node.
+    pub(crate) fn roll_call() -> Hello {
+        Hello {
+            group: String::new(),
+            from: 0,
+            to: 0,
+            incarnation: 0,
+        }
+    }
+}
+
 /// The accepting node's response to a valid `Hello`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Welcome {
-    incarnation: u64,
+    /// Random id of the accepting process.
+    pub incarnation: u64,
     /// The accepting node's lease duration: the time after a message from its leader during which
     /// it refuses to vote. If the dialing node is the leader, its lease depends on this value.
     pub lease: Duration,
@@ -156,6 +170,7 @@ fn admit(greeting: &Greeting, us: &Identity, knows: impl Fn(NodeId) -> bool) -> 
                 NodeName(us.node)
             ));
         }
+        Greeting::Hello(hello) if *hello == Hello::roll_call() => return Ok(()),
         // Data must never be accepted from another group, or by a node other than the intended one.
         Greeting::Hello(_) if sabotage::on(Sabotage::HelloUnchecked) => return Ok(()),
         Greeting::Hello(hello) => hello,
@@ -283,12 +298,14 @@ where
         .unwrap_or(Err(HandshakeError::Slow))
 }
 
-/// Performs the accepting side of the handshake, and returns the peer's `Hello`.
+/// Performs the accepting side of the handshake, and returns the peer's `Hello`. `check` can reject
+/// a valid `Hello` with a reason.
 pub(crate) async fn welcome<R, W>(
     from: &mut FrameReader<R>,
     to: &mut W,
     us: &Identity,
     knows: impl Fn(NodeId) -> bool,
+    check: impl Fn(&Hello) -> Result<(), String>,
 ) -> Result<Hello, HandshakeError>
 where
     R: AsyncRead + Unpin,
@@ -296,7 +313,11 @@ where
 {
     let exchange = async {
         let greeting = read_hello(&receive(from).await?)?;
-        match (admit(&greeting, us, knows), greeting) {
+        let admitted = admit(&greeting, us, knows).and_then(|()| match &greeting {
+            Greeting::Hello(hello) => check(hello),
+            Greeting::OtherVersion(_) => Ok(()),
+        });
+        match (admitted, greeting) {
             (Ok(()), Greeting::Hello(hello)) => {
                 let body = Welcome {
                     incarnation: us.incarnation,

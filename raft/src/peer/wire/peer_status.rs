@@ -76,7 +76,11 @@ impl ConfigChecksum {
         };
         for (node, address) in peers {
             tag.nodes = crc32c::crc32c_append(tag.nodes, &node.to_le_bytes());
-            tag.addresses = crc32c::crc32c_append(tag.addresses, address.as_bytes());
+            // The sum ignores which id has which address, because a node in controller mode starts
+            // with a guess. The handshake reports a wrong id.
+            tag.addresses = tag
+                .addresses
+                .wrapping_add(crc32c::crc32c(address.as_bytes()));
         }
         tag
     }

@@ -61,7 +61,7 @@ async fn shake(
     let us = us();
     tokio::join!(
         greet(&mut near_reader, &mut near_writer, &hello),
-        welcome(&mut far_reader, &mut far_writer, &us, knows)
+        welcome(&mut far_reader, &mut far_writer, &us, knows, |_| Ok(()))
     )
 }
 
@@ -101,7 +101,7 @@ async fn the_earlier_generation_learns_of_the_later_one_whichever_dials() {
         (hello.group, us.group) = (calling.into(), accepting.into());
         let (greeted, welcomed) = tokio::join!(
             greet(&mut near_reader, &mut near_writer, &hello),
-            welcome(&mut far_reader, &mut far_writer, &us, knows)
+            welcome(&mut far_reader, &mut far_writer, &us, knows, |_| Ok(()))
         );
         assert!(welcomed.is_err());
         let learned = match greeted.unwrap_err() {
@@ -116,7 +116,7 @@ async fn the_earlier_generation_learns_of_the_later_one_whichever_dials() {
 async fn welcome_bytes(bytes: &[u8]) -> (HandshakeError, Vec<u8>) {
     let mut reader = reader(bytes);
     let mut answer = Vec::new();
-    let error = welcome(&mut reader, &mut answer, &us(), knows)
+    let error = welcome(&mut reader, &mut answer, &us(), knows, |_| Ok(()))
         .await
         .unwrap_err();
     (error, answer)

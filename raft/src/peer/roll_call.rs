@@ -1,0 +1,67 @@
+//! The roll call: asks the process at a peer address which node it is.
+//!
+//! A configuration that lists addresses without node ids uses it to find the node at each address.
+//! The caller sends a `Hello` from and to node 0, which is no node's id. The listener responds with
+//! `Welcome` and one [`RollCallAnswer`], and closes the connection. The answer only selects the
+//! address to dial: the handshake of each link still checks the ids.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+
+use super::wire::frame::{Kind, OutFrame};
+use super::wire::handshake::{self, Hello, Identity};
+use super::wire::peer_status::PeerStatus;
+use crate::env::Net;
+use crate::log::base_name;
+use crate::types::NodeId;
+
+/// The identity of the process at a peer address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RollCallAnswer {
+    /// Name of the node's group, without its generation.
+    pub group: String,
+    /// The node's id.
+    pub node: NodeId,
+    /// True if the node has no log entry and no vote, so that nothing depends on its id yet.
+    pub is_blank: bool,
+}
+
+/// Asks the process at `address` for its identity, connecting from this node's address `own`.
+/// Returns `None` on any failure, or if no answer arrives `within` the time limit.
+pub async fn roll_call(
+    net: &dyn Net,
+    own: &str,
+    address: &str,
+    within: Duration,
+) -> Option<RollCallAnswer> {
+    let exchange = async {
+        let stream = net.connect_from(own, address).await.ok()?;
+        let (reader, mut writer) = tokio::io::split(stream);
+        let mut reader = handshake::reader(reader);
+        let hello = Hello::roll_call();
+        let welcome = handshake::greet(&mut reader, &mut writer, &hello).await;
+        welcome.ok()?;
+        let frame = reader.next().await.ok()??;
+        bincode::deserialize(&frame.payload).ok()
+    };
+    tokio::time::timeout(within, exchange).await.ok()?
+}
+
+/// Sends this node's answer to a roll call. `status` is `None` while the log is under repair.
+pub(super) async fn answer(
+    mut to: impl AsyncWrite + Unpin,
+    us: &Identity,
+    status: Option<PeerStatus>,
+) -> Option<()> {
+    let answer = RollCallAnswer {
+        group: base_name(&us.group.get()).to_string(),
+        node: us.node,
+        is_blank: status.is_some_and(|status| status.last.is_none() && status.voted.is_none()),
+    };
+    let body = bincode::serialize(&answer).ok()?;
+    let frame = OutFrame::new(Kind::StatusAnswer, 0, &body, &[]).ok()?;
+    to.write_all(&frame.pieces.concat()).await.ok()?;
+    to.flush().await.ok()
+}

@@ -1,0 +1,218 @@
+//! Nodes of a group that elects its leader return with their data directories at new addresses.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::time::Duration;
+
+use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, Topic};
+use quorumlog_raft::log::identity_of;
+
+use crate::common::free_port;
+use crate::common::pair::{Pair, until};
+
+const TOPIC: &str = "moved";
+const BROKER: &str = "brokerName=broker-a\nlistenPort=LISTEN\nstorePathRootDir=STORE\n";
+const VOTERS: usize = 3;
+
+#[derive(Clone, Copy)]
+enum Mode {
+    Controller,
+    DLedger,
+}
+
+struct Group {
+    brokers: Pair,
+    mode: Mode,
+    peer_port: u16,
+    /// The last byte of each broker's loopback address. Brokers after the voters are learners.
+    hosts: Vec<u8>,
+    /// The queue offsets and keys of the acknowledged messages.
+    sent: Vec<(i64, String)>,
+}
+
+impl Group {
+    async fn start(mode: Mode, hosts: &[u8]) -> Group {
+        let mut group = Group {
+            brokers: Pair::of_files(Vec::new()).await,
+            mode,
+            peer_port: free_port(),
+            hosts: hosts.to_vec(),
+            sent: Vec::new(),
+        };
+        for at in 0..hosts.len() {
+            let file = format!("{BROKER}{}", group.lines(at));
+            group.brokers.add(&file).await;
+        }
+        let leader = group.brokers.master_of(hosts.len()).await;
+        let (leader, topic) = (group.brokers.connect(leader).await, Topic::new(TOPIC, 1));
+        until("a topic", async || {
+            leader.create_topic(&topic).await.is_ok()
+        })
+        .await;
+        group.check().await;
+        group
+    }
+
+    /// Returns the keys that depend on the addresses.
+    fn lines(&self, at: usize) -> String {
+        let peer = |at: usize| format!("127.0.0.{}:{}", self.hosts[at], self.peer_port);
+        let [a, b, c] = [0, 1, 2].map(peer);
+        let members = match self.mode {
+            Mode::Controller => format!("enableControllerMode=true\ncontrollerAddr={a};{b};{c}"),
+            Mode::DLedger => format!(
+                "enableDLegerCommitLog=true\ndLegerGroup=g\ndLegerSelfId=n{at}\n\
+                 dLegerPeers=n2-{c};n0-{a};n1-{b}"
+            ),
+        };
+        format!("brokerIP1=127.0.0.{}\n{members}", self.hosts[at])
+    }
+
+    fn stop(&mut self) {
+        (0..self.hosts.len()).for_each(|at| self.brokers.kill(at));
+    }
+
+    fn restart(&mut self, at: usize) {
+        let lines = self.lines(at);
+        self.brokers.restart_with(at, &lines);
+    }
+
+    fn node_ids(&self) -> Vec<Option<u64>> {
+        let identity = |at| identity_of(&self.brokers.store(at));
+        Vec::from_iter((0..self.hosts.len()).map(|at| Some(identity(at)?.node)))
+    }
+
+    fn swap_directories(&self, one: usize, other: usize) {
+        let (one, other) = (self.brokers.store(one), self.brokers.store(other));
+        let aside = one.with_extension("aside");
+        for (from, to) in [(&one, &aside), (&other, &one), (&aside, &other)] {
+            std::fs::rename(from, to).expect("a directory");
+        }
+    }
+
+    async fn send_through(&mut self, at: usize) {
+        let key = self.sent.len().to_string();
+        let message = Message::new(TOPIC, 0, &key, key.clone());
+        until("a send is acknowledged", async || {
+            let broker = self.brokers.connect(at).await;
+            let outcome = broker.send(&message, &SendOptions::default()).await;
+            let stored = outcome.stored().filter(|stored| stored.code == 0);
+            let sent = stored.map(|stored| (stored.offset, key.clone()));
+            self.sent.extend(sent);
+            stored.is_some()
+        })
+        .await;
+    }
+
+    /// Checks that every broker replicates and accepts sends, that no message is lost, and that the
+    /// route lists exactly the current hosts.
+    async fn check(&mut self) {
+        for at in 0..self.hosts.len() {
+            self.brokers.until_filled(at).await;
+            self.send_through(at).await;
+        }
+        let broker = self.brokers.connect(0).await;
+        for (offset, key) in &self.sent {
+            until("a message is at its offset", async || {
+                let pulled = broker.pull(&Pull::new("g", TOPIC, 0, *offset)).await;
+                pulled.is_ok_and(|it| it.records.first().and_then(|it| it.key()) == Some(key))
+            })
+            .await;
+        }
+        let hosts = BTreeSet::from_iter(self.hosts.iter().map(|host| format!("127.0.0.{host}")));
+        // Brokers also answer route queries themselves, as their built-in name servers do.
+        let servers = [
+            (self.brokers.name_server, self.hosts.len()),
+            (self.brokers.address(0), VOTERS),
+        ];
+        for (server, listed) in servers {
+            until("the route lists the new addresses", async || {
+                let naming = Connection::open(server, Duration::from_secs(4)).await;
+                let route = naming.expect("a name server").route(TOPIC).await;
+                let brokers = route.unwrap_or_default().broker_datas;
+                let addresses = brokers.iter().flat_map(|it| it.broker_addrs.values());
+                let routed = addresses.filter_map(|address| address.split(':').next());
+                let routed = BTreeSet::from_iter(routed.map(String::from));
+                brokers.len() == 1 + VOTERS && routed.len() == listed && routed.is_subset(&hosts)
+            })
+            .await;
+        }
+    }
+
+    /// Follows the runbook for all nodes at once.
+    async fn move_all(&mut self, hosts: &[u8]) {
+        let ids = self.node_ids();
+        self.stop();
+        self.hosts = hosts.to_vec();
+        (0..hosts.len()).for_each(|at| self.restart(at));
+        self.check().await;
+        assert_eq!(self.node_ids(), ids);
+    }
+
+    /// Follows the runbook for one node.
+    async fn move_first(&mut self, host: u8) {
+        self.hosts[0] = host;
+        for at in 0..self.hosts.len() {
+            self.restart(at);
+            self.send_through(at.max(1)).await;
+        }
+        self.check().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn voters_and_learners_in_controller_mode_move_to_new_addresses() {
+    let mut group = Group::start(Mode::Controller, &[1, 2, 3, 4]).await;
+    // The order of the addresses is reversed, so it no longer matches the order of the ids.
+    group.move_all(&[13, 12, 11, 14]).await;
+    group.move_first(10).await;
+
+    // An empty node that starts alone guesses an id that is taken, and corrects it later.
+    let ids = group.node_ids();
+    group.stop();
+    group.brokers.empty(1);
+    group.restart(1);
+    group.brokers.connect(1).await;
+    assert_ne!(group.node_ids(), ids);
+    [0, 2, 3].into_iter().for_each(|at| group.restart(at));
+    group.check().await;
+    assert_eq!(group.node_ids(), ids);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn controller_mode_accepts_swapped_directories_and_rejects_a_copy() {
+    let mut group = Group::start(Mode::Controller, &[1, 2, 3]).await;
+    group.stop();
+    group.swap_directories(0, 2);
+    (0..VOTERS).for_each(|at| group.restart(at));
+    group.check().await;
+
+    // The copy waits while the broker with the original does not respond, and then fails.
+    group.brokers.empty(1);
+    group.brokers.pause(0);
+    let (original, copy) = (group.brokers.store(0), group.brokers.store(1));
+    let copied = Command::new("cp").arg("-a").args([original, copy]).status();
+    assert!(copied.expect("cp runs").success());
+    group.restart(1);
+    let brokers = &group.brokers;
+    brokers.until_said(1, "waiting for the broker at").await;
+    brokers.resume(0);
+    brokers.until_said(1, "data directories is a copy").await;
+    group.send_through(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn a_dledger_group_moves_to_new_addresses_and_rejects_swapped_directories() {
+    let mut group = Group::start(Mode::DLedger, &[1, 2, 3]).await;
+    group.move_all(&[13, 12, 11]).await;
+    group.move_first(10).await;
+    group.stop();
+    group.swap_directories(0, 1);
+    for at in [0, 1] {
+        group.restart(at);
+        let reason = format!("belongs to node n{} of group g", 1 - at);
+        group.brokers.until_said(at, &reason).await;
+    }
+}
