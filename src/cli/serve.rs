@@ -36,10 +36,10 @@ pub(super) struct ServeArgs {
         value_name = "HOST:PORT[;HOST:PORT]"
     )]
     name_servers: Option<String>,
-    /// Let a node with an empty data directory vote and bootstrap the group without waiting for all
-    /// other nodes. Messages that only the wiped or unreachable nodes stored are lost
+    /// Create a new group with a majority of its nodes, without waiting for the others. Use it only
+    /// if no node has ever had data, and on each node of that majority
     #[arg(long)]
-    accept_empty: bool,
+    bootstrap: bool,
     /// Let a master lead without its unreachable replicas, and remove them from the group. Messages
     /// that only those replicas have are lost
     #[arg(long)]
@@ -112,7 +112,7 @@ async fn serve(config: Config, args: &ServeArgs) -> Result<Exit, CliError> {
     let mut stop = StopSignals::new(args.with_parent)?;
     let mut restart = handle(SignalKind::from_raw(RESTART_SIGNAL.as_raw()))?;
     let options = StartOptions {
-        accept_empty: args.accept_empty,
+        bootstrap: args.bootstrap,
         alone: args.alone,
         ..StartOptions::default()
     };
@@ -148,7 +148,7 @@ fn reexec() -> CliError {
     let name = args.next().unwrap_or_default();
     let mut program = std::process::Command::new("/proc/self/exe");
     // These flags can lose messages, so they apply to one start only.
-    let args = args.filter(|arg| arg != "--alone" && arg != "--accept-empty");
+    let args = args.filter(|arg| arg != "--alone" && arg != "--bootstrap");
     let error = program.arg0(name).args(args).exec();
     CliError::new(format!("cannot restart the process: {error}"))
 }

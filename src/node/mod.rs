@@ -53,9 +53,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Settings of one start that are not in the configuration file. The default suits production.
 pub struct StartOptions {
-    /// Treats an empty data directory as complete, so that the node votes and bootstraps without
-    /// waiting for all peers. This can lose messages.
-    pub accept_empty: bool,
+    /// Lets a majority of empty nodes create the group without the unreachable nodes. Has no
+    /// effect if a responding node has data.
+    pub bootstrap: bool,
     /// Lets a master lead without its unreachable replicas, and removes them. This can lose
     /// messages.
     pub alone: bool,
@@ -73,7 +73,7 @@ pub struct StartOptions {
 impl Default for StartOptions {
     fn default() -> Self {
         StartOptions {
-            accept_empty: false,
+            bootstrap: false,
             alone: false,
             open_ports: true,
             on_fatal: exit_process(),
@@ -129,7 +129,7 @@ pub async fn start(
     let expands = role == StartRole::ExpandToVoters;
     let mut raft = RaftConfig {
         role,
-        accept_empty: options.accept_empty,
+        bootstraps: options.bootstrap,
         ..raft_config(&config)
     };
     (options.adjust_raft)(&mut raft);

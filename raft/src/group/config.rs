@@ -110,12 +110,12 @@ pub struct RaftConfig {
     pub catch_up_rate: u64,
     /// Size in bytes of the in-memory cache of recent log entries, which serves replication.
     pub cache_bytes: usize,
-    /// Skips the resync of an empty data directory (`--accept-empty`).
+    /// Lets a majority of empty nodes create the group without the unreachable voters
+    /// (`--bootstrap`).
     ///
-    /// The operator asserts that the reachable nodes hold every acknowledged entry; if they do not,
-    /// entries are lost. Without this flag, an empty node neither votes nor follows until all other
-    /// voters have responded.
-    pub accept_empty: bool,
+    /// The operator asserts that the group has never had data. The flag has no effect if this node
+    /// or a responding voter has data.
+    pub bootstraps: bool,
     /// Enables scrubbing and repair. The simulation disables them, because damage there would
     /// indicate a bug.
     pub repairs: bool,
@@ -150,7 +150,7 @@ impl RaftConfig {
             catch_up_rate: 32 << 20,
             // Enough for a follower that lags slightly.
             cache_bytes: 8 << 20,
-            accept_empty: false,
+            bootstraps: false,
             repairs: true,
             must_match: Vec::new(),
         }
@@ -159,7 +159,7 @@ impl RaftConfig {
     /// Returns whether the node may start after losing its vote file, which requires enough other
     /// voters for a resync.
     pub(super) fn tolerates_lost_vote(&self) -> bool {
-        self.repairs && self.peers.len() > 2 && !self.expands_to_voters() && !self.accept_empty
+        self.repairs && self.peers.len() > 2 && !self.expands_to_voters() 
     }
 
     /// Returns whether this node is the only voter, or wants to be.

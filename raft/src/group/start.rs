@@ -70,7 +70,7 @@ pub(super) async fn start(
         .await
         .map_err(|source| OpenError::io(&config.dir, source))?;
     check_vote(&config, &log).await?;
-    accept_empty_directory(&config, &log).await?;
+    accept_new_sole_voter(&config, &log).await?;
     let tag = ConfigChecksum::of(&config.peers, &config.must_match);
     if config.expands_to_voters() {
         expand::expand_to_voters(&config, &log, &us, &env).await?;
@@ -96,7 +96,7 @@ let raft_config = raft_config(&config)?;
     }
     let campaigns = config.campaigns();
     let voter_config = campaigns.then_some(tag);
-    let lost_data = LostDataGuard::new(config.node, log.clone(), links.clone(), voter_config);
+    let lost_data = LostDataGuard::new(&config, log.clone(), links.clone(), voter_config);
     let lost_data = Arc::new(lost_data);
     let voted = log.clone();
 
@@ -352,35 +352,15 @@ async fn check_vote(config: &RaftConfig, log: &Log) -> Result<(), StartError> {
     Ok(log.save_vote(vote).await.map_err(io)?)
 }
 
-/// Removes the resync marker if `--accept-empty` is set, or if this is a new sole voter, which has
-/// no peers to consult.
-async fn accept_empty_directory(config: &RaftConfig, log: &Log) -> Result<(), StartError> {
-    if !log.needs_resync() {
-        if config.accept_empty {
-            tracing::warn!(
-                node = %NodeName(config.node),
-                "--accept-empty has no effect, because this node's data directory is not empty. \
-                 Remove the option: with it, a later start from a wiped directory would lose \
-                 messages"
-            );
-        }
-        return Ok(());
-    }
+/// Removes the resync marker of a new sole voter, which has no peers to consult.
+async fn accept_new_sole_voter(config: &RaftConfig, log: &Log) -> Result<(), StartError> {
     // A log that has both entries and the resync marker was truncated or is being resynced, so it
     // is not new.
-    let is_new = config.is_sole_voter() && !config.requests_promotion() && log.appended().is_none();
-    if !(config.accept_empty || is_new) {
-        return Ok(());
+    if config.is_sole_voter() && !config.requests_promotion() && log.appended().is_none() {
+        let marked = log.mark_resynced().await;
+        marked.map_err(|source| OpenError::io(&config.dir, source))?;
     }
-    if config.peers.len() > 1 {
-        tracing::warn!(
-            node = %NodeName(config.node),
-            "--accept-empty: starting with an empty data directory; messages that only this node had are lost"
-        );
-    }
-    let path = config.dir.clone();
-    let io = |source| StartError::Log(OpenError::Io { path, source });
-    log.mark_resynced().await.map_err(io)
+    Ok(())
 }
 
 /// Opens the log, first repairing any damage that prevents it from opening.

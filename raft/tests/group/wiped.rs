@@ -76,15 +76,15 @@ async fn a_wiped_node_does_not_elect_a_node_that_may_lack_acknowledged_entries()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn accept_empty_lifts_the_restrictions_of_a_wiped_node() {
+async fn the_bootstrap_flag_does_not_lift_the_restrictions_of_a_wiped_node() {
     let mut cluster = start().await;
     let (_, lacks, wiped) = one_behind_and_one_wiped(&mut cluster).await;
     cluster.start_node(lacks).await;
     let mut config = cluster.config(wiped);
-    config.accept_empty = true;
+    config.bootstraps = true;
     cluster.start_node_with(wiped, config).await;
-    assert_eq!(cluster.leader().await, lacks);
-    assert!(!marked(&cluster, wiped));
+    assert_no_leader(&cluster).await;
+assert!(marked(&cluster, wiped));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,18 +17,13 @@ use crate::peer::{ConfigChecksum, Links};
 use crate::storage::RaftNode;
 use crate::types::{NodeId, NodeName, Peer};
 
-/// Time that a node started with `--accept-empty` waits for an existing leader before it
-/// bootstraps. It exceeds a leader's maximum reconnect delay (500 ms) plus a heartbeat.
-const EXISTING_LEADER_WAIT: Duration = Duration::from_millis(700);
-
 /// Timeout of a status request, and the delay before it is retried.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Bootstraps the group, unless this node already has a log or a leader contacts it first.
 ///
 /// All nodes may bootstrap concurrently: they write the same first entry and then hold an election.
-/// A node normally bootstraps only after every node has established that none has data. With
-/// `--accept-empty` it only waits briefly for an existing leader.
+/// A node bootstraps only after the nodes have established that none has data.
 pub(crate) async fn bootstrap_group(
     raft: RaftNode,
     config: RaftConfig,
@@ -45,16 +40,12 @@ pub(crate) async fn bootstrap_group(
         Err(_) => return,
     }
     let ready_to_bootstrap = async {
-        match (config.accept_empty, nodes.len()) {
-            (_, 1) => {}
-            (true, _) => sleep(EXISTING_LEADER_WAIT).await,
-            (false, _) => {
-                lost_data.wait_until_resynced().await;
-                lost_data.wait_all_resynced().await;
-            }
-        }
-    };
-    tokio::select! {
+        if nodes.len() > 1 {
+lost_data.wait_until_resynced().await;
+lost_data.wait_all_resynced().await;
+}
+};
+tokio::select! {
         biased;
         () = wait_for_leader(leader_commit) => {
             tracing::info!(node = %NodeName(node), "this node is empty and is resyncing from the leader");

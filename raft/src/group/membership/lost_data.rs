@@ -18,6 +18,7 @@
 //!    no voter has voted in a later term.
 //! 5. If instead two consecutive polls show that no voter has data or a vote, and no voter
 //!    restarted in between, the group is new. The node removes the marker and may bootstrap.
+//!    With `--bootstrap`, the operator vouches for the unreachable voters.
 //!
 //! # Safety
 //!
@@ -42,6 +43,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::lost_data_rules::{self as rules, Blocked, Others};
+use crate::group::config::RaftConfig;
 use crate::log::Log;
 use crate::peer::{ConfigChecksum, Links, PeerStatus};
 use crate::sabotage::{self, Sabotage};
@@ -59,7 +61,9 @@ const WARN_AFTER: Duration = Duration::from_secs(3);
 /// Tracks whether this node needs a resync, and enforces the restrictions while it does.
 pub(crate) struct LostDataGuard {
     node: NodeId,
-    log: Log,
+    /// See [`RaftConfig::bootstraps`].
+    bootstraps: bool,
+log: Log,
     links: Links,
     /// This node's configuration checksums if it is a voter; `None` if it is a learner.
     peers: Option<ConfigChecksum>,
@@ -70,17 +74,11 @@ pub(crate) struct LostDataGuard {
 
 impl LostDataGuard {
     pub fn new(
-        node: NodeId,
-        log: Log,
-        links: Links,
-        peers: Option<ConfigChecksum>,
-    ) -> LostDataGuard {
+        config: &RaftConfig, log: Log, links: Links, peers: Option<ConfigChecksum>) -> LostDataGuard {
         let others = links.all();
         let others = others.keys().map(|node| (*node, None)).collect();
         let (needs_resync, _) = watch::channel(log.needs_resync());
-        LostDataGuard {
-            node,
-            log,
+        LostDataGuard { node: config.node, bootstraps: config.bootstraps, log,
             links,
             peers,
             others: Mutex::new(others),
@@ -168,11 +166,12 @@ impl LostDataGuard {
         let begun = tokio::time::Instant::now();
         while !self.is_resynced() {
             let round = self.ask().await;
-            let may_bootstrap = rules::without_data(self.log.appended())
+let participants = self.participants(round.clone());
+let may_bootstrap = rules::without_data(self.log.appended())
                 && before
                     .as_ref()
                     .zip(self.peers)
-                    .is_some_and(|(before, peers)| rules::is_new_group(before, &round, peers));
+                    .is_some_and(|(before, peers)| rules::is_new_group(before, &participants, peers));
             if may_bootstrap || self.has_caught_up(&mut target) {
                 match self.log.mark_resynced().await {
                     Ok(()) => self.log_resynced(may_bootstrap),
@@ -186,7 +185,7 @@ impl LostDataGuard {
             if begun.elapsed() >= WARN_AFTER {
                 self.log_waiting(&round, &mut last_warning);
             }
-            before = Some(round);
+            before = Some(participants);
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -195,13 +194,21 @@ impl LostDataGuard {
     /// node votes while another is still establishing that the group is new.
     pub async fn wait_all_resynced(&self) {
         loop {
-            let round = self.ask().await;
-            let is_intact =
+            let round = self.participants(self.ask().await);
+let is_intact =
                 |status: &Option<PeerStatus>| status.is_some_and(|status| !status.needs_resync);
             if round.values().all(is_intact) {
                 return;
             }
             sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the peers of `round` that must agree to create the group.
+    fn participants(&self, round: Others) -> Others {
+        match self.bootstraps {
+            true => rules::responding_majority(round),
+            false => round,
         }
     }
 
@@ -281,7 +288,8 @@ impl LostDataGuard {
                  responded: one of them may hold the only copy of acknowledged messages. Start \
                  the unreachable node. If its data is permanently lost, start it with an empty \
                  directory. If a majority of the nodes has lost its data, see `quorumlog recover` \
-                 (docs/runbooks.md#recover-from-the-last-surviving-node)"
+                 (docs/runbooks.md#recover-from-the-last-surviving-node). If no node of the group \
+                 has ever had data, start a majority of the nodes with --bootstrap"
             ),
         };
         if !text.is_empty() && text != *last_warning {

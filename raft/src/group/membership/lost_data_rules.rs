@@ -137,6 +137,16 @@ pub(crate) fn is_new_group(first: &Others, second: &Others, peers: ConfigChecksu
         })
 }
 
+/// Returns the peers that have responded if they are a majority together with this node, and
+/// otherwise all peers.
+pub(crate) fn responding_majority(mut round: Others) -> Others {
+    let nodes = round.len() + 1;
+    if 1 + round.values().flatten().count() > nodes / 2 {
+        round.retain(|_, status| status.is_some());
+    }
+    round
+}
+
 /// Returns whether a log that ends with `last` has no data. Only the bootstrap membership has term
 /// 0.
 pub(crate) fn without_data(last: Option<EntryId>) -> bool {

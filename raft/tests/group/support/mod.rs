@@ -251,11 +251,11 @@ impl Cluster {
         self.free[&node].store(bytes, Ordering::SeqCst);
     }
 
-    /// Starts nodes 1 and 2 with `accept_empty`, so that they bootstrap without node 3.
+    /// Starts nodes 1 and 2 with `bootstraps`, so that they bootstrap without node 3.
     pub async fn start_two_of_three(&mut self) {
         for node in [1, 2] {
             let mut config = self.config(node);
-            config.accept_empty = true;
+            config.bootstraps = true;
             self.start_node_with(node, config).await;
         }
     }
