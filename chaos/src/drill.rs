@@ -6,6 +6,7 @@
 //! - `phase` runs the clients and records their history.
 //! - `judge` runs the checker, and `expectations` checks the guarantees specific to one drill.
 //! - `watch` measures a group without injecting faults.
+//! - `procedures` runs the manual switch and the recovery from one survivor.
 //! - `modes` compares the replication modes under the same faults.
 //! - `report` writes the results as JSON and HTML.
 
@@ -18,6 +19,7 @@ mod judge;
 mod kind;
 pub mod modes;
 mod phase;
+mod procedures;
 pub mod report;
 mod run;
 mod scripts;
@@ -29,5 +31,6 @@ pub use external_cluster::{ExternalCluster, ExternalClusterError};
 pub use group::Group;
 pub use kind::{Kind, Verb};
 pub use phase::{PROBE_TIMEOUT, Settings};
-pub use run::{Drilled, drill, skipped};
+pub use procedures::Procedure;
+pub use run::{Drilled, aborted, drill, skipped};
 pub use watch::{Watch, watch};

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::history::{Call, Event, QUORUM_LOSS, What, nanos};
 use crate::wire::code;
 
+pub mod speed;
 #[cfg(test)]
 mod tests;
 

@@ -2,6 +2,7 @@
 //! commit offsets, a fixed-rate probe, and final drains of all queues. Random choices are seeded.
 //! The caller starts the nodes and injects faults, and the checker evaluates the history.
 
+mod application;
 mod client;
 mod consume;
 mod drain;
@@ -13,6 +14,7 @@ mod running;
 mod tests;
 mod topic;
 
+pub use application::{Application, Audit, SendResult, Sent};
 pub(crate) use client::READERS;
 pub use client::{Client, Dial, Environment};
 pub use consume::{Offsets, Readers, group};

@@ -17,10 +17,10 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use quorumlog_chaos::drill::report::{Target, Verdict};
-use quorumlog_chaos::drill::{Kind, PROBE_TIMEOUT, Settings};
+use quorumlog_chaos::drill::{Kind, PROBE_TIMEOUT, Procedure, Settings};
 
 use self::report::{Clock, create_output_dir, finish, places};
-use super::CliResult;
+use super::{CliError, CliResult};
 
 #[derive(Subcommand, Debug)]
 pub(super) enum DrillCommand {
@@ -44,9 +44,15 @@ pub(super) enum DrillCommand {
     FollowerLag(DrillArgs),
     /// Stop the leader gracefully; it must transfer leadership
     Transfer(DrillArgs),
+    /// Kill the master of a pair, promote its slave, and measure RPO and RTO
+    ManualSwitch(DrillArgs),
+    /// Promote the slave of a pair while its master is running
+    Handover(DrillArgs),
+    /// Destroy two of three nodes, recover from the third, and measure RPO and RTO
+    LastSurvivor(DrillArgs),
     /// Run all of the drills above and write one report
     All(DrillArgs),
-    /// Compare the replication modes under replica and leader failures (about three minutes)
+    /// Compare the replication modes under replica and leader failures (about five minutes)
     Modes,
     /// Measure any RocketMQ-compatible cluster while you inject the faults
     Watch(watching::WatchArgs),
@@ -105,39 +111,62 @@ pub(super) fn run(command: DrillCommand) -> CliResult {
 }
 
 fn perform(command: DrillCommand) -> CliResult {
-    let (kinds, args) = match command {
-        DrillCommand::LeaderKill(args) => (vec![Kind::LeaderKill], args),
-        DrillCommand::LeaderPause(args) => (vec![Kind::LeaderPause], args),
-        DrillCommand::LeaderIsolate(args) => (vec![Kind::LeaderIsolate], args),
-        DrillCommand::MajorityLoss(args) => (vec![Kind::MajorityLoss], args),
-        DrillCommand::PowerCut(args) => (vec![Kind::PowerCut], args),
-        DrillCommand::RollingRestart(args) => (vec![Kind::RollingRestart], args),
-        DrillCommand::DiskFull(args) => (vec![Kind::DiskFull], args),
-        DrillCommand::SlowDisk(args) => (vec![Kind::SlowDisk], args),
-        DrillCommand::FollowerLag(args) => (vec![Kind::FollowerLag], args),
-        DrillCommand::Transfer(args) => (vec![Kind::Transfer], args),
-        DrillCommand::All(args) => (Kind::all().to_vec(), args),
+    let (kinds, procedures, args): (&[Kind], &[Procedure], _) = match command {
+        DrillCommand::LeaderKill(args) => (&[Kind::LeaderKill], &[], args),
+        DrillCommand::LeaderPause(args) => (&[Kind::LeaderPause], &[], args),
+        DrillCommand::LeaderIsolate(args) => (&[Kind::LeaderIsolate], &[], args),
+        DrillCommand::MajorityLoss(args) => (&[Kind::MajorityLoss], &[], args),
+        DrillCommand::PowerCut(args) => (&[Kind::PowerCut], &[], args),
+        DrillCommand::RollingRestart(args) => (&[Kind::RollingRestart], &[], args),
+        DrillCommand::DiskFull(args) => (&[Kind::DiskFull], &[], args),
+        DrillCommand::SlowDisk(args) => (&[Kind::SlowDisk], &[], args),
+        DrillCommand::FollowerLag(args) => (&[Kind::FollowerLag], &[], args),
+        DrillCommand::Transfer(args) => (&[Kind::Transfer], &[], args),
+        DrillCommand::ManualSwitch(args) => (&[], &[Procedure::ManualSwitch], args),
+        DrillCommand::Handover(args) => (&[], &[Procedure::Handover], args),
+        DrillCommand::LastSurvivor(args) => (&[], &[Procedure::LastSurvivor], args),
+        DrillCommand::All(args) => (Kind::all(), Procedure::all(), args),
         DrillCommand::Modes => return modes::run(),
         DrillCommand::Watch(args) => return watching::run(&args),
     };
+    if args.on.is_some() && kinds.is_empty() {
+        return Err(CliError::new(
+            "this drill runs only on a temporary cluster. To measure the procedure on your own \
+             cluster, follow docs/runbooks.md while `quorumlog drill watch` is running",
+        ));
+    }
     create_output_dir(&args.out)?;
-    let clock = Clock::start();
-    let (drills, what, nodes) = match &args.on {
-        Some(file) => match plan::confirm(file, &kinds, args.yes_damage_this_group)? {
+    let (clock, settings) = (Clock::start(), args.settings());
+    let (mut drills, what, nodes) = match &args.on {
+        Some(file) => match plan::confirm(file, kinds, args.yes_damage_this_group)? {
             Some(given) => {
                 let nodes = places(given.nodes.iter().map(|n| (&n.name, n.address)));
-                let drills = stage::on_external_cluster(given, &kinds, &args.settings())?;
+                let drills = stage::on_external_cluster(given, kinds, &settings)?;
                 (drills, format!("the cluster in {}", file.display()), nodes)
             }
             None => return Ok(ExitCode::from(Verdict::Unjudged.exit_code())),
         },
-        None => stage::on_temporary_cluster(&kinds, &args.settings(), args.loopback)?,
+        None if kinds.is_empty() => (
+            Vec::new(),
+            "temporary brokers on loopback".to_owned(),
+            Vec::new(),
+        ),
+        None => stage::on_temporary_cluster(kinds, &settings, args.loopback)?,
     };
+    if args.on.is_none() {
+        drills.extend(stage::procedures(procedures, &settings)?);
+    } else {
+        let reason = "runs only on a temporary cluster";
+        drills.extend(
+            procedures
+                .iter()
+                .map(|one| one.not_run(Verdict::Skipped, reason.to_owned())),
+        );
+    }
     let target = Target {
         what,
         nodes,
         rate: args.rate,
-        probe_timeout_ms: PROBE_TIMEOUT.as_secs_f64() * 1000.0,
         seed: args.seed,
     };
     finish(&clock, target, drills, &args.out)

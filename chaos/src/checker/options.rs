@@ -13,6 +13,8 @@ pub struct Options {
     /// How long after the loss of its majority a leader may still acknowledge sends that began
     /// before the loss.
     pub lease: Duration,
+    /// How long after its own timeout a client may complete a send.
+    pub grace: Duration,
     /// Whether old messages may be deleted during the run, so that a queue may start above 0.
     pub retention: bool,
     /// With `retention`, the minimum age of a deleted message. `None` disables the check, for runs
@@ -41,6 +43,7 @@ impl Default for Options {
         Options {
             deduplication: true,
             lease: Duration::from_millis(400),
+            grace: Duration::from_secs(1),
             retention: false,
             kept_for: None,
             committed_lag: Duration::from_secs(10),

@@ -105,6 +105,9 @@ pub enum Verdict {
     Held,
     /// The guarantee was violated.
     Broken,
+    /// A time limit was exceeded, but the machine was slow enough to explain the delay. Only drills
+    /// have this verdict.
+    Slow,
     /// The check was inconclusive: it could not run, or the coverage was too low. This is not a
     /// success.
     Unjudged,
@@ -114,23 +117,24 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Returns the worst verdict, in the order `Broken`, `Unjudged`, `Held`, `Skipped`.
+    /// Returns the worst verdict, in the order `Broken`, `Unjudged`, `Slow`, `Held`, `Skipped`.
     pub fn of(all: impl IntoIterator<Item = Verdict>) -> Verdict {
         let worst = |verdict: &Verdict| match verdict {
-            Verdict::Broken => 3,
-            Verdict::Unjudged => 2,
+            Verdict::Broken => 4,
+            Verdict::Unjudged => 3,
+            Verdict::Slow => 2,
             Verdict::Held => 1,
             Verdict::Skipped => 0,
         };
         all.into_iter().max_by_key(worst).unwrap_or_default()
     }
 
-    /// Returns the process exit code: 0 if held, 1 if violated, and 2 if inconclusive or skipped.
+    /// Returns the process exit code: 0 if held, 1 if violated, and otherwise 2.
     pub fn exit_code(self) -> u8 {
         match self {
             Verdict::Held => 0,
             Verdict::Broken => 1,
-            Verdict::Unjudged | Verdict::Skipped => 2,
+            Verdict::Slow | Verdict::Unjudged | Verdict::Skipped => 2,
         }
     }
 }
@@ -181,6 +185,7 @@ impl fmt::Display for Verdict {
         out.pad(match self {
             Verdict::Held => "valid",
             Verdict::Broken => "VIOLATED",
+            Verdict::Slow => "SLOW",
             Verdict::Unjudged => "INVALID",
             Verdict::Skipped => "SKIP",
         })

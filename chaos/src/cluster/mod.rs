@@ -1,6 +1,7 @@
 //! A replica group of real server processes, and the faults injected into it from outside.
 //!
 //! - [`Cluster`] starts, signals and stops the nodes, and finds the leader.
+//! - [`Deployment`] runs brokers of any replication mode with a standalone name server.
 //! - `network` places the nodes on loopback or in network namespaces, and injects network faults.
 //! - `faults` injects faults into disks, files, system calls and clocks.
 //! - `host` wraps system commands, cgroups and process statistics.
@@ -8,6 +9,7 @@
 //! - `doctor` detects which faults this machine supports, and `leftover` cleans up after killed
 //!   runs.
 
+mod deployment;
 #[cfg(feature = "harness")]
 pub mod doctor;
 mod error;
@@ -22,6 +24,7 @@ mod processes;
 mod setup;
 mod view;
 
+pub use deployment::{Broker, Deployment};
 pub use error::ClusterError;
 pub use faults::disk;
 pub(crate) use faults::{clock, damage, fsync_fail_disk, inject};

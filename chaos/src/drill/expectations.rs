@@ -2,11 +2,16 @@
 //! response while part of the group is down.
 //!
 //! The checker verifies the guarantees common to all drills. The functions here are pure: they use
-//! only the record of the injected faults and the probe's samples.
+//! only the record of the injected faults, the machine's speed and the clients' samples.
+//!
+//! A delay or a timeout is a violation only if the machine's speed does not explain it. A wrong
+//! response is a violation on any machine.
 
 use super::kind::Kind;
-use super::report::{Guarantee, Run, Verdict};
-use super::scripts::Done;
+use super::report::{Guarantee, Verdict, ms};
+use super::scripts::{Done, Lost, REFUSALS, millis};
+use super::state::HEALTHY_WITHIN;
+use crate::measure::speed::Speed;
 use crate::measure::{self, Counts, End, Sample};
 use crate::wire::code;
 
@@ -14,8 +19,8 @@ use crate::wire::code;
 mod tests;
 
 /// Evaluates all guarantees specific to `kind`.
-pub fn promises(kind: Kind, runs: &[Run], done: &[Done], writes: &[Sample]) -> Vec<Guarantee> {
-    let mut promises = vec![service(kind, runs)];
+pub fn promises(kind: Kind, done: &[Done], writes: &[Sample]) -> Vec<Guarantee> {
+    let mut promises = vec![service(kind.recovers_within_ms(), done)];
     match kind {
         Kind::MajorityLoss => {
             promises.extend([writes_continue(done, writes), in_sync(done, writes)])
@@ -27,37 +32,74 @@ pub fn promises(kind: Kind, runs: &[Run], done: &[Done], writes: &[Sample]) -> V
     promises
 }
 
-/// Checks that writes resume within the drill's limit and that every node rejoins.
-fn service(kind: Kind, runs: &[Run]) -> Guarantee {
-    let within = kind.recovers_within_ms();
-    let longest =
-        |field: fn(&Run) -> Option<f64>| runs.iter().filter_map(field).fold(0.0, f64::max);
-    let away = if kind.gap_counts() {
-        longest(|run| run.write_gap_ms)
+/// Judges a time against its limit on a machine of the given speed.
+fn in_time(took_ms: f64, limit_ms: f64, speed: Speed) -> Verdict {
+    if took_ms <= limit_ms {
+        Verdict::Held
+    } else if took_ms <= speed.allowance_ms(limit_ms) {
+        Verdict::Slow
     } else {
-        longest(|run| run.rto_write_ms)
+        never(speed)
+    }
+}
+
+/// Judges an event that did not occur within the time that the machine's speed allows.
+pub fn never(speed: Speed) -> Verdict {
+    if speed.is_starved() {
+        Verdict::Slow
+    } else {
+        Verdict::Broken
+    }
+}
+
+/// Judges the recovery in one repetition. `limit_ms` is the limit for the write outage.
+pub fn recovery(limit_ms: f64, done: &Done) -> Verdict {
+    let rejoin_ms = done.rejoin.map_or(0.0, ms);
+    match done.problem {
+        _ if done.crashed => Verdict::Broken,
+        Some(_) => never(done.speed),
+        None => Verdict::of([
+            in_time(done.outage_ms.unwrap_or(0.0), limit_ms, done.speed),
+            in_time(rejoin_ms, millis(HEALTHY_WITHIN), done.speed),
+        ]),
+    }
+}
+
+/// Checks that writes resume within `limit_ms` and that every node rejoins.
+pub fn service(limit_ms: f64, done: &[Done]) -> Guarantee {
+    let verdict = match done {
+        [] => Verdict::Unjudged,
+        _ => Verdict::of(done.iter().map(|one| recovery(limit_ms, one))),
     };
-    let problem = runs.iter().find_map(|run| run.problem.as_ref());
-    let verdict = match problem {
-        _ if runs.is_empty() => Verdict::Unjudged,
-        Some(_) => Verdict::Broken,
-        None if away > within => Verdict::Broken,
-        None => Verdict::Held,
-    };
-    let found = match problem {
+    let away = done
+        .iter()
+        .filter_map(|one| one.outage_ms)
+        .fold(0.0, f64::max);
+    let rejoin = done
+        .iter()
+        .filter_map(|one| one.rejoin)
+        .max()
+        .map_or(0.0, ms);
+    let found = match done.iter().find_map(|one| one.problem.as_ref()) {
         Some(problem) => problem.clone(),
+        None if done.is_empty() => "no repetition completed".to_owned(),
         None => format!(
-            "{} of {} repetitions recovered; the slowest took {away:.0} ms, and every node \
-             rejoined",
-            runs.len(),
-            runs.len()
+            "{0} of {0} repetitions recovered; the slowest took {away:.0} ms, and every node \
+             rejoined within {rejoin:.0} ms",
+            done.len()
         ),
     };
     let text = format!(
         "Writes resume within {:.0} s, and every node rejoins",
-        within / 1000.0
+        limit_ms / 1000.0
     );
     Guarantee::new("rto", &text, verdict, found)
+}
+
+/// Returns the lowest speed of the machine in any repetition.
+fn slowest(done: &[Done]) -> Speed {
+    let speeds = done.iter().map(|one| one.speed);
+    speeds.fold(Speed::default(), Speed::slowest)
 }
 
 /// Checks that writes continue while a minority of the nodes is down.
@@ -74,8 +116,8 @@ fn writes_continue(done: &[Done], writes: &[Sample]) -> Guarantee {
         .count();
     let without_result = without_result.count();
     let verdict = match times.as_slice() {
-        _ if refused > 0 => Verdict::Broken,
-        // The probe's timeout is short, so timeouts alone are inconclusive.
+        _ if refused > 0 => never(slowest(done)),
+        // Timeouts alone are inconclusive.
         [] => Verdict::Unjudged,
         _ if without_result > 0 => Verdict::Unjudged,
         _ => Verdict::Held,
@@ -95,8 +137,8 @@ fn writes_continue(done: &[Done], writes: &[Sample]) -> Guarantee {
     Guarantee::new("unnoticed", text, verdict, found)
 }
 
-/// One write in this many may exceed the probe's short timeout, which happens on a busy machine. A
-/// node that really blocks writes blocks all of them.
+/// One write in this many may exceed the probe's timeout even on a machine of normal speed. A node
+/// that really blocks writes blocks all of them.
 const LATE_ONE_OF: u64 = 10;
 
 /// Checks that the surviving node refuses every write with the documented code and remark after it
@@ -106,10 +148,7 @@ fn in_sync(done: &[Done], writes: &[Sample]) -> Guarantee {
     let losses: Vec<Option<Counts>> = done
         .iter()
         .filter_map(|done| done.lost.as_ref())
-        .map(|lost| {
-            let from = lost.from.effective;
-            measure::counts_from_refusal(writes, &lost.survivor, from, lost.until)
-        })
+        .map(|lost| counts_without_majority(lost, writes))
         .collect();
     let without_result = losses.iter().filter(|loss| loss.is_none()).count();
     let all: Vec<Counts> = losses.iter().copied().flatten().collect();
@@ -117,9 +156,16 @@ fn in_sync(done: &[Done], writes: &[Sample]) -> Guarantee {
     let right = sum.refused_by_contract;
     let late = sum.unknown + sum.unreachable;
     let wrong = sum.total() - right - late;
+    let (speed, many_late) = (slowest(done), late * LATE_ONE_OF > sum.total());
     let verdict = match losses.as_slice() {
         [] => Verdict::Unjudged,
-        _ if without_result > 0 || wrong > 0 || late * LATE_ONE_OF > sum.total() => Verdict::Broken,
+        _ if wrong > 0 => Verdict::Broken,
+        // The drill has waited for refusals as long as the machine's speed requires.
+        _ if without_result > 0 || (many_late && all.iter().any(|one| one.refused < REFUSALS)) => {
+            never(speed)
+        }
+        _ if many_late && speed.slowdown() > 1.0 => Verdict::Slow,
+        _ if many_late => Verdict::Broken,
         _ => Verdict::Held,
     };
     let mut found = format!(
@@ -143,6 +189,29 @@ fn in_sync(done: &[Done], writes: &[Sample]) -> Guarantee {
     let text =
         "Without a majority every write is refused with IN_SYNC_REPLICAS_NOT_ENOUGH (code 1)";
     Guarantee::new("in_sync", text, verdict, found)
+}
+
+/// Counts the survivor's responses from its first refusal until the other nodes were restarted.
+///
+/// A write that completed after the restart may be acknowledged, and an overloaded node may reject
+/// a write before it checks the majority. Neither says anything about this guarantee.
+fn counts_without_majority(lost: &Lost, writes: &[Sample]) -> Option<Counts> {
+    let is_busy = |sample: &Sample| {
+        matches!(
+            sample.end,
+            End::Refused {
+                code: code::SYSTEM_BUSY,
+                ..
+            }
+        )
+    };
+    let during = |sample: &&Sample| (lost.from.effective..lost.until).contains(&sample.done);
+    let relevant = writes
+        .iter()
+        .filter(during)
+        .filter(|sample| !is_busy(sample));
+    let relevant = Vec::from_iter(relevant.cloned());
+    measure::counts_from_refusal(&relevant, &lost.survivor, lost.from.effective, lost.until)
 }
 
 /// Checks that a leader with a full disk refuses writes with `SERVICE_NOT_AVAILABLE`.

@@ -178,11 +178,16 @@ impl Group {
 
     /// Waits until all nodes respond, agree on a leader and lag by at most [`LAG_MAX`] entries.
     pub(crate) async fn wait_healthy(&self, within: Duration) -> Result<(), DrillError> {
-        let healthy = async || match why_unhealthy(&self.views().await) {
+        let healthy = async || match self.why_unhealthy().await {
             None => Ok(()),
             Some(why) => Err(DrillError::NotHealthy { within, why }),
         };
         retry(within, POLL_INTERVAL, healthy).await
+    }
+
+    /// Returns the reason why the group is not healthy now, or `None` if it is.
+    pub(crate) async fn why_unhealthy(&self) -> Option<String> {
+        why_unhealthy(&self.views().await)
     }
 
     async fn views(&self) -> Views {

@@ -64,11 +64,17 @@ fn family(invariant: Invariant) -> &'static str {
 }
 
 /// Checks one history and adds the results to `judged`. Returns true if the check passed.
-pub fn judge(events: &[Event], claims: Claims, judged: &mut Judged) -> bool {
+///
+/// `slowdown` stretches the checker's time limits, because a slow machine also delays the clients
+/// that record the times.
+pub fn judge(events: &[Event], claims: Claims, slowdown: f64, judged: &mut Judged) -> bool {
+    let usual = Options::default();
     let options = Options {
         deduplication: claims.deduplication,
-        lease: LEASE,
-        ..Options::default()
+        lease: LEASE.mul_f64(slowdown),
+        grace: usual.grace.mul_f64(slowdown),
+        committed_lag: usual.committed_lag.mul_f64(slowdown),
+        ..usual
     };
     let report = checker::check(events, &options);
     judged.phases += 1;

@@ -97,9 +97,7 @@ impl Kind {
 
     /// Returns the description shown to operators.
     pub fn what(self) -> String {
-        let value = self.to_possible_value().unwrap_or_default();
-        // clap removes the final full stop from help texts.
-        format!("{}.", value.get_help().cloned().unwrap_or_default())
+        description(self)
     }
 
     /// Returns the fault that the drill injects.
@@ -159,8 +157,15 @@ impl Kind {
     }
 }
 
+/// Returns the doc comment of `value`.
+pub fn description(value: impl ValueEnum) -> String {
+    let value = value.to_possible_value().unwrap_or_default();
+    // clap removes the final full stop from help texts.
+    format!("{}.", value.get_help().cloned().unwrap_or_default())
+}
+
 /// Returns the name of `value` on the command line and in files.
-fn name(value: impl ValueEnum) -> String {
+pub fn name(value: impl ValueEnum) -> String {
     let value = value.to_possible_value();
     value.map_or_else(String::new, |value| value.get_name().to_owned())
 }

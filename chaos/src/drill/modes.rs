@@ -1,30 +1,43 @@
 //! The replication mode drill (`quorumlog drill modes`).
 //!
-//! The drill starts the brokers of one mode and injects each fault in turn while one producer
-//! sends. After each recovery it reads the queue back and checks three guarantees: no acknowledged
-//! message is missing (unless the mode allows that), no rejected message is stored, and the end of
-//! the queue is above every offset that was returned to the producer.
+//! The drill starts the brokers of one mode and injects each fault in turn while an application
+//! sends and consumes. After each recovery it reads the topic back and checks that no acknowledged
+//! message is missing (unless the mode allows that), no refused message is stored, no offset is
+//! reused, and the consumers have missed nothing.
 
-mod brokers;
 mod plan;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use rustix::process::Signal;
 use tokio::time::sleep;
 
-use self::brokers::{Brokers, REQUEST_TIMEOUT, RETRY_INTERVAL, TOPIC, leader_address};
+use self::plan::Fault;
 pub use self::plan::{MODES, Mode};
+use super::expectations::never;
+use super::procedures::rig::{Failover, Rig};
+use super::report::Verdict;
 use crate::cluster::ClusterError;
-use crate::wire::{Connection, Message, Pull, SendOptions, SendOutcome, Topic, WireError, code};
+use crate::measure::speed::Speed;
+use crate::wire::{Connection, Message, SendOptions, Topic, WireError};
+use crate::workload::{Audit, SendResult, Sent};
 
 /// The duration of each fault. It exceeds the 2.5 s after which a replica counts as unreachable.
 const FAULT_DURATION: Duration = Duration::from_secs(4);
+/// The largest factor by which a slow machine extends a fault.
+const EXTENSION_MAX: f64 = 4.0;
+/// The value of `haMaxGapNotInSync`, in bytes.
+const MAX_GAP_BYTES: usize = 8 << 20;
+/// The data that a lagging replica misses, in MiB. It exceeds [`MAX_GAP_BYTES`].
+const LAG_MIB: usize = 12;
+/// The topic for that data.
+const BALLAST: &str = "ballast";
+const BALLAST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The behaviour of one mode under one fault, as text for the report.
+#[derive(Default)]
 pub struct FaultReport {
     /// The name of the injected fault.
     pub fault: &'static str,
@@ -32,180 +45,170 @@ pub struct FaultReport {
     pub outage: String,
     /// The number of sends with each result.
     pub send_results: String,
-    /// The result of reading the queue back after the recovery.
+    /// The result of reading the topic back after the recovery, or the error that prevented it.
     pub data: String,
     /// Whether the mode kept all of its guarantees.
-    pub passed: bool,
+    pub verdict: Verdict,
+    /// The machine's speed during the fault.
+    pub speed: Speed,
 }
 
-/// One completed send.
-struct Sent {
-    key: String,
-    result: SendResult,
-    /// The queue offset in the response, if the message was stored.
-    offset: Option<i64>,
-    completed: Instant,
-}
-
-/// The result of a send. The variants before `Rejected` mean that the message was stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum SendResult {
-    Ok,
-    FlushSlaveTimeout,
-    SlaveNotAvailable,
-    Rejected,
-    Unknown,
-}
-
-/// Runs the drill for one mode with the broker program `server`. Returns one report per fault.
-///
-/// # Errors
-///
-/// Fails if a process cannot be started, or if the brokers do not recover within a minute.
-pub async fn run(server: &Path, mode: &Mode) -> Result<Vec<FaultReport>, ClusterError> {
-    let dir = tempfile::TempDir::with_prefix("quorumlog-modes-")?;
-    let mut brokers = Brokers::start(server, mode, dir.path()).await?;
-    let leader = brokers.connect(brokers.leader().await?).await?;
-    let created = leader.create_topic(&Topic::new(TOPIC, 1)).await;
-    created.map_err(failed("creating the topic"))?;
-    let (results, mut completed) = unbounded_channel();
-    let producer = tokio::spawn(produce(brokers.name_server, results));
+/// Runs the drill for one mode with the broker program `server`. Returns one report per fault, up
+/// to the first fault that could not be evaluated.
+pub async fn run(server: &Path, mode: &Mode) -> Vec<FaultReport> {
+    let keys = format!("haMaxGapNotInSync={MAX_GAP_BYTES}\n{}", mode.config);
+    let mut rig = match Rig::start(server, mode.failover, mode.brokers, &keys).await {
+        Ok(rig) => rig,
+        Err(error) => return vec![aborted("none", &error)],
+    };
     let mut reports = Vec::new();
     for (fault, name) in mode.faults() {
-        sleep(Duration::from_secs(1)).await;
-        // Only the sends that complete during the fault are evaluated.
-        while completed.try_recv().is_ok() {}
-        let leader = brokers.leader().await?;
-        let start = Instant::now();
-        brokers.inject(fault, leader).await?;
-        sleep(FAULT_DURATION).await;
-        let sends = Vec::from_iter(std::iter::from_fn(|| completed.try_recv().ok()));
-        let outage = outage(&sends, start, Instant::now());
-        brokers.recover(fault, leader).await?;
-        let leader = brokers.connect(brokers.leader().await?).await?;
-        let checked = check_data(&leader, mode, &sends).await;
-        let (data, passed) = checked.map_err(failed("reading the messages back"))?;
+        let outcome = drill_fault(&mut rig, mode, fault).await;
+        let is_aborted = outcome.is_err();
         reports.push(FaultReport {
             fault: name,
-            outage,
-            send_results: count_results(&sends),
-            data,
-            passed,
+            speed: rig.speed(),
+            ..outcome.unwrap_or_else(|error| aborted(name, &error))
         });
+        if is_aborted {
+            break;
+        }
     }
-    producer.abort();
-    Ok(reports)
+    reports
 }
 
-fn failed(what: &str) -> impl FnOnce(WireError) -> ClusterError {
-    let what = what.to_string();
-    |source| ClusterError::Wire { what, source }
+fn aborted(fault: &'static str, error: &ClusterError) -> FaultReport {
+    FaultReport {
+        fault,
+        data: error.to_string(),
+        verdict: match error {
+            ClusterError::Ended { .. } => Verdict::Broken,
+            _ => Verdict::Unjudged,
+        },
+        ..FaultReport::default()
+    }
 }
 
-/// Compares the leader's queue with `sends`. Returns a description, and whether the check passed.
-async fn check_data(
-    leader: &Connection,
+async fn drill_fault(
+    rig: &mut Rig,
     mode: &Mode,
-    sends: &[Sent],
-) -> Result<(String, bool), WireError> {
-    let end = leader.max_offset(TOPIC, 0).await?;
-    let records = leader
-        .pull_up_to(Pull::new("modes", TOPIC, 0, 0), end)
-        .await?;
-    let stored: BTreeSet<&str> = records.iter().filter_map(|record| record.key()).collect();
-    let count = |result, is_stored| {
-        let sends = sends.iter().filter(|sent| sent.result == result);
-        sends
-            .filter(|sent| stored.contains(sent.key.as_str()) == is_stored)
-            .count()
+    fault: Fault,
+) -> Result<FaultReport, ClusterError> {
+    rig.calibrate().await?;
+    let leader = rig.wait_in_sync().await?;
+    let followers = Vec::from_iter((0..mode.brokers).filter(|at| *at != leader));
+    let (first, start) = (followers[0], Instant::now());
+    match fault {
+        Fault::KillOne => rig.brokers.kill(first),
+        Fault::KillTwo => followers.iter().for_each(|at| rig.brokers.kill(*at)),
+        Fault::PauseOne => rig.brokers[first].signal(Signal::STOP)?,
+        Fault::FallBehind => fall_behind(rig, leader, first).await?,
+        Fault::KillLeader => {
+            rig.brokers.kill(leader);
+            if mode.failover == Failover::Manual {
+                rig.promote(first, leader, mode.master_role()).await?;
+            }
+        }
+    }
+    sleep(FAULT_DURATION.mul_f64(rig.speed().slowdown().min(EXTENSION_MAX))).await;
+    let sends = rig.application.sends_since(start);
+    let outage = outage(&sends, start, Instant::now());
+    rig.brokers[first].signal(Signal::CONT)?;
+    rig.start_all()?;
+    rig.wait_in_sync().await?;
+    let may_lose = mode.may_lose && fault == Fault::KillLeader;
+    let (data, verdict) = check_data(&rig.audit().await?, may_lose, rig.speed());
+    Ok(FaultReport {
+        outage,
+        send_results: count_results(&sends),
+        data,
+        verdict,
+        ..FaultReport::default()
+    })
+}
+
+/// Pauses `replica` while the leader stores [`LAG_MIB`] of messages.
+async fn fall_behind(rig: &Rig, leader: usize, replica: usize) -> Result<(), ClusterError> {
+    let prepare = async {
+        let leader = Connection::open(rig.brokers[leader].address, BALLAST_TIMEOUT).await?;
+        leader.create_topic(&Topic::new(BALLAST, 1)).await?;
+        Ok::<_, WireError>(leader)
     };
-    let (lost, rejected) = (
-        count(SendResult::Ok, false),
-        count(SendResult::Rejected, true),
-    );
-    let regressed = sends.iter().any(|sent| sent.offset >= Some(end));
-    let messages = match (lost, rejected) {
-        (0, 0) => "nothing lost".to_string(),
-        (_, 0) => format!("{lost} acknowledged lost"),
-        _ => format!("{lost} acknowledged lost, {rejected} rejected but stored"),
-    };
-    let offsets = if regressed {
-        "offsets regressed"
+    let leader = prepare.await.map_err(|source| ClusterError::Wire {
+        what: "creating a topic".to_owned(),
+        source,
+    })?;
+    rig.brokers[replica].signal(Signal::STOP)?;
+    for number in 0..LAG_MIB {
+        let message = Message::new(BALLAST, 0, &format!("large {number}"), vec![7; 1 << 20]);
+        let message = message.with_property("WAIT", "false");
+        // Some modes reject these sends once the replica is out of sync.
+        let _outcome = leader.send(&message, &SendOptions::default()).await;
+    }
+    rig.brokers[replica].signal(Signal::CONT)
+}
+
+/// Describes and judges an audit. `may_lose` allows the loss of acknowledged messages.
+fn check_data(audit: &Audit, may_lose: bool, speed: Speed) -> (String, Verdict) {
+    let lost = if may_lose {
+        Verdict::Held
     } else {
-        "no offset regression"
+        Verdict::Broken
     };
-    let passed = !regressed && rejected == 0 && (lost == 0 || mode.may_lose);
-    Ok((format!("{messages}, {offsets}"), passed))
+    let missed = if audit.consumers_finished {
+        Verdict::Broken
+    } else {
+        never(speed)
+    };
+    let mut findings = vec![
+        (audit.lost.len(), "acknowledged lost", lost),
+        (
+            audit.refused_but_stored.len(),
+            "refused but stored",
+            Verdict::Broken,
+        ),
+        (audit.duplicates.len(), "stored twice", Verdict::Broken),
+        (
+            audit.reused_offsets.len(),
+            "offsets reused",
+            Verdict::Broken,
+        ),
+        (audit.missed.len(), "missed by a consumer", missed),
+    ];
+    findings.retain(|(count, ..)| *count > 0);
+    if findings.is_empty() {
+        return ("nothing lost, no offset reused".to_owned(), Verdict::Held);
+    }
+    let texts = findings
+        .iter()
+        .map(|(count, what, _)| format!("{count} {what}"));
+    let verdict = Verdict::of(findings.iter().map(|(.., verdict)| *verdict));
+    (Vec::from_iter(texts).join(", "), verdict)
 }
 
 /// Formats the longest interval between `start` and `end` in which no message was stored.
 fn outage(sends: &[Sent], start: Instant, end: Instant) -> String {
-    let stored = sends
-        .iter()
-        .filter(|sent| sent.result < SendResult::Rejected);
     let (mut last, mut longest) = (start, Duration::ZERO);
-    for moment in stored.map(|sent| sent.completed).chain([end]) {
-        longest = longest.max(moment.saturating_duration_since(last));
-        last = moment;
+    for sent in sends.iter().filter(|sent| sent.place.is_some()) {
+        longest = longest.max(sent.done.saturating_duration_since(last));
+        last = sent.done;
     }
-    if longest * 10 > (end - start) * 9 {
+    let ongoing = end.saturating_duration_since(last);
+    if ongoing * 10 > (end - start) * 9 {
         "until recovery".to_string()
     } else {
-        format!("{:.1} s", longest.as_secs_f64())
+        format!("{:.1} s", longest.max(ongoing).as_secs_f64())
     }
 }
 
 fn count_results(sends: &[Sent]) -> String {
     let mut counts: BTreeMap<SendResult, usize> = BTreeMap::new();
-    for sent in sends {
+    for sent in sends
+        .iter()
+        .filter(|sent| sent.result != SendResult::NoMaster)
+    {
         *counts.entry(sent.result).or_default() += 1;
     }
-    let name = |result| match result {
-        SendResult::Ok => "SEND_OK",
-        SendResult::FlushSlaveTimeout => "FLUSH_SLAVE_TIMEOUT",
-        SendResult::SlaveNotAvailable => "SLAVE_NOT_AVAILABLE",
-        SendResult::Rejected => "REFUSED",
-        SendResult::Unknown => "UNKNOWN",
-    };
     let counts = counts.into_iter();
-    Vec::from_iter(counts.map(|(result, count)| format!("{count} {}", name(result)))).join(", ")
-}
-
-/// Sends one message at a time to the current leader, until `results` is closed.
-async fn produce(name_server: SocketAddr, results: UnboundedSender<Sent>) {
-    let mut number = 0_u64;
-    while !results.is_closed() {
-        sleep(RETRY_INTERVAL).await;
-        let Some(leader) = leader_address(name_server).await else {
-            continue;
-        };
-        let Ok(leader) = Connection::open(leader, REQUEST_TIMEOUT).await else {
-            continue;
-        };
-        loop {
-            number += 1;
-            let key = format!("m{number}");
-            let message = Message::new(TOPIC, 0, &key, key.clone());
-            let outcome = leader.send(&message, &SendOptions::default()).await;
-            let result = match &outcome {
-                SendOutcome::Ok(stored) => match stored.code {
-                    code::SLAVE_NOT_AVAILABLE => SendResult::SlaveNotAvailable,
-                    code::FLUSH_SLAVE_TIMEOUT => SendResult::FlushSlaveTimeout,
-                    _ => SendResult::Ok,
-                },
-                SendOutcome::Fail { code: 1.., .. } => SendResult::Rejected,
-                _ => SendResult::Unknown,
-            };
-            let sent = Sent {
-                key,
-                result,
-                offset: outcome.stored().map(|stored| stored.offset),
-                completed: Instant::now(),
-            };
-            if results.send(sent).is_err() || result >= SendResult::Rejected {
-                break;
-            }
-            sleep(Duration::from_millis(2)).await;
-        }
-    }
+    Vec::from_iter(counts.map(|(result, count)| format!("{count} {result}"))).join(", ")
 }

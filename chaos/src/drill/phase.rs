@@ -15,13 +15,16 @@ use super::judge::{Judged, judge};
 use crate::cluster::{Observed, observe_all};
 use crate::history::{HistoryError, Recorder, nanos};
 use crate::measure::Measured;
+use crate::measure::speed::{Speed, StallMonitor};
 use crate::wire::Topic;
 use crate::workload::{self, Drainer, FixedRate, Node, Offsets, Producers, Running};
 
-/// Default timeout of one send by the probe, which is the client that measures availability.
+/// Lowest timeout of one send by the probe, which is the client that measures availability.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
 /// Prefix of the probe's actor names in the history.
 const PROBE: &str = "probe";
+/// Duration of the calibration at the start of each phase.
+pub const CALIBRATION: Duration = Duration::from_secs(1);
 const QUEUES: i32 = 4;
 const TOPIC_WITHIN: Duration = Duration::from_secs(30);
 /// The default request timeout of RocketMQ's clients.
@@ -36,7 +39,8 @@ pub struct Settings {
     pub repeat: u32,
     /// Number of sends per second by the client that measures availability, summed over all nodes.
     pub rate: u32,
-    /// Timeout of one send by the client that measures availability.
+    /// Lowest timeout of one send by the client that measures availability. The calibration raises
+    /// it on a slow machine.
     pub probe_timeout: Duration,
     /// Seed for the workload and for the timing of the faults.
     pub seed: u64,
@@ -46,39 +50,71 @@ pub struct Settings {
     pub keep_histories: bool,
 }
 
-/// Collects the probe's samples on one time axis across all phases of a drill.
-#[derive(Clone)]
+/// Collects samples on one time axis across all phases of a drill.
 pub struct Meter {
     begun: Instant,
-    measured: Arc<Mutex<Measured>>,
+    probe: Arc<Mutex<Measured>>,
+    all: Arc<Mutex<Measured>>,
+    pub stalls: StallMonitor,
 }
 
 impl Meter {
-    pub fn start() -> Meter {
+    /// Starts the clock. `is_local` states whether the group runs on this machine.
+    pub fn start(is_local: bool) -> Meter {
         Meter {
             begun: Instant::now(),
-            measured: Arc::new(Mutex::new(Measured::of_actors(PROBE))),
+            probe: Arc::new(Mutex::new(Measured::of_actors(PROBE))),
+            all: Arc::default(),
+            stalls: StallMonitor::start(is_local),
         }
     }
 
     /// Returns the number of nanoseconds since the measurement started.
     pub fn now(&self) -> u64 {
-        nanos(self.begun.elapsed())
+        self.at(Instant::now())
     }
 
-    /// Calls `look` with the samples collected so far. Recording blocks during the call.
+    /// Converts an instant to nanoseconds since the measurement started.
+    pub fn at(&self, instant: Instant) -> u64 {
+        nanos(instant.saturating_duration_since(self.begun))
+    }
+
+    /// Calls `look` with the probe's samples so far. Recording blocks during the call.
     pub fn look<T>(&self, look: impl FnOnce(&Measured) -> T) -> T {
-        look(&self.measured.lock())
+        look(&self.probe.lock())
+    }
+
+    /// Like [`Meter::look`], with the samples of all clients. Verdicts use these samples, because
+    /// the producers wait for responses that are too late for the probe.
+    pub fn look_at_all<T>(&self, look: impl FnOnce(&Measured) -> T) -> T {
+        look(&self.all.lock())
+    }
+
+    /// Returns the speed that the sends of all clients have shown since the time `since`.
+    pub fn latency_since(&self, since: u64) -> Speed {
+        self.look_at_all(|all| {
+            let recent = all.writes.iter().rev();
+            Speed::of_sends(recent.take_while(|sample| sample.done >= since))
+        })
+    }
+
+    /// Returns a recorder that feeds its events to this meter and keeps them in memory.
+    pub fn recorder_in_memory(&self) -> Arc<Recorder> {
+        let begun = self.begun;
+        self.fed_by(Recorder::in_memory(move || nanos(begun.elapsed())))
     }
 
     /// Creates a recorder that writes a history to `path` and feeds its events to this meter.
     fn recorder(&self, path: &Path) -> Result<Arc<Recorder>, HistoryError> {
-        let measured = Arc::clone(&self.measured);
-        let recorder = Recorder::create_since(self.begun, path)?.watched(move |event| {
-            let mut measured = measured.lock();
-            measured.add(event);
-        });
-        Ok(Arc::new(recorder))
+        Ok(self.fed_by(Recorder::create_since(self.begun, path)?))
+    }
+
+    fn fed_by(&self, recorder: Recorder) -> Arc<Recorder> {
+        let (probe, all) = (Arc::clone(&self.probe), Arc::clone(&self.all));
+        Arc::new(recorder.watched(move |event| {
+            probe.lock().add(event);
+            all.lock().add(event);
+        }))
     }
 }
 
@@ -98,14 +134,19 @@ pub struct Phase {
     target: PhaseTarget,
     path: PathBuf,
     pub recorder: Arc<Recorder>,
+    /// The machine's speed during the calibration.
+    pub speed: Speed,
+    /// The probe's timeout after the calibration.
+    pub probe_timeout: Duration,
     clients: Vec<Running>,
     offsets: Offsets,
     observer: JoinSet<()>,
 }
 
 impl Phase {
-    /// Starts all clients, recording to `history-{name}.jsonl` in the output directory.
-    pub fn begin(
+    /// Starts all clients, recording to `history-{name}.jsonl` in the output directory. The probe
+    /// first runs with a long timeout, to find a timeout that suits the machine.
+    pub async fn begin(
         target: PhaseTarget,
         name: &str,
         settings: &Settings,
@@ -120,8 +161,8 @@ impl Phase {
             topic: topic.clone(),
             queues: QUEUES,
             every: Duration::from_secs(1) / settings.rate.max(1),
-            timeout: settings.probe_timeout,
-            prefix: PROBE.to_owned(),
+            timeout: CLIENT_WITHIN,
+            prefix: format!("{PROBE}-calibration"),
             linear: quorumlog,
         };
         let producers = Producers {
@@ -139,14 +180,24 @@ impl Phase {
         };
         // Only quorumlog nodes report their Raft state.
         let observed = nodes.into_iter().filter(|_| quorumlog).map(Observed::from);
+        let observer = observe_all(observed.collect(), &recorder);
+        let mut clients = vec![producers.start(&recorder), offsets.start(&recorder)];
+        let speed = calibrate(&probe, &recorder, meter).await;
+        let probe = FixedRate {
+            timeout: speed
+                .send_timeout()
+                .min(CLIENT_WITHIN)
+                .max(settings.probe_timeout),
+            prefix: PROBE.to_owned(),
+            ..probe
+        };
+        clients.insert(0, probe.start(&recorder));
         Ok(Phase {
-            clients: vec![
-                probe.start(&recorder),
-                producers.start(&recorder),
-                offsets.start(&recorder),
-            ],
+            speed,
+            probe_timeout: probe.timeout,
+            clients,
             offsets,
-            observer: observe_all(observed.collect(), &recorder),
+            observer,
             target,
             path,
             recorder,
@@ -164,11 +215,12 @@ impl Phase {
     /// Reads all messages back and checks the history. The read goes to every node if each serves
     /// reads from its own files, and otherwise to the leader.
     ///
-    /// The clients must have stopped and the group must be healthy. A history without a violation
+    /// `slowdown` is the machine's worst slowdown during the phase. The clients must have stopped and the group must be healthy. A history without a violation
     /// is deleted unless `keep` is set.
     pub async fn judge(
         self,
         leader: usize,
+        slowdown: f64,
         judged: &mut Judged,
         keep: bool,
     ) -> Result<(), DrillError> {
@@ -190,13 +242,23 @@ impl Phase {
         drainer.drain_all(&self.recorder).await?;
         let asked = pick(claims.quorumlog);
         self.offsets.ask_all(&asked, &self.recorder).await?;
-        let green = judge(&self.recorder.events()?, claims, judged);
+        let green = judge(&self.recorder.events()?, claims, slowdown, judged);
         if green && !keep {
             // A leftover history file is harmless.
             let _removed = fs_err::remove_file(&self.path);
         }
         Ok(())
     }
+}
+
+/// Runs `probe` without a fault, and returns the speed that it observes.
+async fn calibrate(probe: &FixedRate, recorder: &Arc<Recorder>, meter: &Meter) -> Speed {
+    let since = meter.now();
+    meter.stalls.reset();
+    let running = probe.start(recorder);
+    tokio::time::sleep(CALIBRATION).await;
+    running.stop().await;
+    meter.latency_since(since).slowest(meter.stalls.speed())
 }
 
 /// Returns a unique topic name. Topics outlive a drill, and process ids repeat across containers,

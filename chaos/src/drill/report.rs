@@ -15,10 +15,11 @@ pub use html::page;
 pub use timeline::{Timeline, ms};
 
 pub use crate::checker::Verdict;
+use crate::measure::speed::Speed;
 use crate::measure::{Counts, End, Sample, percentile};
 
 /// Version of the report format. It increases with every incompatible change.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
 
 /// The results of one invocation of `quorumlog drill`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -37,8 +38,49 @@ pub struct Report {
     pub target: Target,
     /// The worst verdict of all drills that ran.
     pub verdict: Verdict,
+    /// Index of the drill that a reader should see first.
+    pub focus: usize,
+    /// The result of each guarantee across all drills, by [`Guarantee::id`].
+    pub overall: BTreeMap<String, Overall>,
     /// The drills, in the order in which they ran.
     pub drills: Vec<Drill>,
+}
+
+/// The result of one guarantee across all drills.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Overall {
+    /// The worst verdict among the drills that checked the guarantee. It is inconclusive only if no
+    /// drill did.
+    pub verdict: Verdict,
+    /// Names of the drills that could not check the guarantee.
+    pub unchecked_in: Vec<String>,
+}
+
+/// Combines the results of each guarantee across `drills`.
+pub fn overall(drills: &[Drill]) -> BTreeMap<String, Overall> {
+    let mut all: BTreeMap<String, Overall> = BTreeMap::new();
+    for drill in drills {
+        for promise in &drill.promises {
+            let overall = all.entry(promise.id.clone()).or_default();
+            match promise.verdict {
+                Verdict::Unjudged => overall.unchecked_in.push(drill.name.clone()),
+                verdict => overall.verdict = Verdict::of([overall.verdict, verdict]),
+            }
+        }
+    }
+    for overall in all.values_mut() {
+        if overall.verdict == Verdict::Skipped && !overall.unchecked_in.is_empty() {
+            overall.verdict = Verdict::Unjudged;
+        }
+    }
+    all
+}
+
+/// Returns the index of the first drill with the worst verdict.
+pub fn focus(drills: &[Drill]) -> usize {
+    let worst = Verdict::of(drills.iter().map(|drill| drill.verdict));
+    let first = drills.iter().position(|drill| drill.verdict == worst);
+    first.unwrap_or(0)
 }
 
 /// The group under test and the probe's settings.
@@ -50,8 +92,6 @@ pub struct Target {
     pub nodes: Vec<Place>,
     /// Number of sends per second by the client that measures availability, summed over all nodes.
     pub rate: u32,
-    /// Timeout in milliseconds of one send by the client that measures availability.
-    pub probe_timeout_ms: f64,
     /// Seed for the workload and for the timing of the faults.
     pub seed: u64,
 }
@@ -86,6 +126,13 @@ pub struct Drill {
     pub verdict: Verdict,
     /// The reason why the drill was skipped or inconclusive.
     pub reason: Option<String>,
+    /// The lowest speed of the machine during the drill.
+    pub speed: Speed,
+    /// A description of that speed, if the machine was slow.
+    pub warning: Option<String>,
+    /// Timeout in milliseconds of one send by the client that measures availability, after the
+    /// calibration.
+    pub probe_timeout_ms: f64,
     /// The result for each guarantee.
     pub promises: Vec<Guarantee>,
     /// Percentiles of the recovery times over all repetitions.
@@ -103,8 +150,8 @@ pub struct Drill {
 /// The result of checking one guarantee.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Guarantee {
-    /// Stable identifier: `rpo`, `copies`, `rto`, `in_sync`, `writes_continue`, `full`, `refusals`,
-    /// `duplicates`, `order`, `offsets` or `reads`.
+    /// Stable identifier: `rpo`, `rpo_survivor`, `copies`, `rto`, `in_sync`, `unnoticed`, `full`,
+    /// `refusals`, `duplicates`, `order`, `offsets`, `reads` or `delivery`.
     pub id: String,
     /// The statement of the guarantee.
     pub text: String,
@@ -171,6 +218,15 @@ pub struct Run {
     /// Time in milliseconds from the start of the fault to the first acknowledged write that began
     /// after the fault.
     pub rto_write_ms: Option<f64>,
+    /// Time in milliseconds from the start of the fault until a master stored a write again, with
+    /// or without `SEND_OK`. Only a manual switch measures it.
+    pub first_stored_ms: Option<f64>,
+    /// Number of acknowledged messages that were lost. Only the drills of operator procedures count
+    /// them per repetition.
+    pub lost: Option<u64>,
+    /// Time in milliseconds from the acknowledgement of the oldest lost message until the fault had
+    /// taken effect, or 0 if no message was lost.
+    pub rpo_ms: Option<f64>,
     /// Time in milliseconds from the first failed write to the next acknowledged write (OpenChaos's
     /// RTO).
     pub rto_openchaos_ms: Option<f64>,
@@ -190,6 +246,8 @@ pub struct Run {
     pub counts: Counts,
     /// Description of the failure, if the group did not recover in time.
     pub problem: Option<String>,
+    /// Whether the recovery exceeded a limit that the machine's speed explains.
+    pub slow: bool,
 }
 
 /// The number of error responses with the same code and remark prefix.
@@ -252,8 +310,20 @@ pub fn figures(
     gap_goal: Option<f64>,
 ) -> Vec<Statistic> {
     type Field = fn(&Run) -> Option<f64>;
-    let all: [(&str, &str, Field, Option<f64>); 6] = [
+    let all: [(&str, &str, Field, Option<f64>); 8] = [
         ("rto_write_ms", write, |run| run.rto_write_ms, write_goal),
+        (
+            "rpo_ms",
+            "Age of the oldest lost message at the fault (RPO)",
+            |run| run.rpo_ms,
+            None,
+        ),
+        (
+            "first_stored_ms",
+            "Fault to the first stored write, with or without SEND_OK",
+            |run| run.first_stored_ms,
+            None,
+        ),
         (
             "refusal_ms",
             "Loss of the majority to the first refusal",

@@ -8,8 +8,8 @@ use super::group::Group;
 use super::kind::Kind;
 use super::phase::Settings;
 use super::report::timeline::Timeline;
-use super::report::{self, Drill, Run, Statistic, answers, ms};
-use super::scripts::{self, Done, From, Lost};
+use super::report::{self, Drill, Run, Statistic, Verdict, answers, ms};
+use super::scripts::{self, Done, From, Lost, millis};
 use super::state::DrillState;
 use crate::measure::{self, Measured, Sample};
 use crate::rng::Rng;
@@ -55,27 +55,36 @@ pub async fn drill(
     let until = done.last().map_or(0, |done| done.until);
     let names: Vec<&str> = state.group.names().collect();
     let (judged, figures) = (&state.judged, figures(kind, &runs));
-    let drill = state.meter.look(|measured| {
-        let mut promises = judged.promises();
-        // Insert after the most important guarantee, which is that no message is lost.
-        let own = expectations::promises(kind, &runs, &done, &measured.writes);
-        promises.splice(1..1, own);
-        Drill {
-            name: kind.name(),
-            what: kind.what(),
-            verdict: report::verdict(&promises, reason.is_none()),
-            reason,
-            promises,
-            figures,
-            runs,
-            answers: answers(&measured.writes),
-            totals: judged.totals,
-            timeline: Timeline::build(measured, &names, 0, until),
-        }
+    let mut promises = judged.promises();
+    // Insert after the most important guarantee, which is that no message is lost.
+    let own = |all: &Measured| expectations::promises(kind, &done, &all.writes);
+    promises.splice(1..1, state.meter.look_at_all(own));
+    let drill = state.meter.look(|measured| Drill {
+        name: kind.name(),
+        what: kind.what(),
+        verdict: report::verdict(&promises, reason.is_none()),
+        reason,
+        speed: state.slowest,
+        warning: state.slowest.warning(),
+        probe_timeout_ms: millis(state.probe_timeout),
+        promises,
+        figures,
+        runs,
+        answers: answers(&measured.writes),
+        totals: judged.totals,
+        timeline: Timeline::build(measured, &names, 0, until),
     });
     Drilled {
         drill,
         group: healthy.then_some(state.group),
+    }
+}
+
+/// Returns the report section of a drill that could not start because of `error`.
+pub fn aborted(kind: Kind, error: &DrillError) -> Drill {
+    Drill {
+        verdict: Verdict::Unjudged,
+        ..skipped(kind, error.to_string())
     }
 }
 
@@ -99,13 +108,22 @@ async fn repeat(
         state.ready().await?;
         let from = state.meter.now();
         let jitter = Duration::from_millis(rng.below(JITTER_MS) as u64);
-        tokio::time::sleep(BASELINE + jitter).await;
+        state.measure_baseline(BASELINE + jitter).await;
         let mut done = scripts::run(kind, state).await?;
         done.until = state.meter.now();
         done.by_command = state.group.by_commands();
+        done.speed = state.speed();
+        state.slowest = state.slowest.slowest(done.speed);
+        let by_all = state.meter.look_at_all(|all| seen(&done, all));
+        done.outage_ms = if kind.gap_counts() {
+            by_all.write_gap_ms
+        } else {
+            by_all.rto_write_ms
+        };
         let run = state.meter.look(|measured| Run {
             number,
             from_ms: ms(from),
+            slow: expectations::recovery(kind.recovers_within_ms(), &done) == Verdict::Slow,
             ..seen(&done, measured)
         });
         let broken = run.problem.is_some();
@@ -149,7 +167,6 @@ pub(super) fn seen(done: &Done, measured: &Measured) -> Run {
     };
     let gap = measure::longest_window(writes, done.begun, to);
     Run {
-        number: 0,
         from_ms: ms(done.begun),
         to_ms: ms(to),
         hit: done.hit.clone(),
@@ -161,6 +178,7 @@ pub(super) fn seen(done: &Done, measured: &Measured) -> Run {
         rejoin_ms: done.rejoin.map(ms),
         counts,
         problem: done.problem.clone(),
+        ..Run::default()
     }
 }
 

@@ -1,5 +1,7 @@
 //! The steps of one repetition of each drill. Every wait has a timeout. A group that does not
 //! recover is reported as a finding, not as an error.
+//!
+//! The steps wait for the responses that a verdict needs, so a slow machine only makes them longer.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +11,8 @@ use super::error::DrillError;
 use super::kind::{Kind, Verb};
 use super::state::{DrillState, HEALTHY_WITHIN};
 use crate::history::QUORUM_LOSS;
-use crate::measure::{LABEL, NODES};
+use crate::measure::speed::Speed;
+use crate::measure::{self, LABEL, Measured, NODES};
 
 /// The interval in which a fault or a repair took effect. Recovery is measured from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,13 +64,26 @@ pub struct Done {
     pub until: u64,
     /// Whether a shell command injected the fault, in which case its exact time is unknown.
     pub by_command: bool,
+    /// The machine's speed during the repetition.
+    pub speed: Speed,
+    /// The time in milliseconds to which the drill's limit for a write outage applies.
+    pub outage_ms: Option<f64>,
+    /// The reason why the drill stopped waiting for the group.
     pub problem: Option<String>,
+    /// Whether a node exited unexpectedly.
+    pub crashed: bool,
 }
 
 /// Interval at which the probe's samples are polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long the probe keeps measuring after the service has recovered.
 const AFTERWARDS: Duration = Duration::from_millis(250);
+/// The shortest wait for the group, so that the report can show a recovery that exceeds its limit.
+const PATIENCE_MIN_MS: f64 = 30_000.0;
+/// Number of refusals for which the drill waits after the loss of the majority.
+pub const REFUSALS: u64 = 30;
+/// Time in milliseconds allowed for these refusals.
+const REFUSALS_WITHIN_MS: f64 = 5_000.0;
 const MS: Duration = Duration::from_millis(1);
 
 /// Runs one repetition of a drill.
@@ -94,7 +110,7 @@ pub async fn run(kind: Kind, state: &mut DrillState) -> Result<Done, DrillError>
                 let one = strike(kind, state, &[at], "in turn", Duration::ZERO).await?;
                 done.rejoin = done.rejoin.max(one.rejoin);
                 done.begun = if at == 0 { one.begun } else { done.begun };
-                done.problem = one.problem;
+                (done.problem, done.crashed) = (one.problem, one.crashed);
                 if done.problem.is_some() {
                     break;
                 }
@@ -128,9 +144,8 @@ async fn strike(
         ),
         ..Done::default()
     };
-    // These drills should not interrupt the service, so there is no recovery to wait for.
-    let goes_on = matches!(kind, Kind::FollowerLag | Kind::RollingRestart);
-    if !kind.ends_service() && !goes_on {
+    // A rolling restart starts each node again immediately.
+    if !kind.ends_service() && kind != Kind::RollingRestart {
         done.problem = wait_acknowledged(kind, state, damage.effective).await;
         done.recovers = (!kind.gap_counts()).then_some(damage);
         sleep(AFTERWARDS).await;
@@ -157,9 +172,19 @@ async fn majority_loss(state: &mut DrillState, leader: usize) -> Result<Done, Dr
     let minority = damage(state, kind.damage(), first, "follower").await?;
     // A majority is still available, so writes must continue.
     sleep(MS * 300).await;
+    let interrupted = wait_acknowledged(kind, state, minority.effective).await;
     let majority = damage(state, kind.damage(), last, "follower").await?;
     state.recorder.fault_start(QUORUM_LOSS, &[]);
     sleep(MS * 1200).await;
+    let survivor = state.group.nodes()[leader].name.clone();
+    wait_until(state, REFUSALS_WITHIN_MS, |all| {
+        let recent = all.writes.iter().rev();
+        let recent = recent.take_while(|sample| sample.done >= majority.effective);
+        let recent = Vec::from_iter(recent.cloned());
+        let counts = measure::counts_from_refusal(&recent, &survivor, majority.effective, u64::MAX);
+        counts.is_some_and(|counts| counts.refused_by_contract >= REFUSALS)
+    })
+    .await;
     state.recorder.fault_end(QUORUM_LOSS);
     let back = state.meter.now();
     let mut done = Done {
@@ -169,9 +194,10 @@ async fn majority_loss(state: &mut DrillState, leader: usize) -> Result<Done, Dr
         lost: Some(Lost {
             from: majority,
             until: back,
-            survivor: state.group.nodes()[leader].name.clone(),
+            survivor,
         }),
         damaged: Some((minority.effective, majority.start)),
+        problem: interrupted,
         ..Done::default()
     };
     // This ends the second kill in the history. The repair ends the first.
@@ -229,31 +255,53 @@ async fn repair(
         state.group.act(*verb, nodes).await?;
     }
     state.recorder.fault_end(&damage.key());
-    match state.group.wait_healthy(HEALTHY_WITHIN).await {
-        Ok(()) => done.rejoin = Some(state.meter.now() - begun),
-        Err(error) => {
-            let ends = state.group.unexpected_ends();
-            done.problem = Some(format!("{error}. {ends}"));
+    let waiting = Instant::now();
+    while let Some(why) = state.group.why_unhealthy().await {
+        let ends = state.group.unexpected_ends();
+        if !ends.is_empty() || !may_wait(state.speed(), waiting, millis(HEALTHY_WITHIN)) {
+            let waited = waiting.elapsed().as_secs();
+            done.problem = Some(format!(
+                "the group is not healthy after {waited} s: {why}. {ends}"
+            ));
+            done.crashed = !ends.is_empty();
+            return Ok(());
         }
+        sleep(MS * 20).await;
     }
+    done.rejoin = Some(state.meter.now() - begun);
     Ok(())
 }
 
 /// Waits for the acknowledgement of a write that began at or after `since`. Returns a description
-/// of the problem if the drill's limit is exceeded.
+/// of the problem if none arrives.
 async fn wait_acknowledged(kind: Kind, state: &DrillState, since: u64) -> Option<String> {
-    let within = Duration::from_secs_f64(kind.recovers_within_ms() / 1000.0);
     let begun = Instant::now();
-    // Wait beyond the limit, so that the report can show the actual recovery time.
-    while begun.elapsed() < within * 3 {
-        if state
-            .meter
-            .look(|measured| measured.acknowledged_since(since))
-        {
-            let late = begun.elapsed() > within;
-            return late.then(|| format!("no write was acknowledged within {within:?}"));
+    let limit_ms = kind.recovers_within_ms();
+    let resumed = wait_until(state, limit_ms, |all| all.acknowledged_since(since)).await;
+    let waited = begun.elapsed().as_secs();
+    (!resumed).then(|| format!("no write was acknowledged within {waited} s"))
+}
+
+/// Waits until the samples of all clients satisfy `holds`, which normally takes at most `limit_ms`.
+/// Returns false after giving up.
+async fn wait_until(state: &DrillState, limit_ms: f64, holds: impl Fn(&Measured) -> bool) -> bool {
+    let begun = Instant::now();
+    while !state.meter.look_at_all(&holds) {
+        if !may_wait(state.speed(), begun, limit_ms) {
+            return false;
         }
         sleep(POLL_INTERVAL).await;
     }
-    Some(format!("no write was acknowledged within {:?}", within * 3))
+    true
+}
+
+/// Returns whether a wait that started at `begun` continues. It ends only when the machine's speed
+/// no longer explains the delay beyond `limit_ms`.
+pub fn may_wait(speed: Speed, begun: Instant, limit_ms: f64) -> bool {
+    millis(begun.elapsed()) <= speed.allowance_ms(limit_ms).max(PATIENCE_MIN_MS)
+}
+
+/// Converts a duration to milliseconds.
+pub fn millis(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1000.0
 }

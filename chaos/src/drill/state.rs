@@ -10,6 +10,7 @@ use super::group::Group;
 use super::judge::Judged;
 use super::phase::{Meter, Phase, PhaseTarget, Settings, create_topic, new_topic};
 use crate::history::Recorder;
+use crate::measure::speed::Speed;
 
 /// Number of repetitions of a drill that share one history. They produce a few tens of thousands of
 /// messages.
@@ -27,6 +28,12 @@ pub struct DrillState {
     name: String,
     pub meter: Meter,
     phase: Option<Phase>,
+    /// The machine's speed before the fault of the current repetition.
+    baseline: Speed,
+    /// The lowest speed of the machine since the drill began.
+    pub slowest: Speed,
+    /// The probe's longest timeout in any phase.
+    pub probe_timeout: Duration,
     /// Number of repetitions started.
     runs: u32,
 }
@@ -34,15 +41,37 @@ pub struct DrillState {
 impl DrillState {
     pub fn new(group: Group, name: &str, settings: &Settings) -> DrillState {
         DrillState {
+            meter: Meter::start(!group.by_commands()),
             group,
             settings: settings.clone(),
             judged: Judged::default(),
             recorder: Arc::new(Recorder::in_memory(|| 0)),
             name: name.to_owned(),
-            meter: Meter::start(),
             phase: None,
+            baseline: Speed::default(),
+            slowest: Speed::default(),
+            probe_timeout: settings.probe_timeout,
             runs: 0,
         }
+    }
+
+    /// Lets the clients run without a fault for `length`, and measures the machine's speed.
+    pub async fn measure_baseline(&mut self, length: Duration) {
+        let since = self.meter.now();
+        self.meter.stalls.reset();
+        tokio::time::sleep(length).await;
+        let calibrated = self.phase.as_ref().map(|phase| phase.speed);
+        // Only the latency is carried over, because a stall delays nothing once it has ended.
+        let calibrated = Speed {
+            latency_ms: calibrated.unwrap_or_default().latency_ms,
+            ..Speed::default()
+        };
+        self.baseline = self.meter.latency_since(since).slowest(calibrated);
+    }
+
+    /// Returns the machine's speed in the current repetition so far.
+    pub fn speed(&self) -> Speed {
+        self.baseline.slowest(self.meter.stalls.speed())
     }
 
     /// Prepares the next repetition, starting a new phase if necessary.
@@ -69,7 +98,9 @@ impl DrillState {
         };
         let mut settings = self.settings.clone();
         settings.seed = settings.seed.wrapping_add(u64::from(number));
-        let phase = Phase::begin(target, &name, &settings, &self.meter)?;
+        let phase = Phase::begin(target, &name, &settings, &self.meter).await?;
+        self.slowest = self.slowest.slowest(phase.speed);
+        self.probe_timeout = self.probe_timeout.max(phase.probe_timeout);
         self.recorder = Arc::clone(&phase.recorder);
         self.phase = Some(phase);
         Ok(())
@@ -81,8 +112,11 @@ impl DrillState {
             return Ok(());
         };
         phase.stop_clients().await;
+        self.slowest = self.slowest.slowest(self.speed());
         let leader = self.group.leader().await?;
         let keep = self.settings.keep_histories;
-        phase.judge(leader, &mut self.judged, keep).await
+        phase
+            .judge(leader, self.slowest.slowdown(), &mut self.judged, keep)
+            .await
     }
 }

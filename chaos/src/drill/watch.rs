@@ -20,6 +20,7 @@ use super::external_cluster::commands::run_shell;
 use super::judge::Judged;
 use super::phase::{Meter, Phase, PhaseTarget, Settings, create_topic, new_topic};
 use super::report::Drill;
+use super::scripts::millis;
 use crate::history::Recorder;
 use crate::measure::{LABEL, ROLE};
 use crate::retry::retry;
@@ -53,6 +54,8 @@ pub struct Watched {
 }
 
 const SERVICE_WITHIN: Duration = Duration::from_secs(60);
+/// Time allowed for one more acknowledgement at the end of the watch period.
+const LAST_WRITE_WITHIN: Duration = Duration::from_secs(3);
 const ROUTE_EVERY: Duration = Duration::from_millis(250);
 
 /// Probes a group for `what.length` or until `stop` completes. `progress` receives status lines for
@@ -92,8 +95,8 @@ pub async fn watch(
         claims,
         topic,
     };
-    let meter = Meter::start();
-    let mut phase = Phase::begin(target, "watch-1", &what.settings, &meter)?;
+    let meter = Meter::start(false);
+    let mut phase = Phase::begin(target, "watch-1", &what.settings, &meter).await?;
     let recorder = Arc::clone(&phase.recorder);
     let unprobed_master = Arc::new(OnceLock::new());
     let mut tasks = JoinSet::new();
@@ -104,13 +107,18 @@ pub async fn watch(
         Arc::clone(&unprobed_master),
         (!quorumlog).then(|| Arc::clone(&recorder)),
     ));
-    let served = wait_service(&meter).await;
+    let served = wait_service(&meter, 0, SERVICE_WITHIN).await;
+    let (calibrated, probe_timeout) = (phase.speed, phase.probe_timeout);
+    let speed = || calibrated.slowest(meter.stalls.speed());
     let mut hooked = Vec::new();
     if served {
         tokio::select! {
             () = run_hooks(what, &recorder, &mut hooked, &mut progress) => {}
             () = stop => {}
         }
+        // A gap at the end of the watch period is a permanent outage only if it continues.
+        let within = LAST_WRITE_WITHIN.mul_f64(speed().slowdown());
+        wait_service(&meter, meter.now(), within.min(SERVICE_WITHIN)).await;
     }
     // The ordinary clients may take seconds to stop, which must not count as an outage.
     let until = meter.now();
@@ -121,7 +129,10 @@ pub async fn watch(
     progress("reading all messages back");
     let mut judged = Judged::default();
     let leader = *master.borrow();
-    let judgement = phase.judge(leader, &mut judged, true).await;
+    let speed = speed();
+    let judgement = phase
+        .judge(leader, speed.slowdown(), &mut judged, true)
+        .await;
     tasks.shutdown().await;
     let judgement = summary::Judgement {
         judged,
@@ -130,7 +141,12 @@ pub async fn watch(
     };
     let drill = meter.look(|measured| summary::report(&found, measured, &hooked, until, judgement));
     Ok(Watched {
-        drill,
+        drill: Drill {
+            speed,
+            warning: speed.warning(),
+            probe_timeout_ms: millis(probe_timeout),
+            ..drill
+        },
         broker: found.broker,
         nodes: found.nodes,
         quorumlog,
@@ -168,12 +184,13 @@ async fn follow(
     }
 }
 
-async fn wait_service(meter: &Meter) -> bool {
+/// Waits until the probe has an acknowledgement for a write that began at or after `since`.
+async fn wait_service(meter: &Meter, since: u64, within: Duration) -> bool {
     let acknowledged = async || {
-        let any = meter.look(|measured| measured.acknowledged_since(0));
+        let any = meter.look(|measured| measured.acknowledged_since(since));
         any.then_some(()).ok_or(())
     };
-    let served = retry(SERVICE_WITHIN, Duration::from_millis(20), acknowledged);
+    let served = retry(within, Duration::from_millis(20), acknowledged);
     served.await.is_ok()
 }
 

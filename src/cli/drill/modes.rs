@@ -3,29 +3,29 @@
 use std::process::ExitCode;
 
 use quorumlog_chaos::drill::modes::{self, MODES};
+use quorumlog_chaos::drill::report::Verdict;
+use quorumlog_chaos::measure::speed::Speed;
 use tokio::runtime::Builder;
 
-use super::terminal::print_line;
-use crate::cli::{CliError, CliResult, runtime, table};
+use super::stage::server;
+use super::terminal::{print_line, word};
+use crate::cli::{CliResult, runtime, table};
 
 pub(super) fn run() -> CliResult {
     let runtime = runtime(&mut Builder::new_multi_thread())?;
-    let server = std::env::current_exe()
-        .map_err(|error| CliError::new(format!("cannot find the quorumlog executable: {error}")))?;
-    let (mut rows, mut passed) = (Vec::new(), true);
+    let server = server()?;
+    let (mut rows, mut verdict, mut speed) = (Vec::new(), Verdict::Skipped, Speed::default());
     for mode in &MODES {
         print_line(format_args!("{} ...", mode.name));
-        let reports = runtime.block_on(modes::run(&server, mode));
-        for report in reports.map_err(|error| CliError::new(error.to_string()))? {
-            passed &= report.passed;
+        for report in runtime.block_on(modes::run(&server, mode)) {
+            verdict = Verdict::of([verdict, report.verdict]);
+            speed = speed.slowest(report.speed);
+            let data = match report.verdict {
+                Verdict::Held => report.data,
+                other => format!("{}: {}", word(other), report.data),
+            };
             let (mode, fault) = (mode.name.to_string(), report.fault.to_string());
-            rows.push(vec![
-                mode,
-                fault,
-                report.outage,
-                report.send_results,
-                report.data,
-            ]);
+            rows.push(vec![mode, fault, report.outage, report.send_results, data]);
         }
     }
     let heading = [
@@ -35,14 +35,15 @@ pub(super) fn run() -> CliResult {
         "SEND RESULTS",
         "AFTER RECOVERY",
     ];
-    let verdict = if passed {
-        "all modes met their guarantees (docs/modes.md)"
-    } else {
-        "FAILED: a mode violated its guarantees (docs/modes.md)"
+    print_line(format_args!("\n{}", table::render(&heading, &rows)));
+    if let Some(warning) = speed.warning() {
+        print_line(format_args!("{warning}. The outages include these delays"));
+    }
+    let conclusion = match verdict {
+        Verdict::Held => "all modes met their guarantees",
+        Verdict::Broken => "FAILED: a mode violated its guarantees",
+        _ => "INCONCLUSIVE: not every mode could be checked against its guarantees",
     };
-    print_line(format_args!(
-        "\n{}\n{verdict}",
-        table::render(&heading, &rows)
-    ));
-    Ok(ExitCode::from(u8::from(!passed)))
+    print_line(format_args!("{conclusion} (docs/modes.md)"));
+    Ok(ExitCode::from(verdict.exit_code()))
 }

@@ -5,7 +5,9 @@ use std::process::ExitCode;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use quorumlog_chaos::drill::Group;
-use quorumlog_chaos::drill::report::{Drill, Place, Report, Target, VERSION, Verdict};
+use quorumlog_chaos::drill::report::{
+    Drill, Place, Report, Target, VERSION, Verdict, focus, overall,
+};
 
 use super::terminal::{self, print_line};
 use crate::cli::{CliError, CliResult};
@@ -20,6 +22,8 @@ pub(super) fn finish(clock: &Clock, target: Target, drills: Vec<Drill>, out: &Pa
         took_ms: (clock.started.elapsed().as_secs_f64() * 1000.0).round(),
         target,
         verdict: Verdict::of(drills.iter().map(|drill| drill.verdict)),
+        focus: focus(&drills),
+        overall: overall(&drills),
         drills,
     };
     report

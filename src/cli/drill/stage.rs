@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorumlog_chaos::cluster::{Placement, Site, disk, remove_leftovers};
-use quorumlog_chaos::drill::report::{Drill, Place};
+use quorumlog_chaos::drill::report::{Drill, Place, Run};
 use quorumlog_chaos::drill::{
-    DrillError, Drilled, ExternalCluster, Group, Kind, Settings, drill, skipped,
+    DrillError, Drilled, ExternalCluster, Group, Kind, Procedure, Settings, aborted, drill, skipped,
 };
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
@@ -38,18 +38,40 @@ pub(super) fn on_temporary_cluster(
         Placement::Loopback => "a temporary cluster of three nodes on loopback",
         Placement::Namespaces => "a temporary cluster of three nodes in network namespaces",
     };
-    let server = std::env::current_exe()
-        .map_err(|error| CliError::new(format!("cannot find the quorumlog executable: {error}")))?;
     let stage = Stage {
         site: Arc::clone(&site),
-        server,
+        server: server()?,
         disks: root,
     };
     let outcome = site
-        .block_on(async || interruptible(stage.all(kinds, settings)).await)
+        .block_on(async || interruptible(async { Ok(stage.all(kinds, settings).await) }).await)
         .map_err(|error| CliError::new(error.to_string()))?;
     let (drills, nodes) = outcome?;
     Ok((drills, what.to_owned(), nodes))
+}
+
+/// Returns the path of this program, which also runs the temporary brokers.
+pub(super) fn server() -> Result<PathBuf, CliError> {
+    std::env::current_exe()
+        .map_err(|error| CliError::new(format!("cannot find the quorumlog executable: {error}")))
+}
+
+/// Runs the drills of operator procedures, each on its own temporary brokers.
+pub(super) fn procedures(
+    procedures: &[Procedure],
+    settings: &Settings,
+) -> Result<Vec<Drill>, CliError> {
+    let server = server()?;
+    let work = async {
+        let mut drills = Vec::new();
+        for procedure in procedures {
+            print_line(format_args!("\n{procedure}: {}", procedure.what()));
+            let drill = procedure.drill(&server, settings, |run| print_run(run, settings));
+            drills.push(print_verdict(drill.await));
+        }
+        Ok(drills)
+    };
+    runtime(&mut Builder::new_multi_thread())?.block_on(interruptible(work))
 }
 
 /// Runs the drills on an existing cluster. The operator must have confirmed the plan.
@@ -181,11 +203,7 @@ struct TemporaryCluster {
 }
 
 impl Stage {
-    async fn all(
-        &self,
-        kinds: &[Kind],
-        settings: &Settings,
-    ) -> Result<(Vec<Drill>, Vec<Place>), CliError> {
+    async fn all(&self, kinds: &[Kind], settings: &Settings) -> (Vec<Drill>, Vec<Place>) {
         let mut running: Option<TemporaryCluster> = None;
         let mut drills = Vec::new();
         let mut nodes = Vec::new();
@@ -196,9 +214,14 @@ impl Stage {
                 // Stop the old cluster first, because the new cluster uses the same ports.
                 other => {
                     drop(other);
-                    self.group(disks)
-                        .await
-                        .map_err(|error| CliError::new(error.to_string()))?
+                    match self.group(disks).await {
+                        Ok(started) => started,
+                        Err(error) => {
+                            print_line(format_args!("\n{kind}: {}", kind.what()));
+                            drills.push(print_verdict(aborted(*kind, &error)));
+                            continue;
+                        }
+                    }
                 }
             };
             nodes = places_of(&now.group);
@@ -210,7 +233,7 @@ impl Stage {
                 dir: now.dir,
             });
         }
-        Ok((drills, nodes))
+        (drills, nodes)
     }
 
     async fn group(&self, disks: bool) -> Result<TemporaryCluster, DrillError> {
@@ -232,15 +255,18 @@ fn needs_disks(kind: Kind) -> bool {
 
 async fn run_drill(kind: Kind, group: Group, settings: &Settings) -> Drilled {
     print_line(format_args!("\n{kind}: {}", kind.what()));
-    let repeat = settings.repeat;
-    let drilled = drill(kind, group, settings, |run| {
-        print_line(format_args!("  {}", terminal::run_line(run, repeat)));
-    })
-    .await;
+    let drilled = drill(kind, group, settings, |run| print_run(run, settings)).await;
     Drilled {
         drill: print_verdict(drilled.drill),
         ..drilled
     }
+}
+
+fn print_run(run: &Run, settings: &Settings) {
+    print_line(format_args!(
+        "  {}",
+        terminal::run_line(run, settings.repeat)
+    ));
 }
 
 fn print_verdict(drill: Drill) -> Drill {

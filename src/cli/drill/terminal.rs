@@ -14,10 +14,11 @@ pub(super) fn print_line(line: std::fmt::Arguments<'_>) {
 }
 
 /// Returns the label of a verdict.
-fn word(verdict: Verdict) -> &'static str {
+pub(super) fn word(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Held => "held",
         Verdict::Broken => "VIOLATED",
+        Verdict::Slow => "SLOW MACHINE",
         Verdict::Unjudged => "INCONCLUSIVE",
         Verdict::Skipped => "SKIP",
     }
@@ -28,6 +29,7 @@ pub(super) fn run_line(run: &Run, of: u32) -> String {
     let mut line = format!("{}/{of}  {}", run.number, run.hit);
     for (name, value) in [
         ("first rejection after", run.refusal_ms),
+        ("first stored after", run.first_stored_ms),
         ("first write after", run.rto_write_ms),
         ("longest gap", run.write_gap_ms),
         ("caught up after", run.rejoin_ms),
@@ -37,27 +39,38 @@ pub(super) fn run_line(run: &Run, of: u32) -> String {
             let _ = write!(line, ", {name} {}", time(value));
         }
     }
-    if let Some(problem) = &run.problem {
-        let _ = write!(line, ", VIOLATED: {problem}");
+    if let Some(lost) = run.lost {
+        let _ = write!(line, ", {lost} acknowledged messages lost");
     }
+    let _ = match (&run.problem, run.slow) {
+        (Some(problem), false) => write!(line, ", VIOLATED: {problem}"),
+        (Some(problem), true) => write!(line, ", SLOW MACHINE: {problem}"),
+        (None, true) => write!(line, ", SLOW MACHINE"),
+        (None, false) => Ok(()),
+    };
     line
 }
 
 /// Formats the verdict of one drill. Unless all guarantees held, each guarantee is listed.
 pub(super) fn drill_lines(drill: &Drill) -> String {
-    let mut text = format!("  {}", word(drill.verdict));
+    let warning = drill.warning.as_ref();
+    let mut text = warning.map_or(String::new(), |warning| format!("  {warning}\n"));
+    let _ = write!(text, "  {}", word(drill.verdict));
     if let Some(reason) = &drill.reason {
         let _ = write!(text, ": {reason}");
     }
     if drill.verdict == Verdict::Held {
-        let lost = drill.promises.iter().find(|promise| promise.id == "rpo");
+        let lost = drill
+            .promises
+            .iter()
+            .find(|promise| promise.id.starts_with("rpo"));
         let found = lost.map_or("", |promise| promise.found.as_str());
         let _ = write!(text, ": {} guarantees. {found}", drill.promises.len());
         return text;
     }
     for promise in &drill.promises {
         let name = word(promise.verdict);
-        let _ = write!(text, "\n    {name:10}  {}: {}", promise.text, promise.found);
+        let _ = write!(text, "\n    {name:12}  {}: {}", promise.text, promise.found);
     }
     text
 }
@@ -67,7 +80,11 @@ pub(super) fn summary(report: &Report) -> String {
     let mut rows = Vec::new();
     for drill in &report.drills {
         let figures = drill.figures.iter().filter(|figure| {
-            figure.goal.is_some() || matches!(figure.id.as_str(), "rto_write_ms" | "write_gap_ms")
+            figure.goal.is_some()
+                || matches!(
+                    figure.id.as_str(),
+                    "rto_write_ms" | "rpo_ms" | "write_gap_ms"
+                )
         });
         let mut name = drill.name.clone();
         let mut verdict = word(drill.verdict).to_owned();
@@ -88,6 +105,12 @@ pub(super) fn summary(report: &Report) -> String {
                 time(figure.max_ms),
                 goal,
             ]);
+        }
+        let lost = Vec::from_iter(drill.runs.iter().filter_map(|run| run.lost));
+        if let Some(most) = lost.iter().max() {
+            let (text, count) = ("Acknowledged messages lost (RPO)", lost.len().to_string());
+            let row = ["", "", text, &count, "", "", &most.to_string()];
+            rows.push(row.map(str::to_owned).to_vec());
         }
         if !any {
             rows.push(vec![

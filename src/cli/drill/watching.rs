@@ -39,7 +39,7 @@ pub(in crate::cli) struct WatchArgs {
     /// Probe messages per second, in total across all nodes
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(200..=5000))]
     rate: u32,
-    /// Timeout of each probe request, in milliseconds
+    /// Lowest timeout of each probe request, in milliseconds; raised if the cluster is slow
     #[arg(long, value_name = "MS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     probe_timeout: u64,
     /// Random seed for the message contents
@@ -100,7 +100,6 @@ pub(super) fn run(args: &WatchArgs) -> CliResult {
         ),
         nodes: places(watched.nodes.iter().map(|node| (&node.name, node.address))),
         rate: args.rate,
-        probe_timeout_ms: args.probe_timeout as f64,
         seed: args.seed,
     };
     finish(&clock, target, vec![watched.drill], &args.out)

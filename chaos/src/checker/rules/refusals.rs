@@ -2,14 +2,14 @@
 //! the majority returns, and no send is acknowledged after the lease expires. Every send completes
 //! in time, and a system error states whether the message was refused or its outcome is unknown.
 
+use std::time::Duration;
+
 use crate::checker::index::{End, Index, Op};
 use crate::checker::report::Findings;
 use crate::checker::{Invariant, Options};
 use crate::history::{Call, nanos};
 use crate::wire::code;
 
-/// Time in nanoseconds that a response may take beyond the client's own timeout.
-const GRACE_NS: u64 = 1_000_000_000;
 const WORDS: &str = "in-sync replicas not enough";
 
 pub fn check(index: &Index<'_>, options: &Options, findings: &mut Findings) {
@@ -21,7 +21,7 @@ pub fn check(index: &Index<'_>, options: &Options, findings: &mut Findings) {
         else {
             continue;
         };
-        answered_in_time(index, send, key, *timeout_ms, findings);
+        answered_in_time(index, send, key, *timeout_ms, options.grace, findings);
         states_outcome(send, key, findings);
         if !matches!(send.end, End::Ok(_)) {
             continue;
@@ -49,12 +49,13 @@ fn answered_in_time(
     send: &Op<'_>,
     key: &str,
     timeout_ms: u64,
+    grace: Duration,
     findings: &mut Findings,
 ) {
     let deadline = send
         .invoke
         .saturating_add(timeout_ms.saturating_mul(1_000_000))
-        .saturating_add(GRACE_NS);
+        .saturating_add(nanos(grace));
     // An open send is not a violation if the history ends before its deadline.
     let late = match send.end {
         End::Open => deadline < index.end,
@@ -63,7 +64,7 @@ fn answered_in_time(
     if late {
         findings.add(Invariant::Refusal, || {
             format!(
-                "{key} (op {}) did not complete within {timeout_ms} ms plus a grace period of 1 s",
+                "{key} (op {}) did not complete within {timeout_ms} ms plus a grace period of {grace:?}",
                 send.id
             )
         });

@@ -1,5 +1,4 @@
 use super::*;
-use crate::drill::scripts::Lost;
 
 /// A node's response code, or `None` for a timeout.
 type Answer = Option<i32>;
@@ -37,14 +36,7 @@ fn samples(node: &str, of: &[Answer]) -> Vec<Sample> {
 #[test]
 fn the_survivor_must_refuse_every_write_after_its_first_refusal() {
     use Verdict::{Broken, Held};
-    let done = Done {
-        lost: Some(Lost {
-            from: 0.into(),
-            until: 1000,
-            survivor: "n1".to_owned(),
-        }),
-        ..Done::default()
-    };
+    let done = loss(1000, Speed::default());
     let hanging = [&[NO][..], &[LOST; 90]].concat();
     let busy = [&[NO; 40][..], &[LOST], &[NO; 40]].concat();
     for (name, of, expected) in [
@@ -113,4 +105,83 @@ fn a_full_disk_without_a_refusal_is_inconclusive() {
     };
     let found = full(&[done, later], &samples("n0", &[OK, FULL, OK]));
     assert_eq!(found.verdict, Verdict::Held, "{}", found.found);
+}
+
+/// A machine on which sends take 100 ms. It stretches limits by a factor of 8.
+const SLOW: Speed = Speed {
+    latency_ms: 100.0,
+    stall_ms: 0.0,
+    stalled_share: 0.0,
+};
+const STARVED: Speed = Speed {
+    latency_ms: 0.0,
+    stall_ms: 2000.0,
+    stalled_share: 0.6,
+};
+
+#[test]
+fn a_late_recovery_is_a_violation_only_if_the_machine_does_not_explain_it() {
+    use Verdict::{Broken, Held, Slow};
+    let normal = Speed::default();
+    for (speed, outage_ms, crashed, expected) in [
+        (normal, Some(4_000.0), false, Held),
+        (normal, Some(6_000.0), false, Broken),
+        (normal, None, false, Broken),
+        (SLOW, Some(4_000.0), false, Held),
+        (SLOW, Some(39_000.0), false, Slow),
+        (SLOW, Some(41_000.0), false, Broken),
+        (SLOW, None, false, Broken),
+        (STARVED, None, false, Slow),
+        (STARVED, None, true, Broken),
+    ] {
+        let done = Done {
+            speed,
+            outage_ms,
+            crashed,
+            problem: outage_ms.is_none().then(|| "no recovery".to_owned()),
+            ..Done::default()
+        };
+        let found = service(5_000.0, std::slice::from_ref(&done));
+        assert_eq!(found.verdict, expected, "{done:?}");
+    }
+}
+
+#[test]
+fn a_slow_machine_explains_timeouts_of_the_survivor_but_no_wrong_response() {
+    use Verdict::{Broken, Held, Slow};
+    let busy = Some(code::SYSTEM_BUSY);
+    let half_late = [NO, LOST].repeat(40);
+    let hanging = [&[NO][..], &[LOST; 90]].concat();
+    for (name, speed, of, expected) in [
+        ("half time out", Speed::default(), half_late.clone(), Broken),
+        ("half time out", SLOW, half_late, Slow),
+        ("the node hangs", SLOW, hanging.clone(), Broken),
+        ("the node hangs", STARVED, hanging, Slow),
+        ("overload", SLOW, vec![NO, busy, NO], Held),
+        ("an acknowledgement", STARVED, vec![NO, OK, NO], Broken),
+        ("another code", STARVED, vec![NO, FULL, NO], Broken),
+    ] {
+        let found = in_sync(&[loss(1000, speed)], &samples("n1", &of));
+        assert_eq!(found.verdict, expected, "{name}: {}", found.found);
+    }
+}
+
+#[test]
+fn a_write_that_completes_after_the_restart_may_be_acknowledged() {
+    let mut writes = samples("n1", &[NO, NO, OK]);
+    writes[2].done = 2000;
+    let found = in_sync(&[loss(1000, Speed::default())], &writes);
+    assert_eq!(found.verdict, Verdict::Held, "{}", found.found);
+}
+
+fn loss(until: u64, speed: Speed) -> Done {
+    Done {
+        lost: Some(Lost {
+            from: 0.into(),
+            until,
+            survivor: "n1".to_owned(),
+        }),
+        speed,
+        ..Done::default()
+    }
 }

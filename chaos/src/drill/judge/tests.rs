@@ -34,7 +34,7 @@ fn history(messages: &[&str], retried: &str, lost: &[i64]) -> Vec<Event> {
 
 fn promise(events: &[Event], claims: Claims, id: &str) -> Guarantee {
     let mut judged = Judged::default();
-    judge(events, claims, &mut judged);
+    judge(events, claims, 1.0, &mut judged);
     let all = judged.promises();
     let found = all.iter().find(|promise| promise.id == id);
     found.unwrap_or_else(|| panic!("no {id}: {all:?}")).clone()
@@ -83,4 +83,18 @@ fn reading_only_the_leader_verifies_only_the_leader() {
             .ends_with("on the leader")
     );
     assert_eq!(promise(&events, leader, "copies").verdict, Verdict::Skipped);
+}
+
+#[test]
+fn a_slow_machine_explains_a_late_response_but_not_a_lost_message() {
+    let mut events = history(&["a", "b"], "", &[1]);
+    // The client was stalled for a minute during its first send.
+    for event in &mut events[1..] {
+        event.t += 60_000_000_000;
+    }
+    for (slowdown, late) in [(1.0, 1), (2400.0, 0)] {
+        let mut judged = Judged::default();
+        judge(&events, ALL, slowdown, &mut judged);
+        assert_eq!((judged.violations("refusals"), judged.lost), (late, 1));
+    }
 }

@@ -1,13 +1,6 @@
 //! The replication modes that the drill compares, and the faults that it injects into each.
 
-/// The way a mode replaces a failed leader.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Failover {
-    /// The remaining nodes elect a leader.
-    Automatic,
-    /// An operator promotes a slave.
-    Manual,
-}
+use crate::drill::procedures::rig::Failover;
 
 /// A replication mode: a number of brokers and their configuration.
 pub struct Mode {
@@ -100,6 +93,15 @@ pub(super) enum Fault {
 }
 
 impl Mode {
+    /// Returns the `brokerRole` to which a slave is promoted.
+    pub(super) fn master_role(&self) -> &'static str {
+        if self.config.contains("ASYNC_MASTER") {
+            "ASYNC_MASTER"
+        } else {
+            "SYNC_MASTER"
+        }
+    }
+
     /// Returns the faults to inject, in order, each with its name in the report.
     pub(super) fn faults(&self) -> impl Iterator<Item = (Fault, &'static str)> {
         let all = [

@@ -18,18 +18,20 @@ function strip(d, f) {
     `<line x1="4" x2="${W - 4}" y1="12" y2="12" stroke="var(--line)"></line>${dots}${line}</svg>`;
 }
 
-const RUN_COLUMNS = [["refusal_ms", "first refusal"], ["rto_write_ms", "first write (RTO)"], ["rto_openchaos_ms", "OpenChaos RTO"],
+const RUN_COLUMNS = [["refusal_ms", "first refusal"], ["rpo_ms", "oldest lost (RPO)"], ["first_stored_ms", "first stored"],
+  ["rto_write_ms", "first write (RTO)"], ["rto_openchaos_ms", "OpenChaos RTO"],
   ["rto_read_ms", "first read"], ["write_gap_ms", "longest gap"], ["rejoin_ms", "all caught up"]];
 function runsHtml(d) {
   if (!d.runs.length) return "";
   const shown = RUN_COLUMNS.filter(([id]) => d.runs.some((r) => r[id] !== null && r[id] !== undefined));
-  const problem = d.runs.some((r) => r.problem);
+  const problem = d.runs.some((r) => r.problem), lost = d.runs.some((r) => r.lost !== null);
   return `<h3>Repetitions</h3><div class="scroll"><table><thead><tr><th class="n">#</th><th>affected nodes</th>` + shown.map(([, t]) => `<th class="n">${t}</th>`).join("") +
-    `<th class="n">acknowledged</th><th class="n">refused</th><th class="n">unknown</th><th class="n">unreachable</th>${problem ? "<th>problem</th>" : ""}</tr></thead><tbody>` +
+    `${lost ? `<th class="n">lost</th>` : ""}<th class="n">acknowledged</th><th class="n">refused</th><th class="n">unknown</th><th class="n">unreachable</th>${problem ? "<th>problem</th>" : ""}</tr></thead><tbody>` +
     d.runs.map((r, i) => `<tr data-run="${i}" tabindex="0"><td class="n">${r.number}</td><td>${esc(r.hit)}</td>` +
       shown.map(([id]) => `<td class="n">${time(r[id])}</td>`).join("") +
+      (lost ? `<td class="n">${r.lost === null ? "–" : count(r.lost)}</td>` : "") +
       `<td class="n">${count(r.acknowledged)}</td><td class="n">${count(r.refused)}</td><td class="n">${count(r.unknown)}</td><td class="n">${count(r.unreachable)}</td>` +
-      (problem ? `<td class="broken">${esc(r.problem || "")}</td>` : "") + `</tr>`).join("") + `</tbody></table></div>`;
+      (problem ? `<td class="${r.slow ? "slow" : "broken"}">${esc(r.problem || "")}</td>` : "") + `</tr>`).join("") + `</tbody></table></div>`;
 }
 
 function answersHtml(d) {

@@ -70,6 +70,8 @@ fn report() -> Report {
         took_ms: 1000.0,
         target: Target::default(),
         verdict: Verdict::Held,
+        focus: 0,
+        overall: BTreeMap::new(),
         drills: vec![Drill {
             name: "leader-kill".to_owned(),
             figures: figures(&runs, "RTO", Some(700.0), None),
@@ -120,6 +122,8 @@ fn the_combined_verdict_is_the_worst_that_was_not_skipped() {
         (vec![], Skipped),
         (vec![Held, Skipped], Held),
         (vec![Held, Unjudged], Unjudged),
+        (vec![Held, Verdict::Slow], Verdict::Slow),
+        (vec![Verdict::Slow, Broken], Broken),
         (vec![Unjudged, Broken, Held], Broken),
     ] {
         assert_eq!(Verdict::of(all.clone()), expected, "{all:?}");
@@ -128,6 +132,38 @@ fn the_combined_verdict_is_the_worst_that_was_not_skipped() {
         [Held, Broken, Unjudged, Skipped].map(Verdict::exit_code),
         [0, 1, 2, 2]
     );
+}
+
+/// Returns one drill per verdict, each with one guarantee `rpo` that has the same verdict.
+fn drills(verdicts: &[Verdict]) -> Vec<Drill> {
+    let drill = |(at, verdict): (usize, &Verdict)| Drill {
+        name: format!("d{at}"),
+        verdict: *verdict,
+        promises: vec![Guarantee::new("rpo", "", *verdict, String::new())],
+        ..Drill::default()
+    };
+    verdicts.iter().enumerate().map(drill).collect()
+}
+
+#[test]
+fn the_report_opens_on_the_worst_drill_and_an_inconclusive_drill_hides_no_result() {
+    use Verdict::{Broken, Held, Skipped, Slow, Unjudged};
+    for (verdicts, first, combined, unchecked) in [
+        (vec![Skipped, Held, Held], 1, Held, vec![]),
+        (vec![Held, Unjudged, Held], 1, Held, vec!["d1"]),
+        (vec![Held, Unjudged, Slow, Broken], 3, Broken, vec!["d1"]),
+        (vec![Held, Slow], 1, Slow, vec![]),
+        (vec![Skipped, Unjudged], 1, Unjudged, vec!["d1"]),
+    ] {
+        let drills = drills(&verdicts);
+        let found = &overall(&drills)["rpo"];
+        assert_eq!(
+            (focus(&drills), found.verdict),
+            (first, combined),
+            "{verdicts:?}"
+        );
+        assert_eq!(found.unchecked_in, unchecked, "{verdicts:?}");
+    }
 }
 
 #[test]

@@ -110,7 +110,7 @@ function chart(d) {
         if (r.to_ms < from || r.from_ms > to) continue;
         const a = clampX(x(r.from_ms)), b = clampX(x(r.to_ms));
         out += `<rect x="${a}" y="${y}" width="${Math.max(0.8, b - a)}" height="20" fill="${ROLE_COLOUR[r.role] || "var(--silent)"}"></rect>`;
-        if (r.role === "leader" && r.term > 0 && b - a > 54) out += `<text class="term" x="${a + 7}" y="${y + 14}">term ${r.term}</text>`;
+        if (r.role === "leader" && r.term > 0 && b - a > 48 + 7 * String(r.term).length) out += `<text class="term" x="${a + 7}" y="${y + 14}">term ${r.term}</text>`;
       }
       out += answersOf(n, y + 23);
     });

@@ -66,6 +66,7 @@ pub(super) fn report(
         totals: judged.totals,
         timeline: Timeline::build(measured, &names, 0, until),
         runs,
+        ..Drill::default()
     }
 }
 

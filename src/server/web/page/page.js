@@ -184,10 +184,12 @@ function search() {
 }
 
 function drawDrill(answer) {
+  const isNew = answer.report && answer !== lastDrill;
   if (answer.report || !answer.stamp) lastDrill = answer;
   const { report, dir, problem } = lastDrill;
   const drills = report?.drills ?? [];
   show("drills", drills.map(drill => h("option", `${drill.name}: ${drill.verdict}`)));
+  if (isNew && report) byId("drills").selectedIndex = report.focus ?? 0;
   byId("drills").hidden = drills.length < 2;
   const none = problem ? `The report in ${dir} cannot be read: ${problem}`
     : `None yet. \`quorumlog drill leader-kill --out ${dir}\` kills the leader of a temporary group; its timeline appears here.`;

@@ -73,13 +73,14 @@ export function rates(all) {
   });
 }
 
-const VERDICTS = { held: "guarantees held", broken: "a guarantee was violated", unjudged: "inconclusive", skipped: "skipped" };
+const VERDICTS = { held: "guarantees held", broken: "a guarantee was violated", slow: "the machine was too slow", unjudged: "inconclusive", skipped: "skipped" };
 
-export function drill(report, { name, what, verdict, reason, figures, timeline }) {
+export function drill(report, { name, what, verdict, reason, warning, figures, timeline }) {
   return [
     h("p", h(`span.chip.${verdict}`, VERDICTS[verdict]), " ", h("b", name), ": ", what),
     note(`${date(report.begun_ms)}, on ${report.target.what}`),
     reason && note(reason),
+    warning && note(warning),
     figures.slice(0, 1).map(figure => note(`${figure.text}: median ${number(figure.p50_ms)} ms, at most ${number(figure.max_ms)} ms`)),
     timeline.length_ms > 0 && lanes(timeline),
   ];
