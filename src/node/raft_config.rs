@@ -12,7 +12,7 @@ pub(super) fn raft_config(config: &Config) -> RaftConfig {
     RaftConfig {
         peer_whitelist: [&config.access.admins[..], &config.access.peers].concat(),
         epoch_payload: begin_epoch_payload,
-segment_bytes: config.segment_bytes,
+        segment_bytes: config.segment_bytes,
         flush: if config.sync_flush {
             FlushMode::Sync
         } else {

@@ -173,7 +173,9 @@ impl Recovery {
             role_files.clear()?;
             // A promotion outranks any old master that a name server still lists.
             if self.config.role == Some(BrokerRole::Master) {
-                role_files.request_promotion(true).map_err(std::io::Error::other)?;
+                role_files
+                    .request_promotion(true)
+                    .map_err(std::io::Error::other)?;
             }
             files.sync_dir(dir)
         };

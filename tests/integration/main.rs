@@ -19,4 +19,5 @@ mod offline;
 mod operations;
 mod real_clients;
 mod replication;
+mod runbooks;
 mod sabotage;

@@ -159,7 +159,7 @@ impl RaftConfig {
     /// Returns whether the node may start after losing its vote file, which requires enough other
     /// voters for a resync.
     pub(super) fn tolerates_lost_vote(&self) -> bool {
-        self.repairs && self.peers.len() > 2 && !self.expands_to_voters() 
+        self.repairs && self.peers.len() > 2 && !self.expands_to_voters()
     }
 
     /// Returns whether this node is the only voter, or wants to be.

@@ -40,7 +40,7 @@ pub(super) struct Inner {
     pub links: Links,
     /// The state of the master/slave protocol, or `None` in other modes.
     pub replica: Option<Arc<Replica>>,
-pub leader_contact: Arc<LeaderContact>,
+    pub leader_contact: Arc<LeaderContact>,
     /// The last node id allocated to a joining learner.
     pub last_id: AtomicU64,
     /// Serializes membership changes.

@@ -39,7 +39,9 @@ type MakeMachine = Box<dyn FnOnce(LogReader) -> Result<Box<dyn StateMachine>, St
 
 /// Implements [`super::Group::start`].
 pub(super) async fn start(
-    mut config: RaftConfig, env: Env, make: MakeMachine,
+    mut config: RaftConfig,
+    env: Env,
+    make: MakeMachine,
     service: Arc<dyn PeerService>,
     on_fatal: OnFatal,
 ) -> Result<Inner, StartError> {
@@ -82,10 +84,10 @@ pub(super) async fn start(
         _ => None,
     };
     if config.is_master_slave() {
-let committed = masterless::commit_stored(&log).await;
-committed.map_err(|source| OpenError::io(&config.dir, source))?;
-}
-let raft_config = raft_config(&config)?;
+        let committed = masterless::commit_stored(&log).await;
+        committed.map_err(|source| OpenError::io(&config.dir, source))?;
+    }
+    let raft_config = raft_config(&config)?;
     let machine = make_machine(make, log.reader(), &env).await?;
     let core = |error: &dyn std::fmt::Display| StartError::Core(error.to_string());
     let machine = Machine::new(log.clone(), machine).map_err(|error| core(&error))?;
@@ -142,9 +144,14 @@ let raft_config = raft_config(&config)?;
     disk_space.update(&env);
     let stopping = Arc::new(AtomicBool::new(false));
     let leader_contact = Arc::new(LeaderContact::new(leader_commit));
-let mut replica = None;
+    let mut replica = None;
     if config.is_master_slave() {
-        tasks.spawn(masterless::commit_when_silent(raft.clone(), log.clone(), leader_contact.clone(), config.timers.election_max));
+        tasks.spawn(masterless::commit_when_silent(
+            raft.clone(),
+            log.clone(),
+            leader_contact.clone(),
+            config.timers.election_max,
+        ));
         let (us, raft, log, links) = (us.clone(), raft.clone(), log.clone(), links.clone());
         let opened = Replica::open(us, raft, log, links, claim.is_some()).await;
         let supervisor = Supervisor::new(opened.clone(), env.clone(), config.epoch_payload, claim);
@@ -233,7 +240,10 @@ let mut replica = None;
         raft,
         log,
         install,
-        links, replica, leader_contact, last_id: AtomicU64::new(0),
+        links,
+        replica,
+        leader_contact,
+        last_id: AtomicU64::new(0),
         changing_voters: Default::default(),
         service,
         applied,

@@ -32,7 +32,13 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    pub fn new(log: Log, applied: watch::Receiver<AppliedAt>, has_sole_voter: bool) -> LogStore { LogStore { log, applied, has_sole_voter } }
+    pub fn new(log: Log, applied: watch::Receiver<AppliedAt>, has_sole_voter: bool) -> LogStore {
+        LogStore {
+            log,
+            applied,
+            has_sole_voter,
+        }
+    }
 
     async fn read(&self, range: Range<u64>, limit: u64) -> io::Result<Vec<LogEntry>> {
         let records = self.log.read_entries(range, limit).await?;

@@ -84,7 +84,7 @@ async fn the_bootstrap_flag_does_not_lift_the_restrictions_of_a_wiped_node() {
     config.bootstraps = true;
     cluster.start_node_with(wiped, config).await;
     assert_no_leader(&cluster).await;
-assert!(marked(&cluster, wiped));
+    assert!(marked(&cluster, wiped));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -41,11 +41,11 @@ pub(crate) async fn bootstrap_group(
     }
     let ready_to_bootstrap = async {
         if nodes.len() > 1 {
-lost_data.wait_until_resynced().await;
-lost_data.wait_all_resynced().await;
-}
-};
-tokio::select! {
+            lost_data.wait_until_resynced().await;
+            lost_data.wait_all_resynced().await;
+        }
+    };
+    tokio::select! {
         biased;
         () = wait_for_leader(leader_commit) => {
             tracing::info!(node = %NodeName(node), "this node is empty and is resyncing from the leader");

@@ -63,7 +63,7 @@ pub(crate) struct LostDataGuard {
     node: NodeId,
     /// See [`RaftConfig::bootstraps`].
     bootstraps: bool,
-log: Log,
+    log: Log,
     links: Links,
     /// This node's configuration checksums if it is a voter; `None` if it is a learner.
     peers: Option<ConfigChecksum>,
@@ -74,11 +74,18 @@ log: Log,
 
 impl LostDataGuard {
     pub fn new(
-        config: &RaftConfig, log: Log, links: Links, peers: Option<ConfigChecksum>) -> LostDataGuard {
+        config: &RaftConfig,
+        log: Log,
+        links: Links,
+        peers: Option<ConfigChecksum>,
+    ) -> LostDataGuard {
         let others = links.all();
         let others = others.keys().map(|node| (*node, None)).collect();
         let (needs_resync, _) = watch::channel(log.needs_resync());
-        LostDataGuard { node: config.node, bootstraps: config.bootstraps, log,
+        LostDataGuard {
+            node: config.node,
+            bootstraps: config.bootstraps,
+            log,
             links,
             peers,
             others: Mutex::new(others),
@@ -166,12 +173,14 @@ impl LostDataGuard {
         let begun = tokio::time::Instant::now();
         while !self.is_resynced() {
             let round = self.ask().await;
-let participants = self.participants(round.clone());
-let may_bootstrap = rules::without_data(self.log.appended())
+            let participants = self.participants(round.clone());
+            let may_bootstrap = rules::without_data(self.log.appended())
                 && before
                     .as_ref()
                     .zip(self.peers)
-                    .is_some_and(|(before, peers)| rules::is_new_group(before, &participants, peers));
+                    .is_some_and(|(before, peers)| {
+                        rules::is_new_group(before, &participants, peers)
+                    });
             if may_bootstrap || self.has_caught_up(&mut target) {
                 match self.log.mark_resynced().await {
                     Ok(()) => self.log_resynced(may_bootstrap),
@@ -195,7 +204,7 @@ let may_bootstrap = rules::without_data(self.log.appended())
     pub async fn wait_all_resynced(&self) {
         loop {
             let round = self.participants(self.ask().await);
-let is_intact =
+            let is_intact =
                 |status: &Option<PeerStatus>| status.is_some_and(|status| !status.needs_resync);
             if round.values().all(is_intact) {
                 return;

@@ -164,6 +164,7 @@ mod tests {
     fn status(voted: (u64, NodeId), last: Option<EntryId>) -> Option<PeerStatus> {
         Some(PeerStatus {
             incarnation: 1,
+            is_founder: false,
             needs_resync: false,
             voted: Some(voted),
             last,

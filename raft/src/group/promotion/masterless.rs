@@ -22,7 +22,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::sleep;
 
-
 use crate::group::inbound::LeaderContact;
 use crate::log::Log;
 use crate::storage::RaftNode;
@@ -31,7 +30,6 @@ use crate::storage::entry::{TypeConfig, raft_log_id};
 /// Marks the whole log as committed if the group has a sole voter, so that Raft applies it at
 /// startup. Must be called after any truncation of the log, and before Raft starts.
 pub(crate) async fn commit_stored(log: &Log) -> io::Result<()> {
-    
     let members = log.last_members().await?.unwrap_or_default();
     if members.voters.iter().flatten().count() == 1 {
         log.set_committed(log.appended());

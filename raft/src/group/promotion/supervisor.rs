@@ -158,7 +158,7 @@ impl Supervisor {
             BTreeMap::from_iter(recorded.map(|(node, peer)| (*node, &peer.address)));
         // Of two processes with one node id, the one with the later term wins.
         let group = us.group.get();
-let mut listed = Vec::from_iter(roster.of_group(&group).map(|(_, process)| process));
+        let mut listed = Vec::from_iter(roster.of_group(&group).map(|(_, process)| process));
         listed.sort_by_key(|process| (process.term, process.leads));
         addresses.extend(
             listed
@@ -465,7 +465,7 @@ let mut listed = Vec::from_iter(roster.of_group(&group).map(|(_, process)| proce
     fn conflicts(&self, roster: &Roster) -> Vec<String> {
         let Replica { us, links, .. } = &*self.replica;
         let group = us.group.get();
-let listed = roster.brokers.iter().filter_map(|broker| {
+        let listed = roster.brokers.iter().filter_map(|broker| {
             let (address, other) = (&broker.address, broker.process.as_ref()?);
             let link = links
                 .get(other.node)

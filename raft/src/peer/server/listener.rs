@@ -137,7 +137,7 @@ async fn connection(
     let mut reader = handshake::reader(reader);
     let knows = |node| acceptor.links.get(node).is_some();
     let group = acceptor.us.group.get();
-let check = |hello: &Hello| acceptor.check_unique(hello);
+    let check = |hello: &Hello| acceptor.check_unique(hello);
     let hello = match handshake::welcome(&mut reader, &mut writer, &acceptor.us, knows, check).await
     {
         Ok(hello) if hello == Hello::roll_call() => {

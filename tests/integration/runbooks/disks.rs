@@ -1,0 +1,206 @@
+//! Replacing a disk, and freeing disk space.
+
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use quorumlog_chaos::wire::{Frame, Message, SendOptions, SendOutcome, Topic, code};
+use quorumlog_chaos::workload::SendResult;
+
+use super::document::Runbook;
+use super::site::{Mode, PAIR, Site, done};
+use rustix::process::Signal;
+
+/// Performs the steps that stop a node, replace its disk and start it.
+async fn replace_disk(site: &mut Site, at: usize) {
+    let runbook = Runbook::of("In DLedger or controller mode");
+    site.run(at, runbook.code("systemctl stop")).await;
+    done(site.destroy(at));
+    site.run(at, runbook.code("systemctl start")).await;
+    site.logged(at, runbook.code("resync")).await;
+    site.healthy().await;
+    site.load().await;
+}
+
+/// Replaces all disks in turn, so that every message has been copied at the end.
+async fn replace_all_disks(mode: Mode) {
+    let mut site = Site::start(mode).await;
+    let leader = site.in_sync().await;
+    site.healthy().await;
+    for step in 0..3 {
+        replace_disk(&mut site, (leader + step) % 3).await;
+    }
+    site.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn replace_the_disks_of_a_dledger_group() {
+    replace_all_disks(Mode::DLedger).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn replace_the_disks_in_controller_mode() {
+    replace_all_disks(Mode::Controller).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn replace_the_disks_of_a_slave_and_then_of_its_master() {
+    let mut site = Site::start(PAIR).await;
+    replace_disk(&mut site, 1).await;
+    site.run(1, Runbook::of("On a slave").code("quorumlog status"))
+        .await;
+
+    let runbook = Runbook::of("On a master");
+    site.run(
+        1,
+        Runbook::of("Promote a slave").code("quorumlog promote /"),
+    )
+    .await;
+    done(site.stop(0).await);
+    done(site.destroy(0));
+    done(site[0].configure(&format!("{}\nbrokerId=1", runbook.code("brokerRole=SLAVE"))));
+    done(site.start(0));
+    assert_eq!(site.in_sync().await, 1);
+    site.finish().await;
+}
+
+/// A file system whose free space other tests do not change.
+const QUIET_DISK: &str = "/dev/shm";
+/// The free space above the disk reserve.
+const HEADROOM: u64 = 16 << 20;
+const UPDATE_BROKER_CONFIG: i32 = 25;
+const DELETE_EXPIRED_COMMITLOG: i32 = 329;
+
+/// Stores large messages in another topic until the master refuses them.
+async fn fill_log(site: &Site) {
+    let master = site.connect(0).await;
+    master
+        .create_topic(&Topic::new("large", 1))
+        .await
+        .expect("a topic");
+    for number in 0..1000 {
+        let message = Message::new("large", 0, &number.to_string(), vec![7; 256 << 10]);
+        let outcome = master.send(&message, &SendOptions::default()).await;
+        if let SendOutcome::Fail {
+            code: code::SERVICE_NOT_AVAILABLE,
+            ..
+        } = outcome
+        {
+            return;
+        }
+    }
+    panic!("the disk does not become full");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn free_disk_space() {
+    let runbook = Runbook::of("Free disk space");
+    let space = rustix::fs::statvfs(QUIET_DISK).expect("a file system");
+    let free = space.f_bavail * space.f_frsize;
+    let reserve = |bytes: u64| format!("{}={bytes}", runbook.code("diskReserveBytes"));
+    let keys = format!(
+        "mappedFileSizeCommitLog=1048576\n{}",
+        reserve(free - HEADROOM)
+    );
+    let begun = Instant::now();
+    let mut site = Site::start_in(Path::new(QUIET_DISK), PAIR, &keys).await;
+    let oldest = begun..Instant::now();
+
+    // Another file fills the disk.
+    std::fs::write(site.scratch(), vec![7; HEADROOM as usize * 3 / 2]).expect("a file");
+    site.sends_return(10, SendResult::Refused).await;
+    std::fs::remove_file(site.scratch()).expect("the file");
+    site.load().await;
+
+    // The log fills the disk. The consumers read everything before it is deleted.
+    fill_log(&site).await;
+    site.sends_return(10, SendResult::Refused).await;
+    let consumed = begun..Instant::now();
+    assert!(site.audit().await.lost.is_empty());
+    let master = site.connect(0).await;
+    let expire = format!("{}=0", runbook.code("fileReservedTime"));
+    let update = Frame::request(UPDATE_BROKER_CONFIG).with_body(expire);
+    master.call(update).await.expect("the setting is changed");
+    runbook.code("mqadmin deleteExpiredCommitLog");
+    let delete = Frame::request(DELETE_EXPIRED_COMMITLOG);
+    master.call(delete).await.expect("the deletion is accepted");
+    site.load().await;
+
+    // The free space is too small even for the deletion.
+    for at in [1, 0] {
+        site.restart(at, &reserve(free * 3 / 2)).await;
+    }
+    site.sends_return(10, SendResult::Refused).await;
+    for at in [1, 0] {
+        site.restart(at, &reserve(free / 2)).await;
+    }
+    site.finish_losing(consumed, oldest).await;
+}
+
+/// Starts a site whose log has several sealed segments.
+async fn site_with_segments(mode: Mode) -> Site {
+    let keys = "mappedFileSizeCommitLog=1048576";
+    let mut site = Site::start_in(&std::env::temp_dir(), mode, keys).await;
+    let leader = site.in_sync().await;
+    let leader = site.connect(leader).await;
+    let topic = Topic::new("large", 1);
+    leader.create_topic(&topic).await.expect("a topic");
+    for number in 0..12 {
+        let message = Message::new("large", 0, &number.to_string(), vec![7; 256 << 10]);
+        leader.send(&message, &SendOptions::default()).await;
+    }
+    site.load().await;
+    site.in_sync().await;
+    site
+}
+
+/// Returns the segment files of a data directory, oldest first.
+fn segments(store: &Path) -> Vec<PathBuf> {
+    let files = std::fs::read_dir(store.join("log")).expect("the log");
+    let mut paths = Vec::from_iter(files.map(|file| file.expect("a file").path()));
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "seg"));
+    paths.sort();
+    paths
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn restore_a_segment_that_no_node_has_from_a_backup() {
+    let runbook = Runbook::of("Restore a lost segment");
+    let mut site = site_with_segments(Mode::DLedger).await;
+    let backup = Runbook::of("Back up");
+    site.run(0, backup.code("quorumlog backup")).await;
+    let saved = segments(&site.scratch().join("store")).remove(0);
+    let name = saved.file_name().expect("a name").to_string_lossy();
+    let path = |site: &Site, at: usize| site[at].store.join(runbook.code("log/")).join(&*name);
+    // A running node would fetch the segment from a node that still has it.
+    (0..3).for_each(|at| done(site[at].signal(Signal::STOP)));
+    (0..3).for_each(|at| std::fs::remove_file(path(&site, at)).expect("a segment"));
+    (0..3).for_each(|at| done(site[at].signal(Signal::CONT)));
+    let status = site.status("no other node can supply a copy").await;
+    assert!(status.contains(&*name), "{status}");
+    site.load().await;
+
+    std::fs::copy(&saved, path(&site, 1)).expect("a copy");
+    site.healthy().await;
+    assert!((0..3).all(|at| path(&site, at).exists()));
+    site.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn replace_a_master_that_has_lost_its_newest_segment() {
+    let mut site = site_with_segments(PAIR).await;
+    site.kill(0);
+    let newest = segments(&site[0].store).pop().expect("a segment");
+    std::fs::remove_file(newest).expect("the segment");
+    done(site.start(0));
+    site.logged(0, "promote a slave").await;
+    let promote = Runbook::of("Promote a slave");
+    site.run(1, promote.code("quorumlog promote /")).await;
+    assert_eq!(site.in_sync().await, 1);
+    site.finish().await;
+}

@@ -1,0 +1,37 @@
+//! Executes every section of `docs/runbooks.md` under load.
+//!
+//! Each test takes the commands and keys from the text of its section, so a wrong runbook fails its
+//! test. Meanwhile an application sends and consumes through the name server. At the end, every
+//! message with `SEND_OK` must be stored and consumed, except those that the runbook declares lost.
+
+mod addresses;
+mod disks;
+mod document;
+mod master_slave;
+mod members;
+mod recovery;
+mod restarts;
+mod site;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+#[test]
+fn every_runbook_has_a_test() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/integration/runbooks");
+    let mut tested = BTreeSet::new();
+    for file in std::fs::read_dir(folder).expect("the folder of the tests") {
+        let path = file.expect("a file").path();
+        if !path.ends_with("mod.rs") {
+            let source = std::fs::read_to_string(path).expect("a source file");
+            let calls = source.split("Runbook::of(\"").skip(1);
+            tested.extend(calls.filter_map(|rest| Some(rest.split_once('"')?.0.to_owned())));
+        }
+    }
+    let documented = BTreeSet::from_iter(document::titles());
+    let differences = Vec::from_iter(documented.symmetric_difference(&tested));
+    assert!(
+        differences.is_empty(),
+        "these sections of docs/runbooks.md have no test, or no longer exist: {differences:?}"
+    );
+}

@@ -1,0 +1,37 @@
+//! Restarting a group.
+
+use super::document::Runbook;
+use super::site::{Mode, PAIR, Site};
+
+async fn restart_one_at_a_time(mode: Mode) {
+    Runbook::of("Restart a group").code("healthy");
+    let mut site = Site::start(mode).await;
+    // The leader is last, as the master must be.
+    let leader = site.in_sync().await;
+    for step in 1..=site.len() {
+        let at = (leader + step) % site.len();
+        site.restart(at, "").await;
+        site.connect(at).await;
+        site.healthy().await;
+        site.load().await;
+    }
+    site.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn restart_a_dledger_group() {
+    restart_one_at_a_time(Mode::DLedger).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn restart_a_group_in_controller_mode() {
+    restart_one_at_a_time(Mode::Controller).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn restart_a_master_and_its_slave() {
+    restart_one_at_a_time(PAIR).await;
+}

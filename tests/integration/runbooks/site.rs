@@ -1,0 +1,310 @@
+//! The brokers on which a runbook is executed, with a running application.
+//!
+//! The methods panic on errors. The files of a failed test are kept for inspection.
+
+use std::ops::{Deref, DerefMut, Range};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use quorumlog_chaos::cluster::{ClusterError, Deployment};
+use quorumlog_chaos::retry::retry;
+use quorumlog_chaos::wire::Connection;
+use quorumlog_chaos::workload::{Application, Audit, SendResult, Sent};
+use tempfile::TempDir;
+use tokio::sync::SemaphorePermit;
+
+use crate::common::CLUSTERS;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_quorumlog");
+const PATIENCE: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Number of sends with `SEND_OK` between two steps of a test.
+const LOAD: usize = 50;
+
+/// A replication mode, as `docs/deployment.md` sets it up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    Single,
+    /// A master with this `brokerRole`, and one slave.
+    Pair(&'static str),
+    DLedger,
+    Controller,
+}
+
+/// A `SYNC_MASTER` and its slave.
+pub const PAIR: Mode = Mode::Pair("SYNC_MASTER");
+
+pub struct Site {
+    application: Application,
+    brokers: Deployment,
+    started: Instant,
+    dir: TempDir,
+    _permit: SemaphorePermit<'static>,
+}
+
+#[track_caller]
+pub fn done<T>(result: Result<T, ClusterError>) -> T {
+    match result {
+        Ok(value) => value,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+impl Site {
+    /// Starts the brokers and the application, and waits for the first messages.
+    pub async fn start(mode: Mode) -> Site {
+        Site::start_in(&std::env::temp_dir(), mode, "").await
+    }
+
+    /// Like [`Site::start`], with all files under `parent` and with additional `keys`.
+    pub async fn start_in(parent: &Path, mode: Mode, keys: &str) -> Site {
+        let permit = CLUSTERS.acquire().await.expect("never closed");
+        let mut dir = TempDir::with_prefix_in("quorumlog-test-", parent).expect("a directory");
+        // A failed start keeps its files too.
+        dir.disable_cleanup(true);
+        let mut brokers = done(Deployment::create(Path::new(BINARY), dir.path()));
+        match mode {
+            Mode::Single => done(brokers.add(keys).and_then(|at| brokers.start(at))),
+            Mode::Pair(role) => {
+                let keys = format!("brokerRole={role}\nslaveReadEnable=true\n{keys}");
+                done(brokers.start_master_and_slaves(2, &keys, PATIENCE).await);
+            }
+            Mode::DLedger => done(brokers.start_group(3, keys)),
+            Mode::Controller => {
+                (0..3).for_each(|at| assert_eq!(done(brokers.add(keys)), at));
+                let keys = controller_keys(&brokers);
+                for at in 0..3 {
+                    done(brokers[at].configure(&keys));
+                    done(brokers.start(at));
+                }
+            }
+        }
+        let leader = done(brokers.wait_in_sync(PATIENCE).await);
+        let started = Instant::now();
+        let application =
+            Application::start(brokers.name_server, brokers[leader].address, PATIENCE);
+        let site = Site {
+            application: application.await.expect("the topic and the groups"),
+            brokers,
+            started,
+            dir,
+            _permit: permit,
+        };
+        site.load().await;
+        site
+    }
+
+    /// Returns the path that stands for `/backup` in the runbooks, and for other scratch files.
+    pub fn scratch(&self) -> PathBuf {
+        self.dir.path().join("scratch")
+    }
+
+    /// Runs a command of a runbook on the machine of broker `at`, and returns its output.
+    pub async fn run(&mut self, at: usize, command: &str) -> String {
+        let outcome = self.try_run(at, command).await;
+        outcome.unwrap_or_else(|output| panic!("`{command}` failed on n{at}:\n{output}"))
+    }
+
+    /// Like [`Site::run`], but returns the output as an error if the command fails.
+    pub async fn try_run(&mut self, at: usize, command: &str) -> Result<String, String> {
+        let (file, store) = (
+            self[at].file.to_string_lossy(),
+            self[at].store.to_string_lossy(),
+        );
+        let command = command
+            .replace("/backup", &self.scratch().to_string_lossy())
+            .replace("/var/lib/quorumlog/store", &store)
+            .replace("/etc/quorumlog/broker.conf", "FILE")
+            .replace("FILE", &file);
+        let outcome = match Vec::from_iter(command.split_whitespace()).as_slice() {
+            ["systemctl", "stop", "quorumlog"] => self.brokers.stop(at).await,
+            ["systemctl", "start", "quorumlog"] => self.brokers.start(at),
+            ["quorumlog", serve @ ..] if serve.first() == Some(&"serve") => {
+                self.brokers.start_with(at, serve)
+            }
+            _ => return self.shell(&command).await,
+        };
+        outcome
+            .map(|()| String::new())
+            .map_err(|error| error.to_string())
+    }
+
+    async fn shell(&self, command: &str) -> Result<String, String> {
+        let directory = Path::new(BINARY).parent().expect("a directory").display();
+        let path = format!("{directory}:{}", std::env::var("PATH").unwrap_or_default());
+        let mut shell = tokio::process::Command::new("sh");
+        shell.args(["-c", command]).env("PATH", path);
+        shell.env("NAMESRV_ADDR", self.name_server.to_string());
+        let output = shell.stdin(std::process::Stdio::null()).output().await;
+        let output = output.expect("the shell starts");
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() {
+            Ok(text)
+        } else {
+            Err(text)
+        }
+    }
+
+    /// Stops a broker gracefully, and starts it with `keys` changed in its file.
+    pub async fn restart(&mut self, at: usize, keys: &str) {
+        done(self[at].configure(keys));
+        done(self.brokers.stop(at).await);
+        done(self.brokers.start(at));
+    }
+
+    /// Waits until all started brokers are in sync, and returns the index of the leader or master.
+    pub async fn in_sync(&mut self) -> usize {
+        done(self.brokers.wait_in_sync(PATIENCE).await)
+    }
+
+    /// Repeats `quorumlog status` until its output contains `text`, and returns the output.
+    pub async fn status(&self, text: &str) -> String {
+        self.status_where(|output| output.contains(text)).await
+    }
+
+    /// Repeats `quorumlog status` until it reports `healthy`, and returns its output.
+    pub async fn healthy(&self) -> String {
+        self.status_where(|output| output.starts_with("healthy"))
+            .await
+    }
+
+    async fn status_where(&self, holds: impl Fn(&str) -> bool) -> String {
+        let attempt = async || {
+            let (Ok(output) | Err(output)) = self.shell("quorumlog status").await;
+            if holds(&output) {
+                Ok(output)
+            } else {
+                Err(output)
+            }
+        };
+        let outcome = retry(PATIENCE, POLL_INTERVAL, attempt).await;
+        outcome.unwrap_or_else(|output| panic!("unexpected status:\n{output}"))
+    }
+
+    /// Waits until the latest process of a broker has logged `text`.
+    pub async fn logged(&self, at: usize, text: &str) {
+        let attempt = async || self[at].log().contains(text).then_some(()).ok_or(());
+        let outcome = retry(PATIENCE, POLL_INTERVAL, attempt).await;
+        assert!(outcome.is_ok(), "n{at} has not logged `{text}`");
+    }
+
+    pub async fn connect(&self, at: usize) -> Connection {
+        let attempt = async || Connection::open(self[at].address, PATIENCE).await;
+        retry(PATIENCE, POLL_INTERVAL, attempt)
+            .await
+            .expect("a connection")
+    }
+
+    /// Waits until more sends have returned `SEND_OK`.
+    pub async fn load(&self) {
+        self.sends_return(LOAD, SendResult::Ok).await;
+    }
+
+    /// Waits until `count` more sends have had the given `result`.
+    pub async fn sends_return(&self, count: usize, result: SendResult) {
+        let reached = self.application.wait_for(count, result, PATIENCE).await;
+        let last = self.application.sends_since(self.started).pop();
+        assert!(
+            reached,
+            "sends do not return {result}; the last was {last:?}"
+        );
+    }
+
+    /// Returns the completed sends, oldest first.
+    pub fn sends(&self) -> Vec<Sent> {
+        self.application.sends_since(self.started)
+    }
+
+    /// Asserts that the consumers have received every stored message, that no offset was reused,
+    /// and that no message is stored without permission. Returns the audit.
+    pub async fn audit(&self) -> Audit {
+        let audit = self
+            .application
+            .audit(PATIENCE)
+            .await
+            .expect("all messages");
+        for (what, keys) in [
+            ("missed by a consumer", &audit.missed),
+            ("stored at a reused offset", &audit.reused_offsets),
+            ("refused but stored", &audit.refused_but_stored),
+            ("stored twice", &audit.duplicates),
+        ] {
+            assert!(keys.is_empty(), "{what}: {keys:?}");
+        }
+        audit
+    }
+
+    /// Asserts that the group is healthy and serves the application, and that nothing was lost.
+    pub async fn finish(mut self) {
+        let lost = self.lost().await;
+        assert!(lost.is_empty(), "lost: {lost:?}");
+    }
+
+    /// Like [`Site::finish`], for a procedure that loses messages. The sends that overlap `may` can
+    /// be lost, and the acknowledged sends within `must` are lost.
+    pub async fn finish_losing(mut self, may: Range<Instant>, must: Range<Instant>) {
+        let lost = self.lost().await;
+        let is_outside = |sent: &&Sent| sent.done < may.start || sent.begun > may.end;
+        let unexpected = Vec::from_iter(lost.iter().filter(is_outside));
+        assert!(unexpected.is_empty(), "lost: {unexpected:?}");
+        let count = |sends: &[Sent]| {
+            let within = |sent: &&Sent| must.contains(&sent.begun) && must.contains(&sent.done);
+            sends
+                .iter()
+                .filter(within)
+                .filter(|sent| sent.result == SendResult::Ok)
+                .count()
+        };
+        assert!(
+            count(&lost) > 0,
+            "the test did not cause the loss that it describes"
+        );
+        assert_eq!(count(&lost), count(&self.sends()));
+    }
+
+    async fn lost(&mut self) -> Vec<Sent> {
+        self.in_sync().await;
+        self.healthy().await;
+        self.load().await;
+        self.audit().await.lost
+    }
+}
+
+/// Returns the keys of controller mode for the first three brokers.
+pub fn controller_keys(brokers: &Deployment) -> String {
+    let addresses = Vec::from_iter(brokers[..3].iter().map(|broker| broker.peer.to_string()));
+    format!(
+        "enableControllerMode=true\ncontrollerAddr={}",
+        addresses.join(";")
+    )
+}
+
+impl Deref for Site {
+    type Target = Deployment;
+
+    fn deref(&self) -> &Deployment {
+        &self.brokers
+    }
+}
+
+impl DerefMut for Site {
+    fn deref_mut(&mut self) -> &mut Deployment {
+        &mut self.brokers
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        self.dir.disable_cleanup(std::thread::panicking());
+        if !std::thread::panicking() {
+            return;
+        }
+        eprintln!("the files are kept in {}", self.dir.path().display());
+        for broker in self.brokers.iter() {
+            let log = broker.log();
+            let lines = Vec::from_iter(log.lines());
+            let last = lines[lines.len().saturating_sub(20)..].join("\n");
+            eprintln!("--- {} ---\n{last}", broker.name);
+        }
+    }
+}
