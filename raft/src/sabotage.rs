@@ -124,6 +124,8 @@ registry! {
     LaterTermIgnored = "later-term-ignored";
     /// A new master that may lack messages continues the old queue offsets.
     OffsetEpochSkipped = "offset-epoch-skipped";
+    /// A recovery continues the old queue offsets.
+    RecoveryWithoutEpoch = "recovery-without-epoch";
     /// A promotion waits for unreachable replicas although the operator has accepted their loss.
     LossNotAccepted = "loss-not-accepted";
 }

@@ -138,7 +138,7 @@ pub fn read(dir: &Path) -> Result<NodeFiles, OfflineError> {
 /// Returns the valid entries of a log of `group` with their payloads, up to the first gap.
 /// `segments` are the contents of the log's segment files, in order.
 pub fn entries(group: &str, segments: impl Iterator<Item = Vec<u8>>) -> Vec<(Entry, Bytes)> {
-    let group = crc32c::crc32c(group.as_bytes());
+    let group = group_tag(group);
     let open = |bytes: Vec<u8>| Segment::open(PathBuf::new(), bytes.into(), group).ok();
     let segments: Vec<Segment> = segments.filter_map(open).collect();
     let mut entries = Vec::new();
@@ -184,11 +184,7 @@ impl NodeFiles {
     fn read_log(&mut self) -> Result<(), OfflineError> {
         let dir = self.dir.join("log");
         let names = names(&dir)?;
-        let name = self.identity.group.as_str();
-        let base = name
-            .rsplit_once(".recovered-")
-            .map_or(name, |(base, _)| base);
-        let group = crc32c::crc32c(base.as_bytes());
+        let group = group_tag(&self.identity.group);
         let mut segments: Vec<Segment> = Vec::new();
         for first in names.iter().filter_map(|name| position(name, ".seg")) {
             let path = dir.join(format!("{first:020}.seg"));
@@ -310,4 +306,10 @@ fn read_if_there(path: &Path) -> Result<Option<Vec<u8>>, OfflineError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         other => Ok(Some(other?)),
     }
+}
+
+/// Returns the tag of a group in its segments: the CRC32C of its name without the generation.
+fn group_tag(name: &str) -> u32 {
+    let parts = name.rsplit_once(".recovered-");
+    crc32c::crc32c(parts.map_or(name, |(base, _)| base).as_bytes())
 }

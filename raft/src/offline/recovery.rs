@@ -24,6 +24,7 @@ use crate::log::format::vote::VoteFile;
 use crate::log::format::{identity, resync_marker};
 use crate::log::{FlushMode, Identity, Log, NewEntry, Note, OpenError, Options, Vote};
 use crate::peer::Links;
+use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Members, Peer};
 
 /// Time that another node gets to accept a connection, and then to report its status.
@@ -194,10 +195,10 @@ async fn begin_generation(log: &Log, config: &RaftConfig, payload: Bytes) -> std
         },
         payload: payload.into(),
     };
-    let entries = vec![
-        entry(Kind::Membership, 1, encode_members(&members)),
-        entry(Kind::Normal, 2, payload),
-    ];
+    let mut entries = vec![entry(Kind::Membership, 1, encode_members(&members))];
+    if !sabotage::on(Sabotage::RecoveryWithoutEpoch) {
+        entries.push(entry(Kind::Normal, 2, payload));
+    }
     log.append(entries, Box::new(|_| {}))?;
     log.barrier().await?;
     log.mark_resynced().await

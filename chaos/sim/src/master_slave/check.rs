@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::clients::{MessageId, Observation};
 use super::counts::Counts;
 use super::plan::Machine;
-use super::rules::{Exception, Standing, Stored, allowed_loss, allowed_reuse};
+use super::rules::{Exception, Standing, Stored, allowed_loss, allowed_reuse, is_destroyed};
 use super::site::{DirectoryId, Log, Site, name};
 use super::takeovers::{REACHABLE_AFTER_MS, Takeovers, describe, has_lasted};
 use crate::check::step::{Verdict, Violation, violated};
@@ -270,13 +270,18 @@ impl Checker {
     }
 
     /// Checks the log of the final master against all acknowledged messages.
-    pub fn finish(&self, log: &Log, counts: &mut Counts) -> Verdict {
+    pub fn finish(&self, site: &Site, log: &Log, counts: &mut Counts) -> Verdict {
         let all = &self.takeovers.all;
         // A consumer that has followed an abandoned master has offsets that mean nothing here.
         let is_linear = all.iter().all(|it| it.leads_to(log) && !it.has_stand_in);
         let consumed_ms = self.pulled.iter().map(|id| self.stored[id].at_ms).max();
+        let survivors = Vec::from_iter(site.brokers().filter_map(|it| site.directory(it)?.log()));
         for message in self.acknowledged.iter().map(|id| &self.stored[id]) {
-            if let Some(exception) = self.check_survival(message, log)? {
+            let exception = match is_destroyed(all, message, log, &survivors) {
+                true if all[message.takeover].log.name == log.name => Some(Exception::Wiped),
+                _ => self.check_survival(message, log)?,
+            };
+            if let Some(exception) = exception {
                 counts.add("lost");
                 counts.add_exception("lost", exception);
                 counts.mark("seeds_with_losses");

@@ -17,7 +17,9 @@ pub(crate) const FLOORS: &[(&str, u64)] = &[
     ("name_server_restarts", 25),
     ("new_addresses", 50),
     ("promotions_without_master", 35),
+    ("recoveries", 2),
     ("remedies", 20),
+    ("restored_backups", 2),
     ("seeds_with_checked_consumer", 40),
     ("truncations", 2),
     ("wipes", 25),
@@ -25,7 +27,7 @@ pub(crate) const FLOORS: &[(&str, u64)] = &[
 
 /// Maximum totals per 100 seeds of the counters that measure how much the exceptions excuse.
 pub(crate) const CEILINGS: &[(&str, u64)] =
-    &[("seeds_with_losses", 35), ("seeds_with_reused_offsets", 25)];
+    &[("seeds_with_losses", 40), ("seeds_with_reused_offsets", 25)];
 
 /// Numbers of faults, operator actions and outcomes in one run, by name.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -59,6 +61,7 @@ impl Counts {
             Exception::CopiedDirectory => "copied_directory",
             Exception::Timeout => "timeout",
             Exception::Alone => "alone",
+            Exception::Recovered => "recovered",
             Exception::SecondLog => "second_log",
         };
         self.add(&format!("{prefix}_{name}"));

@@ -63,6 +63,16 @@ impl World {
                 }
                 self.take_down(target, ending, for_ms);
             }
+            FaultKind::BackUp(target) => {
+                for broker in self.select(target) {
+                    self.back_up(broker);
+                }
+            }
+            FaultKind::Recover(target) => {
+                for broker in self.select(target) {
+                    self.recover_on(broker, for_ms);
+                }
+            }
             FaultKind::RotateAddresses(ending) => {
                 self.counts.add("rotated_addresses");
                 let (brokers, servers) = (self.select(Target::All), &mut self.site.servers);

@@ -2,7 +2,8 @@
 //!
 //! - [`plan`] derives the mode and the schedule of faults and operator actions from the seed.
 //! - `site` holds the machines, which run `processes` and `clients` on a `network`.
-//! - `world` steps the site, `faults` executes the plan, and `recovery` checks liveness.
+//! - `world` steps the site, `faults` and `offline` execute the plan, and `recovery` checks
+//!   liveness.
 //! - `check` verifies the safety invariants. It judges the ground truth that `takeovers` records by
 //!   the pure functions in `rules`.
 
@@ -11,6 +12,7 @@ mod clients;
 pub mod counts;
 mod faults;
 mod network;
+mod offline;
 pub mod plan;
 mod processes;
 mod recovery;
@@ -49,5 +51,5 @@ fn run_phases(world: &mut World, plan: &Plan) -> Verdict {
     }
     let master = world.recover()?;
     let log = world.site.directory(master).and_then(|it| it.log());
-    (world.checker).finish(&log.unwrap_or_default(), &mut world.counts)
+    (world.checker).finish(&world.site, &log.unwrap_or_default(), &mut world.counts)
 }

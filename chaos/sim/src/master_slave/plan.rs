@@ -154,10 +154,17 @@ pub enum FaultKind {
     Readdress(Target, Ending),
     /// Restarts all brokers, each under the address of another.
     RotateAddresses(Ending),
+    /// Takes a backup of one broker.
+    BackUp(Target),
+    /// Recovers the group on one broker, from the latest backup if there is one. The other brokers
+    /// are emptied.
+    Recover(Target),
 }
 
 /// Number of cases in [`Schedule::add`].
 const KINDS: usize = 14;
+/// Share of the seeds with a recovery, in percent.
+const RECOVERY_PERCENT: usize = 12;
 
 impl Plan {
     /// Derives the plan of `seed`, with a fault phase of `seconds` simulated seconds.
@@ -224,7 +231,11 @@ impl Schedule<'_> {
             }
             schedule.wait(2000..8000);
         }
+        if schedule.rng.percent(RECOVERY_PERCENT) {
+            schedule.recoveries(end_ms as usize);
+        }
         schedule.faults.retain(|fault| fault.at_ms < end_ms);
+        schedule.faults.sort_by_key(|fault| fault.at_ms);
         schedule.faults
     }
 
@@ -314,6 +325,22 @@ impl Schedule<'_> {
         self.now_ms += LONG_MS;
     }
 
+    /// Adds one or two recoveries before `end_ms`. In half of the seeds they restore a backup.
+    fn recoveries(&mut self, end_ms: usize) {
+        let one = |rng: &mut Rng| *pick(&[Target::Master, Target::Slave(0)], rng);
+        self.now_ms = 0;
+        self.wait(4000..end_ms / 2);
+        if self.rng.percent(50) {
+            let target = one(self.rng);
+            self.push(0, FaultKind::BackUp(target));
+        }
+        for _ in 0..=self.rng.below(2) {
+            self.wait(500..end_ms / 3);
+            let (for_ms, target) = (self.between(0..3000), one(self.rng));
+            self.push(for_ms, FaultKind::Recover(target));
+        }
+    }
+
     fn promotion(&mut self) -> FaultKind {
         FaultKind::Promote {
             slave: self.rng.below(6),
@@ -368,6 +395,6 @@ mod tests {
             assert!(plan.faults.is_sorted_by_key(|fault| fault.at_ms));
             kinds.extend(plan.faults.iter().map(|fault| discriminant(&fault.kind)));
         }
-        assert_eq!(kinds.len(), 12);
+        assert_eq!(kinds.len(), 14);
     }
 }

@@ -27,7 +27,7 @@ pub(super) const NAME_SERVER_PORT: u16 = 9876;
 const CLIENT_PORT: u16 = 10911;
 pub(super) const HA_PORT: u16 = 10912;
 /// Offset of the wall clocks in milliseconds. It moves them past 2026, where offset epochs begin.
-const CLOCK_OFFSET_MS: i64 = 100_000_000_000;
+pub(super) const CLOCK_OFFSET_MS: i64 = 100_000_000_000;
 
 /// Value of `brokerRole` in a broker's configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,6 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_raft::log::base_name;
+
 use super::clients::MessageId;
 use super::plan::Machine;
 use super::site::{DirectoryId, Log};
@@ -27,6 +29,8 @@ pub(super) enum Exception {
     Timeout,
     /// The operator passed `--alone`.
     Alone,
+    /// The operator recovered the group from another directory or from a backup.
+    Recovered,
     /// An empty master started a second log, because no replica with data was registered.
     SecondLog,
 }
@@ -134,8 +138,11 @@ pub(super) fn allowed_loss(
     log: &Log,
 ) -> Option<Exception> {
     let master = &takeovers[message.takeover];
-    if master.log.name != log.name {
+    if base_name(&master.log.name) != base_name(&log.name) {
         return Some(Exception::SecondLog);
+    }
+    if master.log.name != log.name {
+        return Some(Exception::Recovered);
     }
     let lacks = |takeover: &Takeover| {
         takeover.log.name == log.name
@@ -164,12 +171,29 @@ pub(super) fn allowed_loss(
     })
 }
 
+/// Returns whether an acknowledged message was lost with the latest master's whole term: the
+/// operator destroyed every holder, and `log` belongs to an earlier master that was never replaced.
+/// `survivors` are the logs of all remaining directories.
+pub(super) fn is_destroyed(
+    takeovers: &[Takeover],
+    message: &Stored,
+    log: &Log,
+    survivors: &[Log],
+) -> bool {
+    let master = &takeovers[message.takeover];
+    // Only a later term can make a replica truncate the message.
+    let mut others = takeovers.iter().filter(|it| it.log.name == log.name);
+    others.all(|it| it.term <= master.term)
+        && !survivors.iter().any(|survivor| master.leads_to(survivor))
+}
+
 /// Returns the exception that allows two messages to have the same queue offset, or `None` if that
 /// is a violation.
 pub(super) fn allowed_reuse(takeovers: &[Takeover], a: &Stored, b: &Stored) -> Option<Exception> {
     let (a, b) = (&takeovers[a.takeover].log, &takeovers[b.takeover].log);
     if a.name != b.name {
-        return Some(Exception::SecondLog);
+        // A recovery never reuses an offset.
+        return (base_name(&a.name) != base_name(&b.name)).then_some(Exception::SecondLog);
     }
     let mut forks = takeovers
         .iter()
@@ -284,6 +308,19 @@ mod tests {
     }
 
     #[test]
+    fn a_term_is_destroyed_only_without_a_survivor_and_without_a_later_term() {
+        let mut takeovers = vec![takeover(0, &[1], &[]), takeover(1, &[1, 2], &[])];
+        let old = log(&[1], false);
+        let verdict = |takeovers: &[Takeover], other: Log| {
+            is_destroyed(takeovers, &stored(1), &old, &[old.clone(), other])
+        };
+        assert!(verdict(&takeovers, log(&[1], false)));
+        assert!(!verdict(&takeovers, log(&[1, 2], true)));
+        takeovers.push(takeover(0, &[1, 3], &[]));
+        assert!(!verdict(&takeovers, log(&[1], false)));
+    }
+
+    #[test]
     fn only_a_second_log_or_a_copied_directory_may_reuse_an_offset() {
         let mut takeovers = [takeover(0, &[1], &[]), takeover(1, &[1, 2], &[])];
         let verdict = |takeovers: &[Takeover]| allowed_reuse(takeovers, &stored(0), &stored(1));
@@ -293,5 +330,7 @@ mod tests {
         assert_eq!(verdict(&takeovers), Some(CopiedDirectory));
         takeovers[1].log.name = "second".to_string();
         assert_eq!(verdict(&takeovers), Some(SecondLog));
+        takeovers[1].log.name = ".recovered-5".to_string();
+        assert_eq!(verdict(&takeovers), None);
     }
 }

@@ -224,7 +224,7 @@ impl Site {
         NAME_SERVERS.take(self.plan.name_server_starts_ms.len())
     }
 
-    fn name_server_addresses(&self) -> Vec<SocketAddr> {
+    pub fn name_server_addresses(&self) -> Vec<SocketAddr> {
         let address = |machine: Machine| (self.servers[machine].ip, NAME_SERVER_PORT).into();
         self.name_servers().map(address).collect()
     }

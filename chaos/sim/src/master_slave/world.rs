@@ -1,12 +1,15 @@
 //! The state of a master/slave run, and its step function.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use quorumlog_chaos::rng::Rng;
 use quorumlog_raft::env::Files;
+use quorumlog_raft::env::faulty::FaultyFiles;
 
 use super::check::Checker;
+use super::clients::MessageId;
 use super::counts::Counts;
 use super::plan::{Ending, Machine, Plan};
 use super::processes::{ConfiguredRole, Exit};
@@ -27,11 +30,20 @@ pub(super) struct Cut {
     pub links: Vec<(Machine, Machine)>,
 }
 
+/// A disk with a backup, and the messages that its source had.
+#[derive(Clone)]
+pub(super) struct Backup {
+    pub disk: FaultyFiles,
+    pub messages: BTreeSet<MessageId>,
+}
+
 pub(super) struct World {
     pub site: Site,
     pub checker: Checker,
     pub counts: Counts,
     pub cuts: Vec<Cut>,
+    /// The latest backup.
+    pub backup: Option<Backup>,
     /// Source of the choices that depend on the state of the run.
     pub rng: Rng,
 }
@@ -45,6 +57,7 @@ impl World {
             checker: Checker::default(),
             counts: Counts::default(),
             cuts: Vec::new(),
+            backup: None,
         }
     }
 
