@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::history::{Call, Event, QUORUM_LOSS, What, nanos};
+use crate::history::{Call, Event, QUORUM_LOSS, Reply, What, nanos};
 use crate::wire::code;
 
 pub mod speed;
@@ -230,6 +230,11 @@ impl Measured {
             What::Info { code, why } => End::Unknown {
                 code: code.unwrap_or(0),
                 why: self.text(why),
+            },
+            // A master has stored the message without the required slaves, so a failover may lose it.
+            What::Ok(Reply::Send { code, .. }) if *code != 0 => End::Unknown {
+                code: *code,
+                why: self.text("stored without the required replicas"),
             },
             _ => End::Good,
         };

@@ -4,11 +4,12 @@
 //! not even name resolution: a slave must keep serving reads while its master is down.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorumlog_raft::env::Env;
-use quorumlog_raft::group::{Process, Registered, Roster};
+use quorumlog_raft::group::{Process, Registered, Roster, RosterSource};
 use serde::Deserialize;
 use tokio::time::Instant;
 
@@ -90,6 +91,15 @@ impl<'a> Lookup<'a> {
     }
 }
 
+/// Returns a function that performs one lookup with new connections.
+pub(super) fn roster_source(config: &Config, env: &Env) -> RosterSource {
+    let shared = Arc::new((config.clone(), env.clone()));
+    RosterSource(Arc::new(move || {
+        let shared = shared.clone();
+        Box::pin(async move { Lookup::new(&shared.0, &shared.1).roster(|_, _| false).await })
+    }))
+}
+
 /// Returns one name server's list. The connection in `open` is kept unless a request fails.
 async fn list_at(
     config: &Config,
@@ -157,7 +167,6 @@ async fn identify(connector: &Connector, address: &str) -> Result<Process, Clien
 mod tests {
     use std::future::pending;
     use std::io;
-    use std::sync::Arc;
 
     use futures_util::future::BoxFuture;
     use quorumlog_raft::env::{Net, PeerListener, PeerStream};

@@ -129,6 +129,7 @@ pub async fn start(
     let expands = role == StartRole::ExpandToVoters;
     let mut raft = RaftConfig {
         role,
+        roster_source: (config.is_master_slave()).then(|| lookup::roster_source(&config, &env)),
         bootstraps: options.bootstrap,
         ..raft_config(&config)
     };

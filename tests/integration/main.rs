@@ -12,7 +12,6 @@
 mod architecture;
 mod common;
 mod docs;
-mod full_disks;
 mod golden;
 mod messaging;
 mod offline;
@@ -21,3 +20,4 @@ mod real_clients;
 mod replication;
 mod runbooks;
 mod sabotage;
+mod storage;

@@ -1,12 +1,16 @@
 //! Configuration of a node, and its startup errors.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use ipnet::IpNet;
 
+use super::roster::Roster;
 use crate::log::FlushMode;
 use crate::types::NodeId;
 
@@ -74,6 +78,17 @@ pub struct Claim {
 /// have seen. The arguments are the wall clock in milliseconds and a description for operators.
 pub type EpochPayload = fn(i64, &str) -> Bytes;
 
+/// Looks up the brokers that the name servers list. A master or slave that cannot read its own
+/// membership uses it to find the replicas from which it can repair its log.
+#[derive(Clone)]
+pub struct RosterSource(pub Arc<dyn Fn() -> BoxFuture<'static, Roster> + Send + Sync>);
+
+impl fmt::Debug for RosterSource {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("RosterSource")
+    }
+}
+
 /// Configuration of one node of a Raft group.
 #[derive(Clone, Debug)]
 pub struct RaftConfig {
@@ -88,6 +103,8 @@ pub struct RaftConfig {
     pub role: StartRole,
     /// Builds the entry that starts a new offset epoch. Used only in master/slave mode.
     pub epoch_payload: EpochPayload,
+    /// Finds the other replicas for a repair during startup. Used only in master/slave mode.
+    pub roster_source: Option<RosterSource>,
     /// Address of the peer listener.
     pub listen: String,
     /// Networks that may connect to the peer port, in addition to this machine and the members.
@@ -139,6 +156,7 @@ impl RaftConfig {
             peers: peers.clone(),
             role: StartRole::Voter,
             epoch_payload: |_, record| Bytes::copy_from_slice(record.as_bytes()),
+            roster_source: None,
             listen: listen.to_string(),
             peer_whitelist: Vec::new(),
             dir: dir.to_path_buf(),

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::Group;
 use super::promotion::replica::Standing;
-use super::promotion::roster::{Process, Roster};
+use super::roster::{Process, Roster};
 use crate::types::{NodeId, Peer, Role, epoch_of};
 
 /// Each epoch allocates node ids from its own range of this size, because a promoted slave may not

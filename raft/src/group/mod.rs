@@ -13,6 +13,7 @@ mod learners;
 mod maintenance;
 mod membership;
 mod promotion;
+mod roster;
 mod start;
 mod status;
 mod view;
@@ -30,15 +31,17 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-pub use self::config::{Claim, EpochPayload, RaftConfig, StartError, StartRole, Timers};
+pub use self::config::{
+    Claim, EpochPayload, RaftConfig, RosterSource, StartError, StartRole, Timers,
+};
 pub use self::gate::proposal::{Done, MAX_PAYLOAD_BYTES, Proposal, ProposeError};
 use self::gate::quorum::Quorum;
 use self::gate::{admission, proposal};
 use self::inner::Inner;
 pub use self::maintenance::watchdog::{OnFatal, exit_process};
 pub use self::promotion::replica::Standing;
-pub use self::promotion::roster::{Process, Registered, Roster};
 pub use self::promotion::rules::Blocker;
+pub use self::roster::{Process, Registered, Roster};
 pub(crate) use self::start::identity as peer_identity;
 use self::view::RoleState;
 pub use self::voters::VoterError;

@@ -146,17 +146,12 @@ pub(super) async fn start(
     let leader_contact = Arc::new(LeaderContact::new(leader_commit));
     let mut replica = None;
     if config.is_master_slave() {
-        tasks.spawn(masterless::commit_when_silent(
-            raft.clone(),
-            log.clone(),
-            leader_contact.clone(),
-            config.timers.election_max,
-        ));
         let (us, raft, log, links) = (us.clone(), raft.clone(), log.clone(), links.clone());
         let opened = Replica::open(us, raft, log, links, claim.is_some()).await;
         let supervisor = Supervisor::new(opened.clone(), env.clone(), config.epoch_payload, claim);
         tasks.spawn(supervisor.run());
         tasks.spawn(opened.clone().record_lost_master(stopping.clone()));
+        tasks.spawn(masterless::commit_without_master(opened.clone()));
         replica = Some(opened);
     }
     let install = Arc::new(Install::new(log.clone(), !campaigns));

@@ -35,8 +35,14 @@ fn best<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> Option<(&'a str, &
     let candidates = reports.into_iter().filter_map(|report| {
         let promotion = report.promotion.as_ref()?;
         let obstacle = (promotion.blocker.is_some(), !promotion.can_be_accepted);
+        let is_stuck_empty = promotion.blocker.is_some() && report.appended.is_none();
         Some((
-            (obstacle, !promotion.is_running, Reverse(report.appended)),
+            (
+                obstacle,
+                is_stuck_empty,
+                !promotion.is_running,
+                Reverse(report.appended),
+            ),
             (report.address.as_str(), promotion),
         ))
     });
@@ -84,17 +90,18 @@ mod tests {
     use super::*;
 
     /// Builds one report per letter: `L` master, `s` slave that can be promoted, `c` candidate,
-    /// `b` slave that needs `--alone`, `B` candidate that needs it, `x` slave that cannot lead.
+    /// `b` slave that needs `--alone`, `B` candidate that needs it, `E` the same without a log,
+    /// `x` slave that cannot lead.
     fn reports(letters: &str) -> Vec<NodeReport> {
         let report = |(at, letter): (usize, char)| NodeReport {
             role: if letter == 'L' { "leader" } else { "learner" }.to_string(),
-            appended: Some(at as u64),
+            appended: (letter != 'E').then_some(at as u64),
             address: at.to_string(),
             promotion: (letter != 'L').then(|| Promotion {
                 config_file: "broker.conf".to_string(),
-                is_running: "cB".contains(letter),
-                blocker: "bBx".contains(letter).then(String::new),
-                can_be_accepted: "bB".contains(letter),
+                is_running: "cBE".contains(letter),
+                blocker: "bBEx".contains(letter).then(String::new),
+                can_be_accepted: "bBE".contains(letter),
             }),
             ..NodeReport::default()
         };
@@ -112,6 +119,7 @@ mod tests {
             ("sBb", Some(("0", false))),
             ("bbx", Some(("1", true))),
             ("Bb", Some(("0", true))),
+            ("bE", Some(("0", true))),
         ] {
             let remedy = of(&reports(letters));
             let found = remedy

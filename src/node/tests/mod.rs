@@ -52,6 +52,17 @@ fn config(dir: &std::path::Path, lines: &str) -> Config {
     config
 }
 
+/// Returns the options of a node in this process. The node may outlive its temporary directory, so
+/// a fatal error must not end the process.
+fn options(open_ports: bool) -> StartOptions {
+    StartOptions {
+        open_ports,
+        on_fatal: Box::new(|reason| eprintln!("{reason}")),
+        adjust_raft: Box::new(|raft| raft.listen = "127.0.0.1:0".into()),
+        ..StartOptions::default()
+    }
+}
+
 struct Server {
     node: Arc<Node>,
     router: Arc<Router<Node>>,
@@ -69,11 +80,7 @@ impl Server {
     async fn with(lines: &str) -> Server {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path(), lines);
-        let options = StartOptions {
-            open_ports: false,
-            adjust_raft: Box::new(|raft| raft.listen = "127.0.0.1:0".into()),
-            ..StartOptions::default()
-        };
+        let options = options(false);
         let running = node::start(config, Env::real(), options).await.unwrap();
         let router = running.router().clone();
         let server = Server {

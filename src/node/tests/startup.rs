@@ -11,7 +11,7 @@ async fn start(dir: &std::path::Path, lines: &str) -> Result<RunningNode, StartE
         dir.display()
     );
     let config = Config::parse(&text, "test.conf").unwrap();
-    node::start(config, Env::real(), StartOptions::default()).await
+    node::start(config, Env::real(), options(true)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -41,11 +41,8 @@ async fn a_new_slave_without_a_name_server_does_not_start() {
     let dir = tempfile::tempdir().unwrap();
     let lines = "brokerIP1=127.0.0.1\nbrokerRole=SLAVE\nbrokerId=1\nstorePathRootDir=";
     let config = Config::parse(&format!("{lines}{}", dir.path().display()), "test.conf");
-    let options = StartOptions {
-        open_ports: false,
-        ..StartOptions::default()
-    };
-    let started = node::start(config.unwrap(), Env::real(), options).await;
+
+    let started = node::start(config.unwrap(), Env::real(), options(false)).await;
     assert!(matches!(started, Err(StartError::NoNameServer)));
 }
 
@@ -59,13 +56,11 @@ async fn no_connection_is_opened_for_a_write_front_that_does_not_exist() {
         name_server.local_addr().unwrap(),
         dir.path().display()
     );
-    let options = StartOptions {
-        open_ports: false,
-        adjust_raft: Box::new(|raft| raft.listen = "127.0.0.1:0".into()),
-        ..StartOptions::default()
-    };
+
     let config = Config::parse(&lines, "test.conf").unwrap();
-    let running = node::start(config, Env::real(), options).await.unwrap();
+    let running = node::start(config, Env::real(), options(false))
+        .await
+        .unwrap();
 
     let (first, _) = timeout(TIMEOUT, name_server.accept())
         .await

@@ -5,6 +5,7 @@
 pub mod demo_group;
 pub mod pair;
 pub mod requests;
+pub mod small_disk;
 
 use std::net::SocketAddr;
 use std::ops::Deref;

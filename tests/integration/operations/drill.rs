@@ -102,6 +102,59 @@ fn the_majority_loss_drill_sees_every_write_refused() {
 }
 
 #[test]
+#[ignore = "slow; run by .ci/run"]
+fn the_drills_of_operator_procedures_report_rpo_and_rto() {
+    for name in ["manual-switch", "handover", "last-survivor"] {
+        let out = tempfile::tempdir().expect("a directory");
+        let (output, report) = drill(&[name, "--repeat", "1"], out.path());
+        safety_held(&report.drills[0], &output);
+        let run = &report.drills[0].runs[0];
+        assert!(run.rpo_ms.is_some(), "{run:?}");
+        assert!(run.lost == Some(0) || name == "last-survivor", "{run:?}");
+        assert!(run.rto_write_ms.is_some() || name == "handover", "{run:?}");
+    }
+}
+
+/// The drill and its nodes run for only a third of the time, as on an overloaded machine.
+#[test]
+#[ignore = "slow; run by .ci/run"]
+fn a_slow_machine_is_not_reported_as_a_broken_guarantee() {
+    let out = tempfile::tempdir().expect("a directory");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
+    command.args([
+        "drill",
+        "leader-kill",
+        "--repeat",
+        "1",
+        "--loopback",
+        "--out",
+    ]);
+    command
+        .arg(out.path())
+        .stdout(Stdio::null())
+        .process_group(0);
+    let mut drill = command.spawn().expect("the program");
+    let status = loop {
+        if let Some(status) = drill.try_wait().expect("the drill's state") {
+            break status;
+        }
+        for (signal, ms) in [(Signal::STOP, 80), (Signal::CONT, 40)] {
+            kill_process_group(Pid::from_child(&drill), signal).expect("a signal");
+            std::thread::sleep(Duration::from_millis(ms));
+        }
+    };
+    let json = std::fs::read(out.path().join("report.json")).expect("a report");
+    let report: Report = serde_json::from_slice(&json).expect("a report");
+    assert_ne!(
+        report.verdict,
+        Verdict::Broken,
+        "{:?}",
+        report.drills[0].promises
+    );
+    assert_ne!(status.code(), Some(1));
+}
+
+#[test]
 fn a_drill_prints_its_plan_and_does_not_touch_an_external_cluster_without_consent() {
     let dir = tempfile::tempdir().expect("a directory");
     let touched = dir.path().join("touched");

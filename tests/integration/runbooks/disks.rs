@@ -1,13 +1,14 @@
 //! Replacing a disk, and freeing disk space.
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quorumlog_chaos::wire::{Frame, Message, SendOptions, SendOutcome, Topic, code};
 use quorumlog_chaos::workload::SendResult;
 
 use super::document::Runbook;
 use super::site::{Mode, PAIR, Site, done};
+use crate::common::small_disk::SmallDisk;
 use rustix::process::Signal;
 
 /// Performs the steps that stop a node, replace its disk and start it.
@@ -66,10 +67,6 @@ async fn replace_the_disks_of_a_slave_and_then_of_its_master() {
     site.finish().await;
 }
 
-/// A file system whose free space other tests do not change.
-const QUIET_DISK: &str = "/dev/shm";
-/// The free space above the disk reserve.
-const HEADROOM: u64 = 16 << 20;
 const UPDATE_BROKER_CONFIG: i32 = 25;
 const DELETE_EXPIRED_COMMITLOG: i32 = 329;
 
@@ -82,6 +79,8 @@ async fn fill_log(site: &Site) {
         .expect("a topic");
     for number in 0..1000 {
         let message = Message::new("large", 0, &number.to_string(), vec![7; 256 << 10]);
+        // The master checks its free space every 200 ms, and the reserve is small.
+        tokio::time::sleep(Duration::from_millis(100)).await;
         let outcome = master.send(&message, &SendOptions::default()).await;
         if let SendOutcome::Fail {
             code: code::SERVICE_NOT_AVAILABLE,
@@ -95,22 +94,20 @@ async fn fill_log(site: &Site) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
+#[ignore = "needs root; run by .ci/run"]
 async fn free_disk_space() {
     let runbook = Runbook::of("Free disk space");
-    let space = rustix::fs::statvfs(QUIET_DISK).expect("a file system");
-    let free = space.f_bavail * space.f_frsize;
-    let reserve = |bytes: u64| format!("{}={bytes}", runbook.code("diskReserveBytes"));
-    let keys = format!(
-        "mappedFileSizeCommitLog=1048576\n{}",
-        reserve(free - HEADROOM)
-    );
+    let parent = tempfile::tempdir().expect("a directory");
+    let disk = SmallDisk::mount(parent.path().join("disk"));
+    let reserve =
+        |mebibytes: u64| format!("{}={}", runbook.code("diskReserveBytes"), mebibytes << 20);
+    let keys = format!("mappedFileSizeCommitLog=1048576\n{}", reserve(32));
     let begun = Instant::now();
-    let mut site = Site::start_in(Path::new(QUIET_DISK), PAIR, &keys).await;
+    let mut site = Site::start_in(disk.path(), PAIR, &keys).await;
     let oldest = begun..Instant::now();
 
     // Another file fills the disk.
-    std::fs::write(site.scratch(), vec![7; HEADROOM as usize * 3 / 2]).expect("a file");
+    std::fs::write(site.scratch(), vec![7; 32 << 20]).expect("a file");
     site.sends_return(10, SendResult::Refused).await;
     std::fs::remove_file(site.scratch()).expect("the file");
     site.load().await;
@@ -131,11 +128,11 @@ async fn free_disk_space() {
 
     // The free space is too small even for the deletion.
     for at in [1, 0] {
-        site.restart(at, &reserve(free * 3 / 2)).await;
+        site.restart(at, &reserve(80)).await;
     }
     site.sends_return(10, SendResult::Refused).await;
     for at in [1, 0] {
-        site.restart(at, &reserve(free / 2)).await;
+        site.restart(at, &reserve(16)).await;
     }
     site.finish_losing(consumed, oldest).await;
 }

@@ -41,7 +41,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::lost_segments::{COPIES_TIMEOUT, Reasons, Sources};
 use crate::env::{Env, WriterMode};
 use crate::group::before_start::{BeforeStart, RESPONSE_TIMEOUT};
-use crate::group::config::RaftConfig;
+use crate::group::config::{RaftConfig, RosterSource};
 use crate::log::format::codec::Expected;
 use crate::log::{
     Checked, Directory, Extent, Held, Locked, Log, Loss, Patch, Proven, Survey, Wanted, is_lost,
@@ -431,6 +431,12 @@ impl Starting {
                 for (node, peer) in members.nodes {
                     links.set_peer_address(node, &peer.address);
                 }
+            }
+        }
+        // The membership may be in the lost segment, and its addresses may be outdated.
+        if let Some(RosterSource(look_up)) = &self.config.roster_source {
+            for (_, process) in look_up().await.of_group(&self.config.group) {
+                links.set_peer_address(process.node, &process.peer_address);
             }
         }
         for (node, address) in &self.config.leaders() {

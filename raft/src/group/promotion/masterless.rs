@@ -16,13 +16,13 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::sleep;
 
-use crate::group::inbound::LeaderContact;
+use super::contact::State;
+use super::replica::Replica;
 use crate::log::Log;
 use crate::storage::RaftNode;
 use crate::storage::entry::{TypeConfig, raft_log_id};
@@ -37,18 +37,14 @@ pub(crate) async fn commit_stored(log: &Log) -> io::Result<()> {
     Ok(())
 }
 
-/// Commits the whole log whenever the master has sent nothing for `lease`. Runs until the log or
-/// the Raft core stops.
-pub(crate) async fn commit_when_silent(
-    raft: RaftNode,
-    log: Log,
-    contact: Arc<LeaderContact>,
-    lease: Duration,
-) {
+/// Commits the whole log whenever the master is unreachable. Runs until the log or the Raft core
+/// stops.
+pub(crate) async fn commit_without_master(replica: Arc<Replica>) {
+    let Replica { us, raft, log, .. } = &*replica;
     loop {
-        sleep(lease / 2).await;
-        let is_silent = contact.silence() >= lease;
-        let Some(request) = last_heartbeat(&raft, &log).filter(|_| is_silent) else {
+        sleep(us.lease / 2).await;
+        let is_lost = matches!(replica.contact(), State::LostInSync(_) | State::LostBehind);
+        let Some(request) = last_heartbeat(raft, log).filter(|_| is_lost) else {
             continue;
         };
         // The barrier ensures that this replica has stored what it is about to serve.

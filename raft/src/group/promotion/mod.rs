@@ -59,7 +59,6 @@ mod contact;
 pub(crate) mod expand;
 pub(crate) mod masterless;
 pub(crate) mod replica;
-pub(crate) mod roster;
 pub(crate) mod rules;
 pub(crate) mod supervisor;
 

@@ -15,8 +15,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::contact::{Contact, State};
-use super::roster::Roster;
 use super::rules::{Blocker, master_of};
+use crate::group::roster::Roster;
 use crate::log::{Log, Note};
 use crate::peer::{Identity, Links, Report};
 use crate::storage::RaftNode;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::roster::Roster;
 use crate::group::config::Claim;
+use crate::group::roster::Roster;
 use crate::peer::Report;
 use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Members, NodeId, epoch_of, first_term_of};

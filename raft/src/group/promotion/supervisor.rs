@@ -19,10 +19,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::compare::{self, Comparison};
 use super::contact::State;
 use super::replica::{Replica, Standing, promise_request};
-use super::roster::Roster;
 use super::rules::{self, Attempt, Blocker, SKIP_AFTER, Situation, Step, Takeover};
 use crate::env::{Env, random};
 use crate::group::config::{Claim, EpochPayload};
+use crate::group::roster::Roster;
 use crate::log::Note;
 use crate::peer::{Link, Report};
 use crate::sabotage::{self, Sabotage};
@@ -43,6 +43,9 @@ pub(crate) struct Supervisor {
     epoch_payload: EpochPayload,
     /// The takeover in progress, and the time at which it began or last lost a replica.
     attempt: Option<(Attempt, Instant)>,
+    /// The start of the process, and so of its takeover. Unlike the time in `attempt`, a flapping
+    /// connection does not reset it.
+    started: Instant,
     /// The replicas that responded to the takeover's previous poll.
     reporting: BTreeSet<NodeId>,
     /// Whether this node's log cannot be made compatible with its master's.
@@ -63,9 +66,11 @@ impl Supervisor {
         let proxy = proxy_of(replica.us.node);
         let vote = replica.log.vote();
         let was_interrupted = vote.is_some_and(|vote| vote.committed && vote.voted_for == proxy);
+        // A node that needs a resync may have lost the end of its log.
+        let is_complete = !was_interrupted && !replica.log.needs_resync();
         let attempt = claim.map(|claim| Attempt {
             claim,
-            began_with: replica.log.appended().filter(|_| !was_interrupted),
+            began_with: replica.log.appended().filter(|_| is_complete),
             ..Attempt::default()
         });
         Supervisor {
@@ -73,6 +78,7 @@ impl Supervisor {
             env,
             epoch_payload,
             attempt: attempt.map(|attempt| (attempt, Instant::now())),
+            started: Instant::now(),
             reporting: BTreeSet::new(),
             is_incompatible: false,
             warning: String::new(),
@@ -130,8 +136,10 @@ impl Supervisor {
             self.follow(term, master).await?;
         }
         let contact = replica.contact();
-        if contact == State::InSync && !*replica.has_diverged.borrow() {
+        if contact == State::InSync && !*replica.has_diverged.borrow() && replica.log.needs_resync()
+        {
             replica.log.mark_resynced().await?;
+            tracing::info!("resync complete: this slave has caught up with its master");
         }
         match (&self.attempt, contact) {
             _ if *replica.has_diverged.borrow() => {}
@@ -214,7 +222,7 @@ impl Supervisor {
         if !before.is_subset(&self.reporting) {
             *since = polled_at;
         }
-        let elapsed = polled_at - *since;
+        let (elapsed, age) = (polled_at - *since, polled_at - self.started);
         attempt.responded.extend(reports.keys());
         let node = self.replica.us.node;
         let step = rules::next_step(Situation {
@@ -228,9 +236,9 @@ impl Supervisor {
         let (ballot, claim) = (attempt.ballot.unwrap_or_default(), attempt.claim);
         match step {
             Step::Yield(term) => self.give_up(term).await?,
-            Step::Wait(_) if elapsed < SKIP_AFTER + SLOW_POLL => return Ok(FAST_POLL),
+            Step::Wait(_) if age < SKIP_AFTER + SLOW_POLL => return Ok(FAST_POLL),
             // The name servers have to respond for a few seconds before their lists count.
-            Step::Wait(Blocker::NoNameServer) if elapsed < 2 * SKIP_AFTER => return Ok(FAST_POLL),
+            Step::Wait(Blocker::NoNameServer) if age < 2 * SKIP_AFTER => return Ok(FAST_POLL),
             Step::Wait(blocker) => {
                 self.warn_once(waiting_message(&blocker, &claim));
                 self.publish(roster, Some(blocker));

@@ -1,5 +1,5 @@
-use super::super::roster::{Process, Registered};
 use super::*;
+use crate::group::roster::{Process, Registered};
 use crate::types::Peer;
 
 /// The term of the old master, node 1, and a ballot of the next epoch.

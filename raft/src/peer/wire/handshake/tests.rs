@@ -162,9 +162,15 @@ async fn an_idle_connection_times_out() {
     let (near, _far) = tokio::io::duplex(100);
     let (near_reader, mut near_writer) = tokio::io::split(near);
     let before = tokio::time::Instant::now();
-    let error = welcome(&mut reader(near_reader), &mut near_writer, &us(), knows, |_| Ok(()))
-        .await
-        .unwrap_err();
+    let error = welcome(
+        &mut reader(near_reader),
+        &mut near_writer,
+        &us(),
+        knows,
+        |_| Ok(()),
+    )
+    .await
+    .unwrap_err();
     assert!(!error.is_malformed(), "{error}");
     assert!(before.elapsed() <= HANDSHAKE_TIMEOUT + Duration::from_millis(10));
 }

@@ -42,7 +42,7 @@ pub struct Process {
 
 impl Roster {
     /// Returns the responding brokers whose log is `group`, each with its client address.
-    pub(super) fn of_group<'a>(
+    pub(crate) fn of_group<'a>(
         &'a self,
         group: &'a str,
     ) -> impl Iterator<Item = (&'a str, &'a Process)> + Clone {

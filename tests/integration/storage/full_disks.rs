@@ -1,44 +1,18 @@
 //! A slave on a small file system that has no free byte. Mounting the file system needs root.
 
-use std::io::Write;
-use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use quorumlog_chaos::wire::{Pull, Topic, code};
 
+use super::lost_files::send_large;
 use crate::common::pair::{Pair, conf, send, until};
 use crate::common::read_at_least;
-use crate::replication::lost_files::send_large;
+use crate::common::small_disk::SmallDisk;
 
 const TOPIC: &str = "full";
 const KEYS: &str = "mappedFileSizeCommitLog=1048576\ndiskReserveBytes=8388608\n";
 /// Number of messages of 128 KiB that the slave stores before its disk fills.
 const MESSAGES: usize = 160;
-
-/// A mounted tmpfs of 64 MiB.
-struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    fn mount(path: PathBuf) -> SmallDisk {
-        std::fs::create_dir_all(&path).unwrap();
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"]);
-        assert!(mount.arg(&path).status().unwrap().success());
-        SmallDisk(path)
-    }
-
-    fn fill(&self) {
-        let mut ballast = std::fs::File::create(self.0.join("ballast")).unwrap();
-        while ballast.write_all(&[1; 4096]).is_ok() {}
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
-    }
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root; run by .ci/run"]
@@ -74,7 +48,7 @@ async fn a_full_slave_is_out_of_sync_and_recovers_when_the_master_has_deleted_en
         send(&master, TOPIC, "last").await == Some(0)
     })
     .await;
-    assert!(disk.0.join("ballast").exists());
+    assert!(disk.path().join("ballast").exists());
     // The slave has kept the newest messages that it had confirmed.
     let pull = Pull::new("readers", TOPIC, 0, MESSAGES as i64 - 4);
     read_at_least(&pair.connect(1).await, pull, 10, Duration::from_secs(60)).await;

@@ -1,0 +1,5 @@
+//! Full disks, lost files, backups and the recovery of a group.
+
+mod full_disks;
+mod lost_files;
+mod recovery;
