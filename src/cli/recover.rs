@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use quorumlog_raft::env::Env;
-use quorumlog_raft::log::identity_of;
+
 use tokio::runtime::Builder;
 
 use super::error::{CliError, CliResult, runtime};
-use quorumlog::config::{BrokerRole, Config};
+use quorumlog::config::Config;
 use quorumlog::node::recover::{self, RecoverError, Recovery, Summary};
 
 /// Maximum length of `--reason` in bytes. The audit is part of every checkpoint and status report.
@@ -94,14 +94,10 @@ pub(super) fn recover(args: &RecoverArgs) -> CliResult {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Loads the configuration. In controller mode, a former learner takes the id of its address.
+/// Loads the configuration. In controller mode it defines new voters, so the node's id follows from
+/// its address and not from its directory.
 fn load(file: &Path) -> Result<Config, CliError> {
-    let owner_of = |dir: &Path| identity_of(dir).map(|identity| identity.node);
-    let loaded = match Config::load(file, "", &owner_of) {
-        Ok(config) if config.role == Some(BrokerRole::Learner) => Config::load(file, "", &|_| None),
-        loaded => loaded,
-    };
-    loaded.map_err(|error| CliError::new(error.to_string()))
+    Config::load(file, "", &|_| None).map_err(|error| CliError::new(error.to_string()))
 }
 
 /// Fails if this process would create files that the owner of the data directory cannot write.

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorumlog_raft::env::Env;
-use quorumlog_raft::log::{forget_identity, is_blank};
+use quorumlog_raft::log::{base_name, forget_identity, identity_in, is_blank, supersedes};
 use quorumlog_raft::{Group, NodeId, NodeName, RollCallAnswer, roll_call};
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -82,13 +82,18 @@ fn node_at(voters: &Voters, address: &str) -> Option<NodeId> {
     found.map(|(node, _)| *node)
 }
 
-/// Asks all other addresses of `list`. Answers from other groups are omitted.
+/// Asks all other addresses of `list`. Answers from other groups, and from nodes that a
+/// recovery has replaced, are omitted.
 async fn ask_all(config: &Config, env: &Env, list: &str) -> Answers {
     let own = &config.group.peers[&config.group.node];
+    let identity = identity_in(&*env.files, &config.dir);
+    let generation = identity.as_ref().map(|identity| identity.group.as_str());
     let others = list.split(';').filter(|address| address != own);
     let asked = others.map(|address| async move {
         let answer = roll_call(&*env.net, own, address, ANSWER_WITHIN).await?;
-        (answer.group == config.broker_name).then(|| (address.to_string(), answer))
+        let is_outdated = generation.is_some_and(|own| supersedes(own, &answer.group));
+        (base_name(&answer.group) == config.broker_name && !is_outdated)
+            .then(|| (address.to_string(), answer))
     });
     join_all(asked).await.into_iter().flatten().collect()
 }
@@ -217,6 +222,7 @@ mod tests {
             let answer = RollCallAnswer {
                 group: String::new(),
                 node: text[1..2].parse().unwrap(),
+                last: None,
                 is_blank: text.ends_with('?'),
             };
             (text[..1].to_string(), answer)

@@ -42,7 +42,7 @@ pub use self::maintenance::watchdog::{OnFatal, exit_process};
 pub use self::promotion::replica::Standing;
 pub use self::promotion::rules::Blocker;
 pub use self::roster::{Process, Registered, Roster};
-pub(crate) use self::start::identity as peer_identity;
+
 use self::view::RoleState;
 pub use self::voters::VoterError;
 use crate::env::{DEAD_AFTER, Env};

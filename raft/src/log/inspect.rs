@@ -318,6 +318,17 @@ fn walk(
     let offset = HEADER_BYTES + (end - header.first);
     if let Some(error) = bad {
         classify_end(found, next.first.is_some(), &table, &error, offset, report);
+    } else if let Some(mark) = found
+        .mark
+        .filter(|mark| next.first.is_none() && end < mark.position)
+    {
+        let what = format!(
+            "the file ends before the durable position {}",
+            mark.position
+        );
+        report
+            .findings
+            .push(finding(offset, Some(table.next_index()), what));
     }
     if let Some(next) = &next.header {
         check_table(files, found, &table, next, report);

@@ -27,14 +27,14 @@ use bytes::BytesMut;
 use super::contents::{self, CheckPayload, Contents, has};
 use super::error::{OfflineError, at};
 use crate::env::{Files, LogFile};
-use crate::log::format::header::{self, HEADER_BYTES, Header};
+use crate::log::format::header::{self, HEADER_BYTES, Header, Mark};
 use crate::log::format::names::{LOCK, LOG, NODE_ID, PURGED, RESYNC_MARKER, UNRECOVERED, VOTE};
 use crate::log::format::purged::{Purged, PurgedFile};
 use crate::log::format::scan::{Scanner, Step};
 use crate::log::format::vote::VoteFile;
 use crate::log::format::{identity, segment, snapshot};
 use crate::log::{OpenError, beginning};
-use crate::types::{Checkpoint, Position};
+use crate::types::{Checkpoint, EntryId, Position};
 
 /// Number of times that a copy starts from scratch. A truncation spoils at most one of them.
 const ATTEMPTS: usize = 2;
@@ -58,6 +58,9 @@ pub fn backup(
     check: CheckPayload<'_>,
 ) -> Result<Contents, OfflineError> {
     contents::owner(files, from)?;
+    if to.starts_with(from) {
+        return Err(OfflineError::InsideSource(to.into()));
+    }
     files.create_dir_all(to).map_err(at(to))?;
     // Check before locking too, so that no lock file is left in an unrelated directory.
     let check_target = || match is_vacant(files, to)? {
@@ -123,6 +126,10 @@ impl Copier<'_> {
         let log = self.to.join(LOG);
         self.files.create_dir_all(&log).map_err(at(&log))?;
         self.remove_segments_except(&[]).map_err(at(&log))?;
+        // A segment is recorded only after its file exists, so the copy must include this one.
+        let recorded = VoteFile::open(self.files, &self.from.join(VOTE))?
+            .0
+            .newest();
         let mut sealed = BTreeSet::new();
         let mut snapshot = self.snapshot()?;
         for _ in 0..SNAPSHOTS_MAX {
@@ -137,7 +144,7 @@ impl Copier<'_> {
             // If the snapshot is unchanged, retention is not the cause of a missing segment.
             if is_complete || end(&newest) == end(&snapshot) {
                 self.remove_segments_except(&firsts).map_err(at(&log))?;
-                return self.write_metadata(snapshot.as_ref(), &firsts);
+                return self.write_metadata(snapshot.as_ref(), &firsts, recorded);
             }
             snapshot = newest;
         }
@@ -183,11 +190,16 @@ impl Copier<'_> {
             // Read the durable mark before the entries, so that it cannot be ahead of them.
             let path = self.from.join(&name);
             let block = header::read_block(&*source).map_err(at(&path))?;
-            let end = match next {
-                Some(next) => *next,
+            let (end, last) = match next {
+                Some(next) => (*next, None),
                 None => valid_end(&source, &block, first).map_err(at(&path))?,
             };
             self.copy_file(&name, &*source, &block, HEADER_BYTES + (end - first))?;
+            if next.is_none() {
+                let path = self.to.join(&name);
+                self.raise_mark(&path, &block, end, last)
+                    .map_err(at(&path))?;
+            }
             let table = name.with_extension("entries");
             if next.is_some() {
                 sealed.insert(first);
@@ -197,6 +209,33 @@ impl Copier<'_> {
             }
         }
         Ok(true)
+    }
+
+    /// Raises the durable mark in the copy of the last segment to the end of the copy. Otherwise
+    /// later damage to the newest entries would pass as a torn tail. A mark beyond the end is
+    /// kept, so that verification fails.
+    fn raise_mark(
+        &self,
+        path: &Path,
+        block: &[u8],
+        end: Position,
+        last: Option<EntryId>,
+    ) -> io::Result<()> {
+        let Some((sequence, mark)) =
+            header::read_mark(block).filter(|(_, mark)| mark.position < end)
+        else {
+            return Ok(());
+        };
+        let raised = Mark {
+            position: end,
+            last,
+            ..mark
+        };
+        let file = self.files.open(path, false)?;
+        for sequence in [sequence + 1, sequence + 2] {
+            header::write_mark(&*file, sequence, &raised)?;
+        }
+        file.sync_data()
     }
 
     fn open_source(&self, name: &Path) -> Result<Option<Arc<dyn LogFile>>, OfflineError> {
@@ -241,10 +280,12 @@ impl Copier<'_> {
     }
 
     /// Writes the snapshot, the purge watermark and the vote for a log of the segments `firsts`.
+    /// `recorded` is the newest segment that the source should have had.
     fn write_metadata(
         &self,
         snapshot: Option<&Checkpoint>,
         firsts: &[Position],
+        recorded: Option<Position>,
     ) -> Result<(), OfflineError> {
         // Read the vote after the segments, so that it is not older than any copied entry.
         let (_, vote) = VoteFile::open(self.files, &self.from.join(VOTE))?;
@@ -265,25 +306,32 @@ impl Copier<'_> {
             }
             let mut file = VoteFile::create(files, &self.to.join(VOTE)).map_err(other)?;
             file.save(&vote.unwrap_or_default())?;
-            file.save_newest(firsts.last().copied())?;
+            file.save_newest(firsts.last().copied().max(recorded))?;
             files.sync_dir(self.to)
         };
         write().map_err(at(self.to))
     }
 }
 
-/// Returns the position after the last valid entry of the segment that starts at `first` and has the
-/// header `block`.
-fn valid_end(file: &Arc<dyn LogFile>, block: &[u8], first: Position) -> io::Result<Position> {
+/// Returns the end position and the id of the last valid entry in the segment that starts at `first`
+/// and has the header `block`.
+fn valid_end(
+    file: &Arc<dyn LogFile>,
+    block: &[u8],
+    first: Position,
+) -> io::Result<(Position, Option<EntryId>)> {
     // Verification reports an invalid header.
     let Some(header) = Header::decode(block)
         .ok()
         .filter(|header| header.first == first)
     else {
-        return Ok(first);
+        return Ok((first, None));
     };
     let (limit, expected) = (first + header.capacity, beginning(&header));
     let mut scanner = Scanner::new(file.clone(), header.group, first, limit, expected);
-    while let Step::Entry(_) = scanner.step()? {}
-    Ok(scanner.position())
+    let mut last = header.prev;
+    while let Step::Entry(entry) = scanner.step()? {
+        last = Some(entry.id);
+    }
+    Ok((scanner.position(), last))
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::log::OpenError;
-use crate::types::{EntryId, NodeId, NodeName};
+use crate::types::EntryId;
 
 /// Reason why a backup or a recovery failed. Each message states the cause and the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -30,6 +30,9 @@ pub enum OfflineError {
     /// The target of a backup has other content.
     #[error("{0} is not empty. Specify a new directory")]
     NotEmpty(PathBuf),
+    /// The target of a backup is inside the data directory.
+    #[error("{0} is inside the data directory. Specify a directory elsewhere")]
+    InsideSource(PathBuf),
     /// The target of a restore has other content.
     #[error(
         "{0} is not empty, and may be more recent than the backup. To recover from it, or to \
@@ -68,19 +71,17 @@ pub enum OfflineError {
     },
     /// Another node of the group is running with data.
     #[error(
-        "node {} at {address} is running and has data: its log ends with entry {theirs}, and this \
-         log with entry {ours}. If the group still works, do not recover it. Otherwise stop all \
-         nodes that have data, and recover the one whose last entry has the highest term, then \
-         the highest index",
-        NodeName(*node)
+        "the node at {address} is running and has data: its log ends with entry {}, and this log \
+         with entry {ours}. If the group still works, do not recover it. Otherwise stop all nodes \
+         that have data, and recover the one whose last entry has the highest term, then the \
+         highest index",
+        theirs.map_or("unknown".to_string(), |id| id.to_string())
     )]
     PeerHasData {
-        /// The running node.
-        node: NodeId,
         /// Peer address of the running node.
         address: String,
-        /// Last entry of the running node.
-        theirs: EntryId,
+        /// Last entry of the running node, or `None` while that node repairs its log.
+        theirs: Option<EntryId>,
         /// Last entry of the log that was to be recovered.
         ours: EntryId,
     },

@@ -5,30 +5,30 @@
 //! log is kept, whether or not the old group committed it. `group::membership::generation`
 //! describes how the other nodes join.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::time::timeout;
 
 use super::backup;
 use super::contents::{self, CheckPayload, Contents, has};
 use super::error::{OfflineError, at};
 use crate::env::{DirLock, Env};
-use crate::group::{RaftConfig, peer_identity};
+use crate::group::RaftConfig;
 use crate::log::format::codec::{Kind, encode_members};
-use crate::log::format::generation::{base_name, next_name};
+use crate::log::format::generation::{base_name, next_name, supersedes};
 use crate::log::format::names::{FOUNDER, NODE_ID, UNRECOVERED, VOTE};
 use crate::log::format::vote::VoteFile;
 use crate::log::format::{identity, resync_marker};
 use crate::log::{FlushMode, Identity, Log, NewEntry, Note, OpenError, Options, Vote};
-use crate::peer::Links;
+use crate::peer::roll_call;
 use crate::sabotage::{self, Sabotage};
 use crate::types::{EntryId, Members, Peer};
 
-/// Time that another node gets to accept a connection, and then to report its status.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time that another node gets to answer a roll call.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const FOUNDER_TEXT: &str =
     "This node was recovered. Empty nodes resync from it until a majority has its log.\n";
 
@@ -94,27 +94,36 @@ impl Recovery {
     /// Fails if another node is running with data. Its group may still work, or its log may be more
     /// recent. The recovered node would stop it.
     async fn check_peers(&self, is_copy: bool) -> Result<(), OfflineError> {
-        let us = peer_identity(&self.config);
-        let links = Links::start(&us, &self.config.peers, self.env.net.clone());
+        let RaftConfig {
+            group, node, peers, ..
+        } = &self.config;
+        let mut addresses = BTreeSet::from_iter(peers.values());
         // Only the log names a master's slaves. A backup may be restored next to its running group.
-        if self.config.peers.len() == 1 && !is_copy {
-            let members = self.contents.members.nodes.iter();
-            members.for_each(|(node, peer)| links.set_peer_address(*node, &peer.address));
+        if peers.len() == 1 && !is_copy {
+            addresses.extend(
+                self.contents
+                    .members
+                    .nodes
+                    .values()
+                    .map(|peer| &peer.address),
+            );
         }
-        let all = links.all();
-        let asked = all.values().map(|link| async move {
-            timeout(PROBE_TIMEOUT, link.connected()).await.ok()?;
-            let theirs = link.peer_status(PROBE_TIMEOUT).await?.last?;
-            Some(OfflineError::PeerHasData {
-                node: link.target,
-                address: link.address(),
-                theirs,
+        addresses.retain(|address| !address.is_empty() && **address != peers[node]);
+        // A roll call does not depend on the node id and the generation at an address.
+        let asked = addresses.into_iter().map(async |address| {
+            let answer = roll_call(&*self.env.net, &peers[node], address, PROBE_TIMEOUT).await?;
+            if supersedes(&answer.group, group) {
+                return Some(OfflineError::Superseded(answer.group));
+            }
+            let has_data = base_name(&answer.group) == base_name(group) && !answer.is_blank;
+            has_data.then(|| OfflineError::PeerHasData {
+                address: address.clone(),
+                theirs: answer.last,
                 ours: self.contents.last,
             })
         });
         let running = join_all(asked).await.into_iter().flatten().next();
-        let superseded = us.group.later().map(OfflineError::Superseded);
-        running.or(superseded).map_or(Ok(()), Err)
+        running.map_or(Ok(()), Err)
     }
 
     /// Executes the recovery, and returns the group name of the new generation. Blocks on disk I/O.

@@ -9,7 +9,10 @@ use super::{OfflineError, Recovery, backup};
 use crate::env::Files;
 use crate::env::faulty::FaultyFiles;
 use crate::group::RaftConfig;
-use crate::log::tests::support::{DIR, contents, env, options, segment_path, three_segments};
+use crate::log::format::segment;
+use crate::log::tests::support::{
+    DIR, append_all, contents, env, options, segment_path, three_segments,
+};
 use crate::log::{Log, Options, identity_in};
 
 const COPY: &str = "/data/backup";
@@ -140,4 +143,48 @@ async fn a_lost_vote_does_not_prevent_a_recovery() {
     files.remove(&Path::new(DIR).join("vote")).unwrap();
     recover(&files, DIR, None).await.unwrap();
     assert_recovered(&files, DIR).await;
+}
+
+/// Returns the path of the newest segment in `dir`.
+fn newest_segment(files: &FaultyFiles, dir: &str) -> std::path::PathBuf {
+    let log = Path::new(dir).join("log");
+    let newest = segment::list(files, &log).unwrap().pop().unwrap();
+    log.join(segment::file_name(newest))
+}
+
+#[tokio::test]
+async fn a_source_that_has_lost_the_end_of_its_log_yields_no_backup() {
+    for is_missing in [false, true] {
+        let files = intact_node().await;
+        let path = newest_segment(&files, DIR);
+        let mut bytes = files.bytes(&path).unwrap();
+        bytes[16_384 + 20] ^= 1;
+        files.put(&path, bytes);
+        if is_missing {
+            files.remove(&path).unwrap();
+        }
+        let result = back_up(&files);
+        assert!(
+            matches!(result, Err(OfflineError::Damaged { .. })),
+            "{result:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn damage_to_the_newest_entry_of_a_backup_is_not_taken_for_a_torn_tail() {
+    let files = intact_node().await;
+    let log = Log::open(options(1000), &env(&files)).unwrap();
+    let last = log.appended().unwrap();
+    append_all(&log, last.term, last.index + 1, &["newest"]).await;
+    back_up(&files).unwrap();
+    let path = newest_segment(&files, COPY);
+    let mut bytes = files.bytes(&path).unwrap();
+    bytes.pop();
+    files.put(&path, bytes);
+    let restored = recover(&files, RESTORED, Some(COPY)).await;
+    assert!(
+        matches!(restored, Err(OfflineError::Damaged { .. })),
+        "{restored:?}"
+    );
 }

@@ -14,18 +14,20 @@ use super::wire::frame::{Kind, OutFrame};
 use super::wire::handshake::{self, Hello, Identity};
 use super::wire::peer_status::PeerStatus;
 use crate::env::Net;
-use crate::log::base_name;
-use crate::types::NodeId;
+
+use crate::types::{EntryId, NodeId};
 
 /// The identity of the process at a peer address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollCallAnswer {
-    /// Name of the node's group, without its generation.
+    /// Name of the node's group, including its generation.
     pub group: String,
     /// The node's id.
     pub node: NodeId,
     /// True if the node has no log entry and no vote, so that nothing depends on its id yet.
     pub is_blank: bool,
+    /// The last entry in the log, or `None` if the log is empty or under repair.
+    pub last: Option<EntryId>,
 }
 
 /// Asks the process at `address` for its identity, connecting from this node's address `own`.
@@ -56,8 +58,9 @@ pub(super) async fn answer(
     status: Option<PeerStatus>,
 ) -> Option<()> {
     let answer = RollCallAnswer {
-        group: base_name(&us.group.get()).to_string(),
+        group: us.group.get(),
         node: us.node,
+        last: status.and_then(|status| status.last),
         is_blank: status.is_some_and(|status| status.last.is_none() && status.voted.is_none()),
     };
     let body = bincode::serialize(&answer).ok()?;

@@ -216,3 +216,22 @@ async fn a_dledger_group_moves_to_new_addresses_and_rejects_swapped_directories(
         group.brokers.until_said(at, &reason).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn a_restore_is_refused_while_the_moved_group_is_running() {
+    let mut group = Group::start(Mode::Controller, &[1, 2, 3]).await;
+    // The two other nodes no longer have the ids that the order of their addresses suggests.
+    group.move_all(&[4, 6, 5]).await;
+    let (store, file) = (group.brokers.store(0), group.brokers.file(0).to_owned());
+    let backup = store.with_extension("backup");
+    let program = || Command::new(env!("CARGO_BIN_EXE_quorumlog"));
+    let output = program().arg("backup").args([&store, &backup]).output();
+    assert!(output.expect("the program").status.success());
+    group.brokers.empty(0);
+    let mut restore = program();
+    restore.args(["recover", "--yes", "-c"]).arg(file);
+    let output = restore.arg("--from").arg(backup).output();
+    let errors = String::from_utf8(output.expect("the program").stderr).expect("text");
+    assert!(errors.contains("running and has data"), "{errors}");
+}

@@ -45,12 +45,6 @@ impl GroupName {
         });
     }
 
-    /// Returns the name of a later generation, if a peer has presented one.
-    pub(crate) fn later(&self) -> Option<String> {
-        let names = self.0.borrow();
-        (names.latest != names.own).then(|| names.latest.clone())
-    }
-
     /// Waits until a peer has presented a later generation, and returns its name.
     pub(crate) async fn superseded(&self) -> String {
         self.wait_for(|names| names.latest != names.own).await;

@@ -106,7 +106,7 @@ async fn the_earlier_generation_learns_of_the_later_one_whichever_dials() {
         assert!(welcomed.is_err());
         let learned = match greeted.unwrap_err() {
             HandshakeError::Superseded(name) => Some(name),
-            _ => us.group.later(),
+            _ => futures_util::FutureExt::now_or_never(us.group.superseded()),
         };
         assert_eq!(learned.as_deref(), Some(LATER), "{calling} dials");
     }
