@@ -83,6 +83,8 @@ pub struct SendBackRequest {
     pub group: String,
     /// The log position of the message, as in its offset message id.
     pub position: i64,
+    /// The id under which the client knows the message, or an empty string.
+    pub message_id: String,
     /// The delay level of the retry. 0 lets the broker choose, and a negative value dead-letters
     /// the message immediately.
     pub delay_level: i32,

@@ -49,6 +49,16 @@ fn decide(tried: i32, max: i32, requested_level: i32, levels: usize) -> RetryDec
     }
 }
 
+/// Returns whether the client's id can denote the message with this unique key and origin id.
+///
+/// A recovery or a promotion can give the position of a lost message to another message. After a
+/// refusal, the client sends its own copy to the retry topic.
+fn is_named([unique, origin]: [Option<&str>; 2], back: &SendBackRequest) -> bool {
+    let id = back.message_id.as_str();
+    let is_offset_id = id.ends_with(&format!("{:016X}", back.position));
+    unique.is_none_or(|unique| unique == id) || origin == Some(id) || id.is_empty() || is_offset_id
+}
+
 async fn prepare(
     node: &Node,
     request: &Request,
@@ -62,6 +72,14 @@ async fn prepare(
     let message = look_up(node, back.position).await?;
     let record =
         Record::parse(&message).map_err(|error| Cause::Failed.refusal(error.to_string()))?;
+    let ids = [property::UNIQ_KEY, property::ORIGIN_MESSAGE_ID];
+    if !is_named(ids.map(|name| record.properties().value(name)), back) {
+        let why = format!(
+            "look message by offset failed, {}: another message has that offset",
+            back.position
+        );
+        return Err(Cause::MessageNotFound.refusal(why));
+    }
     let max = rules::retry_limit(back.max_reconsume_times, request.caller.sdk.version, &group);
     let levels = node.config.delay_levels.len();
     let decision = decide(record.reconsume_times(), max, back.delay_level, levels);

@@ -154,6 +154,7 @@ fn send_back(ext: &Ext) -> Result<SendBackRequest, FieldError> {
     Ok(SendBackRequest {
         group: required(ext, "group")?,
         position: ext.required_i64("offset")?,
+        message_id: ext.text("originMsgId").unwrap_or_default().to_string(),
         delay_level: ext.required_i32("delayLevel")?,
         max_reconsume_times: ext.i32("maxReconsumeTimes")?,
     })

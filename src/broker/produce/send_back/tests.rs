@@ -4,6 +4,28 @@ use super::*;
 use crate::protocol::message::NewRecord;
 
 #[test]
+fn a_send_back_must_name_the_message_at_its_position() {
+    for (ids, id, expected) in [
+        ([Some("a"), None], "a", true),
+        ([Some("a"), None], "b", false),
+        ([Some("a"), Some("b")], "b", true),
+        ([Some("a"), None], "", true),
+        ([Some("a"), None], "7F00000100002A9F00000000000000FF", true),
+        ([Some("a"), None], "7F00000100002A9F00000000000000FE", false),
+        ([None, None], "b", true),
+    ] {
+        let back = SendBackRequest {
+            group: String::new(),
+            position: 255,
+            message_id: id.to_string(),
+            delay_level: 0,
+            max_reconsume_times: None,
+        };
+        assert_eq!(is_named(ids, &back), expected, "{ids:?} {id}");
+    }
+}
+
+#[test]
 fn the_decision_depends_on_the_retries_and_the_requested_level() {
     let table = [
         // Retries so far, retry limit, requested level, expected decision.
