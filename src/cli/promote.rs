@@ -93,6 +93,12 @@ async fn promote(args: &PromoteArgs, config: &Config) -> Result<NodeReport, CliE
             "{address} is the master already. Nothing was changed"
         )));
     }
+    if before.damaged_segments > 0 {
+        return Err(CliError::new(format!(
+            "the log of {address} is damaged, so the broker may not start again after a restart. \
+             Repair it first (docs/runbooks.md#restore-a-lost-segment). Nothing was changed"
+        )));
+    }
     let failed = |error: io::Error| CliError::new(format!("cannot update {file}: {error}"));
     let original = std::fs::read(path).map_err(failed)?;
     let is_slave = config.role != Some(BrokerRole::Master);

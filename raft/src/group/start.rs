@@ -147,7 +147,7 @@ pub(super) async fn start(
     let mut replica = None;
     if config.is_master_slave() {
         let (us, raft, log, links) = (us.clone(), raft.clone(), log.clone(), links.clone());
-        let opened = Replica::open(us, raft, log, links, claim.is_some()).await;
+        let opened = Replica::open(us, raft, log, links, disk_space.clone(), claim.is_some()).await;
         let supervisor = Supervisor::new(opened.clone(), env.clone(), config.epoch_payload, claim);
         tasks.spawn(supervisor.run());
         tasks.spawn(opened.clone().record_lost_master(stopping.clone()));
@@ -431,7 +431,7 @@ async fn make_machine(
 }
 
 /// Returns the identity with which the node `config` connects to its peers.
-pub(crate) fn identity(config: &RaftConfig) -> Identity {
+fn identity(config: &RaftConfig) -> Identity {
     Identity {
         group: config.group.as_str().into(),
         node: config.node,

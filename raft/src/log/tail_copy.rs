@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
+use super::format::header::HEADER_BYTES;
 use super::format::names::{LOG, NODE_ID, PURGED, VOTE};
 use super::format::purged::{Purged, PurgedFile};
 use super::format::segment::Segment;
@@ -36,6 +37,16 @@ pub(super) fn copy(shared: &Shared, keep: Option<u64>) -> io::Result<Option<Path
     let first = keep.map_or(0, |keep| keep + 1);
     let name = format!("{}-{first}-{}", last.term, last.index);
     let to = from.join(CUT).join(name);
+    let needed = segments.first().map_or(0, |first| end - first.header.first)
+        + HEADER_BYTES * (segments.len() as u64 + 2);
+    if !files.exists(&to)? && files.free_bytes(from).is_ok_and(|free| free < needed) {
+        let text = format!(
+            "a later master lacks the end of this log, and saving those entries needs {needed} \
+             bytes of free disk space. Free some, or move the data directory to a safe place and \
+             start with an empty one"
+        );
+        return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+    }
     files.create_dir_all(&to.join(LOG))?;
     for name in [NODE_ID, VOTE] {
         copy_file(files, &from.join(name), &to.join(name), u64::MAX)?;

@@ -89,7 +89,11 @@ async fn a_slave_confirms_nothing_into_a_deleted_segment_and_resyncs_at_its_next
     assert!(failures.contains(&result), "{result:?}");
     pair.until_said(1, "was lost while in use").await;
 
+    // The lost segment has the master's address, and the master does not respond yet.
+    pair.pause(0);
     pair.restart_with(1, "");
+    pair.until_said(1, "no other node is the leader").await;
+    pair.resume(0);
     pair.until_filled(1).await;
     until("the slave is in sync again", replicates).await;
     assert!(newest.exists());

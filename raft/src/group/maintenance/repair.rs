@@ -332,14 +332,17 @@ impl Starting {
         if self.survey(path).await?.is_none() {
             return self.patch_unopened(path).await;
         }
-        let Some(links) = self.links().await else {
+        let links = self.known_links().await;
+        // In master/slave mode, a replica may register later.
+        if links.all().is_empty() && self.config.roster_source.is_none() {
             return Ok(false);
-        };
+        }
         let _lock = self.directory.lock()?;
         let mut fetcher = Fetcher::new(&self.config, links.clone(), &self.env);
         self.serving_copies(&links, async {
             // Survey before each attempt, because an operator may have restored the file.
             while let Some(survey) = self.survey(path).await? {
+                self.add_listed(&links).await;
                 let (begun, mut reasons) = (Instant::now(), Reasons::new());
                 let recovered = fetcher.sources.recover(&self.config, &survey, &mut reasons);
                 let failure = match (recovered.await?, &survey.loss) {
@@ -420,8 +423,25 @@ impl Starting {
         }
     }
 
-    /// Connects to all known peers. Returns `None` if there are none.
+    /// Connects to all peers that are known or listed. Returns `None` if there are none.
     async fn links(&self) -> Option<Links> {
+        let links = self.known_links().await;
+        self.add_listed(&links).await;
+        (!links.all().is_empty()).then_some(links)
+    }
+
+    /// Adds the replicas that the name servers list. The stored membership may be in the lost
+    /// segment, and its addresses may be outdated.
+    async fn add_listed(&self, links: &Links) {
+        if let Some(RosterSource(look_up)) = &self.config.roster_source {
+            for (_, process) in look_up().await.of_group(&self.config.group) {
+                links.set_peer_address(process.node, &process.peer_address);
+            }
+        }
+    }
+
+    /// Connects to the peers in the configuration and in the stored membership.
+    async fn known_links(&self) -> Links {
         let links = Links::start(&self.us, &self.config.peers, self.env.net.clone());
         // A master's slaves are listed only in the stored membership, not in its configuration.
         if self.config.peers.len() == 1 {
@@ -433,16 +453,10 @@ impl Starting {
                 }
             }
         }
-        // The membership may be in the lost segment, and its addresses may be outdated.
-        if let Some(RosterSource(look_up)) = &self.config.roster_source {
-            for (_, process) in look_up().await.of_group(&self.config.group) {
-                links.set_peer_address(process.node, &process.peer_address);
-            }
-        }
         for (node, address) in &self.config.leaders() {
             links.set_peer_address(*node, address);
         }
-        (!links.all().is_empty()).then_some(links)
+        links
     }
 
     /// Runs `work` while serving copies to peers, which may be waiting for a repair too. The

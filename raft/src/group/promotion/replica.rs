@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::contact::{Contact, State};
 use super::rules::{Blocker, master_of};
+use crate::group::gate::disk_space::DiskSpace;
 use crate::group::roster::Roster;
 use crate::log::{Log, Note};
 use crate::peer::{Identity, Links, Report};
@@ -48,6 +49,7 @@ pub(crate) struct Replica {
     pub(super) raft: RaftNode,
     pub(super) log: Log,
     pub(super) links: Links,
+    disk_space: Arc<DiskSpace>,
     /// The latest lookup at the name servers, or `None` before the first one has finished.
     pub roster: watch::Sender<Option<Roster>>,
     pub standing: watch::Sender<Standing>,
@@ -72,6 +74,7 @@ impl Replica {
         raft: RaftNode,
         log: Log,
         links: Links,
+        disk_space: Arc<DiskSpace>,
         is_candidate: bool,
     ) -> Arc<Replica> {
         // Without the record, a takeover only becomes more cautious.
@@ -81,6 +84,7 @@ impl Replica {
             raft,
             log,
             links,
+            disk_space,
             roster: watch::Sender::default(),
             standing: watch::Sender::new(Standing {
                 is_candidate,
@@ -152,6 +156,7 @@ impl Replica {
 
     /// Keeps the file `lost-master` up to date until `stopping` is set.
     pub async fn record_lost_master(self: Arc<Self>, stopping: Arc<AtomicBool>) {
+        let mut has_failed = false;
         while !stopping.load(Ordering::Acquire) {
             let recorded = *self.lost_master_of.lock();
             let wanted = match self.contact() {
@@ -162,10 +167,15 @@ impl Replica {
                 _ => None,
             };
             if wanted != recorded {
-                if let Err(error) = self.log.set_note(Note::LostMaster, wanted).await {
+                let written = self.log.set_note(Note::LostMaster, wanted).await;
+                if let Err(error) = &written
+                    && !has_failed
+                {
                     tracing::warn!(%error, "cannot record the state of the connection to the master; check the disk");
                 }
-                *self.lost_master_of.lock() = wanted;
+                has_failed = written.is_err();
+                // A promotion restarts the process, so only a durable record counts.
+                *self.lost_master_of.lock() = wanted.filter(|_| !has_failed);
             }
             let _ = timeout(self.us.lease / 2, self.contact_changed.notified()).await;
         }
@@ -191,6 +201,8 @@ impl Replica {
             members,
             is_in_sync: self.contact() == State::InSync,
             lost_master_of: *self.lost_master_of.lock(),
+            is_damaged: !self.log.damaged_segments().watch().borrow().is_empty(),
+            is_full: self.disk_space.shortage().is_some(),
         })
     }
 

@@ -27,7 +27,7 @@ pub enum Blocker {
     #[error("no name server has confirmed which replicas exist")]
     NoNameServer,
     /// The master is running, and this node is too far behind it for a handover.
-    #[error("this broker has not caught up with the running master")]
+    #[error("this broker has not caught up with the running master. Wait, or stop that master")]
     CatchingUp,
     /// Two other processes run on copies of one data directory.
     #[error("the broker at {0} runs on a copy of another slave's data directory")]
@@ -41,6 +41,15 @@ pub enum Blocker {
     /// The replica at this address has deleted entries that this node lacks.
     #[error("the replica at {0} has deleted messages that this broker never received")]
     TooFarBehind(String),
+    /// The replica at this address has a damaged log that the takeover depends on.
+    #[error(
+        "the log of the replica at {0} is damaged. Repair it \
+         (docs/runbooks.md#restore-a-lost-segment), or stop that replica and promote another one"
+    )]
+    Damaged(String),
+    /// This node cannot append the entries of a promotion.
+    #[error("this broker's disk is full. Free disk space, or promote another broker")]
+    DiskFull,
     /// No responding replica has a log.
     #[error(
         "this broker has not received any data. If no other broker has data either, start the \
@@ -61,7 +70,7 @@ impl Blocker {
         use Blocker::*;
         matches!(
             self,
-            Unreachable(_) | NoWitness(_) | NoNameServer | CatchingUp | CopiedReplica(_)
+            Unreachable(_) | NoWitness(_) | NoNameServer | CopiedReplica(_)
         )
     }
 }
@@ -234,14 +243,17 @@ impl<'a> Situation<'a> {
         let is_too_far_behind = index(best.purged) > index(own.last);
         // A handover stops all writes until the candidate has the whole log.
         let is_catching_up = best.leads && !own.is_in_sync && self.attempt.ballot.is_none();
+        let needs_damaged_log = best.is_damaged && best.last > own.last && !own.is_in_sync;
         let unreachable = self.unreachable(best, master);
         let blockers = [
             self.duplicate(best).map(Blocker::Duplicate),
             (is_too_far_behind).then(|| Blocker::TooFarBehind(best.address.clone())),
+            needs_damaged_log.then(|| Blocker::Damaged(best.address.clone())),
+            (own.is_full && self.attempt.claim.is_promotion).then_some(Blocker::DiskFull),
+            is_catching_up.then_some(Blocker::CatchingUp),
             self.copied_replica().map(Blocker::CopiedReplica),
             (!unreachable.is_empty()).then_some(Blocker::Unreachable(unreachable)),
             self.missing_master(best, master),
-            is_catching_up.then_some(Blocker::CatchingUp),
         ];
         blockers.into_iter().flatten().collect()
     }

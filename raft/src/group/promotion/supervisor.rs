@@ -23,7 +23,7 @@ use super::rules::{self, Attempt, Blocker, SKIP_AFTER, Situation, Step, Takeover
 use crate::env::{Env, random};
 use crate::group::config::{Claim, EpochPayload};
 use crate::group::roster::Roster;
-use crate::log::Note;
+use crate::log::{Note, supersedes};
 use crate::peer::{Link, Report};
 use crate::sabotage::{self, Sabotage};
 use crate::storage::entry::{LogEntry, Payload, RaftVote, entry_id, membership, raft_log_id};
@@ -194,12 +194,18 @@ impl Supervisor {
 
     /// Returns the reason why a promotion of this node would have to wait, if there is one.
     async fn forecast(&self, roster: &Roster) -> io::Result<Option<Blocker>> {
+        let reports = self.poll().await?;
+        // A promotion restarts the node, which may not start again with a lost segment.
+        let own = &reports[&self.replica.us.node];
+        if own.is_damaged {
+            return Ok(Some(Blocker::Damaged(own.address.clone())));
+        }
         let mut attempt = Attempt::default();
         attempt.claim.is_promotion = true;
         let step = rules::next_step(Situation {
             group: &self.replica.us.group.get(),
             node: self.replica.us.node,
-            reports: &self.poll().await?,
+            reports: &reports,
             roster,
             attempt: &attempt,
             elapsed: SKIP_AFTER,
@@ -478,8 +484,14 @@ impl Supervisor {
             let link = links
                 .get(other.node)
                 .filter(|link| link.current().is_some());
-            if other.group != group {
+            if supersedes(&other.group, &group) {
                 Some(format!(
+                    "the group was recovered as {}, and this broker's data directory cannot rejoin. \
+                     It may hold the only copy of some messages \
+                     (docs/runbooks.md#recover-from-the-last-surviving-node)",
+                    other.group
+                ))
+            } else if other.group != group { Some(format!(
                     "the broker at {address} has a different log ({}) from this broker ({}), \
                      because a master was started on an empty or recovered directory. Each log \
                      may hold the only copy of some messages \

@@ -50,6 +50,10 @@ pub(crate) struct Report {
     pub is_in_sync: bool,
     /// The term of a master that stopped responding while this node was in sync.
     pub lost_master_of: Option<u64>,
+    /// Whether the log has a damaged segment that is not repaired yet.
+    pub is_damaged: bool,
+    /// Whether the disk is too full to append entries.
+    pub is_full: bool,
 }
 
 /// Checksums of the settings that must match on all nodes. They detect a mismatch without revealing

@@ -250,3 +250,14 @@ fn ballots_are_even_and_distinct_and_only_a_promotion_starts_an_epoch() {
         }
     }
 }
+
+#[test]
+#[rustfmt::skip]
+fn accepting_a_loss_does_not_start_a_takeover_that_cannot_finish() {
+    let damaged = || Step::Wait(Blocker::Damaged(address(3)));
+    check(|c| c.accepted().of(2).is_full = true, Step::Wait(Blocker::DiskFull));
+    check(|c| c.restart().of(1).is_full = true, Step::ChooseBallot(TERM));
+    check(|c| { let r = c.accepted().of(1); (r.leads, r.last) = (true, id(TERM, 9000)) }, Step::Wait(Blocker::CatchingUp));
+    check(|c| { let r = c.accepted().of(3); (r.is_damaged, r.last) = (true, id(TERM, 91)) }, damaged());
+    check(|c| c.of(3).is_damaged = true, Step::ChooseBallot(TERM));
+}
