@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use parking_lot::RwLock;
-use quorumlog_raft::NodeId;
+use quorumlog_raft::{NodeId, Role};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -177,11 +177,11 @@ impl Node {
     }
 
     /// Returns whether every client has had time to send this node a heartbeat. This is always true
-    /// for a single broker.
+    /// for a single broker and for a master, to which all clients connect.
     pub(crate) fn knows_all_clients(&self) -> bool {
         let group = &self.cluster.group;
-        let is_single = self.config.role.is_none() && self.config.group.peers.len() == 1;
-        is_single || !group.changed_within(CLIENTS_KNOWN_AFTER)
+        let leads = group.view().borrow().role == Role::Leader;
+        (leads && self.config.group.peers.len() == 1) || !group.changed_within(CLIENTS_KNOWN_AFTER)
     }
 
     /// Returns a consumer group's settings, or the defaults if the group may be created
