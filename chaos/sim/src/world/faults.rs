@@ -70,7 +70,12 @@ impl World<'_> {
             }
             FaultKind::Lose(node, file) => {
                 self.counts.disk_faults += 1;
-                lost_files::inject(&self.host(node), file);
+                let host = self.host(node);
+                lost_files::inject(&host, file);
+                // A node that is down has already been recorded with its files intact.
+                if host.process().running.is_none() {
+                    self.checker.on_process_exit(&host);
+                }
             }
             FaultKind::Fail(node, op, skip) => {
                 self.counts.disk_faults += 1;
