@@ -115,7 +115,7 @@ fn the_drills_of_operator_procedures_report_rpo_and_rto() {
     }
 }
 
-/// The drill and its nodes run for only a third of the time, as on an overloaded machine.
+/// The drill and its nodes run for only a sixth of the time, as on an overloaded machine.
 #[test]
 #[ignore = "slow; run by .ci/run"]
 fn a_slow_machine_is_not_reported_as_a_broken_guarantee() {
@@ -138,12 +138,18 @@ fn a_slow_machine_is_not_reported_as_a_broken_guarantee() {
         if let Some(status) = drill.try_wait().expect("the drill's state") {
             break status;
         }
-        for (signal, ms) in [(Signal::STOP, 80), (Signal::CONT, 40)] {
+        for (signal, ms) in [(Signal::STOP, 100), (Signal::CONT, 20)] {
             kill_process_group(Pid::from_child(&drill), signal).expect("a signal");
             std::thread::sleep(Duration::from_millis(ms));
         }
     };
     let json = std::fs::read(out.path().join("report.json")).expect("a report");
+    assert_ne!(
+        status.code(),
+        Some(1),
+        "{}",
+        String::from_utf8_lossy(&json[..2000])
+    );
     let report: Report = serde_json::from_slice(&json).expect("a report");
     assert_ne!(
         report.verdict,
@@ -151,7 +157,6 @@ fn a_slow_machine_is_not_reported_as_a_broken_guarantee() {
         "{:?}",
         report.drills[0].promises
     );
-    assert_ne!(status.code(), Some(1));
 }
 
 #[test]
