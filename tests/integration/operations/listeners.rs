@@ -81,6 +81,8 @@ async fn the_cluster_command_listens_on_loopback_only() {
     let group = DemoGroup::start("cluster --nodes 1");
     let (_, pids) = group.output.split_once("(pids ").expect("the process ids");
     let (pid, _) = pids.split_once(')').expect("the end of the list");
-    // Six ports as above, and the web page.
-    assert_listens_on(pid.parse().unwrap(), 7, [127, 0, 0, 1]).await;
+    // The client port, the write front, the name server and the peer port. The web page and the VIP
+    // ports are checked too if they are open. They are optional, and the VIP ports of this group
+    // are in the ephemeral range, where an outgoing connection of another test may hold them.
+    assert_listens_on(pid.parse().unwrap(), 4, [127, 0, 0, 1]).await;
 }
