@@ -65,18 +65,23 @@ impl Clock {
     }
 
     /// Returns log time in ms since the Unix epoch. It is never before the last applied entry.
-    pub fn now_ms(&self) -> i64 {
+    pub fn log_time_ms(&self) -> i64 {
         if sabotage::on(Sabotage::ClockFollows) {
             // Fault injection: breaks the invariant that log time ignores system clock steps.
             return self.system.wall_ms();
         }
         let boot_ms = self.system.boot_ms();
-        let applied_ahead_ms = self.store.now_ms() - boot_ms;
+        let applied_ahead_ms = self.store.clock().log_time_ms - boot_ms;
         boot_ms
             + self
                 .ahead_ms
                 .fetch_max(applied_ahead_ms, Ordering::Relaxed)
                 .max(applied_ahead_ms)
+    }
+
+    /// Returns group wall time in ms since the Unix epoch.
+    pub fn wall_time_ms(&self) -> i64 {
+        self.log_time_ms() + self.store.clock().wall_offset_ms
     }
 
     /// Returns whether this node's estimate of log time is initialized, so that entries may be
@@ -92,7 +97,7 @@ impl Clock {
 
     pub fn peer_time(&self) -> PeerTime {
         PeerTime {
-            state_ms: self.is_known().then(|| self.now_ms()),
+            state_ms: self.is_known().then(|| self.log_time_ms()),
             wall_ms: self.system.wall_ms(),
         }
     }
@@ -122,7 +127,7 @@ impl Clock {
     /// Slews the estimate by 1 ms toward the system clock. Returns system time minus log time, in
     /// ms.
     pub(super) fn adjust(&self) -> i64 {
-        let skew_ms = self.system.wall_ms() - self.now_ms();
+        let skew_ms = self.system.wall_ms() - self.log_time_ms();
         self.ahead_ms.fetch_add(skew_ms.signum(), Ordering::Relaxed);
         skew_ms
     }

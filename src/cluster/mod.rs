@@ -118,7 +118,7 @@ impl Cluster {
         let acks = Arc::new(Acks::new(group.clone(), config.acks, names.clone()));
         tokio::spawn(acks.clone().watch());
         let policy = config.acks.is_enabled.then(|| acks.clone());
-        let now_ms = Box::new(move || time.now_ms());
+        let now_ms = Box::new(move || time.log_time_ms());
         let cluster = Cluster {
             proposer: Proposer::new(group.clone(), now_ms, policy),
             acks,
@@ -267,7 +267,7 @@ impl Cluster {
 
     /// Assigns a sequence number to a send whose response is due within `time_limit`.
     fn next_sequence_number(&self, time_limit: Duration) -> Option<OpenSequenceNumber> {
-        self.session.number(self.clock.now_ms(), time_limit)
+        self.session.number(self.clock.log_time_ms(), time_limit)
     }
 
     /// Returns whether this node may serve pulls as a follower: `slaveReadEnable` is set, and the

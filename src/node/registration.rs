@@ -126,5 +126,5 @@ fn register_request(node: &Node, registration: &Registration) -> Request {
         .with(LOST_MAJORITY, registration.lost_majority)
         // A body checksum of 0 makes the name server skip its verification.
         .with("bodyCrc32", 0)
-        .with_body(registration.body(node.store.applied_index(), node.wall_ms()))
+        .with_body(registration.body(node.store.applied_index(), node.system_time_ms()))
 }

@@ -1,7 +1,6 @@
 //! The Raft state machine, which is the only writer of the replicated state.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quorumlog_raft::sabotage::{self, Sabotage};
@@ -67,9 +66,7 @@ impl StateMachine for Machine {
             ),
         };
         finish(&mut state, entry);
-        self.shared
-            .now_ms
-            .store(state.metadata.now_ms, Ordering::Release);
+        *self.shared.clock.lock() = state.metadata.clock;
         let trimmed = (state.metadata.trimmed > trimmed).then_some(Job::Trimmed);
         drop(state);
         if let Some(job) = sealed.or(trimmed) {

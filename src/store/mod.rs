@@ -7,14 +7,15 @@
 //! Terms used in this module:
 //!
 //! - A *position* is a byte offset in the log. A *queue offset* numbers the messages of a queue.
-//! - *Log time* is the replicated clock: the highest timestamp of any applied entry, in
-//!   milliseconds since the Unix epoch.
+//! - *Log time* measures durations. *Group wall time* is the time that clients see. See
+//!   [`ClockState`].
 //! - A *pending* message is a delayed, timer or half message that is stored in a system topic and
 //!   has been neither delivered nor discarded.
 //! - A record is *filled in* when its queue offset, position and store host have been set. These
 //!   fields are not final in the log, and every read sets them.
 
 mod arriving;
+mod clock;
 mod error;
 pub mod format;
 mod index;
@@ -27,7 +28,6 @@ use std::fmt;
 use std::net::SocketAddrV4;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quorumlog_raft::env::{Env, WriterMode};
@@ -56,6 +56,7 @@ pub use self::read::trim::PendingQueue;
 pub use self::state::pending::Half;
 pub use self::state::sessions::OPEN_NUMBERS_MAX;
 pub use arriving::MessageArrivingListener;
+pub use clock::ClockState;
 pub use error::StoreError;
 pub use machine::Machine;
 pub use state::RUNNING_STEP_MS;
@@ -247,10 +248,9 @@ impl Store {
         self.shared.read().metadata.sessions.open_of(node)
     }
 
-    /// Returns the log time, which is the highest timestamp of any applied entry, in Unix
-    /// milliseconds.
-    pub fn now_ms(&self) -> i64 {
-        self.shared.now_ms.load(Ordering::Acquire)
+    /// Returns the clocks at the last applied entry.
+    pub fn clock(&self) -> ClockState {
+        *self.shared.clock.lock()
     }
 
     /// Returns the index of the last applied entry, or 0 if there is none.

@@ -261,7 +261,7 @@ impl<'a> Plan<'a> {
         Pop {
             group: self.source.group.to_string(),
             topic: self.source.topic.to_string(),
-            pop_ms: self.node.now_ms(),
+            pop_ms: self.node.log_time_ms(),
             invisible_ms,
             orderly: self.source.orderly,
             attempt: self.source.attempt.clone(),
@@ -388,7 +388,7 @@ impl<'a> Plan<'a> {
                 let changed = poll.grown();
                 let wait_ms = match check_available() {
                     Ok(found) => return Some(found),
-                    Err(visible_ms) => visible_ms.saturating_sub(self.node.now_ms()).max(1),
+                    Err(visible_ms) => visible_ms.saturating_sub(self.node.log_time_ms()).max(1),
                 };
                 tokio::select! {
                     () = changed => {}

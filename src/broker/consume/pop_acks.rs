@@ -69,7 +69,7 @@ fn change_invisible_time(
 ) -> Result<Prepared, Refusal> {
     let command = Command::ChangeInvisibleTime {
         receipt: receipt_of(node, request, &change.message)?,
-        until_ms: node.now_ms() + invisible_ms(change.invisible_ms)?,
+        until_ms: node.log_time_ms() + invisible_ms(change.invisible_ms)?,
         suspend: change.suspend,
     };
     Ok(command.into())

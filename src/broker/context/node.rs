@@ -148,13 +148,20 @@ impl Node {
         self.config.group.node
     }
 
-    /// Returns log time in ms since the Unix epoch. Store times and due times use this clock.
-    pub(crate) fn now_ms(&self) -> i64 {
-        self.cluster.clock.now_ms()
+    /// Returns log time in ms, for durations and deadlines. It is unrelated to the calendar, so it
+    /// must not reach a client or be compared with a store time.
+    pub(crate) fn log_time_ms(&self) -> i64 {
+        self.cluster.clock.log_time_ms()
+    }
+
+    /// Returns group wall time in ms since the Unix epoch, for timestamps that clients send or
+    /// receive. It can step in either direction.
+    pub(crate) fn wall_time_ms(&self) -> i64 {
+        self.cluster.clock.wall_time_ms()
     }
 
     /// Returns this machine's system time in ms since the Unix epoch, for display only.
-    pub(crate) fn wall_ms(&self) -> i64 {
+    pub(crate) fn system_time_ms(&self) -> i64 {
         self.cluster.group.env().clock.wall_ms()
     }
 

@@ -117,7 +117,7 @@ fn target<'a>(
     };
     if let Some(group) = group
         // An orderly consumer sends to its retry topic only after its last local retry.
-&& (node.store.holds_locks(&group.name, node.now_ms()) || rules::is_exhausted(send, request.caller.sdk.version, &group))
+&& (node.store.holds_locks(&group.name, node.log_time_ms()) || rules::is_exhausted(send, request.caller.sdk.version, &group))
     {
         return Ok(Target {
             topic: Cow::Owned(ensure_dlq(node, &group, &mut ensure)),
@@ -309,7 +309,7 @@ fn common(node: &Node, send: &SendRequest, request: &Request) -> NewRecord<'stat
         sys_flag: send.sys_flag,
         born_ms: send.born_ms,
         born_host: request.caller.born_host(),
-        store_ms: node.now_ms(),
+        store_ms: node.wall_time_ms(),
         store_host: node.address(),
         reconsume_times: send.reconsume_times,
         prepared_transaction_offset: 0,

@@ -94,8 +94,13 @@ async fn prepare(
     let properties = sent_back_properties(&record, &origin_id, &destination);
     rules::check_properties(&properties)?;
     let (stored_topic, queue_id) = destination.stored_at();
-    let mut messages =
-        Messages::copy_of(&message, stored_topic, queue_id, properties, node.now_ms());
+    let mut messages = Messages::copy_of(
+        &message,
+        stored_topic,
+        queue_id,
+        properties,
+        node.wall_time_ms(),
+    );
     messages.common.reconsume_times = record.reconsume_times().saturating_add(1);
     messages.common.prepared_transaction_offset = 0;
     ensure_pending_topic(node, &messages, &mut ensure);

@@ -81,14 +81,14 @@ async fn deliver_level(
         return Ok(false);
     };
     let progress = node.store.delay_progress(number);
-    if !is_to_be_read(*next, progress, end, node.now_ms()) {
+    if !is_to_be_read(*next, progress, end, node.log_time_ms()) {
         return Ok(false);
     }
     let Some(found) = read(node, queue, progress).await? else {
         return Ok(false);
     };
     let delay_ms = delay_of(&node.config.delay_levels, index).as_millis() as i64;
-    let now_ms = node.now_ms();
+    let now_ms = node.log_time_ms();
     let mut deliveries = Vec::new();
     for message in split_records(found) {
         let record = Record::stored(&message);

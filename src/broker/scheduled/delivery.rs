@@ -112,7 +112,7 @@ impl<'a> Delivery<'a> {
             self.topic,
             self.queue,
             self.properties,
-            node.now_ms(),
+            node.wall_time_ms(),
         );
         copy.common.sys_flag = self.sys_flag;
         copy.common.prepared_transaction_offset = self.prepared_transaction_offset;

@@ -108,7 +108,7 @@ async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
         return Ok(());
     };
     let forced = forced(keys, disk_percent, &ends, end);
-    let now = Local.timestamp_millis_opt(node.wall_ms()).earliest();
+    let now = Local.timestamp_millis_opt(node.system_time_ms()).earliest();
     let expired = deletes_expired(keys, disk_percent, now.map_or(0, |now| now.hour()));
     let moved = match forced {
         0 => Ok(Moved::All),
@@ -126,7 +126,9 @@ async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
     let command = match trim(node, forced, expired).await? {
         Some(command) => command,
         // Messages age by the replicated clock, which advances only with log entries.
-        None if node.now_ms() - node.store.now_ms() > RUNNING_STEP_MS / 3 => NO_TRIM,
+        None if node.log_time_ms() - node.store.clock().log_time_ms > RUNNING_STEP_MS / 3 => {
+            NO_TRIM
+        }
         None => return moved.and_then(|_| check_pending_capacity(node)),
     };
     node.cluster
@@ -153,7 +155,7 @@ async fn trim(node: &Node, forced: Position, expired: bool) -> Result<Option<Com
     }
     let (age_ms, now_ms) = (
         i64::from(node.live().retention.hours) * 3_600_000,
-        node.now_ms(),
+        node.log_time_ms(),
     );
     let command = node.blocking(move |store| {
         if expired {

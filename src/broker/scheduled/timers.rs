@@ -56,7 +56,10 @@ async fn deliver_due(node: &Node) -> Result<bool, Refusal> {
     // A follower also scans, to advance its cursor. Otherwise, on becoming the leader, it would
     // first have to skip every timer delivered since it started.
     let leads = node.cluster.accepts(WriteKind::Messages);
-    let (now_ms, limit) = (node.now_ms(), if leads { PIPELINE.messages_max } else { 1 });
+    let (now_ms, limit) = (
+        node.wall_time_ms(),
+        if leads { PIPELINE.messages_max } else { 1 },
+    );
     let due = node.blocking(move |store| store.due_timers(now_ms, limit));
     let due = due.await?.map_err(unreadable)?;
     if !leads || due.is_empty() {
@@ -135,7 +138,7 @@ async fn recall(node: &Node, request: &RecallRequest) -> Result<Prepared, Refusa
     // A message that is no longer pending well before its due time must have been recalled, so a
     // repeated recall succeeds.
     let due_ms: Option<i64> = record.properties().number(property::TIMER_OUT_MS);
-    if due_ms > Some(node.now_ms() + CLOCK_SKEW_MAX_MS) {
+    if due_ms > Some(node.wall_time_ms() + CLOCK_SKEW_MAX_MS) {
         Ok(success(&handle).into())
     } else {
         Err(too_late())

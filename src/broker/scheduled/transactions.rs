@@ -62,7 +62,7 @@ async fn end(node: &Node, request: &EndTransactionRequest) -> Result<Prepared, R
         let end = TransactionEnd {
             commits,
             topic: record.real_topic().to_string(),
-            age_ms: node.now_ms() - record.store_ms(),
+            age_ms: (node.wall_time_ms() - record.store_ms()).max(0),
         };
         Ok(Prepared::Write(Write {
             ends: Some(Box::new(end)),
@@ -168,7 +168,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// Checks or discards those of the given open transactions that are due.
 async fn process_open(node: &Node, halves: &[(i64, Half)]) -> Result<(), Refusal> {
     let leads = node.cluster.accepts(WriteKind::Messages);
-    let now_ms = node.now_ms() - if leads { 0 } else { FOLLOWER_DELAY_MS };
+    let now_ms = node.log_time_ms() - if leads { 0 } else { FOLLOWER_DELAY_MS };
     let (mut to_check, mut to_discard) = (Vec::new(), Vec::new());
     for (offset, half) in halves {
         match next_step(half, &node.live().transactions, now_ms) {

@@ -101,7 +101,7 @@ pub async fn of_node(node: &Node) -> NodeReport {
         process: std::process::id(),
         web: metrics.map(|metrics| metrics.address.to_string()),
         started_ms: node.boot_ms,
-        now_ms: node.wall_ms(),
+        now_ms: node.system_time_ms(),
         role: format!("{:?}", status.role).to_lowercase(),
         term: status.term,
         epoch: epoch_of(status.term),

@@ -44,7 +44,10 @@ fn add_node_keys(node: &Node, table: &mut BTreeMap<String, String>) {
     let mut put = |name: &str, value: String| table.insert(name.to_string(), value);
     put("brokerVersionDesc", "V5_3_3".to_string());
     put("bootTimestamp", node.boot_ms.to_string());
-    put("runtime", format_uptime(node.wall_ms() - node.boot_ms));
+    put(
+        "runtime",
+        format_uptime(node.system_time_ms() - node.boot_ms),
+    );
     let active = node.cluster.accepts(WriteKind::Messages);
     put("brokerActive", active.to_string());
     put("processId", std::process::id().to_string());

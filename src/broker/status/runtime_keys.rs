@@ -50,7 +50,7 @@ const LATENCY_BUCKETS: [(&str, u64); 13] = [
 pub(crate) async fn run(node: Arc<Node>) {
     for number in 1.. {
         sleep(SAMPLE_EVERY).await;
-        let now = Local.timestamp_millis_opt(node.wall_ms()).earliest();
+        let now = Local.timestamp_millis_opt(node.system_time_ms()).earliest();
         node.traffic.sample(
             &node.store,
             number,
@@ -240,7 +240,7 @@ fn size(bytes: u64) -> String {
 /// Returns the keys that require reading messages from disk. A value is -1 if the read fails or
 /// takes longer than [`DISK_TIMEOUT`].
 async fn ages(node: &Node) -> Values {
-    let now_ms = node.now_ms();
+    let now_ms = node.wall_time_ms();
     let read = async {
         let turn = node.age_read_lock.clone().lock_owned().await;
         let read = node.blocking(move |store| {

@@ -52,7 +52,7 @@ impl History {
             sleep(SAMPLE_EVERY).await;
             let mut samples = self.0.lock().await;
             let (at, group) = samples.refresh(&node).await;
-            samples.sample(group.reports(), at, node.wall_ms());
+            samples.sample(group.reports(), at, node.system_time_ms());
         }
     }
 
@@ -65,7 +65,7 @@ impl History {
     pub async fn with_group(&self, node: &Node) -> Value {
         let mut samples = self.0.lock().await;
         let (_, group) = samples.refresh(node).await;
-        json!({"now_ms": node.wall_ms(), "group": *group, "rates": samples.rates, "changes": samples.changes})
+        json!({"now_ms": node.system_time_ms(), "group": *group, "rates": samples.rates, "changes": samples.changes})
     }
 }
 
@@ -90,7 +90,7 @@ impl Samples {
         if !is_same && !starts {
             self.changes.truncate(CHANGES_MAX - 1);
             self.changes.push_front(Change {
-                at_ms: node.wall_ms(),
+                at_ms: node.system_time_ms(),
                 health: group.health.clone(),
             });
         }

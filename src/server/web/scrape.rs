@@ -328,7 +328,7 @@ fn storage(out: &mut Series, node: &Node, report: &NodeReport) {
         behind(report.applied_position),
     );
     if let Ok(oldest) = node.store.earliest_store_time() {
-        let age_ms = oldest.map_or(0, |ms| (node.now_ms() - ms).max(0));
+        let age_ms = oldest.map_or(0, |ms| (node.wall_time_ms() - ms).max(0));
         out.put(
             "rocketmq_storage_message_reserve_time_milliseconds",
             STORAGE,
@@ -390,7 +390,7 @@ fn lags(out: &mut Series, node: &Node, named_max: usize) {
 /// Exports the counts of open transactions and pending timer messages. They are not labelled by
 /// topic, because the state does not record their destination topics.
 fn waiting(out: &mut Series, node: &Node) {
-    let (store, now_ms) = (&node.store, node.now_ms());
+    let (store, now_ms) = (&node.store, node.wall_time_ms());
     out.put(
         "rocketmq_half_messages",
         &[("topic", OTHER)],

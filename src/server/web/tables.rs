@@ -48,7 +48,7 @@ impl Lag {
             .take(QUEUES_READ_MAX)
             .filter_map(stored)
             .min()?;
-        Some((node.now_ms() - oldest).max(0))
+        Some((node.wall_time_ms() - oldest).max(0))
     }
 }
 
@@ -149,7 +149,7 @@ pub(super) fn topics(node: &Node, filter: &str) -> Value {
             .take(QUEUES_READ_MAX)
             .filter_map(stored)
             .max();
-        json!({"name": **name, "queues": queues.len(), "messages": messages, "age_ms": newest.map(|ms| (node.now_ms() - ms).max(0))})
+        json!({"name": **name, "queues": queues.len(), "messages": messages, "age_ms": newest.map(|ms| (node.wall_time_ms() - ms).max(0))})
     };
     json!({"count": topics.len(), "rows": Value::from_iter(topics.iter().take(ROWS_MAX).map(row))})
 }

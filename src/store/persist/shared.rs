@@ -1,7 +1,7 @@
 //! Data shared by the state machine, the readers and the checkpointer.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -10,6 +10,7 @@ use quorumlog_raft::env::Files;
 use super::log_bytes::LogBytes;
 use super::route_cache::CachedRoutes;
 use crate::store::arriving::MessageArrivingListener;
+use crate::store::clock::ClockState;
 use crate::store::index::range_cache::RangeCache;
 use crate::store::state::State;
 
@@ -27,8 +28,8 @@ pub(crate) struct Shared {
     pub cached_routes: CachedRoutes,
     /// Returns whether messages applied now count in this node's statistics.
     pub counts: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
-    /// Copy of the log time, in Unix milliseconds, that can be read without the state lock.
-    pub now_ms: AtomicI64,
+    /// Copy of the clocks that can be read without the state lock.
+    pub clock: Mutex<ClockState>,
     /// Cached position of the oldest message, or 0 before the first search.
     pub oldest: AtomicU64,
 }
@@ -42,7 +43,7 @@ impl Shared {
         cached_routes: CachedRoutes,
     ) -> Shared {
         Shared {
-            now_ms: AtomicI64::new(state.metadata.now_ms),
+            clock: Mutex::new(state.metadata.clock),
             state: RwLock::new(state),
             log,
             files,

@@ -51,13 +51,13 @@ impl State {
     ) -> Result<Bytes, EntryOpError> {
         let units = EntryOps::new(payload)?;
         self.metadata.running_ms = self.metadata.running_ms_at(units.time_ms);
-        self.metadata.now_ms = if sabotage::on(Sabotage::ClockFollows) {
+        self.metadata.clock.log_time_ms = if sabotage::on(Sabotage::ClockFollows) {
             // Fault injection: lets log time go backward, which revives expired locks.
             units.time_ms
         } else {
-            self.metadata.now_ms.max(units.time_ms)
+            self.metadata.clock.log_time_ms.max(units.time_ms)
         };
-        self.window.advance(self.metadata.now_ms);
+        self.window.advance(self.metadata.clock.log_time_ms);
         let mut outcomes = OutcomeWriter::with_units(units.len());
         for unit in units {
             let outcome = match unit? {
@@ -152,7 +152,11 @@ impl State {
         let Some(id) = id else {
             return self.send(deduplicate, records, context);
         };
-        if let Some(known) = self.metadata.sessions.outcome_of(&id, self.metadata.now_ms) {
+        if let Some(known) = self
+            .metadata
+            .sessions
+            .outcome_of(&id, self.metadata.clock.log_time_ms)
+        {
             return Ok(known);
         }
         let outcome = self.send(deduplicate, records, context)?;

@@ -119,7 +119,7 @@ impl State {
             Command::RenewLocks => {
                 let locks = self.metadata.locks.values_mut();
                 for lock in locks.flat_map(BTreeMap::values_mut) {
-                    lock.renewed_ms = self.metadata.now_ms;
+                    lock.renewed_ms = self.metadata.clock.log_time_ms;
                 }
                 CommandOutcome::Done
             }
@@ -138,7 +138,7 @@ impl State {
         for &(offset, checks) in halves {
             self.metadata
                 .halves
-                .check(offset, checks, node, self.metadata.now_ms);
+                .check(offset, checks, node, self.metadata.clock.log_time_ms);
         }
         CommandOutcome::Done
     }
@@ -169,7 +169,7 @@ impl State {
     }
 
     fn audit_change(&mut self, change: &str) {
-        self.audit_at(self.metadata.now_ms, change);
+        self.audit_at(self.metadata.clock.wall_time_ms(), change);
     }
 
     fn audit_at(&mut self, time_ms: i64, change: &str) {
@@ -332,7 +332,7 @@ impl State {
     /// Removes the expired locks of all groups. Otherwise the locks of an inactive group would stay
     /// forever.
     fn drop_expired_locks(&mut self) {
-        let now_ms = self.metadata.now_ms;
+        let now_ms = self.metadata.clock.log_time_ms;
         if now_ms - self.metadata.locks_swept_ms < LOCK_SWEEP_MS {
             return;
         }
@@ -345,7 +345,7 @@ impl State {
 
     fn lock(&mut self, group: String, client: Arc<str>, queues: Vec<QueueId>) -> CommandOutcome {
         self.drop_expired_locks();
-        let now_ms = self.metadata.now_ms;
+        let now_ms = self.metadata.clock.log_time_ms;
         let locks = self.metadata.locks.entry(group.clone()).or_default();
         locks.retain(|_, lock| !expired(lock, now_ms));
         let granted = Lock {

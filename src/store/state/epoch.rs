@@ -47,7 +47,7 @@ impl State {
         let deleted = deleted.flat_map(|topic| &topic.ends).map(|(_, end)| *end);
         let ends = queues.map(Queue::next).chain(deleted);
         let known = ends.fold(self.metadata.first_offset, i64::max);
-        let first = first_offset(known, self.metadata.now_ms, wall_ms);
+        let first = first_offset(known, self.metadata.clock.wall_time_ms(), wall_ms);
         self.metadata.first_offset = first;
         for topic in self.topics.iter_mut() {
             let queues = topic.queues.values_mut();

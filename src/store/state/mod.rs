@@ -34,6 +34,7 @@ use self::popped::Popped;
 use self::queue::Queue;
 use self::sessions::Sessions;
 use self::settings::Settings;
+use super::clock::ClockState;
 use super::format::command::{
     NodeInfo, QueueId, RequestMode, SubscriptionGroupConfig, TopicConfig,
 };
@@ -188,8 +189,7 @@ pub(crate) struct Metadata {
     pub popped: BTreeMap<String, BTreeMap<String, BTreeMap<i32, Popped>>>,
     /// Request modes by topic and group.
     pub request_modes: BTreeMap<String, BTreeMap<String, RequestMode>>,
-    /// Log time: the highest timestamp of any applied entry, in Unix milliseconds.
-    pub now_ms: i64,
+    pub clock: ClockState,
     /// The group's running time in milliseconds, which is log time with each step capped at
     /// [`RUNNING_STEP_MS`]. Retention measures age with it.
     pub running_ms: i64,
@@ -215,7 +215,10 @@ pub const RUNNING_STEP_MS: i64 = 15 * 60_000;
 impl Metadata {
     /// Returns the running time at log time `now_ms`.
     pub(crate) fn running_ms_at(&self, now_ms: i64) -> i64 {
-        self.running_ms + now_ms.saturating_sub(self.now_ms).clamp(0, RUNNING_STEP_MS)
+        self.running_ms
+            + now_ms
+                .saturating_sub(self.clock.log_time_ms)
+                .clamp(0, RUNNING_STEP_MS)
     }
 }
 

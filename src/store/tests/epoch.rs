@@ -66,7 +66,11 @@ fn a_new_epoch_continues_above_the_old_masters_offsets() {
         stored(node.send(&Message::new("orders", 0, "old").at(time)));
     }
     begin(&mut node, 1);
-    assert_eq!(node.store.now_ms(), node.now_ms, "log time has moved");
+    assert_eq!(
+        node.store.clock().log_time_ms,
+        node.now_ms,
+        "log time has moved"
+    );
     assert_eq!(node.store.queue_bounds("orders", 0), Some((0, SECOND)));
     assert_eq!(read_on(&node, 0), [0, 1]);
     // A consumer that had received 700 more messages from the old master.

@@ -49,7 +49,7 @@ impl Node {
             machine.apply(&log.committed(number));
         }
         Node {
-            now_ms: store.now_ms(),
+            now_ms: store.clock().log_time_ms,
             log,
             files,
             store,

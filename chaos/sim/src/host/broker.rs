@@ -66,7 +66,7 @@ impl NodeHandles {
 
     /// Returns the time of the state machine's clock, in milliseconds.
     pub fn now_ms(&self) -> i64 {
-        self.store.now_ms()
+        self.store.clock().log_time_ms
     }
 
     /// Returns the queue offset up to which messages of a delay level have been delivered.
@@ -83,7 +83,7 @@ impl NodeHandles {
         let store = &self.store;
         format!(
             "{} {:?} {:?} {:?}",
-            store.now_ms(),
+            store.clock().log_time_ms,
             store.topics(),
             store.groups(),
             store.nodes()
