@@ -168,17 +168,17 @@ fn sent_back_properties(
     let old: Properties<'_> = record.properties();
     let mut out = Vec::with_capacity(512);
     for (name, value) in old.iter() {
-        if !matches!(
-            name,
+        let is_replaced = match name {
             property::DELAY
-                | property::REAL_TOPIC
-                | property::REAL_QID
-                | property::WAIT
-                | property::RETRY_TOPIC
-                | property::ORIGIN_MESSAGE_ID
-                | property::DLQ_ORIGIN_TOPIC
-                | property::DLQ_ORIGIN_MESSAGE_ID
-        ) {
+            | property::WAIT
+            | property::RETRY_TOPIC
+            | property::ORIGIN_MESSAGE_ID
+            | property::DLQ_ORIGIN_TOPIC
+            | property::DLQ_ORIGIN_MESSAGE_ID => true,
+            property::REAL_TOPIC | property::REAL_QID => destination.hold.is_some(),
+            _ => false,
+        };
+        if !is_replaced {
             push_property(&mut out, name, value);
         }
     }
@@ -188,6 +188,7 @@ fn sent_back_properties(
     push_property(&mut out, property::ORIGIN_MESSAGE_ID, origin_id);
     push_property(&mut out, property::WAIT, "false");
     if names::is_dlq_topic(destination.topic) {
+        push_property(&mut out, property::DELAY, "0");
         push_property(&mut out, property::DLQ_ORIGIN_TOPIC, origin_topic);
         push_property(&mut out, property::DLQ_ORIGIN_MESSAGE_ID, origin_id);
     }

@@ -16,7 +16,7 @@ use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::Node;
 use crate::cluster::request::REPLY_WITHIN;
 use crate::cluster::write::{Change, Messages, Write};
-use crate::protocol::message::{Record, property, push_property};
+use crate::protocol::message::{Properties, Record, property, push_property};
 use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
 use crate::store::{Command, PendingMessage, ReadLimits, StoreError, TopicConfig};
@@ -46,6 +46,9 @@ pub struct Delivery<'a> {
 
 impl<'a> Delivery<'a> {
     /// Creates a delivery to the topic and queue that the producer sent the message to.
+    ///
+    /// As in RocketMQ, a delayed or timer message keeps `DELAY`, `REAL_TOPIC` and `REAL_QID`, and a
+    /// half message loses them.
     pub fn of(record: &Record<'a>) -> Delivery<'a> {
         let mut delivery = Delivery {
             topic: "",
@@ -54,12 +57,15 @@ impl<'a> Delivery<'a> {
             sys_flag: record.sys_flag(),
             prepared_transaction_offset: 0,
         };
+        let is_half = record.topic() == names::TRANSACTION_HALF_TOPIC;
         for (name, value) in record.properties().iter() {
             match name {
                 property::REAL_TOPIC => delivery.topic = value,
                 property::REAL_QID => delivery.queue = value.parse().unwrap_or(0),
-                property::DELAY => {}
-                _ => push_property(&mut delivery.properties, name, value),
+                _ => {}
+            }
+            if !(is_half && matches!(name, property::REAL_TOPIC | property::REAL_QID)) {
+                push_property(&mut delivery.properties, name, value);
             }
         }
         delivery
@@ -68,12 +74,11 @@ impl<'a> Delivery<'a> {
     /// Redirects the delivery to a system topic for undeliverable messages. The original
     /// destination is kept in the properties.
     pub fn redirect_to(&mut self, topic: &'static str) {
-        push_property(&mut self.properties, property::REAL_TOPIC, self.topic);
-        push_property(
-            &mut self.properties,
-            property::REAL_QID,
-            &self.queue.to_string(),
-        );
+        let properties = &mut self.properties;
+        if Properties(properties).value(property::REAL_TOPIC).is_none() {
+            push_property(properties, property::REAL_TOPIC, self.topic);
+            push_property(properties, property::REAL_QID, &self.queue.to_string());
+        }
         (self.topic, self.queue) = (topic, 0);
     }
 

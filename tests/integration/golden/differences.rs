@@ -98,16 +98,6 @@ const EXPECTED: &[Expected] = &[
         "Non-matching messages after the last match are skipped immediately",
     ),
     expected(
-        &["go_retry", "j55_retry"],
-        11,
-        &[
-            "message property DELAY is missing",
-            "message property REAL_TOPIC is missing",
-            "message property REAL_QID is missing",
-        ],
-        "Delay properties are removed on delivery, so that a forwarded message is not delayed again",
-    ),
-    expected(
         &["j55_retry"],
         11,
         &[
@@ -238,12 +228,10 @@ const EXPECTED: &[Expected] = &[
         &["j55_timer"],
         11,
         &[
-            "message property REAL_TOPIC is missing",
-            "message property REAL_QID is missing",
             "message property TIMER_ENQUEUE_MS is missing",
             "message property TIMER_DEQUEUE_MS is missing",
         ],
-        "Internal timer properties are removed on delivery",
+        "There is no timer wheel that a message enters and leaves",
     ),
 ];
 

@@ -7,7 +7,7 @@ use quorumlog_chaos::wire::{Connection, Consumer, Message, Pull, Record};
 
 use super::semantics::send;
 use crate::common::requests::{SendBack, send_back};
-use crate::common::{Cluster, read_at_least};
+use crate::common::{Cluster, Setup, read_at_least};
 
 const GROUP: &str = "givers_back";
 const TOPIC: &str = "retries";
@@ -16,6 +16,17 @@ const PATIENCE: Duration = Duration::from_secs(30);
 async fn first_of(connection: &Connection, topic: &str) -> Record {
     let pull = Pull::new(GROUP, topic, 0, 0);
     read_at_least(connection, pull, 1, PATIENCE).await.remove(0)
+}
+
+async fn single_broker() -> (Cluster, Connection) {
+    let setup = Setup {
+        nodes: 1,
+        ..Setup::default()
+    };
+    let cluster = Cluster::start_with(setup.with("messageDelayLevel", "1s")).await;
+    cluster.create_topic(TOPIC, 1).await;
+    let broker = cluster.connect_leader().await;
+    (cluster, broker)
 }
 
 fn back(record: &Record, delay_level: i32) -> SendBack {
@@ -56,6 +67,8 @@ async fn a_message_sent_back_is_redelivered_and_finally_dead_lettered() {
     assert_eq!(again.reconsume_times, 1);
     assert_eq!(again.property("RETRY_TOPIC"), Some(TOPIC));
     assert_eq!(again.property("TAGS"), Some("A"));
+    let schedule = ["DELAY", "REAL_TOPIC", "REAL_QID"].map(|name| again.property(name));
+    assert_eq!(schedule, ["1", &retry_topic, "0"].map(Some));
 
     // This consumer allows only one retry.
     send_back(&leader, &back(&again, 1))
@@ -63,6 +76,7 @@ async fn a_message_sent_back_is_redelivered_and_finally_dead_lettered() {
         .expect("an answer");
     let dead = first_of(&leader, &format!("%DLQ%{GROUP}")).await;
     assert_eq!(dead.body, original.body);
+    assert_eq!(dead.property("DELAY"), Some("0"));
     let retried = leader.max_offset(&retry_topic, 0).await;
     assert_eq!(retried, Ok(1), "not tried again");
 
@@ -97,4 +111,18 @@ async fn a_delayed_retry_survives_a_failover() {
     cluster.restart_dead().await;
     let leader = cluster.connect_leader().await;
     assert_eq!(leader.max_offset(&retry_topic, 0).await, Ok(1), "once");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delayed_and_timer_messages_keep_their_scheduling_properties() {
+    let (_cluster, broker) = single_broker().await;
+    for name in ["DELAY", "TIMER_DELAY_MS"] {
+        let message = Message::new(TOPIC, 0, name, "body").with_property(name, "1");
+        send(&broker, &message).await;
+    }
+    for record in read_at_least(&broker, Pull::new(GROUP, TOPIC, 0, 0), 2, PATIENCE).await {
+        let names = [record.key().expect("a key"), "REAL_TOPIC", "REAL_QID"];
+        let values = names.map(|name| record.property(name));
+        assert_eq!(values, ["1", TOPIC, "0"].map(Some));
+    }
 }

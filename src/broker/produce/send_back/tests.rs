@@ -121,6 +121,6 @@ fn a_dead_letter_records_its_origin_and_is_not_delayed() {
     let earlier = "RETRY_TOPIC\u{1}t\u{2}ORIGIN_MESSAGE_ID\u{1}FIRST\u{2}DELAY\u{1}3\u{2}";
     assert_eq!(
         sent_back("%RETRY%g", earlier, &to),
-        "RETRY_TOPIC=t ORIGIN_MESSAGE_ID=FIRST WAIT=false DLQ_ORIGIN_TOPIC=t DLQ_ORIGIN_MESSAGE_ID=FIRST "
+        "RETRY_TOPIC=t ORIGIN_MESSAGE_ID=FIRST WAIT=false DELAY=0 DLQ_ORIGIN_TOPIC=t DLQ_ORIGIN_MESSAGE_ID=FIRST "
     );
 }

@@ -5,7 +5,7 @@ use crate::protocol::message::NewRecord;
 use crate::protocol::names::SCHEDULE_TOPIC;
 
 #[test]
-fn a_delivery_goes_to_the_real_topic_without_its_delay() {
+fn a_delivery_goes_to_the_real_topic_and_keeps_its_properties() {
     let properties = "TAGS\u{1}a\u{2}DELAY\u{1}3\u{2}REAL_TOPIC\u{1}t\u{2}REAL_QID\u{1}7\u{2}UNIQ_KEY\u{1}K\u{2}";
     let mut bytes = BytesMut::new();
     NewRecord {
@@ -29,7 +29,7 @@ fn a_delivery_goes_to_the_real_topic_without_its_delay() {
         Delivery {
             topic: "t",
             queue: 7,
-            properties: b"TAGS\x01a\x02UNIQ_KEY\x01K\x02".to_vec(),
+            properties: properties.into(),
             sys_flag: 0,
             prepared_transaction_offset: 0,
         }
