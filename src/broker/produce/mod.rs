@@ -4,3 +4,4 @@ pub(super) mod reply;
 pub(super) mod send;
 pub(super) mod send_back;
 pub(super) mod send_rules;
+pub(super) mod system_properties;

@@ -10,6 +10,7 @@ use quorumlog_raft::{NodeId, WriteKind};
 use smallvec::SmallVec;
 
 use super::send_rules::{self as rules, Destination, Hold, QueueChoice};
+use super::system_properties::{check_reserve, check_supported};
 use crate::api::{
     AckStatus, Cause, ClientResponse, Listener, Outcome, Refusal, RequestKind, SendRequest,
     SendResponse,
@@ -195,6 +196,7 @@ fn single(
 ) -> Result<Messages, Refusal> {
     let body = &send.body;
     let found = rules::scan(send.properties.as_bytes());
+    check_supported(found.unsupported, send.sys_flag)?;
     let mut common = common(node, send, request);
     let unique_key = match (found.unique_key, request.id) {
         (Some(key), _) => key.to_string(),
@@ -235,7 +237,7 @@ fn single(
         &destination,
         target.dead_letter,
     );
-    rules::check_properties(&properties)?;
+    check_reserve(&properties)?;
     if let Some(Hold::Half { group }) = hold {
         rules::check_half(&properties, node.store.open_transactions(group))?;
         common.sys_flag &= !SYS_FLAG_TRANSACTION_MASK;
@@ -265,6 +267,7 @@ fn batch(
     let body = &send.body;
     let max = node.config.message_bytes_max;
     let found = rules::scan(send.properties.as_bytes());
+    check_supported(found.unsupported, send.sys_flag)?;
     rules::check_not_held(&found, send.sys_flag)?;
     rules::check_not_delayed(&found, &node.config.delay_levels)?;
     rules::check_body(body, max)?;

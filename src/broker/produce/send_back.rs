@@ -6,6 +6,7 @@ use quorumlog_raft::WriteKind;
 
 use super::send::{ensure_dlq, ensure_pending_topic};
 use super::send_rules::{self as rules, Destination, Hold};
+use super::system_properties::reserved_value;
 use crate::api::{Cause, ClientResponse, Outcome, Refusal, RequestKind, SendBackRequest};
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
@@ -182,8 +183,8 @@ fn sent_back_properties(
             push_property(&mut out, name, value);
         }
     }
-    let origin_topic = old.value(property::RETRY_TOPIC).unwrap_or(record.topic());
-    let origin_id = old.value(property::ORIGIN_MESSAGE_ID).unwrap_or(origin_id);
+    let origin_topic = reserved_value(old, property::RETRY_TOPIC).unwrap_or(record.topic());
+    let origin_id = reserved_value(old, property::ORIGIN_MESSAGE_ID).unwrap_or(origin_id);
     push_property(&mut out, property::RETRY_TOPIC, origin_topic);
     push_property(&mut out, property::ORIGIN_MESSAGE_ID, origin_id);
     push_property(&mut out, property::WAIT, "false");

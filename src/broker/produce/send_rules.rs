@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorumlog_raft::NodeId;
 
+use super::system_properties::{check_reserve, check_supported, missing_feature};
 use crate::api::{Cause, Refusal, SendRequest};
 use crate::cluster::proposer::WRITE_BYTES_MAX;
 use crate::config::{Config, TimerConfig};
@@ -146,6 +147,8 @@ pub(crate) struct Scanned<'a> {
     pub pulled: bool,
     /// Whether the send waits for the acknowledgement policy (`WAIT`). The default is `true`.
     pub waits: bool,
+    /// The name of a property that requests a missing feature.
+    pub unsupported: Option<&'a str>,
 }
 
 pub(crate) fn scan(properties: &[u8]) -> Scanned<'_> {
@@ -156,6 +159,7 @@ pub(crate) fn scan(properties: &[u8]) -> Scanned<'_> {
         transaction: false,
         pulled: false,
         waits: true,
+        unsupported: None,
     };
     for (name, value) in Properties(properties).iter() {
         match name {
@@ -167,6 +171,7 @@ pub(crate) fn scan(properties: &[u8]) -> Scanned<'_> {
             property::TIMER_DELIVER_MS | property::TIMER_DELAY_SEC | property::TIMER_DELAY_MS => {
                 found.timer = true
             }
+            _ if missing_feature(name).is_some() => found.unsupported = Some(name),
             _ => {}
         }
     }
@@ -378,8 +383,9 @@ pub(crate) fn check_batch(
     let mut pulled = false;
     for item in items {
         check_body(item.body, max)?;
-        check_properties(item.properties)?;
+        check_reserve(item.properties)?;
         let found = scan(item.properties);
+        check_supported(found.unsupported, 0)?;
         pulled |= found.pulled;
         check_not_held(&found, 0)?;
         check_not_delayed(&found, levels)?;

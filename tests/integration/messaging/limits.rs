@@ -7,7 +7,7 @@ use quorumlog_chaos::wire::{
 use quorumlog_raft::env::Env;
 
 use super::semantics::send;
-use crate::common::requests::{QueueRef, lock};
+use crate::common::requests::{QueueRef, lock, send_batch};
 use crate::common::{BROKER, Cluster, Setup};
 
 const TOPIC: &str = "limits";
@@ -28,6 +28,33 @@ async fn refused(connection: &Connection, message: &Message, expected: i32, name
             outcome => panic!("instead of code {expected}: {outcome:?}"),
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_property_that_requests_a_missing_feature_is_rejected_by_name() {
+    let cluster = Cluster::start().await;
+    cluster.create_topic(TOPIC, 1).await;
+    let follower = cluster.connect(cluster.followers().await[0]).await;
+    let options = SendOptions::default();
+    let plain = Message::new(TOPIC, 0, "k", "body");
+    for name in [
+        "__LITE_TOPIC",
+        "INNER_MULTI_DISPATCH",
+        "_SYS_MSG_PRIORITY_",
+        "INNER_NUM",
+    ] {
+        let message = plain.clone().with_property(name, "1");
+        refused(&follower, &message, code::MESSAGE_ILLEGAL, name).await;
+        let outcome = send_batch(&follower, &[plain.clone(), message], &options).await;
+        assert!(
+            matches!(&outcome, SendOutcome::Fail { remark, .. } if remark.contains(name)),
+            "{outcome:?}"
+        );
+    }
+    let inner_batch = options.request(&plain).with("f", 128);
+    let reply = follower.request(inner_batch).await.expect("a reply");
+    assert_eq!(reply.code, code::MESSAGE_ILLEGAL);
+    assert_eq!(follower.max_offset(TOPIC, 0).await, Ok(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,10 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use quorumlog_chaos::wire::{Connection, Consumer, Message, Pull, Record};
+use quorumlog_chaos::wire::{Connection, Consumer, Message, Pull, Record, SendOptions};
 
 use super::semantics::send;
-use crate::common::requests::{SendBack, send_back};
+use crate::common::requests::{SendBack, send_back, send_batch};
 use crate::common::{Cluster, Setup, read_at_least};
 
 const GROUP: &str = "givers_back";
@@ -124,5 +124,66 @@ async fn delayed_and_timer_messages_keep_their_scheduling_properties() {
         let names = [record.key().expect("a key"), "REAL_TOPIC", "REAL_QID"];
         let values = names.map(|name| record.property(name));
         assert_eq!(values, ["1", TOPIC, "0"].map(Some));
+    }
+}
+
+/// Sends ever larger properties in a binary search, and returns the largest accepted message.
+async fn largest_message(broker: &Connection, in_batch: bool) -> Record {
+    let (mut accepted, mut rejected, mut offset) = (29_000, 32_700, None);
+    let options = SendOptions::default();
+    while rejected - accepted > 1 {
+        let bytes = usize::midpoint(accepted, rejected);
+        // The test clusters deduplicate sends by their keys.
+        let key = format!("{in_batch}-{bytes}");
+        let message = Message::new(TOPIC, 0, &key, "body").with_property("p", &"x".repeat(bytes));
+        let outcome = if in_batch {
+            send_batch(broker, &[message], &options).await
+        } else {
+            broker.send(&message, &options).await
+        };
+        match outcome.stored() {
+            Some(stored) => (accepted, offset) = (bytes, Some(stored.offset)),
+            None => rejected = bytes,
+        }
+    }
+    let pull = Pull::new(GROUP, TOPIC, 0, offset.expect("an accepted message"));
+    let largest = read_at_least(broker, pull, 1, PATIENCE).await.remove(0);
+    assert_eq!(largest.property("p").map(str::len), Some(accepted));
+    largest
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_largest_accepted_message_can_be_retried_and_dead_lettered() {
+    let (_cluster, broker) = single_broker().await;
+    for (in_batch, letter) in [(false, "s"), (true, "b")] {
+        let original = largest_message(&broker, in_batch).await;
+        // The longest group name gives the longest names of the retry and dead-letter topics.
+        let group = letter.repeat(120);
+        let (retry_topic, dlq_topic) = (format!("%RETRY%{group}"), format!("%DLQ%{group}"));
+        let mut record = original.clone();
+        for topic in [&retry_topic, &dlq_topic] {
+            let request = SendBack {
+                group: group.clone(),
+                ..back(&record, 1)
+            };
+            assert_eq!(send_back(&broker, &request).await, Ok(()), "to {topic}");
+            record = first_of(&broker, topic).await;
+            assert_eq!(record.property("p"), original.property("p"));
+        }
+
+        // Java's orderly consumer sends a copy with its own properties instead of request 36.
+        let mut copy = Message::new(&retry_topic, 0, "k", "body");
+        for (name, value) in [
+            ("p", original.property("p").expect("the padding")),
+            ("RETRY_TOPIC", TOPIC),
+            ("ORIGIN_MESSAGE_ID", "7F00000100006537000000000000182C"),
+            ("MIN_OFFSET", "0"),
+            ("MAX_OFFSET", "1000000"),
+            ("CONSUME_START_TIME", "1800000000000"),
+            ("DELAY", "3"),
+        ] {
+            copy = copy.with_property(name, value);
+        }
+        send(&broker, &copy).await;
     }
 }
