@@ -48,11 +48,11 @@ const NOTIFY_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Registers the client, notifies the consumer groups that changed, and creates missing groups.
 async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Outcome {
+    let needs_subscriptions = node.clients.needs_subscriptions(heartbeat);
     let mut heartbeat = heartbeat.clone();
     heartbeat
         .consumers
         .retain(|data| may_consume(node, &data.group));
-    let needs_subscriptions = node.clients.needs_subscriptions(&heartbeat);
     if let Some(client) = &request.channel
         && !heartbeat.client_id.is_empty()
     {

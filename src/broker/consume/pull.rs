@@ -117,8 +117,9 @@ fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refu
     let sql = node.live().property_filter;
     let filter = filter_of(pull, &registered, group.broadcast_enable, sql).or_else(|refusal| {
         let language = request.caller.sdk.language;
-        let heartbeat_outstanding = registered.awaits_subscriptions || !node.knows_all_clients();
-        if may_serve_unfiltered(&refusal, pull, language) && heartbeat_outstanding {
+        let heartbeat_outstanding =
+            || !node.knows_all_clients() || node.clients.awaits_subscriptions(&pull.group);
+        if may_serve_unfiltered(&refusal, pull, language) && heartbeat_outstanding() {
             Ok(Filter::All)
         } else {
             Err(refusal)

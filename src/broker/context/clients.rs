@@ -19,7 +19,7 @@ pub(crate) use self::bounds::{ClientsError, check_name};
 use self::bounds::{GROUPS_PER_CLIENT_MAX, check_bounds};
 use self::group::{Channel, Member, MemberConnection};
 use self::state::{Kind, Registration, State, registrations_of};
-use super::subscription::Registered;
+use super::subscription::{Registered, is_by_tag};
 use crate::api::{ClientChannel, Outcome, Sdk, ServerCommand};
 use crate::protocol::body::{ConsumerData, Heartbeat, MessageModel, Subscription};
 
@@ -120,7 +120,15 @@ impl<C: Channel> Clients<C> {
 
     /// Returns whether the client's next heartbeat must include its subscriptions
     /// (`IS_SUB_CHANGE`). Must be called before `heartbeat` is registered.
+    ///
+    /// A client with an SQL92 subscription must always include them. After a reconnection, the
+    /// client sends one heartbeat and then none for 30 s. Pulls by tag are served unfiltered during
+    /// that time, but only the broker can evaluate an SQL92 filter.
     pub fn needs_subscriptions(&self, heartbeat: &Heartbeat) -> bool {
+        let mut subscriptions = heartbeat.consumers.iter().flat_map(|it| &it.subscriptions);
+        if subscriptions.any(|data| !is_by_tag(&data.expression_type)) {
+            return true;
+        }
         let state = self.read();
         let is_outdated = |data: &ConsumerData| {
             let group = state.consumers.get(&data.group)?;
@@ -216,10 +224,16 @@ impl<C: Channel> Clients<C> {
         };
         Registered {
             group: true,
-            awaits_subscriptions: group.awaits_subscriptions,
             broadcasting: group.message_model == MessageModel::Broadcasting,
             subscription: group.topics.get(topic).map(|t| t.subscription.clone()),
         }
+    }
+
+    /// Returns whether a member of the group has sent only heartbeats without subscriptions.
+    pub fn awaits_subscriptions(&self, group: &str) -> bool {
+        let state = self.read();
+        let group = state.consumers.get(group);
+        group.is_some_and(|group| group.members.values().any(|it| it.fingerprint.is_none()))
     }
 
     /// Returns the newest version of a group's subscription to a topic.

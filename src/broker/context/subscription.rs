@@ -19,8 +19,6 @@ pub(crate) struct Registered {
     pub group: bool,
     /// Whether the group consumes in broadcasting mode.
     pub broadcasting: bool,
-    /// Whether a new member's heartbeat omitted the subscriptions, and none have arrived since.
-    pub awaits_subscriptions: bool,
     pub subscription: Option<Arc<SubscriptionData>>,
 }
 
@@ -55,7 +53,12 @@ impl SubscriptionData {
     }
 }
 
-/// Compiles a filter expression. An empty type means `TAG`. `sql` is `enablePropertyFilter`.
+/// Returns whether an expression type denotes a tag filter. An empty type means `TAG`.
+pub(crate) fn is_by_tag(expression_type: &str) -> bool {
+    matches!(expression_type, "" | "TAG")
+}
+
+/// Compiles a filter expression. `sql` is `enablePropertyFilter`.
 pub(crate) fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, Refusal> {
     let compiled = match expression_type {
         _ if text.len() > EXPRESSION_BYTES_MAX => Err(format!(
@@ -146,8 +149,7 @@ pub(crate) fn may_serve_unfiltered(
         refusal.cause(),
         Some(Cause::SubscriptionNotFound | Cause::SubscriptionOutdated)
     );
-    let by_tag = matches!(pull.expression_type.as_str(), "" | "TAG");
-    is_unknown && by_tag && language == Language::JAVA
+    is_unknown && is_by_tag(&pull.expression_type) && language == Language::JAVA
 }
 
 #[cfg(test)]

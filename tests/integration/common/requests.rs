@@ -1,11 +1,12 @@
-//! Requests that only the tests send: queue locks, send-back, batches, member lists and offset
-//! queries.
+//! Requests that only the tests send: queue locks, send-back, batches, heartbeats, member lists and
+//! offset queries.
 
 use quorumlog_chaos::wire::{
-    Connection, Frame, Message, SendForm, SendOptions, SendOutcome, WireError, batch_body, code,
+    Connection, Frame, Message, Pull, SendForm, SendOptions, SendOutcome, WireError, batch_body,
+    code,
 };
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// A queue in a lock request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -64,6 +65,47 @@ pub async fn unregister(
         .with("producerGroup", "")
         .with("consumerGroup", consumer_group);
     to.call(request).await.map(drop)
+}
+
+/// The heartbeats of a Java consumer with `useHeartbeatV2`. It omits its subscription while the
+/// broker does not ask for it.
+pub struct HeartbeatV2 {
+    body: Value,
+    is_short: bool,
+}
+
+impl HeartbeatV2 {
+    /// Creates the heartbeats of a member of `group`, with an expression of the type `kind`.
+    pub fn new(group: &str, topic: &str, kind: &str, expression: &str) -> HeartbeatV2 {
+        let subscription = json!({"topic": topic, "expressionType": kind, "subString": expression,
+            "subVersion": 1});
+        let consumer = json!({"groupName": group, "consumeType": "CONSUME_PASSIVELY",
+            "messageModel": "CLUSTERING", "consumeFromWhere": "CONSUME_FROM_FIRST_OFFSET",
+            "subscriptionDataSet": [subscription]});
+        let body = json!({"clientID": format!("reader-of-{topic}"), "consumerDataSet": [consumer],
+            "heartbeatFingerprint": 7});
+        let is_short = false;
+        HeartbeatV2 { body, is_short }
+    }
+
+    /// Sends the next heartbeat.
+    pub async fn send(&mut self, to: &Connection) {
+        let mut body = self.body.clone();
+        if self.is_short {
+            body["withoutSub"] = json!(true);
+            body["consumerDataSet"][0]["subscriptionDataSet"] = json!([]);
+        }
+        let request = Frame::request(code::HEARTBEAT).with_body(body.to_string());
+        let reply = to.call(request).await.expect("a heartbeat");
+        self.is_short = reply.ext["IS_SUB_CHANGE"] == "false";
+    }
+}
+
+/// Builds a Java client's pull from the start of queue 0, which uses the registered subscription.
+pub fn registered_pull(group: &str, topic: &str, kind: &str) -> Frame {
+    let mut pull = Pull::new(group, topic, 0, 0);
+    (pull.subscription, pull.subscription_version) = (None, 1);
+    pull.request().with("expressionType", kind)
 }
 
 /// Returns the sorted client IDs of a group's members. The list is empty for an unknown group.

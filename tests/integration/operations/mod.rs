@@ -7,4 +7,5 @@ mod listeners;
 mod monitoring;
 pub mod no_master;
 mod output;
+mod restarts;
 mod smoke;

@@ -42,8 +42,6 @@ pub(super) struct Consumers<C> {
     pub members: BTreeMap<String, Member<C>>,
     /// The time of the last or the next scheduled rebalance notification.
     pub notified: Instant,
-    /// Whether a new member omitted its subscriptions and no heartbeat has supplied any since.
-    pub awaits_subscriptions: bool,
 }
 
 pub(super) struct Topic {

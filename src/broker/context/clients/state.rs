@@ -121,7 +121,6 @@ impl<C: Channel> State<C> {
                 topics: BTreeMap::new(),
                 members: BTreeMap::new(),
                 notified: connection.renewed,
-                awaits_subscriptions: false,
             });
         group.consume_type = data.consume_type;
         group.message_model = data.message_model;
@@ -132,10 +131,8 @@ impl<C: Channel> State<C> {
             .connections
             .insert(connection.channel.id(), connection);
         if heartbeat.without_subscriptions {
-            group.awaits_subscriptions |= new_member;
             return new_member;
         }
-        group.awaits_subscriptions = false;
         member.fingerprint = Some(heartbeat.fingerprint);
         let topics = data.subscriptions.iter().map(|s| s.topic.clone()).collect();
         let before = std::mem::replace(&mut member.topics, topics);

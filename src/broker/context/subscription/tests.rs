@@ -23,7 +23,6 @@ fn known(expression: &str, version: i64) -> Registered {
     Registered {
         group: true,
         broadcasting: false,
-        awaits_subscriptions: false,
         subscription: Some(Arc::new(SubscriptionData::new(Subscription {
             topic: "t".into(),
             expression: expression.into(),
