@@ -17,6 +17,7 @@ INTENDED = {
     "malformed body": lambda d: d.key == "code" and "bad" in d.op and "the body cannot be read" in d.remark,
     "malformed expression": lambda d: d.request == 11 and d.values == (0, 23) and d.op.get("malformed"),
     "topic made again": lambda d: deleted(d.op, d.run),
+    "offset in an empty queue": lambda d: d.request == 14 and d.values == (22, 0),
     "position 0": lambda d: d.request == 36 and X(d.op, "offset") == 0 and d.values == (0, 1),
     "outcome unknown": lambda d: d.request == 37 and d.values == ("none", 0) and X(d.op, "commitOrRollback") == 0,
     "first outcome counts": lambda d: d.request == 37 and d.values in ((0, 604), (604, 0), (604, 1)),

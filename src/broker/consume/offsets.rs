@@ -15,7 +15,7 @@ use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
 use crate::protocol::names;
-use crate::store::{CommandOutcome, WriteOutcome};
+use crate::store::{CommandOutcome, Store, WriteOutcome};
 
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read(
@@ -50,19 +50,29 @@ enum KnownOffset {
     UnknownNotZero,
 }
 
-/// Returns the stored offset, or applies RocketMQ's rule for a group that has none.
+/// The contents of a queue, as far as they decide where a new group starts.
+#[derive(Clone, Copy, Debug)]
+enum Contents {
+    /// The queue has no message, and its next message gets the offset `next`.
+    Empty { next: i64 },
+    /// Retention has deleted no message. The first one is `behind` bytes from the end of the log.
+    Untrimmed { first: i64, behind: u64 },
+    /// The queue was trimmed, or its topic does not exist.
+    Other,
+}
+
+/// Returns the stored offset, or the offset at which a group without one starts.
 ///
-/// Such a group starts at the first message of a young queue, regardless of `consumeFromWhere`. A
-/// queue is young if it was never trimmed and its first message is at most `recent` bytes behind
-/// the end of the log.
+/// As in RocketMQ, such a group starts at the first message of a young queue, regardless of
+/// `consumeFromWhere`. A queue is young if it was never trimmed and its first message is at most
+/// `recent` bytes behind the end of the log.
 ///
-/// `first` is the queue's first offset, or `None` if the queue was trimmed. `first_behind` is the
-/// distance of the first message from the end of the log in bytes, or `None` for an empty queue.
+/// In an empty queue, every `consumeFromWhere` means the same offset. RocketMQ returns "not found"
+/// there, so a client skips the messages that arrive before it has asked for the end of the queue.
 fn known_offset(
     stored: Option<i64>,
     may_start_at_first: bool,
-    first: Option<i64>,
-    first_behind: Option<u64>,
+    contents: Contents,
     recent: u64,
 ) -> KnownOffset {
     if let Some(offset) = stored.filter(|&offset| offset >= 0) {
@@ -71,8 +81,9 @@ fn known_offset(
     if !may_start_at_first {
         return KnownOffset::UnknownNotZero;
     }
-    match (first, first_behind) {
-        (Some(first), Some(behind)) if behind <= recent => KnownOffset::Offset(first),
+    match contents {
+        Contents::Empty { next } => KnownOffset::Offset(next),
+        Contents::Untrimmed { first, behind } if behind <= recent => KnownOffset::Offset(first),
         _ => KnownOffset::Unknown,
     }
 }
@@ -102,17 +113,31 @@ fn error_meaning(language: Language, version: i32) -> ErrorMeaning {
     }
 }
 
+fn contents(store: &Store, topic: &str, queue: i32) -> Contents {
+    // A retry topic has a route before it is created.
+    if store.topic(topic).is_none() && !names::is_retry_topic(topic) {
+        return Contents::Other;
+    }
+    let (first, next) = store.queue_bounds(topic, queue).unwrap_or((0, 0));
+    if first == next {
+        return Contents::Empty { next };
+    }
+    match store.bytes_behind(topic, queue, first) {
+        Some(behind) if store.is_untrimmed(topic, queue) => Contents::Untrimmed { first, behind },
+        _ => Contents::Other,
+    }
+}
+
 fn local_offset(node: &Node, args: &QueryOffsetRequest) -> KnownOffset {
-    let (topic, queue) = (&args.topic, args.queue);
-    let store = &node.store;
+    let (store, topic, queue) = (&node.store, &args.topic, args.queue);
     let stored = store.consumer_offset(&args.group, topic, queue);
-    let (min, max) = store.queue_bounds(topic, queue).unwrap_or((0, 0));
-    let behind = (max > min)
-        .then(|| store.bytes_behind(topic, queue, min))
-        .flatten();
-    let first = store.is_untrimmed(topic, queue).then_some(min);
-    let zero = args.may_start_at_first;
-    known_offset(stored, zero, first, behind, node.recent_bytes())
+    let contents = contents(store, topic, queue);
+    known_offset(
+        stored,
+        args.may_start_at_first,
+        contents,
+        node.recent_bytes(),
+    )
 }
 
 fn consumer_offset(node: &Node, args: &QueryOffsetRequest) -> Outcome {
@@ -128,20 +153,12 @@ fn consumer_offset(node: &Node, args: &QueryOffsetRequest) -> Outcome {
 ///
 /// The master may have an offset that this slave has not received, so the slave never reports "not
 /// found": the client could then skip to the end of the queue. A group without a stored offset
-/// starts at the first offset if the master would start a new group there too, or if the queue is
-/// empty. Any other group waits for a master.
+/// starts at the first offset if the master would start a new group there too. Any other group
+/// waits for a master.
 fn offset_without_master(node: &Node, args: &QueryOffsetRequest) -> Option<i64> {
     match local_offset(node, args) {
         KnownOffset::Offset(offset) => Some(offset),
-        KnownOffset::UnknownNotZero => None,
-        KnownOffset::Unknown => {
-            // The retry topic of a new group cannot be created without a master.
-            let is_known =
-                node.store.topic(&args.topic).is_some() || names::is_retry_topic(&args.topic);
-            let bounds = node.store.queue_bounds(&args.topic, args.queue);
-            let (min, max) = bounds.unwrap_or((0, 0));
-            (is_known && min == max).then_some(min)
-        }
+        KnownOffset::Unknown | KnownOffset::UnknownNotZero => None,
     }
 }
 
@@ -270,29 +287,32 @@ mod tests {
     use crate::api::Caller;
 
     #[test]
-    fn a_group_without_an_offset_starts_at_the_first_message_of_young_queues_only() {
+    fn a_group_without_an_offset_starts_at_the_first_message_of_young_or_empty_queues_only() {
+        use Contents::{Empty, Other};
         use KnownOffset::{Offset, Unknown, UnknownNotZero};
         const RECENT: u64 = 400;
-        // Columns: stored offset, setZeroIfNotFound, first offset if untrimmed, distance of the
-        // first message from the end of the log, expected result.
+        let untrimmed = |first, behind| Contents::Untrimmed { first, behind };
+        // Columns: stored offset, setZeroIfNotFound, contents of the queue, expected result.
         let cases = [
-            (Some(7), None, Some(0), Some(0), Offset(7)),
-            (Some(7), Some(false), None, None, Offset(7)),
-            (Some(0), None, None, None, Offset(0)),
-            (Some(-1), None, None, None, Unknown),
-            (None, None, Some(0), Some(0), Offset(0)),
-            (None, None, Some(0), Some(400), Offset(0)),
-            (None, None, Some(0), Some(401), Unknown),
-            (None, Some(true), Some(0), Some(400), Offset(0)),
-            (None, Some(false), Some(0), Some(0), UnknownNotZero),
+            (Some(7), true, untrimmed(0, 0), Offset(7)),
+            (Some(7), true, Empty { next: 9 }, Offset(7)),
+            (Some(7), false, Other, Offset(7)),
+            (Some(0), true, Other, Offset(0)),
+            (Some(-1), true, Other, Unknown),
+            (None, true, untrimmed(0, 0), Offset(0)),
+            (None, true, untrimmed(0, 400), Offset(0)),
+            (None, true, untrimmed(0, 401), Unknown),
+            (None, false, untrimmed(0, 0), UnknownNotZero),
             // The topic was deleted and recreated, so its offsets do not start at 0.
-            (None, None, Some(30), Some(0), Offset(30)),
-            (None, None, None, Some(0), Unknown),
-            (None, None, Some(0), None, Unknown),
+            (None, true, untrimmed(30, 0), Offset(30)),
+            (None, true, Other, Unknown),
+            (None, true, Empty { next: 0 }, Offset(0)),
+            (None, true, Empty { next: 30 }, Offset(30)),
+            (None, false, Empty { next: 0 }, UnknownNotZero),
         ];
-        for (stored, zero, first, behind, expected) in cases {
-            let got = known_offset(stored, zero.unwrap_or(true), first, behind, RECENT);
-            assert_eq!(got, expected, "{stored:?} {zero:?} {first:?} {behind:?}");
+        for (stored, zero, contents, expected) in cases {
+            let got = known_offset(stored, zero, contents, RECENT);
+            assert_eq!(got, expected, "{stored:?} {zero} {contents:?}");
         }
     }
 

@@ -346,7 +346,7 @@ async fn a_consumer_joins_pulls_waits_commits_and_leaves() {
     // A pull without the subscription flag uses the subscription from the heartbeat.
     assert_eq!(
         consumer.offset(code::QUERY_CONSUMER_OFFSET, &[]).await,
-        (22, None)
+        (0, Some(0))
     );
     for tag in ["A", "B", "A", "B"] {
         producer.send("t", tag).await;

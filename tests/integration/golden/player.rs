@@ -233,7 +233,7 @@ impl<'a> Player<'a> {
         let mut found = compare::reply(request, recorded, &ours, &mut self.learnt);
         let begun = tokio::time::Instant::now();
         let may_come = |what: &String| match request.code {
-            QUERY_OFFSET => what.starts_with("field offset is") || what.starts_with("code"),
+            QUERY_OFFSET => what.starts_with("field offset is") || what.starts_with("code 0,"),
             // RocketMQ delivers the timers of one second together.
             _ => what == "body: 2 messages, here 1",
         };

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quorumlog_chaos::wire::{
-    Connection, Consumer, Message, Pull, SendOptions, Stored, WireError, code,
+    Connection, Consumer, Frame, Message, Pull, SendOptions, Stored, WireError, code,
 };
 
 use crate::common::requests::{min_offset, search_offset, send_batch};
@@ -219,5 +219,25 @@ async fn a_batch_is_stored_as_consecutive_records_with_their_own_properties() {
         assert_eq!(record.offset, at as i64 + 1);
         assert_eq!(record.key(), Some(format!("in-batch-{at}").as_str()));
         assert_eq!(record.property("TAGS"), Some(format!("T{at}")).as_deref());
+    }
+}
+
+/// After "not found", a client would ask for the end of the queue and skip a concurrent send.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_group_starts_at_the_first_offset_of_an_empty_queue() {
+    let cluster = Cluster::start().await;
+    cluster.create_topic("empty", 1).await;
+    let follower = cluster.connect(cluster.followers().await[0]).await;
+    for (topic, expected) in [
+        ("empty", (0, Some(0))),
+        ("%RETRY%readers", (0, Some(0))),
+        ("no_such_topic", (code::QUERY_NOT_FOUND, None)),
+    ] {
+        let query = Frame::request(code::QUERY_OFFSET)
+            .with("consumerGroup", GROUP)
+            .with("topic", topic)
+            .with("queueId", 0);
+        let reply = follower.request(query).await.expect("a reply");
+        assert_eq!((reply.code, reply.number("offset")), expected, "{topic}");
     }
 }
