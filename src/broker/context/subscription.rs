@@ -47,8 +47,11 @@ impl SubscriptionData {
         self.outdated.get().is_some()
     }
 
+    /// Returns the compiled filter. `sql` is `enablePropertyFilter`, which can change at run time,
+    /// so the cached result does not depend on it.
     pub fn filter(&self, sql: bool) -> Result<Filter, Refusal> {
-        let compile = || compile(&self.data.expression_type, &self.data.expression, sql);
+        check_enabled(&self.data.expression_type, sql)?;
+        let compile = || compile(&self.data.expression_type, &self.data.expression, true);
         self.filter.get_or_init(compile).clone()
     }
 }
@@ -58,20 +61,25 @@ pub(crate) fn is_by_tag(expression_type: &str) -> bool {
     matches!(expression_type, "" | "TAG")
 }
 
+fn check_enabled(expression_type: &str, sql: bool) -> Result<(), Refusal> {
+    if sql || is_by_tag(expression_type) {
+        return Ok(());
+    }
+    let remark = format!(
+        "The broker does not support consumer to filter message by {expression_type}: SQL92 needs enablePropertyFilter=true"
+    );
+    Err(Cause::Disabled.refusal(remark))
+}
+
 /// Compiles a filter expression. `sql` is `enablePropertyFilter`.
 pub(crate) fn compile(expression_type: &str, text: &str, sql: bool) -> Result<Filter, Refusal> {
+    check_enabled(expression_type, sql)?;
     let compiled = match expression_type {
         _ if text.len() > EXPRESSION_BYTES_MAX => Err(format!(
             "an expression may have at most {EXPRESSION_BYTES_MAX} bytes, but this one has {}",
             text.len()
         )),
         "" | "TAG" => Filter::tags(text).map_err(|error| error.to_string()),
-        _ if !sql => {
-            let remark = format!(
-                "The broker does not support consumer to filter message by {expression_type}: SQL92 needs enablePropertyFilter=true"
-            );
-            return Err(Cause::Disabled.refusal(remark));
-        }
         "SQL92" => match Sql::parse(text) {
             Ok(sql) => Ok(Filter::Sql(Arc::new(sql))),
             Err(error) => Err(error.to_string()),

@@ -8,4 +8,5 @@ mod monitoring;
 pub mod no_master;
 mod output;
 mod restarts;
+mod settings;
 mod smoke;

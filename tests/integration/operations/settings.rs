@@ -1,0 +1,119 @@
+//! Settings that change at run time. Each change applies to connected clients, in both directions.
+
+use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, code};
+use serde_json::{Value, json};
+
+use crate::common::pair::until;
+use crate::common::requests::{HeartbeatV2, registered_pull, send_batch};
+use crate::common::{Cluster, Setup};
+use crate::messaging::semantics::send;
+
+const TOPIC: &str = "t";
+
+/// Alternates between two values of `key`, twice. After each change, waits until `observe` returns
+/// the result that belongs to the value. `observe` gets a name that no earlier call got.
+async fn alternate<T: PartialEq>(
+    broker: &Connection,
+    key: &str,
+    cases: [(&str, T); 2],
+    observe: impl AsyncFn(String) -> T,
+) {
+    let mut calls = 0;
+    for (value, expected) in cases.iter().chain(&cases) {
+        let change = Frame::request(25).with_body(format!("{key}={value}"));
+        until("the change is committed", async || {
+            broker.call(change.clone()).await.is_ok()
+        })
+        .await;
+        until(&format!("{key}={value} applies"), async || {
+            calls += 1;
+            observe(format!("{key}{calls}")).await == *expected
+        })
+        .await;
+    }
+}
+
+async fn code_of(broker: &Connection, request: Frame) -> i32 {
+    broker.request(request).await.expect("a reply").code
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn enable_property_filter_applies_to_a_registered_consumer() {
+    let setup = Setup {
+        nodes: 1,
+        ..Setup::default()
+    };
+    let cluster = Cluster::start_with(setup).await;
+    cluster.create_topic(TOPIC, 1).await;
+    let broker = cluster.connect_leader().await;
+    send(&broker, &Message::new(TOPIC, 0, "k", "body").with_tag("A")).await;
+    let mut consumer = HeartbeatV2::new("g", TOPIC, "SQL92", "TAGS = 'A'");
+    consumer.send(&broker).await;
+    let pull = async |_| code_of(&broker, registered_pull("g", TOPIC, "SQL92")).await;
+    alternate(
+        &broker,
+        "enablePropertyFilter",
+        [("false", 1), ("true", 0)],
+        pull,
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn request_settings_apply_through_a_follower() {
+    let cluster = Cluster::start().await;
+    cluster.create_topic(TOPIC, 1).await;
+    let broker = cluster.connect(cluster.followers().await[0]).await;
+    let options = SendOptions::default();
+    send(&broker, &Message::new(TOPIC, 0, "k", "body")).await;
+
+    let first_send = async |topic: String| {
+        let request = options.request(&Message::new(&topic, 0, "k", "body"));
+        (
+            code_of(&broker, request).await,
+            broker.route("TBW102").await.is_ok(),
+        )
+    };
+    let cases = [
+        ("false", (code::TOPIC_NOT_EXIST, false)),
+        ("true", (0, true)),
+    ];
+    alternate(&broker, "autoCreateTopicEnable", cases, first_send).await;
+
+    let first_pull =
+        async |group: String| code_of(&broker, Pull::new(&group, TOPIC, 0, 0).request()).await;
+    let cases = [("false", 26), ("true", 0)];
+    alternate(&broker, "autoCreateSubscriptionGroup", cases, first_pull).await;
+
+    let recall = async |key: String| {
+        let timer = Message::new(TOPIC, 0, &key, "body").with_property("TIMER_DELAY_SEC", "600");
+        let sent = broker.call(options.request(&timer)).await.expect("a timer");
+        code_of(&broker, sent.recall(TOPIC)).await
+    };
+    let cases = [("false", code::NO_PERMISSION), ("true", 0)];
+    alternate(&broker, "recallMessageEnable", cases, recall).await;
+
+    let mode = async |_| {
+        let query = json!({"topic": TOPIC, "consumerGroup": "g", "clientId": "c",
+            "messageModel": "BROADCASTING", "strategyName": "AVG"});
+        let reply = broker
+            .call(Frame::request(400).with_body(query.to_string()))
+            .await;
+        let body: Value = serde_json::from_slice(&reply.expect("queues").body).expect("JSON");
+        body["messageQueueAssignments"][0]["mode"].clone()
+    };
+    let cases = [("POP", json!("POP")), ("PULL", json!("PULL"))];
+    alternate(&broker, "defaultMessageRequestMode", cases, mode).await;
+
+    let writable = async |_| {
+        let route = broker.route(TOPIC).await.expect("a route");
+        route.queue_datas.iter().any(|queues| queues.perm & 2 != 0)
+    };
+    alternate(
+        &broker,
+        "brokerPermission",
+        [("4", false), ("6", true)],
+        writable,
+    )
+    .await;
+}
