@@ -262,6 +262,9 @@ pub(super) const SECTIONS: &[(&str, &[Key])] = &[
         key("accessMessageInMemoryMaxRatio", number("percent", 0, 100), Fixed("40"),
             "The backlog, relative to the machine's memory, above which a consumer is redirected \
              to a follower."),
+        live("maxTransferCountOnMessageInMemory", number("messages", 1, INT), Fixed("32"),
+            "The maximum number of messages in a pull response, wherever they are read from. Values \
+             above 1,024 mean 1,024."),
         live("enablePropertyFilter", Flag, Fixed("false"),
             "Allows [SQL92 filters](protocol.md#sql92)."),
         live("useServerSideResetOffset", Flag, Fixed("true"),
@@ -408,10 +411,10 @@ pub(super) const IGNORED: &[(&str, &[&str])] = &[
     ("the runtime always uses epoll", &["useEpollNativeSelector"]),
     ("quorumlog has no home directory", &["rocketmqHome"]),
     ("this feature is not implemented", &["disableConsumeIfConsumerReadSlowly"]),
-    ("a pull returns as many messages as the client requests, up to 1,024",
-        &["maxTransferCountOnMessageInMemory"]),
+    ("maxTransferCountOnMessageInMemory limits every pull",
+        &["maxTransferCountOnMessageInDisk"]),
     ("the client's maxMsgBytes limits a pull response, up to 4 MiB",
-        &["maxTransferBytesOnMessageInMemory"]),
+        &["maxTransferBytesOnMessageInMemory", "maxTransferBytesOnMessageInDisk"]),
     ("metrics are not pushed, so scrape /metrics instead",
         &["metricsGrpcExporterTarget", "metricsGrpcExporterHeader", "metricsInDelta"]),
 ];

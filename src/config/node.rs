@@ -95,6 +95,8 @@ pub struct Config {
     /// The consumer backlog, as a percentage of the machine's memory, above which the consumer is
     /// redirected to a follower (`accessMessageInMemoryMaxRatio`).
     pub in_memory_percent: u64,
+    /// The maximum number of messages in a pull response (`maxTransferCountOnMessageInMemory`).
+    pub pull_messages_max: u32,
     /// Whether a send creates a missing topic (`autoCreateTopicEnable`).
     pub auto_create_topic: bool,
     /// Whether a consumer group is created at its first use (`autoCreateSubscriptionGroup`).
@@ -258,6 +260,7 @@ impl Config {
             trace_topic: trace_topic(&source)?,
             reset_by_pull: source.flag("useServerSideResetOffset")?,
             in_memory_percent: source.number("accessMessageInMemoryMaxRatio")?,
+            pull_messages_max: source.number("maxTransferCountOnMessageInMemory")?,
             auto_create_topic: source.flag("autoCreateTopicEnable")?,
             auto_create_group: source.flag("autoCreateSubscriptionGroup")?,
             default_topic_queues: source.number("defaultTopicQueueNums")?,

@@ -114,7 +114,8 @@ fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refu
     let topic = node.store.topic(&pull.topic);
     let (group, topic) = check(pull, group, topic, request.caller.address)?;
     let registered = node.clients.registered(&pull.group, &pull.topic);
-    let sql = node.live().property_filter;
+    let live = node.live();
+    let sql = live.property_filter;
     let filter = filter_of(pull, &registered, group.broadcast_enable, sql).or_else(|refusal| {
         let language = request.caller.sdk.language;
         let heartbeat_outstanding =
@@ -137,7 +138,7 @@ fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refu
         group,
         topic: Arc::from(pull.topic.as_str()),
         queue: pull.queue,
-        limits: limits(pull, request.forwarded_by.is_some()),
+        limits: limits(pull, request.forwarded_by.is_some(), live.pull_messages_max),
         filter,
         topic_sys_flag: topic.sys_flag,
     })

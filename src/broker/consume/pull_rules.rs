@@ -9,8 +9,8 @@ use crate::broker::context::errors::truncate_for_remark;
 use crate::protocol::permission::PERM_READ;
 use crate::store::{ReadLimits, ReadOutcome, SubscriptionGroupConfig, TopicConfig};
 
-/// The maximum number of messages in one pull response.
-const MESSAGES_MAX: i32 = 1024;
+/// The maximum number of messages in one pull response, whatever the configuration allows.
+const MESSAGES_MAX: u32 = 1024;
 /// The minimum and the default of a pull's response size limit (`maxMsgBytes`), in bytes. A single
 /// message may exceed the limit.
 const REPLY_BYTES_MIN: i64 = 256 * 1024;
@@ -111,16 +111,17 @@ pub(crate) fn check_queue(
     Err(Cause::IllegalQueue.refusal(remark))
 }
 
-/// Returns the read limits of a pull.
+/// Returns the read limits of a pull. `messages_max` is `maxTransferCountOnMessageInMemory`.
 ///
 /// A message count below 1 counts as 1, because the Go pull consumer sends such values. A forwarded
 /// pull gets the minimum byte limit, because the responses to thousands of forwarded pulls share
 /// one peer connection.
-pub(crate) fn limits(pull: &PullRequest, forwarded: bool) -> ReadLimits {
+pub(crate) fn limits(pull: &PullRequest, forwarded: bool, messages_max: u32) -> ReadLimits {
     let requested = pull.max_bytes.filter(|_| !forwarded);
     let bytes = requested.unwrap_or(REPLY_BYTES_MIN);
+    let messages = pull.max_messages.max(1).unsigned_abs();
     ReadLimits {
-        messages_max: pull.max_messages.clamp(1, MESSAGES_MAX) as usize,
+        messages_max: messages.min(messages_max).min(MESSAGES_MAX) as usize,
         bytes_max: bytes.clamp(REPLY_BYTES_MIN, REPLY_BYTES_MAX) as usize,
     }
 }

@@ -117,3 +117,21 @@ async fn request_settings_apply_through_a_follower() {
     )
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn max_transfer_count_limits_a_pull() {
+    let cluster = Cluster::start().await;
+    cluster.create_topic(TOPIC, 1).await;
+    let broker = cluster.connect(cluster.followers().await[0]).await;
+    let batch = vec![Message::new(TOPIC, 0, "k", "body"); 60];
+    let sent = send_batch(&broker, &batch, &SendOptions::default()).await;
+    assert!(sent.stored().is_some(), "{sent:?}");
+    let pull = Pull {
+        max_messages: 50,
+        ..Pull::new("g", TOPIC, 0, 0)
+    };
+    let count = async |_| broker.pull(&pull).await.expect("messages").records.len();
+    assert_eq!(count(String::new()).await, 32);
+    let key = "maxTransferCountOnMessageInMemory";
+    alternate(&broker, key, [("100", 50), ("10", 10)], count).await;
+}

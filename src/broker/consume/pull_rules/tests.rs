@@ -165,7 +165,7 @@ fn a_pull_gets_at_least_one_message_and_no_more_than_the_bounds() {
             max_bytes,
             ..pull()
         };
-        let limits = limits(&requested, forwarded);
+        let limits = limits(&requested, forwarded, u32::MAX);
         (limits.messages_max, limits.bytes_max)
     };
     let of = |messages, bytes| limits_of(messages, bytes, false);
