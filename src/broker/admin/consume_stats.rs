@@ -15,13 +15,13 @@ use crate::broker::context::node::{Node, read_queue};
 use crate::broker::context::traffic::RateKey;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Read, admin_read};
 use crate::cluster::request::Request;
-use crate::protocol::body::stats::{self, ConsumeStats, Progress, QueueEnds};
+use crate::protocol::body::stats::{self, ConsumeStats, Progress, QueueEnds, TimeSpan};
 use crate::protocol::body::{MessageQueue, connections};
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::filter::Filter;
 use crate::protocol::frame::Reply;
 use crate::protocol::message::{Record, split_records, tags_code};
-use crate::store::{QueueLag, ReadLimits, ReadOutcome};
+use crate::store::{QueueLag, ReadLimits, ReadOutcome, Store, StoreError};
 
 /// The time limit of a request for consumption statistics. The limit is long because one message
 /// per queue is read for its timestamp. `mqadmin` times out after 20 s.
@@ -47,6 +47,9 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
     }),
     route(code::GET_BROKER_CONSUME_STATS, |node, request| {
         admin_read(all_groups(node, request))
+    }),
+    route(code::QUERY_CONSUME_TIME_SPAN, |node, request| {
+        admin_read(time_spans(node, request))
     }),
     route(code::QUERY_CONSUME_QUEUE, |node, request| {
         admin_read(queue_index(node, request))
@@ -91,7 +94,8 @@ async fn times_before(
         .map_err(unreadable)
 }
 
-async fn topic_stats(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+/// Returns the topic named in a request, if it exists.
+fn requested_topic<'a>(node: &Node, request: &'a Request) -> Result<&'a str, Refusal> {
     let topic = truncate_for_remark(request.frame().header.ext.required("topic")?);
     if node.store.topic(topic).is_none() {
         return Err((
@@ -100,6 +104,47 @@ async fn topic_stats(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         )
             .into());
     }
+    Ok(topic)
+}
+
+async fn time_spans(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let group = request.frame().header.ext.required("group")?;
+    let topic = requested_topic(node, request)?;
+    let queues = match request.caller.listener {
+        // Tools query every broker name of a route and concatenate the results.
+        Listener::WriteFront => Vec::new(),
+        _ => node.store.lag(group, topic),
+    };
+    let queues = Vec::from_iter(queues.into_iter().map(|lag| (named(node, &lag), lag)));
+    let (store, now_ms) = (node.store.clone(), node.wall_time_ms());
+    let span = move |(queue, lag)| time_span(&store, queue, &lag, now_ms);
+    let read = move || queues.into_iter().map(span).collect::<Result<Vec<_>, _>>();
+    let spans = node.disk_reads.run(request, read).await?;
+    let body = json!({"consumeTimeSpanSet": spans.map_err(unreadable)?});
+    Ok(Reply::new(response::SUCCESS).with_body(body.to_string()))
+}
+
+/// Reads the store times that bound a queue and a group's progress in it. Blocks on the disk.
+fn time_span(
+    store: &Store,
+    message_queue: MessageQueue,
+    lag: &QueueLag,
+    now_ms: i64,
+) -> Result<TimeSpan, StoreError> {
+    let at = |offset| store.store_time(&lag.topic, lag.queue, offset);
+    let before = |offset| store.store_time_before(&lag.topic, lag.queue, offset);
+    let first = at(lag.min)?;
+    Ok(TimeSpan {
+        message_queue,
+        min_time_stamp: first.unwrap_or(-1),
+        max_time_stamp: before(lag.end)?.unwrap_or(-1),
+        consume_time_stamp: before(lag.next)?.or(first).unwrap_or(-1),
+        delay_time: at(lag.next)?.map_or(0, |stored_ms| (now_ms - stored_ms).max(0)),
+    })
+}
+
+async fn topic_stats(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let topic = requested_topic(node, request)?;
     // The empty group name has no offsets, so its lag covers every message of each queue.
     let queues = node.store.lag("", topic);
     let ends = queues.iter().map(|queue| (named(node, queue), queue.end));

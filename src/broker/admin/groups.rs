@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use quorumlog_raft::WriteKind;
+use serde_json::json;
 
 use super::topics::requested_page;
 use crate::api::{Refusal, RequestKind};
@@ -54,6 +55,12 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
         Placement::StaleRead,
         Audience::Observer,
         |node, request| admin_read(async { all_groups(node, request) }),
+    ),
+    Endpoint::read(
+        RequestKind::Admin(code::GET_ALL_MESSAGE_REQUEST_MODE),
+        Placement::FreshOrLastKnown,
+        Audience::Observer,
+        |node, _| admin_read(async { Ok(all_request_modes(node)) }),
     ),
     Endpoint::read(
         RequestKind::Admin(code::GET_SUBSCRIPTIONGROUP_CONFIG),
@@ -188,6 +195,19 @@ fn settings(group: SubscriptionGroupConfig) -> GroupSettings {
         retry_queue_nums: Some(group.retry_queues.into()),
         which_broker_when_consume_slowly: group.broker_id_when_slow.try_into().ok(),
     }
+}
+
+/// Lists the request modes that were set explicitly, by topic and group.
+fn all_request_modes(node: &Node) -> Reply {
+    let mut body = json!({"messageRequestModeMap": {}});
+    for (topic, groups) in node.store.request_modes() {
+        for (group, RequestMode { mode, share }) in groups {
+            body["messageRequestModeMap"][&topic][&group] = json!({
+                "consumerGroup": group, "mode": mode, "popShareQueueNum": share, "topic": topic,
+            });
+        }
+    }
+    Reply::new(response::SUCCESS).with_body(body.to_string())
 }
 
 fn set_request_mode(node: &Node, request: &Request) -> Result<Prepared, Refusal> {

@@ -45,6 +45,7 @@ fn rates(node: &Node, request: &Request) -> Result<Reply, Refusal> {
         ("GROUP_GET_NUMS" | "GROUP_GET_SIZE", Some((topic, group))) if has(topic) => {
             RateKey::Group(group, topic)
         }
+        ("SNDBCK_PUT_NUMS", Some((topic, group))) if has(topic) => RateKey::SentBack(group, topic),
         ("BROKER_PUT_NUMS", _) => RateKey::Stored,
         ("BROKER_GET_NUMS", _) => RateKey::Served,
         _ => {

@@ -35,6 +35,8 @@ pub(crate) enum RateKey<'a> {
     Topic(&'a str),
     /// The consumer group and the topic whose deliveries are counted.
     Group(&'a str, &'a str),
+    /// The consumer group and the original topic whose send-backs are counted.
+    SentBack(&'a str, &'a str),
 }
 
 #[derive(Default)]
@@ -64,6 +66,7 @@ struct Sample {
     timers_ended: Count,
     topics: Vec<(Arc<str>, Count)>,
     groups: Vec<(Consumed, Count)>,
+    sent_back: Vec<(Consumed, Count)>,
 }
 
 /// Samples with their times, oldest first, a list for each row of [`KEPT`].
@@ -86,6 +89,7 @@ pub(crate) struct Traffic {
     day_starts: Mutex<[DayStart; 2]>,
     shards: Vec<Shard>,
     collected: Mutex<Collected>,
+    sent_back: Mutex<BTreeMap<Consumed, Count>>,
     history: Mutex<History>,
 }
 
@@ -103,6 +107,7 @@ impl Default for Traffic {
             longest_read_ms: AtomicU64::new(0),
             day_starts: Mutex::default(),
             collected: Mutex::default(),
+            sent_back: Mutex::default(),
             history: Mutex::new(history),
         }
     }
@@ -134,6 +139,14 @@ impl Traffic {
         if let Some((queue, next)) = pulled {
             served.pulled.insert(queue, (Instant::now(), next));
         }
+    }
+
+    /// Counts a message of `topic` that a group sent back for a retry or as a dead letter.
+    pub fn count_send_back(&self, group: &str, topic: &str) {
+        let mut counts = lock(&self.sent_back);
+        let count = counts.entry((group.into(), topic.into())).or_default();
+        count.messages += 1;
+        count.times += 1;
     }
 
     /// Counts a pull that found nothing.
@@ -223,6 +236,11 @@ impl Traffic {
                 let now = self.collect().groups.get(&key).map(|served| served.count);
                 now.unwrap_or_default().since(find(&before.groups, &key))
             }
+            RateKey::SentBack(group, topic) => {
+                let key = (group.into(), topic.into());
+                let now = lock(&self.sent_back).get(&key).copied();
+                now.unwrap_or_default().since(find(&before.sent_back, &key))
+            }
         };
         (count, age)
     }
@@ -233,6 +251,7 @@ impl Traffic {
             store.group(group).is_some() && store.topic(topic).is_some()
         };
         self.collect().groups.retain(|key, _| exists(key));
+        lock(&self.sent_back).retain(|key, _| exists(key));
         let topics = store.stored();
         let sample = Sample {
             stored: store.stored_total().count,
@@ -244,6 +263,7 @@ impl Traffic {
                 .map(|(topic, stored)| (topic.clone(), stored.count))
                 .collect(),
             groups: self.served(),
+            sent_back: Vec::from_iter(lock(&self.sent_back).clone()),
         };
         let now = DayStart {
             day,

@@ -149,13 +149,28 @@ fn destination_of(
     }
 }
 
-fn finish(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
+fn finish(node: &Node, request: &Request, write: &Write, outcome: WriteOutcome) -> Outcome {
     match outcome {
-        WriteOutcome::Stored { .. } => Ok(ClientResponse::Done),
+        WriteOutcome::Stored { .. } => {
+            count(node, request.payload(), write);
+            Ok(ClientResponse::Done)
+        }
         _ => {
             let remark = "the retry topic was deleted before the message was stored".to_string();
             Err(Cause::Failed.refusal(remark))
         }
+    }
+}
+
+/// Counts a stored send-back under its original topic. A client can forge that name, so only
+/// existing topics are counted.
+fn count(node: &Node, back: &SendBackRequest, write: &Write) {
+    if let Change::Messages(messages) = &write.change
+        && let Some(message) = messages.each.first()
+        && let Some(topic) = Properties(&message.properties).value(property::RETRY_TOPIC)
+        && node.store.topic(topic).is_some()
+    {
+        node.traffic.count_send_back(&back.group, topic);
     }
 }
 

@@ -148,7 +148,7 @@ pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Str
 
 fn valid_of_tools(code: i32) -> Option<(Vec<(&'static str, &'static str)>, String)> {
     let fields = match code {
-        18 | 25 | 26 | 304 | 305 | 316 | 319 | 328 => Vec::new(),
+        18 | 25 | 26 | 304 | 305 | 316 | 319 | 328 | 402 => Vec::new(),
         100 | 101 | 219 => vec![("namespace", "n"), ("key", "k"), ("value", "v")],
         102 => vec![("namespace", "n"), ("key", "other")],
         202 | 300 => vec![("topic", "t")],
@@ -157,6 +157,7 @@ fn valid_of_tools(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Strin
         205 | 327 => vec![("brokerName", "b")],
         207 => vec![("groupName", "nobodys"), ("cleanOffset", "true")],
         224 => vec![("cluster", "DefaultCluster")],
+        303 => vec![("topic", "t"), ("group", "g")],
         315 => vec![("statsName", "GROUP_GET_NUMS"), ("statsKey", "t@g")],
         317 => vec![("isOrder", "false")],
         321 => vec![

@@ -63,6 +63,23 @@ impl ConsumeStats {
     }
 }
 
+/// One queue in the response to `QUERY_CONSUME_TIME_SPAN`. Timestamps are store times in Unix
+/// milliseconds, or -1 if there is no such message.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TimeSpan {
+    /// The queue.
+    pub message_queue: MessageQueue,
+    /// Timestamp of the first message.
+    pub min_time_stamp: i64,
+    /// Timestamp of the last message.
+    pub max_time_stamp: i64,
+    /// Timestamp of the last consumed message, or else of the first message.
+    pub consume_time_stamp: i64,
+    /// Age of the oldest unconsumed message in milliseconds, or 0 if there is none.
+    pub delay_time: i64,
+}
+
 /// Response body of `VIEW_BROKER_STATS_DATA`.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -1,12 +1,13 @@
 //! Statistics for operators: stored messages and consumer lag.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::protocol::message::{Record, property};
 use crate::protocol::names::{TIMER_TOPIC, is_pending_topic};
+use crate::store::format::command::RequestMode;
 use crate::store::index::index_file::IndexFile;
 use crate::store::state::counts::{Count, Kind, Stored};
 use crate::store::state::queue::Queue;
@@ -262,6 +263,11 @@ impl Store {
     /// Calls `look` with the replicated settings. Apply is blocked during the call.
     pub fn settings<T>(&self, look: impl FnOnce(&Settings) -> T) -> T {
         look(&self.shared.read().metadata.settings)
+    }
+
+    /// Returns the request modes that were set explicitly, by topic and group.
+    pub fn request_modes(&self) -> BTreeMap<String, BTreeMap<String, RequestMode>> {
+        self.shared.read().metadata.request_modes.clone()
     }
 
     /// Returns the store time of the last message before a queue offset, if that message is

@@ -10,3 +10,4 @@ mod output;
 mod restarts;
 mod settings;
 mod smoke;
+mod statistics;
