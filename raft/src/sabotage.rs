@@ -106,7 +106,7 @@ registry! {
     OffsetLocal = "offset-local";
     /// The results of sequenced sends are not kept, so a retry is stored again.
     NumbersForgotten = "numbers-forgotten";
-    /// The replicated clock follows each leader's wall clock.
+    /// Log time follows each leader's wall clock.
     ClockFollows = "clock-follows";
     /// A delayed message is dropped if its queue no longer exists when it is due.
     DueDropped = "due-dropped";

@@ -22,7 +22,7 @@ use self::context::long_poll::LongPolls;
 use self::context::node::Node;
 use crate::cluster::endpoint::Endpoints;
 use crate::cluster::router::Router;
-use crate::cluster::{Cluster, availability, joining};
+use crate::cluster::{Cluster, availability, joining, timekeeping};
 use crate::config::Config;
 use crate::store::Store;
 
@@ -75,7 +75,8 @@ pub(crate) fn start(
         view.ready && view.leader == Some(view.node)
     });
     let cluster = Cluster::new(&config, group, store);
-    tokio::spawn(joining::run(cluster.clone()));
+    tokio::spawn(timekeeping::run(cluster.clone()));
+    tokio::spawn(joining::open_session(cluster.clone()));
     tokio::spawn(availability::run(cluster.clone(), config.dir.clone()));
     let node = Arc::new(Node::new(config, cluster.clone(), long_polls));
     tokio::spawn(naming::system_topics::run(node.clone()));

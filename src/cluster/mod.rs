@@ -10,7 +10,7 @@
 pub(crate) mod acks;
 pub(crate) mod availability;
 mod barrier;
-mod clock;
+pub(crate) mod clock;
 pub(crate) mod endpoint;
 mod forwarding;
 pub(crate) mod joining;
@@ -20,6 +20,7 @@ pub(crate) mod request;
 pub mod router;
 mod session;
 pub mod stats;
+pub(crate) mod timekeeping;
 pub(crate) mod write;
 
 use std::collections::BTreeSet;

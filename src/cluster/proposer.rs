@@ -53,7 +53,7 @@ trait Log: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Outcome, ProposeError>>;
 }
 
-/// Returns log time, in ms since the Unix epoch.
+/// Returns log time in ms.
 pub(crate) type NowMs = Box<dyn Fn() -> i64 + Send + Sync>;
 type Outcome = BoxFuture<'static, Result<Done, ProposeError>>;
 type Callback = Box<dyn FnOnce(Result<Written, Refusal>) + Send>;

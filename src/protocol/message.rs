@@ -90,6 +90,9 @@ pub mod property {
     pub const TIMER_DELAY_MS: &str = "TIMER_DELAY_MS";
     /// The due time that the broker computed for a timer message, in Unix milliseconds.
     pub const TIMER_OUT_MS: &str = "TIMER_OUT_MS";
+    /// The log time in ms from which a delay level counts. Only a pending message has this
+    /// property, which RocketMQ does not know.
+    pub const DELAY_START_MS: &str = "DELAY_START_MS";
     /// The producer group of a half message.
     pub const PGROUP: &str = "PGROUP";
     /// The id of a half message's transaction.

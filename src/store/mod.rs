@@ -59,7 +59,6 @@ pub use arriving::MessageArrivingListener;
 pub use clock::ClockState;
 pub use error::StoreError;
 pub use machine::Machine;
-pub use state::RUNNING_STEP_MS;
 
 /// Options for [`Store::open`].
 #[derive(Clone)]
@@ -381,9 +380,9 @@ impl Store {
     /// Finds a queue offset by store time. May block on disk I/O.
     ///
     /// Returns the first offset whose store time is at least `timestamp_ms`, or the end of the
-    /// queue if there is none. With `upper`, returns the last offset whose store time is at most
-    /// `timestamp_ms`, or the first offset if there is none. Returns 0 for a queue that never held
-    /// a message.
+    /// queue if there is none. With `upper`, returns the last offset before the first later store
+    /// time, or the first offset if there is none. Both hold even if store times have stepped back.
+    /// Returns 0 for a queue that never held a message.
     ///
     /// # Errors
     ///

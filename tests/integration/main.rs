@@ -10,6 +10,7 @@
 //! ```
 
 mod architecture;
+mod clocks;
 mod common;
 mod docs;
 mod golden;

@@ -26,8 +26,9 @@ mod view;
 
 pub use deployment::{Broker, Deployment};
 pub use error::ClusterError;
+pub use faults::clock::WallClock;
 pub use faults::disk;
-pub(crate) use faults::{clock, damage, fsync_fail_disk, inject};
+pub(crate) use faults::{damage, fsync_fail_disk, inject};
 pub(crate) use host::cgroup;
 pub use host::process::ServerProcess;
 pub(crate) use host::timer_lag::TimerLag;

@@ -60,7 +60,8 @@ pub enum Command {
     Lock(String, String, Vec<(String, i64)>),
     Unlock(String, String, Vec<(String, i64)>),
     AnnounceNode(u64, u64, [String; 3], bool, NodeSettings),
-    RenewLocks,
+    /// Resumes log time. Holds the offset of group wall time.
+    ResumeClock(i64),
     /// Opens a send session. Holds the node id, the session id, and the id of the replaced session.
     OpenSession(u64, u64, Option<u64>),
     /// Begins an offset epoch. Holds the wall-clock time and the audit text.
@@ -82,6 +83,8 @@ pub enum Command {
     SetConfig(Vec<[String; 2]>, String),
     SetKeyValue([String; 2], Option<String>),
     Noop,
+    /// Steps group wall time. Holds its new offset.
+    StepClock(i64),
 }
 
 type Group = (String, bool, bool, u64, i64, bool, [u64; 2], GroupExtras);
@@ -122,7 +125,7 @@ pub fn units(payload: &Bytes) -> Result<Units, String> {
         return Ok(Units::default());
     }
     let mut fields = Fields(payload);
-    if fields.u8() != Some(3) {
+    if fields.u8() != Some(4) {
         return Err("unknown payload version".to_owned());
     }
     let count = fields.u32().ok_or("truncated unit count")?;
@@ -237,7 +240,7 @@ fn record(content: &Bytes, start: usize, fields: &mut Fields<'_>) -> Result<Plac
 
 fn command(content: &[u8]) -> Option<Command> {
     let (version, command) = content.split_first()?;
-    decode(command).filter(|_| *version == 3)
+    decode(command).filter(|_| *version == 4)
 }
 
 /// A membership entry: its version, the sets of voters, and the address of each member.

@@ -75,7 +75,7 @@ type SendKey = (Arc<str>, u64, Vec<(String, (u32, u32), Option<IpAddr>)>);
 #[derive(Debug, Default)]
 struct Window {
     clock_ms: i64,
-    /// The highest entry timestamp so far, in Unix milliseconds.
+    /// The highest entry timestamp so far, in milliseconds of log time.
     seen_ms: i64,
     order: VecDeque<(i64, SendKey)>,
     known: HashMap<SendKey, ()>,
@@ -124,6 +124,8 @@ pub struct Replay {
     next_incarnation: u64,
     /// The first offset of the current offset epoch.
     first_offset: i64,
+    /// Group wall time minus log time, in milliseconds.
+    wall_offset_ms: i64,
     /// By topic and queue, the offsets of messages that were neither delivered nor discarded.
     waiting: BTreeMap<(&'static str, i32), BTreeSet<i64>>,
     window: Window,
@@ -196,6 +198,7 @@ impl Replay {
             Command::EnsureTopic(topic) if !self.topics.contains_key(&topic.name) => {
                 self.put_topic(topic);
             }
+            Command::ResumeClock(ms) | Command::StepClock(ms) => self.wall_offset_ms = ms,
             Command::BeginEpoch(wall_ms, _) => self.begin_epoch(wall_ms),
             Command::Recall(offset, _) => _ = self.waiting((TIMER_TOPIC, 0)).remove(&offset),
             Command::RollBack(offset, _) => _ = self.waiting((HALF_TOPIC, 0)).remove(&offset),
@@ -231,7 +234,7 @@ impl Replay {
         let known = ends
             .iter()
             .fold(self.first_offset, |max, end| max.max(**end));
-        let age_ms = (wall_ms - self.window.seen_ms).rem_euclid(1 << 28);
+        let age_ms = (wall_ms - self.window.seen_ms - self.wall_offset_ms).rem_euclid(1 << 28);
         let by_clock = (wall_ms - 1_767_225_600_000) * 4096;
         self.first_offset = by_clock.max(known + (1 << 32) + age_ms * 4096);
         ends.into_iter().for_each(|end| *end = self.first_offset);

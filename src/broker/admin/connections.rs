@@ -93,7 +93,7 @@ fn producers(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 }
 
 fn all_producers(node: &Node) -> Reply {
-    let ago = |time: Duration| node.system_time_ms() - time.as_millis() as i64;
+    let ago = |time: Duration| node.wall_time_ms() - time.as_millis() as i64;
     let producer = |member: &Connected| {
         connections::producer(&connection(member), ago(member.renewed.elapsed()))
     };

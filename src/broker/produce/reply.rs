@@ -46,7 +46,7 @@ async fn deliver(node: &Node, request: &Request, ReplyRequest(reply): &ReplyRequ
 }
 
 fn command(node: &Node, request: &Request, reply: &SendRequest) -> ServerCommand {
-    let now = node.system_time_ms();
+    let now = node.wall_time_ms();
     let mut properties = reply.properties.as_bytes().to_vec();
     push_property(&mut properties, property::MSG_REGION, REGION);
     push_property(&mut properties, property::TRACE_ON, "true");

@@ -209,10 +209,11 @@ fn single(
         ),
         (None, None) => new_unique_key(node.address(), common.store_ms),
     };
-    let now_ms = common.store_ms;
-    let arrived_ms = request.id.map_or(now_ms, |id| {
-        now_ms.min(id.latest_ms - REPLY_WITHIN.as_millis() as i64)
+    let (now_ms, log_time_ms) = (common.store_ms, node.log_time_ms());
+    let waited_ms = request.id.map_or(0, |id| {
+        log_time_ms - (id.latest_ms - REPLY_WITHIN.as_millis() as i64)
     });
+    let arrived_ms = now_ms - waited_ms.max(0);
     let hold = if target.dead_letter {
         None
     } else {
@@ -230,13 +231,14 @@ fn single(
         queue: target.queue,
         hold,
     };
-    let properties = rules::stored_properties(
+    let mut properties = rules::stored_properties(
         &send.properties,
         &unique_key,
         &node.config.cluster,
         &destination,
         target.dead_letter,
     );
+    rules::push_delay_start(&mut properties, &destination, log_time_ms);
     check_reserve(&properties)?;
     if let Some(Hold::Half { group }) = hold {
         rules::check_half(&properties, node.store.open_transactions(group))?;

@@ -92,7 +92,8 @@ async fn prepare(
         hold: level.map(Hold::Level),
     };
     let origin_id = offset_message_id(node.address(), back.position as u64);
-    let properties = sent_back_properties(&record, &origin_id, &destination);
+    let mut properties = sent_back_properties(&record, &origin_id, &destination);
+    rules::push_delay_start(&mut properties, &destination, node.log_time_ms());
     rules::check_properties(&properties)?;
     let (stored_topic, queue_id) = destination.stored_at();
     let mut messages = Messages::copy_of(
@@ -186,6 +187,7 @@ fn sent_back_properties(
     for (name, value) in old.iter() {
         let is_replaced = match name {
             property::DELAY
+            | property::DELAY_START_MS
             | property::WAIT
             | property::RETRY_TOPIC
             | property::ORIGIN_MESSAGE_ID

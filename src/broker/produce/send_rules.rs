@@ -443,6 +443,7 @@ pub(crate) fn stored_properties(
             | property::MSG_REGION
             | property::TRACE_ON
             | property::CLUSTER
+            | property::DELAY_START_MS
             | property::UNIQ_KEY => true,
             property::DELAY => delayed || clear_delay,
             property::REAL_TOPIC | property::REAL_QID => delayed,
@@ -497,6 +498,14 @@ pub(crate) fn push_hold(out: &mut Vec<u8>, destination: &Destination<'_>) {
     }
     push_property(out, property::REAL_TOPIC, destination.topic);
     push_property(out, property::REAL_QID, &destination.queue.to_string());
+}
+
+/// Appends the start of the delay to the properties of a message with a delay level. The store time
+/// cannot serve as that start, because group wall time can step.
+pub(crate) fn push_delay_start(out: &mut Vec<u8>, destination: &Destination<'_>, log_time_ms: i64) {
+    if let Some(Hold::Level(_)) = destination.hold {
+        push_property(out, property::DELAY_START_MS, &log_time_ms.to_string());
+    }
 }
 
 impl<'a> Destination<'a> {

@@ -31,7 +31,7 @@ const RESERVED: &[(&str, usize)] = &[
     (property::TRACE_ON, BOOLEAN_BYTES),
     (property::WAIT, BOOLEAN_BYTES),
     (property::DELAY, INT_BYTES),
-    ("DELAY_START_MS", LONG_BYTES),
+    (property::DELAY_START_MS, LONG_BYTES),
     (property::REAL_TOPIC, TOPIC_BYTES_MAX),
     (property::REAL_QID, INT_BYTES),
     (property::RETRY_TOPIC, TOPIC_BYTES_MAX),

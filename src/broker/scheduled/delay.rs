@@ -16,7 +16,7 @@ use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::Node;
 use crate::cluster::wait_for_change;
 use crate::protocol::filter::Filter;
-use crate::protocol::message::{Record, split_records};
+use crate::protocol::message::{Record, property, split_records};
 use crate::protocol::names::SCHEDULE_TOPIC;
 use crate::store::{ReadOutcome, Wait};
 
@@ -24,6 +24,7 @@ use crate::store::{ReadOutcome, Wait};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Next {
     offset: i64,
+    /// The due time in log time.
     due_ms: i64,
 }
 
@@ -92,7 +93,8 @@ async fn deliver_level(
     let mut deliveries = Vec::new();
     for message in split_records(found) {
         let record = Record::stored(&message);
-        let due_ms = record.store_ms().saturating_add(delay_ms);
+        let start_ms: Option<i64> = record.properties().number(property::DELAY_START_MS);
+        let due_ms = start_ms.unwrap_or(0).saturating_add(delay_ms);
         if due_ms > now_ms {
             let offset = record.queue_offset();
             *next = Some(Next { offset, due_ms });

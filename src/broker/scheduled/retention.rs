@@ -19,14 +19,14 @@ use crate::cluster::endpoint::Prepared;
 use crate::cluster::request::REPLY_WITHIN;
 use crate::config::RetentionConfig;
 use crate::protocol::message::Record;
-use crate::store::{Command, RUNNING_STEP_MS, Store};
+use crate::store::{Command, Store};
 
 /// Maximum number of segments whose pending messages one round copies to the end of the log. The
 /// copies need disk space before the old segments are freed.
 const MOVED_SEGMENTS_MAX: usize = 4;
 const TOO_MANY_PENDING: &str = "more than half of the log consists of pending messages, so retention cannot free space: \
                new delayed messages are rejected until pending messages are delivered, or the disks or fileReservedBytes are enlarged";
-/// A trim that deletes nothing. Its entry only advances the replicated clock.
+/// A trim that deletes nothing.
 const NO_TRIM: Command = Command::Trim {
     position: 0,
     mins: Vec::new(),
@@ -125,10 +125,6 @@ async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
     node.retention_blocked.store(too_much, Ordering::Relaxed);
     let command = match trim(node, forced, expired).await? {
         Some(command) => command,
-        // Messages age by the replicated clock, which advances only with log entries.
-        None if node.log_time_ms() - node.store.clock().log_time_ms > RUNNING_STEP_MS / 3 => {
-            NO_TRIM
-        }
         None => return moved.and_then(|_| check_pending_capacity(node)),
     };
     node.cluster

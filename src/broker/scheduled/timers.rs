@@ -30,8 +30,7 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     recalled,
 )];
 
-/// Upper bound in milliseconds on the difference between two leaders' estimates of the replicated
-/// clock.
+/// Upper bound in milliseconds on the difference between two leaders' estimates of log time.
 const CLOCK_SKEW_MAX_MS: i64 = 3_000;
 
 /// Delivers timer messages when they are due. Never returns.
@@ -136,9 +135,10 @@ async fn recall(node: &Node, request: &RecallRequest) -> Result<Prepared, Refusa
         return Ok(Command::Recall(offset, record.len() as u32).into());
     }
     // A message that is no longer pending well before its due time must have been recalled, so a
-    // repeated recall succeeds.
+    // repeated recall succeeds. Group wall time may have been past the due time before a step.
+    let latest_ms = node.wall_time_ms().max(node.store.clock().wall_peak_ms);
     let due_ms: Option<i64> = record.properties().number(property::TIMER_OUT_MS);
-    if due_ms > Some(node.wall_time_ms() + CLOCK_SKEW_MAX_MS) {
+    if due_ms > Some(latest_ms + CLOCK_SKEW_MAX_MS) {
         Ok(success(&handle).into())
     } else {
         Err(too_late())

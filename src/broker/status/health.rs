@@ -7,6 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::clock::SKEW_WARNING_MS;
 use crate::cluster::stats::downtime::Outages;
 use crate::cluster::stats::results::FailedSends;
 
@@ -31,10 +32,12 @@ pub struct NodeReport {
     pub process: u32,
     /// The address of the HTTP port, if it is open.
     pub web: Option<String>,
-    /// The start time in ms since the Unix epoch, by the node's wall clock.
+    /// The start time in ms since the Unix epoch, by the node's system clock.
     pub started_ms: i64,
-    /// The time of this report in ms since the Unix epoch, by the node's wall clock.
+    /// The time of this report in ms since the Unix epoch, by the node's system clock.
     pub now_ms: i64,
+    /// The node's system time minus group wall time in ms, if the node has learned the latter.
+    pub clock_skew_ms: Option<i64>,
     /// The Raft role: `leader`, `follower`, `candidate`, `learner` or `stopped`.
     pub role: String,
     /// The current Raft term.
@@ -263,6 +266,11 @@ const BEHIND: Problem = (
     "are behind",
     "If the lag does not shrink, run `quorumlog doctor` on {}.",
 );
+const SKEWED: Problem = (
+    "has a system clock that differs from group wall time",
+    "have system clocks that differ from group wall time",
+    "Check the time synchronization (NTP) of {}, and then of the other nodes.",
+);
 
 fn problem(member: &Member, leader: Option<&NodeReport>) -> Option<Problem> {
     let mut replicas = leader.into_iter().flat_map(|leader| &leader.replicas);
@@ -271,7 +279,11 @@ fn problem(member: &Member, leader: Option<&NodeReport>) -> Option<Problem> {
         None => Some(UNREACHABLE),
         Some(report) if report.disk_full => Some(FULL),
         Some(report) if report.damaged_segments > 0 => Some(DAMAGED),
-        Some(_) => is_behind.then_some(BEHIND),
+        Some(_) if is_behind => Some(BEHIND),
+        Some(report) => {
+            let skew_ms = report.clock_skew_ms.unwrap_or(0);
+            (skew_ms.unsigned_abs() > SKEW_WARNING_MS).then_some(SKEWED)
+        }
     }
 }
 
@@ -280,7 +292,7 @@ pub(crate) fn assess(members: &[Member]) -> Health {
     let leader = leader(members);
     let (state, first, otherwise) = writes(members, leader);
     let (mut summary, mut advice) = (vec![first], Vec::new());
-    for kind @ (of_one, of_several, to_do) in [UNREACHABLE, FULL, DAMAGED, BEHIND] {
+    for kind @ (of_one, of_several, to_do) in [UNREACHABLE, FULL, DAMAGED, BEHIND, SKEWED] {
         let hit = members
             .iter()
             .filter(|member| problem(member, leader) == Some(kind));
@@ -375,11 +387,11 @@ mod tests {
 
     /// Builds a group with one letter per node: `L` leader, `R` leader that rejects sends, `O` old
     /// leader, `M` master without enough slaves, `f` follower, `b` behind, `d` full disk, `s`
-    /// slave, `x` damaged, `-` unreachable.
+    /// slave, `x` damaged, `c` wrong clock, `-` unreachable.
     fn group(letters: &str) -> Vec<Member> {
         let replica = |(at, letter)| Replica {
             name: format!("n{at}"),
-            in_sync: "fds".contains(letter),
+            in_sync: "fdsc".contains(letter),
             ..Replica::default()
         };
         let member = |(at, letter): (usize, char)| Member {
@@ -401,6 +413,7 @@ mod tests {
                 .to_string(),
                 term: u64::from(letter != 'O'),
                 disk_full: letter == 'd',
+                clock_skew_ms: Some(if letter == 'c' { -5_001 } else { 5_000 }),
                 damaged_segments: u64::from(letter == 'x'),
                 refuses: (letter == 'R').then(|| "of a test".to_string()),
                 replicas: letters
@@ -429,6 +442,10 @@ mod tests {
             (
                 "Lfx",
                 "degraded: n0 leads, 2 of 3 in sync; n2 has a damaged log.",
+            ),
+            (
+                "Lfc",
+                "degraded: n0 leads, 3 of 3 in sync; n2 has a system clock that differs from group wall time. Check",
             ),
             (
                 "Lf-",

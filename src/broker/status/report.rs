@@ -102,6 +102,7 @@ pub async fn of_node(node: &Node) -> NodeReport {
         web: metrics.map(|metrics| metrics.address.to_string()),
         started_ms: node.boot_ms,
         now_ms: node.system_time_ms(),
+        clock_skew_ms: cluster.clock.skew_ms(),
         role: format!("{:?}", status.role).to_lowercase(),
         term: status.term,
         epoch: epoch_of(status.term),

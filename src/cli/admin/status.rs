@@ -57,6 +57,7 @@ impl NodeStatus {
             "seconds_without_writes": node.outages.map(|outages| outages.seconds()),
             "send_results": node.send_results, "setting_changes": node.setting_changes,
             "in_sync_changes": node.in_sync_changes, "addresses": node.addresses,
+            "clock_skew_ms": node.clock_skew_ms,
         })
     }
 }
@@ -203,10 +204,21 @@ fn render(nodes: &[NodeStatus], members: &[Member]) -> String {
     if let Some((_, best)) = best_informed(nodes) {
         text.push_str(&statistics_lines(best, nodes));
     }
+    text.extend(reports(nodes).filter_map(skew_line));
     for why in nodes.iter().filter_map(|node| node.report.as_ref().err()) {
         text.push_str(&format!("unreachable: {why}\n"));
     }
     text
+}
+
+/// Describes the skew of a node's system clock, if it exceeds one second.
+fn skew_line(node: &NodeReport) -> Option<String> {
+    let skew_ms = node.clock_skew_ms.filter(|ms| ms.unsigned_abs() > 1_000)?;
+    let direction = if skew_ms > 0 { "ahead of" } else { "behind" };
+    let (label, seconds) = (&node.label, skew_ms.unsigned_abs() as f64 / 1000.0);
+    Some(format!(
+        "clock skew: {label} is {seconds:.1} s {direction} group wall time\n"
+    ))
 }
 
 /// Returns the node's role in the terms of its replication mode.

@@ -309,7 +309,7 @@ fn clocks(times: &[i64], is_synchronised: Option<bool>) -> Finding {
     Level::Warn.when(!is_ok).finding(
         "clock",
         fact,
-        "Run NTP on all nodes. Clock skew cannot lose messages, but it shifts the delivery of timer messages",
+        "Run NTP on all nodes. Store times, timers and POP receipts follow the median of their clocks",
     )
 }
 

@@ -193,7 +193,12 @@ fn command_text(command: &Command) -> String {
         Command::Trim { position, mins } => {
             format!("trim before position {position}, {} queues", mins.len())
         }
-        Command::RenewLocks => "renew all locks".to_string(),
+        Command::ResumeClock { wall_offset_ms } => {
+            format!("resume log time, wall time offset {wall_offset_ms} ms")
+        }
+        Command::StepClock { wall_offset_ms } => {
+            format!("step wall time to offset {wall_offset_ms} ms")
+        }
         Command::Lock { group, queues, .. } => format!("lock {} queues for {group}", queues.len()),
         Command::Unlock { group, queues, .. } => {
             format!("unlock {} queues for {group}", queues.len())

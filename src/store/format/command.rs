@@ -187,8 +187,12 @@ pub enum Command {
     },
     /// Records a node's addresses and settings.
     AnnounceNode(NodeInfo),
-    /// Renews all queue locks. Used when log time may have jumped, for example after a restart.
-    RenewLocks,
+    /// Starts a new generation of log time after a majority has restarted, and sets group wall
+    /// time. Also renews all queue locks, because their last renewals may have been lost.
+    ResumeClock {
+        /// Group wall time minus log time, in ms.
+        wall_offset_ms: i64,
+    },
     /// Opens a send session for a node, provided that `replaces` is the node's current session.
     OpenSession {
         /// Raft node id.
@@ -204,7 +208,7 @@ pub enum Command {
     /// No earlier entry in the command's segment may have added a message. A membership entry
     /// starts a segment, so the command must directly follow one.
     BeginEpoch {
-        /// The system time of the operation, in Unix milliseconds. It does not affect log time.
+        /// The system time of the operation, in Unix milliseconds. It does not affect the clocks.
         wall_ms: i64,
         /// The audit text: the operation, and the messages that it may have discarded.
         record: String,
@@ -312,6 +316,11 @@ pub enum Command {
     },
     /// Changes nothing. Waiting until it is applied is a read barrier.
     Noop,
+    /// Steps group wall time, in either direction.
+    StepClock {
+        /// Group wall time minus log time, in ms.
+        wall_offset_ms: i64,
+    },
 }
 
 /// The result of applying a [`Command`].

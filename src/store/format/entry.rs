@@ -14,7 +14,7 @@ use super::send_id::SendId;
 use crate::protocol::message::NewRecord;
 
 /// Version of the payload layout.
-pub(crate) const PAYLOAD_VERSION: u8 = 3;
+pub(crate) const PAYLOAD_VERSION: u8 = 4;
 /// Length in bytes of an entry payload's header: version (u8), number of operations (u32) and
 /// timestamp (i64).
 pub(crate) const PAYLOAD_HEADER_BYTES: usize = 13;

@@ -12,7 +12,7 @@ pub struct SendId {
     pub number: u64,
     /// The lowest sequence number for which the node still awaits an outcome.
     pub lowest: u64,
-    /// Deadline of the send in log time (Unix milliseconds). An entry that is applied after this
+    /// Deadline of the send in log time (milliseconds). An entry that is applied after this
     /// time does not store the send.
     pub latest_ms: i64,
 }

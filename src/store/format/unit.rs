@@ -70,7 +70,7 @@ pub(crate) struct PlacedRecord<'a> {
 
 /// Iterator over the operations of a payload. It ends after the first error.
 pub(crate) struct EntryOps<'a> {
-    /// Timestamp of the entry, in log time (Unix milliseconds).
+    /// Timestamp of the entry, in milliseconds of log time.
     pub time_ms: i64,
     cursor: Cursor<'a>,
     left: u32,

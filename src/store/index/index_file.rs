@@ -28,8 +28,7 @@ const BLOCK: usize = 256;
 
 /// The data from which the index of a newly sealed segment is encoded.
 pub(crate) struct SealedContent {
-    /// The group's running time (log time without clock jumps and outages) when the segment was
-    /// sealed, in ms. Retention measures age from it.
+    /// Log time in ms at the segment's last entry. Retention measures age from it.
     pub sealed_ms: i64,
     /// For each queue: its key, its next offset at the start of the segment, and its entries.
     pub queues: Vec<(QueueKey, i64, Vec<IndexEntry>)>,

@@ -14,8 +14,8 @@ pub(crate) struct Sealed {
     unwritten: Mutex<Unwritten>,
     /// Search hint: the index blocks before this block contain no pending timer.
     pub first_timer_block: AtomicUsize,
-    /// Search hint: no pending timer of the segment is due before this log time, in Unix
-    /// milliseconds.
+    /// Search hint: no pending timer of the segment is due before this group wall time, in
+    /// Unix milliseconds.
     pub first_due_ms: AtomicI64,
 }
 

@@ -1,6 +1,7 @@
 //! Message lookup by log position and by store time.
 
 use std::net::SocketAddrV4;
+use std::ops::Range;
 
 use bytes::Bytes;
 use quorumlog_raft::Position;
@@ -98,8 +99,7 @@ impl Shared {
         Ok(Record::parse(&bytes).ok().map(|record| record.store_ms()))
     }
 
-    /// See [`crate::store::Store::offset_by_time`]. Like RocketMQ, this assumes that store times do
-    /// not decrease within a queue.
+    /// See [`crate::store::Store::offset_by_time`].
     pub(crate) fn offset_by_time(
         &self,
         topic: &str,
@@ -107,16 +107,17 @@ impl Shared {
         timestamp_ms: i64,
         upper: bool,
     ) -> Result<i64, StoreError> {
-        let bounds = {
-            let state = self.read();
-            let queue = state.queue(topic, queue);
-            queue.map(|queue| (queue.min, queue.next()))
-        };
-        let Some((min, max)) = bounds else {
+        // Find the first offset whose store time is >= the timestamp, or > with `upper`.
+        let wanted_ms = timestamp_ms.saturating_add(upper.into());
+        let range = (self.read().queue(topic, queue)).map(|queue| queue.search_range(wanted_ms));
+        let Some(Range {
+            start: min,
+            mut end,
+        }) = range
+        else {
             return Ok(0);
         };
-        // Find the first offset whose store time is >= the timestamp, or > with `upper`.
-        let (mut start, mut end) = (min, max);
+        let mut start = min;
         while start < end {
             let middle = start + (end - start) / 2;
             let Some(time) = self.store_time(topic, queue, middle)? else {
@@ -126,8 +127,7 @@ impl Shared {
                 }
                 continue;
             };
-            let before = time < timestamp_ms || (upper && time == timestamp_ms);
-            if before {
+            if time < wanted_ms {
                 start = middle + 1;
             } else {
                 end = middle;

@@ -126,7 +126,7 @@ impl Store {
     ///
     /// Fails if an index can be neither read nor rebuilt.
     pub fn older_than(&self, age_ms: i64, now_ms: i64) -> Result<Position, StoreError> {
-        let before_ms = self.shared.read().metadata.running_ms_at(now_ms) - age_ms;
+        let before_ms = now_ms - age_ms;
         let sealed = self.shared.read().sealed.clone();
         let count = partition_point(sealed.len(), 0, |at| {
             let is_old = self

@@ -50,7 +50,6 @@ impl State {
         context: &mut EntryContext<'_>,
     ) -> Result<Bytes, EntryOpError> {
         let units = EntryOps::new(payload)?;
-        self.metadata.running_ms = self.metadata.running_ms_at(units.time_ms);
         self.metadata.clock.log_time_ms = if sabotage::on(Sabotage::ClockFollows) {
             // Fault injection: lets log time go backward, which revives expired locks.
             units.time_ms
@@ -135,7 +134,10 @@ impl State {
                 self.metadata.timers.insert(offset);
                 self.timers.insert(TimerItem { due_ms, offset });
             }
-            TRANSACTION_HALF_TOPIC => self.metadata.halves.insert(offset, record),
+            TRANSACTION_HALF_TOPIC => {
+                let now_ms = self.metadata.clock.log_time_ms;
+                self.metadata.halves.insert(offset, record, now_ms)
+            }
             _ => {}
         }
     }
@@ -215,6 +217,7 @@ impl State {
         let queue = topic.queues.entry(queue_id);
         let queue = queue.or_insert_with(|| Queue::beginning_at(begin));
         let queue_offset = queue.next();
+        queue.note_store_time(first.record.store_ms());
         items.into_iter().for_each(|item| queue.push(item));
         context.grew(&topic.name, queue_id, queue);
         self.add_pending(&first.record, queue_offset);

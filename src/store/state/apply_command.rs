@@ -116,14 +116,23 @@ impl State {
                 CommandOutcome::Done
             }
             Command::Trim { position, mins } => self.trim(position, &mins),
-            Command::RenewLocks => {
-                let locks = self.metadata.locks.values_mut();
-                for lock in locks.flat_map(BTreeMap::values_mut) {
-                    lock.renewed_ms = self.metadata.clock.log_time_ms;
-                }
+            Command::ResumeClock { wall_offset_ms } => self.resume_clock(wall_offset_ms),
+            Command::StepClock { wall_offset_ms } => {
+                self.metadata.clock.step(wall_offset_ms);
                 CommandOutcome::Done
             }
         }
+    }
+
+    fn resume_clock(&mut self, wall_offset_ms: i64) -> CommandOutcome {
+        let clock = &mut self.metadata.clock;
+        clock.step(wall_offset_ms);
+        clock.generation += 1;
+        let locks = self.metadata.locks.values_mut();
+        for lock in locks.flat_map(BTreeMap::values_mut) {
+            lock.renewed_ms = clock.log_time_ms;
+        }
+        CommandOutcome::Done
     }
 
     fn discard(&mut self, pending: PendingMessage, bytes: u32) -> CommandOutcome {

@@ -23,7 +23,7 @@ pub(crate) const WINDOW_KEYS: usize = 131_072;
 pub(crate) const WINDOW_MS: i64 = 60_000;
 
 /// Maximum time in milliseconds by which one log entry advances the deduplication window's clock.
-/// Log time may jump after all nodes restart, while clients are still retrying.
+/// Log time can continue through an outage, after which clients are still retrying.
 const STEP_MS: i64 = 15_000;
 
 /// Deduplication key of a send: a 128-bit hash of the topic, its incarnation, and each message's
@@ -105,7 +105,7 @@ pub(crate) struct Window {
     /// The deduplication window's monotonic clock in milliseconds, which advances by at most
     /// [`STEP_MS`] per entry.
     clock_ms: i64,
-    /// The log time, in Unix milliseconds, at the last call of [`Window::advance`].
+    /// The log time, in milliseconds, at the last call of [`Window::advance`].
     seen_ms: i64,
     by_key: HashTable<u32>,
 }

@@ -26,15 +26,17 @@ const AGE_PERIOD_MS: i64 = 1 << 28;
 const BY_CLOCK_MAX: i64 = 1 << 62;
 
 /// Returns the first offset of an epoch that begins at `wall_ms`, in a log whose highest queue end
-/// is `known` and whose last entry has the time `log_ms`.
+/// is `known` and whose last entry has the time `last_entry_ms`.
 ///
 /// The result is the higher of two bounds. The first depends only on the wall clock. The second
 /// holds with any clock: it is [`MARGIN`] above `known`. It also grows with the age of the log, so
 /// that two restores of one backup differ even while the first bound is the lower one.
-fn first_offset(known: i64, log_ms: i64, wall_ms: i64) -> i64 {
+fn first_offset(known: i64, last_entry_ms: i64, wall_ms: i64) -> i64 {
     let since_origin_ms = wall_ms.saturating_sub(ORIGIN_MS);
     let by_clock = since_origin_ms.saturating_mul(OFFSETS_PER_MS);
-    let age_ms = wall_ms.wrapping_sub(log_ms).rem_euclid(AGE_PERIOD_MS);
+    let age_ms = wall_ms
+        .wrapping_sub(last_entry_ms)
+        .rem_euclid(AGE_PERIOD_MS);
     let by_log = known.saturating_add(MARGIN + age_ms * OFFSETS_PER_MS);
     by_log.max(by_clock.min(BY_CLOCK_MAX))
 }

@@ -154,7 +154,7 @@ pub(crate) struct Lock {
     /// Client id of the holder. It is shared because one command may take 100,000 locks.
     #[serde(serialize_with = "write_name", deserialize_with = "read_name")]
     pub client: Arc<str>,
-    /// Log time, in Unix milliseconds, at which the lock was last granted or renewed.
+    /// Log time, in milliseconds, at which the lock was last granted or renewed.
     pub renewed_ms: i64,
 }
 
@@ -190,12 +190,9 @@ pub(crate) struct Metadata {
     /// Request modes by topic and group.
     pub request_modes: BTreeMap<String, BTreeMap<String, RequestMode>>,
     pub clock: ClockState,
-    /// The group's running time in milliseconds, which is log time with each step capped at
-    /// [`RUNNING_STEP_MS`]. Retention measures age with it.
-    pub running_ms: i64,
     /// The log position before which all messages have been deleted.
     pub trimmed: Position,
-    /// Log time, in Unix milliseconds, of the last sweep of expired locks.
+    /// Log time, in milliseconds, of the last sweep of expired locks.
     pub locks_swept_ms: i64,
     pub sessions: Sessions,
     pub settings: Settings,
@@ -206,20 +203,6 @@ pub(crate) struct Metadata {
     pub first_offset: i64,
     /// Tombstones of deleted topics, oldest first, at most [`TOMBSTONES_MAX`].
     pub tombstones: VecDeque<TopicTombstone>,
-}
-
-/// Maximum time in milliseconds between two entries that counts toward a message's age for
-/// retention. The cap keeps a clock jump or an outage from expiring messages.
-pub const RUNNING_STEP_MS: i64 = 15 * 60_000;
-
-impl Metadata {
-    /// Returns the running time at log time `now_ms`.
-    pub(crate) fn running_ms_at(&self, now_ms: i64) -> i64 {
-        self.running_ms
-            + now_ms
-                .saturating_sub(self.clock.log_time_ms)
-                .clamp(0, RUNNING_STEP_MS)
-    }
 }
 
 /// The end offsets of a deleted topic's queues. A new topic of the same name continues from them,
@@ -328,7 +311,7 @@ impl State {
         }
         let timers = std::mem::take(&mut self.timers).into_iter();
         let content = SealedContent {
-            sealed_ms: self.metadata.running_ms,
+            sealed_ms: self.metadata.clock.log_time_ms,
             queues,
             keys: self.keys.seal(),
             timers: timers

@@ -42,7 +42,7 @@ impl PendingTimers {
 pub struct Half {
     /// The producer group that is asked for the outcome of the transaction.
     pub group: String,
-    /// Log time, in Unix milliseconds, at which the half message was stored or its transaction was
+    /// Log time, in milliseconds, at which the half message was stored or its transaction was
     /// last checked.
     pub since_ms: i64,
     /// Number of seconds before the transaction's first check, if the message sets
@@ -69,13 +69,13 @@ impl OpenTransactions {
         self.count_by_group.get(group).copied().unwrap_or(0)
     }
 
-    pub(crate) fn insert(&mut self, offset: i64, record: &Record<'_>) {
+    pub(crate) fn insert(&mut self, offset: i64, record: &Record<'_>, now_ms: i64) {
         let properties = record.properties();
         let group = properties.value(property::PGROUP).unwrap_or_default();
         *self.count_by_group.entry(group.to_string()).or_default() += 1;
         let half = Half {
             group: group.to_string(),
-            since_ms: record.store_ms(),
+            since_ms: now_ms,
             immunity_s: properties.number(property::CHECK_IMMUNITY_TIME_IN_SECONDS),
             checks: 0,
             checked_by: 0,

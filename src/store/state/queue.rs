@@ -8,6 +8,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::store::index::queue_item::IndexEntry;
 
+/// The smallest decrease of the store time, in ms, that ends a run. Concurrent writes can reach the
+/// log slightly out of order.
+const FALL_MIN_MS: i64 = 100;
+/// Maximum number of ended runs per queue. Beyond it, the smallest decrease is forgotten, and
+/// searches near that decrease become approximate.
+const RUNS_MAX: usize = 32;
+
+/// The end of a run of messages with ascending store times. Group wall time stepped back after it.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct RunEnd {
+    /// Offset of the run's last message.
+    last: i64,
+    /// The run's latest store time, in Unix ms.
+    latest_ms: i64,
+    /// The decrease of the store time after the run, in ms.
+    fall_ms: i64,
+}
+
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Queue {
     /// Offset of the first message that the queue ever held. It is above 0 in a later epoch, or
@@ -21,6 +39,10 @@ pub(crate) struct Queue {
     /// A lower bound on the position of the first retained message, and the position of the last
     /// message.
     positions: (Position, Position),
+    /// The ended runs that still have a retained message, oldest first.
+    runs: Vec<RunEnd>,
+    /// The latest store time in the current run, in Unix ms.
+    latest_ms: i64,
     /// Index entries in the active segment. Empty whenever a checkpoint is taken.
     #[serde(skip)]
     pub active: Vec<IndexEntry>,
@@ -58,6 +80,36 @@ impl Queue {
         self.positions.1 = item.position;
         self.active.push(item);
         self.next += 1;
+    }
+
+    /// Records the store time of the message that is pushed next.
+    pub(crate) fn note_store_time(&mut self, store_ms: i64) {
+        let latest_ms = self.latest_ms;
+        let fall_ms = latest_ms.saturating_sub(store_ms);
+        if fall_ms < FALL_MIN_MS {
+            self.latest_ms = latest_ms.max(store_ms);
+            return;
+        }
+        self.latest_ms = store_ms;
+        let last = self.last_before(self.next);
+        self.runs.extend(last.map(|last| RunEnd {
+            last,
+            latest_ms,
+            fall_ms,
+        }));
+        if self.runs.len() > RUNS_MAX
+            && let Some(smallest) = (0..self.runs.len()).min_by_key(|at| self.runs[*at].fall_ms)
+        {
+            self.runs.remove(smallest);
+        }
+    }
+
+    /// Returns the offsets in which a binary search finds the first message stored at or after
+    /// `time_ms`. The range ends with the first run that reaches this time, so all of its messages
+    /// before the result are older, and none after it is.
+    pub(crate) fn search_range(&self, time_ms: i64) -> Range<i64> {
+        let run = self.runs.iter().find(|run| run.latest_ms >= time_ms);
+        self.min..run.map_or(self.next, |run| run.last + 1)
     }
 
     fn gap_at(&self, offset: i64) -> Option<&Range<i64>> {
@@ -111,6 +163,7 @@ impl Queue {
         self.min = min.clamp(self.min, self.next);
         self.positions.0 = self.positions.0.max(position);
         self.gaps.retain(|gap| gap.end > self.min);
+        self.runs.retain(|run| run.last >= self.min);
     }
 
     /// Returns the position of the message at `offset`. For a sealed segment the position is

@@ -315,12 +315,12 @@ fn the_locks_of_one_command_share_the_name_of_their_client() {
 
 /// After a majority restarts, the time since the last renewal is unknown.
 #[test]
-fn renewed_locks_survive_a_clock_jump() {
+fn resuming_the_clock_renews_all_locks() {
     let mut node = node();
     node.now_ms = 1_000;
     node.command(lock("a", "orders", &[0]));
     node.now_ms = 3_600_000;
-    node.command(Command::RenewLocks);
+    node.command(Command::ResumeClock { wall_offset_ms: 0 });
     for (later_ms, queues) in [(35_000, &[][..]), (35_001, &[0])] {
         node.now_ms = 3_600_000 + later_ms;
         let outcome = node.command(lock("b", "orders", &[0]));

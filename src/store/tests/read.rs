@@ -356,6 +356,32 @@ fn offsets_are_found_by_store_time() {
 }
 
 #[test]
+fn a_search_finds_the_first_offset_when_store_times_step_back() {
+    let mut node = node(400);
+    let times = [5, 6, 7, 1, 2, 3, 4, 8, 9, 2, 3, 4, 5, 6, 7, 10, 1].map(|time| time * 1_000);
+    for time in times {
+        stored(node.send(&Message::new("orders", 0, "m").at(time)));
+    }
+    let mut min = 0;
+    for end in node.store.segment_ends().0 {
+        for time in (0..=11_000).step_by(500) {
+            let first = |time| {
+                (min..17)
+                    .find(|at| times[*at as usize] >= time)
+                    .unwrap_or(17)
+            };
+            let find = |upper| node.store.offset_by_time("orders", 0, time, upper).unwrap();
+            let expected = (first(time), (first(time + 1) - 1).max(min));
+            assert_eq!((find(false), find(true)), expected, "{time} from {min}");
+        }
+        let trim = node.store.trim_up_to(end).unwrap().unwrap();
+        node.command(trim);
+        min = node.store.queue_bounds("orders", 0).unwrap().0;
+    }
+    assert!(min > 9, "the first two runs were not trimmed");
+}
+
+#[test]
 fn bytes_behind_reach_from_the_message_to_the_end() {
     let mut node = node(1 << 20);
     let first = stored(node.send(&Message::new("orders", 0, "m"))).1;

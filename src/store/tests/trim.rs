@@ -122,22 +122,20 @@ fn a_pending_message_is_not_trimmed() {
 }
 
 #[test]
-fn a_clock_that_jumps_makes_messages_older_by_one_step() {
+fn steps_of_wall_time_do_not_change_the_age_of_messages() {
     const YEAR_MS: i64 = 365 * 86_400_000;
     let mut node = node();
     let positions = fill(&mut node, 100);
     let expired = node.store.older_than(50_000, node.now_ms).unwrap();
     assert!((positions[35]..positions[50]).contains(&expired));
-    node.now_ms += YEAR_MS;
-    for _ in 0..2 {
-        assert_eq!(
-            node.store
-                .older_than(RUNNING_STEP_MS + 50_000, node.now_ms)
-                .unwrap(),
-            expired
-        );
-        node.command(Command::RenewLocks);
+    for wall_offset_ms in [YEAR_MS, -YEAR_MS] {
+        node.command(Command::StepClock { wall_offset_ms });
+        let clock = node.store.clock();
+        assert_eq!(clock.wall_time_ms(), node.now_ms + wall_offset_ms);
+        let now_expired = node.store.older_than(50_000, clock.log_time_ms).unwrap();
+        assert_eq!(now_expired, expired);
     }
+    assert_eq!(node.store.clock().wall_peak_ms, node.now_ms + YEAR_MS);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //!
 //! The methods panic on errors. The files of a failed test are kept for inspection.
 
+pub mod clocks;
 pub mod demo_group;
 pub mod pair;
 pub mod requests;

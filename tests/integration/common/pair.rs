@@ -29,6 +29,8 @@ struct Broker {
 /// A name server and its brokers. In master/slave mode, broker 0 is the initial master.
 pub struct Pair {
     pub name_server: SocketAddr,
+    /// Additional environment variables of the processes that are started from now on.
+    pub environment: Vec<(String, String)>,
     brokers: Vec<Broker>,
     dir: TempDir,
     naming: Option<ServerProcess>,
@@ -54,11 +56,6 @@ fn example_file(broker_id: usize) -> String {
         .replace("store/slave", "STORE")
 }
 
-fn spawn(dir: &Path, log: &str, args: &[&str]) -> ServerProcess {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
-    ServerProcess::spawn(command.args(args), &dir.join(log)).expect("the program starts")
-}
-
 impl Pair {
     /// Starts a master and `slaves` slaves from RocketMQ's example files, with `lines` appended to
     /// each file.
@@ -78,6 +75,7 @@ impl Pair {
 
         let mut pair = Pair {
             name_server: SocketAddr::from(([127, 0, 0, 1], port)),
+            environment: Vec::new(),
             brokers: Vec::new(),
             naming: None,
             dir,
@@ -92,11 +90,21 @@ impl Pair {
     pub fn start_name_server(&mut self) {
         let file = self.dir.path().join("namesrv.conf");
         let args = ["namesrv", "-c", &file.to_string_lossy()];
-        self.naming = Some(spawn(self.dir.path(), "namesrv.log", &args));
+        self.naming = Some(self.run("namesrv.log", &args));
+    }
+
+    fn run(&self, log: &str, args: &[&str]) -> ServerProcess {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
+        command.args(args).envs(self.environment.iter().cloned());
+        ServerProcess::spawn(&mut command, &self.dir.path().join(log)).expect("the program starts")
     }
 
     pub fn stop_name_server(&mut self) {
         self.naming = None;
+    }
+
+    pub async fn add_master(&mut self) {
+        self.add(&example_file(0)).await;
     }
 
     pub async fn add_slave(&mut self, broker_id: usize) {
@@ -276,7 +284,7 @@ impl Pair {
         let file = self.brokers[at].file.to_string_lossy().into_owned();
         let log = format!("broker{at}.log");
         let args = ["serve", "-n", &server, "-c", &file];
-        self.brokers[at].process = Some(spawn(self.dir.path(), &log, &args));
+        self.brokers[at].process = Some(self.run(&log, &args));
     }
 
     /// Kills a broker and deletes its data directory.

@@ -2,4 +2,4 @@
 
 mod full_disks;
 mod lost_files;
-mod recovery;
+pub mod recovery;

@@ -17,7 +17,7 @@ const TOPIC: &str = "recovered";
 const GROUP: &str = "readers";
 
 /// Runs the program without input. Returns its output, as an error if it failed.
-async fn quorumlog(args: &[&dyn AsRef<OsStr>]) -> Result<String, String> {
+pub async fn quorumlog(args: &[&dyn AsRef<OsStr>]) -> Result<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorumlog"));
     command.args(args).stdin(Stdio::null()).kill_on_drop(true);
     let output = command.output().await.expect("the program starts");
@@ -32,7 +32,7 @@ async fn recover(file: &Path) -> Result<String, String> {
     quorumlog(&[&"recover", &"-c", &file, &"--yes", &"--reason", &"fire"]).await
 }
 
-async fn restore(file: &Path, backup: &Path) {
+pub async fn restore(file: &Path, backup: &Path) {
     let restored = quorumlog(&[&"recover", &"-c", &file, &"--yes", &"--from", &backup]).await;
     restored.unwrap();
 }

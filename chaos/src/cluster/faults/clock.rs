@@ -19,6 +19,10 @@ pub struct WallClock {
 
 impl WallClock {
     /// Creates a clock that initially shows the real time. The control file is written at `path`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if libfaketime is missing, or if the control file cannot be written.
     pub fn create(path: &Path) -> Result<WallClock, ClusterError> {
         fs_err::metadata(LIBRARY).map_err(ClusterError::io(format!(
             "{LIBRARY} (install the package faketime)"
@@ -55,16 +59,28 @@ impl WallClock {
     }
 
     /// Sets the clock `by` ahead of the real time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the control file cannot be written.
     pub fn ahead(&self, by: Duration) -> Result<(), ClusterError> {
         self.set(&format!("+{}", by.as_secs()))
     }
 
     /// Sets the clock `by` behind the real time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the control file cannot be written.
     pub fn behind(&self, by: Duration) -> Result<(), ClusterError> {
         self.set(&format!("-{}", by.as_secs()))
     }
 
     /// Resets the clock to the real time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the control file cannot be written.
     pub fn right(&self) -> Result<(), ClusterError> {
         self.set("+0")
     }

@@ -2,7 +2,7 @@
 //! and a jump must not lose or duplicate a delayed message. The simulation covers monotonic clock
 //! drift (C3).
 
-use crate::cluster::clock::WallClock;
+use crate::cluster::WallClock;
 use crate::scenario::prelude::*;
 use crate::wire::Record;
 
@@ -104,7 +104,7 @@ const DELAY: Duration = secs(2);
 pub async fn delayed(run: &mut Run) -> Result {
     let clocks = start(run, run.setup().with("messageDelayLevel", LEVELS)).await?;
     run.cluster.create_topic(DELAYED, 1).await?;
-    // Delivery times follow the state machine's clock, which wall clock jumps do not affect.
+    // Delay levels follow log time, which wall clock jumps do not affect.
     let first = send_delayed(run, "forward", 2).await?;
     let ahead = run.fault("clock", "all ahead");
     clocks.iter().try_for_each(|clock| clock.ahead(HOUR))?;
