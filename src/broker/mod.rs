@@ -17,7 +17,7 @@ use std::sync::Arc;
 use quorumlog_raft::Group;
 
 pub(crate) use self::admin::ha::IDENTIFY;
-pub(crate) use self::consume::heartbeat::connection_closed;
+pub use self::consume::heartbeat::connection_closed;
 use self::context::long_poll::LongPolls;
 use self::context::node::Node;
 use crate::cluster::endpoint::Endpoints;

@@ -1,9 +1,12 @@
 //! Coverage counters of one run.
 
+use std::collections::BTreeMap;
+
 use quorumlog_chaos::checker::Coverage;
 use serde::{Deserialize, Serialize};
 
-/// Numbers of faults and operations in one run. A sweep uses them to check its coverage.
+/// Numbers of faults and operations in a run of the Raft world. A sweep uses them to check its
+/// coverage.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Counts {
     /// Number of injected process crashes.
@@ -38,4 +41,28 @@ pub struct Counts {
     /// Counters of the history checker.
     #[serde(flatten)]
     pub coverage: Coverage,
+}
+
+/// Numbers of faults, operator actions and outcomes in one run, by name.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Counters(BTreeMap<String, u64>);
+
+impl Counters {
+    /// Returns the value of a counter.
+    pub fn get(&self, name: &str) -> u64 {
+        self.0.get(name).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn set(&mut self, name: &str, value: u64) {
+        self.0.insert(name.to_string(), value);
+    }
+
+    pub(crate) fn add(&mut self, name: &str) {
+        self.set(name, self.get(name) + 1);
+    }
+
+    /// Sets a counter that counts seeds instead of events.
+    pub(crate) fn mark(&mut self, name: &str) {
+        self.set(name, 1);
+    }
 }

@@ -186,7 +186,7 @@ fn unlock_all(node: &Node, group: &str, client: &str) {
 }
 
 /// Removes the registrations of a closed connection and notifies the affected consumer groups.
-pub(crate) fn connection_closed(node: &Node, connection_id: u64) {
+pub fn connection_closed(node: &Node, connection_id: u64) {
     let changed = node.clients.closed(connection_id);
     notify_members_changed(node, &changed);
 }

@@ -142,11 +142,7 @@ async fn read_requests(
 }
 
 /// Passes a request to the router, and returns the receiver of its response.
-pub(crate) fn handle(
-    broker: &Arc<Broker>,
-    address: SocketAddr,
-    frame: Frame,
-) -> oneshot::Receiver<Reply> {
+fn handle(broker: &Arc<Broker>, address: SocketAddr, frame: Frame) -> oneshot::Receiver<Reply> {
     let (reply, replied) = oneshot::channel();
     let origin = Origin {
         principal: Principal::Admin,

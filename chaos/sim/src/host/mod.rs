@@ -2,8 +2,11 @@
 //! exposes the node's state to the checks.
 
 pub(crate) mod broker;
+mod channel;
 pub(crate) mod clocks;
 mod net;
+pub(crate) mod process;
+pub(crate) mod tcp;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -34,7 +37,7 @@ pub(crate) const DIR: &str = "/node";
 /// Value of `diskReserveBytes`: the number of free disk bytes below which a node refuses messages.
 pub(crate) const RESERVE: u64 = 1 << 20;
 /// Wall-clock time at the start of every run, in milliseconds since the Unix epoch.
-const WALL_START_MS: i64 = 1_700_000_000_000;
+pub(crate) const WALL_START_MS: i64 = 1_700_000_000_000;
 
 /// Returns the turmoil host name of a node.
 pub(crate) fn host_name(node: Node) -> String {

@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::clients::{MessageId, Observation};
-use super::counts::Counts;
 use super::plan::Machine;
 use super::rules::{Exception, Standing, Stored, allowed_loss, allowed_reuse, is_destroyed};
 use super::site::{DirectoryId, Log, Site, name};
 use super::takeovers::{REACHABLE_AFTER_MS, Takeovers, describe, has_lasted};
 use crate::check::step::{Verdict, Violation, violated};
+use crate::counts::Counters;
 
 const NO_LOSS: &str = "I-24 an acknowledged message survives a change of master";
 const ONE_MASTER: &str = "I-25 a replaced master stops acknowledging";
@@ -37,7 +37,7 @@ pub(super) struct Checker {
 
 impl Checker {
     /// Examines the events of the last step.
-    pub fn step(&mut self, site: &Site, counts: &mut Counts) -> Verdict {
+    pub fn step(&mut self, site: &Site, counts: &mut Counters) -> Verdict {
         let before = self.takeovers.leading.clone();
         self.takeovers.observe(site);
         self.count_fencing(site, &before, counts);
@@ -76,7 +76,7 @@ impl Checker {
     }
 
     /// Counts the masters that stepped down while only a name server could inform them.
-    fn count_fencing(&self, site: &Site, before: &BTreeMap<Machine, usize>, counts: &mut Counts) {
+    fn count_fencing(&self, site: &Site, before: &BTreeMap<Machine, usize>, counts: &mut Counters) {
         for master in before.keys().copied() {
             let mut others = site.brokers().filter(|other| *other != master);
             if !self.takeovers.leading.contains_key(&master)
@@ -89,7 +89,7 @@ impl Checker {
     }
 
     /// Counts a takeover by its kind, and checks that a new log was allowed to begin.
-    fn check_takeover(&self, site: &Site, index: usize, counts: &mut Counts) -> Verdict {
+    fn check_takeover(&self, site: &Site, index: usize, counts: &mut Counters) -> Verdict {
         let (earlier, takeover) = (&self.takeovers.all[..index], &self.takeovers.all[index]);
         let Some(previous) = earlier.iter().rfind(|it| it.leads_to(&takeover.log)) else {
             counts.add(if index == 0 {
@@ -168,7 +168,7 @@ impl Checker {
         self.stored.insert(id, stored);
     }
 
-    fn check_offset(&mut self, id: MessageId, offset: i64, counts: &mut Counts) -> Verdict {
+    fn check_offset(&mut self, id: MessageId, offset: i64, counts: &mut Counters) -> Verdict {
         let Some(message) = self.stored.get(&id) else {
             let evidence = format!("no master has committed message {id} at offset {offset}");
             return violated("I-2 a client sees only committed messages", evidence);
@@ -270,7 +270,7 @@ impl Checker {
     }
 
     /// Checks the log of the final master against all acknowledged messages.
-    pub fn finish(&self, site: &Site, log: &Log, counts: &mut Counts) -> Verdict {
+    pub fn finish(&self, site: &Site, log: &Log, counts: &mut Counters) -> Verdict {
         let all = &self.takeovers.all;
         // A consumer that has followed an abandoned master has offsets that mean nothing here.
         let is_linear = all.iter().all(|it| it.leads_to(log) && !it.has_stand_in);

@@ -12,9 +12,9 @@ use quorumlog_chaos::wire::{Connection, Message, Pull, SendOptions, Topic, WireE
 use tokio::io::split;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::network::Interface;
 use super::plan::Machine;
 use crate::clients::{REQUEST_TIMEOUT, TOPIC};
+use crate::host::tcp::Interface;
 
 /// A message's number, which is unique within a run.
 pub(super) type MessageId = u64;

@@ -1,10 +1,7 @@
 //! Coverage counters of a master/slave run, and their limits in a sweep.
 
-use std::collections::BTreeMap;
-
-use serde::Serialize;
-
 use super::rules::Exception;
+use crate::counts::Counters;
 
 /// Minimum totals of the counters per 100 seeds. They are far below the averages.
 pub(crate) const FLOORS: &[(&str, u64)] = &[
@@ -29,29 +26,7 @@ pub(crate) const FLOORS: &[(&str, u64)] = &[
 pub(crate) const CEILINGS: &[(&str, u64)] =
     &[("seeds_with_losses", 40), ("seeds_with_reused_offsets", 25)];
 
-/// Numbers of faults, operator actions and outcomes in one run, by name.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct Counts(BTreeMap<String, u64>);
-
-impl Counts {
-    /// Returns the value of a counter.
-    pub fn get(&self, name: &str) -> u64 {
-        self.0.get(name).copied().unwrap_or(0)
-    }
-
-    pub(super) fn set(&mut self, name: &str, value: u64) {
-        self.0.insert(name.to_string(), value);
-    }
-
-    pub(super) fn add(&mut self, name: &str) {
-        self.set(name, self.get(name) + 1);
-    }
-
-    /// Sets a counter that counts seeds instead of events.
-    pub(super) fn mark(&mut self, name: &str) {
-        self.set(name, 1);
-    }
-
+impl Counters {
     /// Counts one use of an exception, as `prefix_name`.
     pub(super) fn add_exception(&mut self, prefix: &str, exception: Exception) {
         let name = match exception {

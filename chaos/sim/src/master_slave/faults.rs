@@ -116,11 +116,7 @@ impl World {
     }
 
     fn take_down(&mut self, target: Target, ending: Ending, for_ms: u64) {
-        self.counts.add(match ending {
-            Ending::Crash => "crashes",
-            Ending::PowerLoss(_) => "power_losses",
-            Ending::Stop => "stops",
-        });
+        self.counts.add(ending.counter());
         for broker in self.select(target) {
             let spread_ms = match target {
                 Target::All => self.rng.below(START_SPREAD_MS) as u64,

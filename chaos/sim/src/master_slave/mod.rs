@@ -1,7 +1,7 @@
 //! Simulation of master/slave mode, with name servers and an operator.
 //!
 //! - [`plan`] derives the mode and the schedule of faults and operator actions from the seed.
-//! - `site` holds the machines, which run `processes` and `clients` on a `network`.
+//! - `site` holds the machines, which run `processes` and `clients`.
 //! - `world` steps the site, `faults` and `offline` execute the plan, and `recovery` checks
 //!   liveness.
 //! - `check` verifies the safety invariants. It judges the ground truth that `takeovers` records by
@@ -11,7 +11,6 @@ mod check;
 mod clients;
 pub mod counts;
 mod faults;
-mod network;
 mod offline;
 pub mod plan;
 mod processes;
@@ -23,15 +22,15 @@ mod world;
 
 use std::sync::Arc;
 
-use self::counts::Counts;
 use self::plan::Plan;
 use self::world::World;
 use crate::check::step::Verdict;
+use crate::counts::Counters;
 use crate::trace::Trace;
 use crate::world::Outcome;
 
 /// Runs a plan to its end or to the first violation.
-pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome<Counts> {
+pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome<Counters> {
     let mut world = World::new(plan.clone(), trace.clone());
     let violation = run_phases(&mut world, &plan).err();
     if let Some(violation) = &violation {

@@ -5,10 +5,9 @@ use std::ops::Range;
 
 use quorumlog_chaos::rng::Rng;
 
+pub use crate::host::process::Ending;
+pub use crate::host::tcp::Machine;
 use crate::plan::pick;
-
-/// Index of a simulated machine: a broker, a name server or the machine of the clients.
-pub type Machine = usize;
 
 /// The machines that can run a broker. Those that the group does not start with are spares.
 pub(super) const BROKERS: Range<Machine> = 0..4;
@@ -77,17 +76,6 @@ pub enum Target {
     Slave(usize),
     /// All brokers.
     All,
-}
-
-/// The way in which a process ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
-    /// The process is killed. The page cache survives, and its sockets are closed.
-    Crash,
-    /// The power fails after the given number of disk operations. The peers are not notified.
-    PowerLoss(u64),
-    /// The process shuts down gracefully.
-    Stop,
 }
 
 /// The links that a partition cuts.

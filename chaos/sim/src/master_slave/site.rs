@@ -3,16 +3,13 @@
 //! This is the ground truth of the checks. It records what the simulation did, and reads the disks
 //! with the independent parser of `quorumlog-chaos`.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::LocalBoxFuture;
 use quorumlog::node::role::RoleFiles;
 use quorumlog_chaos::offline::{self, Kind};
 use quorumlog_raft::NodeId;
@@ -22,14 +19,12 @@ use quorumlog_raft::log::identity_in;
 use turmoil::Sim;
 
 use super::clients::{self, MessageId, Observations, messages_in};
-use super::network::Network;
 use super::plan::{BROKERS, CLIENTS, Ending, Machine, Mode, NAME_SERVERS, Plan};
-use super::processes::{self, BrokerProcess, ConfiguredRole, Control, NAME_SERVER_PORT};
+use super::processes::{self, CLOCK_OFFSET_MS, ConfiguredRole, NAME_SERVER_PORT};
 use crate::host::DIR;
+use crate::host::process::{BrokerProcess, Control, Launcher, new_sim};
+use crate::host::tcp::Network;
 use crate::trace::Trace;
-
-/// Longest time in milliseconds for which a scheduled power loss waits for disk operations.
-const POWER_LOSS_WITHIN_MS: u64 = 500;
 
 /// Index of a data directory in [`Site::directories`].
 pub(super) type DirectoryId = usize;
@@ -107,8 +102,7 @@ pub(super) struct Server {
     pub process: Option<Process>,
     /// The error with which the previous process refused to start.
     pub refusal: Option<String>,
-    /// The main future of the next process, which turmoil takes when it starts the host.
-    program: Rc<RefCell<Option<LocalBoxFuture<'static, ()>>>>,
+    launcher: Launcher,
 }
 
 /// A running process.
@@ -148,15 +142,10 @@ pub(super) fn name(machine: Machine) -> String {
 impl Site {
     /// Creates the machines. Only the clients are running.
     pub fn new(plan: Plan, trace: Arc<Trace>) -> Site {
-        let sim = turmoil::Builder::new()
-            .rng_seed(plan.seed)
-            .tick_duration(Duration::from_millis(plan.step_ms))
-            .simulation_duration(Duration::from_secs(1 << 30))
-            .build();
         let mut site = Site {
             network: Network::new(plan.seed, plan.latency_max_ms),
+            sim: new_sim(plan.seed, plan.step_ms),
             plan,
-            sim,
             servers: Vec::new(),
             directories: Vec::new(),
             observations: Observations::default(),
@@ -192,20 +181,8 @@ impl Site {
             start_ms: None,
             process: None,
             refusal: None,
-            program: Rc::default(),
+            launcher: Launcher::new(&mut self.sim, machine, name(machine)),
         };
-        let program = server.program.clone();
-        self.sim.host(name(machine), move || {
-            let program = program.take();
-            async move {
-                if let Some(program) = program {
-                    program.await;
-                }
-                // turmoil cannot crash a host whose main future has returned.
-                std::future::pending().await
-            }
-        });
-        self.sim.crash(name(machine));
         self.servers.push(server);
     }
 
@@ -291,13 +268,14 @@ impl Site {
             Some(directory) => {
                 let name_servers = self.name_server_addresses();
                 let process = BrokerProcess {
-                    machine,
                     config: processes::config(&self.plan, machine, ip, role, &name_servers),
                     alone,
                     disk: directory.disk.clone(),
                     interface,
                     control: control.clone(),
-                    observations: self.observations.clone(),
+                    // No two machines have exactly the same time.
+                    clock_offset: Arc::new((CLOCK_OFFSET_MS + machine as i64).into()),
+                    on_apply: processes::observe_applied(machine, self.observations.clone()),
                 };
                 process.run().boxed_local()
             }
@@ -310,7 +288,7 @@ impl Site {
         });
         let (name, details) = (name(machine), details.unwrap_or_default());
         (self.trace).note(format_args!("{name} starts at {ip}{details}"));
-        server.program.replace(Some(program));
+        server.launcher.start(&mut self.sim, program);
         (server.start_ms, server.alone) = (None, false);
         server.process = Some(Process {
             started_ms: self.now_ms,
@@ -320,7 +298,6 @@ impl Site {
             ending: None,
             control,
         });
-        self.sim.bounce(name);
         true
     }
 
@@ -333,18 +310,7 @@ impl Site {
         if process.ending.is_some() {
             return;
         }
-        let mut latest_ms = self.now_ms;
-        match (ending, disk) {
-            (Ending::Stop, Some(_)) => {
-                process.control.stop.notify_one();
-                latest_ms = u64::MAX;
-            }
-            (Ending::PowerLoss(operations @ 1..), Some(disk)) => {
-                disk.cut_after(operations);
-                latest_ms += POWER_LOSS_WITHIN_MS;
-            }
-            _ => {}
-        }
+        let latest_ms = (process.control).begin_ending(ending, disk.as_ref(), self.now_ms);
         process.ending = Some((ending, latest_ms));
     }
 
@@ -364,16 +330,9 @@ impl Site {
 
     /// Destroys the process of a machine, with or without a power loss.
     pub fn remove_process(&mut self, machine: Machine, loses_power: bool) {
-        // Handles are invalidated first, so that destructors cannot change the disk or the network.
-        let disk = self.directory(machine).map(|directory| &directory.disk);
-        if loses_power {
-            disk.into_iter().for_each(FaultyFiles::power_cycle);
-            self.network.power_off(machine);
-        } else {
-            disk.into_iter().for_each(FaultyFiles::crash);
-            self.network.close_all(machine);
-        }
-        self.sim.crash(name(machine));
-        self.servers[machine].process = None;
+        let disk = self.directory(machine).map(|it| it.disk.clone());
+        let server = &mut self.servers[machine];
+        (server.launcher).destroy(&mut self.sim, &self.network, disk.as_ref(), loses_power);
+        server.process = None;
     }
 }

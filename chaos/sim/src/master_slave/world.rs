@@ -10,12 +10,13 @@ use quorumlog_raft::env::faulty::FaultyFiles;
 
 use super::check::Checker;
 use super::clients::MessageId;
-use super::counts::Counts;
 use super::plan::{Ending, Machine, Plan};
-use super::processes::{ConfiguredRole, Exit};
+use super::processes::ConfiguredRole;
 use super::site::{Site, name};
 use crate::check::step::{Verdict, violated};
+use crate::counts::Counters;
 use crate::host::DIR;
+use crate::host::process::Exit;
 use crate::trace::Trace;
 use crate::world::step_hosts;
 
@@ -40,7 +41,7 @@ pub(super) struct Backup {
 pub(super) struct World {
     pub site: Site,
     pub checker: Checker,
-    pub counts: Counts,
+    pub counts: Counters,
     pub cuts: Vec<Cut>,
     /// The latest backup.
     pub backup: Option<Backup>,
@@ -55,7 +56,7 @@ impl World {
             rng: Rng::new(plan.seed),
             site: Site::new(plan, trace),
             checker: Checker::default(),
-            counts: Counts::default(),
+            counts: Counters::default(),
             cuts: Vec::new(),
             backup: None,
         }
@@ -144,7 +145,7 @@ impl World {
     }
 
     /// Returns the counters, completed by those that are known only at the end.
-    pub fn into_counts(mut self) -> Counts {
+    pub fn into_counts(mut self) -> Counters {
         let copies = Path::new(DIR).join("cut");
         let directories = self.site.directories.iter();
         let truncated = directories.filter(|it| it.disk.exists(&copies).unwrap_or(false));

@@ -1,4 +1,4 @@
-//! Simulated TCP for the master/slave simulation.
+//! Simulated TCP for the master/slave and delivery simulations.
 //!
 //! turmoil's TCP ties an address to a host, does not retransmit, and closes the sockets of a host
 //! that loses power. Promotion and registration depend on these details, so this network follows
@@ -24,14 +24,15 @@ use quorumlog_chaos::rng::Rng;
 use quorumlog_raft::env::{Net, PeerListener, PeerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::plan::Machine;
+/// Index of a simulated machine, such as a broker, a name server or the machine of the clients.
+pub type Machine = usize;
 
 /// The `TCP_USER_TIMEOUT` that the production network sets on a node's sockets, in milliseconds.
 const USER_TIMEOUT_MS: u64 = 2500;
 
 /// Handle to the network of one run. Clones share the same state.
 #[derive(Clone)]
-pub(super) struct Network(Arc<Mutex<State>>);
+pub(crate) struct Network(Arc<Mutex<State>>);
 
 struct State {
     now_ms: u64,
@@ -313,7 +314,7 @@ fn wake(waker: &mut Option<Waker>) {
 
 /// Network interface of one process.
 #[derive(Clone)]
-pub(super) struct Interface {
+pub(crate) struct Interface {
     network: Network,
     owner: Owner,
 }
@@ -381,7 +382,7 @@ impl Net for Interface {
 }
 
 /// A listening socket.
-pub(super) struct Listener {
+pub(crate) struct Listener {
     network: Network,
     address: SocketAddr,
     id: u64,
@@ -418,7 +419,7 @@ impl Drop for Listener {
 }
 
 /// A connected socket. Its send buffer has no limit.
-pub(super) struct Socket {
+pub(crate) struct Socket {
     network: Network,
     id: u64,
 }
