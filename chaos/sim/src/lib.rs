@@ -8,6 +8,7 @@
 //! - `check` verifies the invariants after every step and at the end. The history checker is the
 //!   one in `quorumlog-chaos`, which also checks real processes.
 //! - [`master_slave`] is a second simulation, of a master, its slaves, name servers and an operator.
+//! - [`delivery`] is a third simulation, of timers, transactions, retries and POP.
 //! - [`trace`] records the events of a run.
 //! - [`sweep`] runs many seeds, and [`report`] sums up their coverage.
 
@@ -15,6 +16,7 @@ mod check;
 pub mod clients;
 pub mod counts;
 mod delayed;
+pub mod delivery;
 pub mod host;
 pub mod master_slave;
 pub mod panics;

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use quorumlog_sim::master_slave;
 use quorumlog_sim::plan::Plan;
 use quorumlog_sim::report::SeedResult;
 use quorumlog_sim::sweep::{self, Settings, Sweep, World};
 use quorumlog_sim::trace::Trace;
+use quorumlog_sim::{delivery, master_slave};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use tracing_subscriber::fmt::format::Writer;
 
@@ -95,6 +95,12 @@ fn run_seed(args: Seed) -> std::io::Result<ExitCode> {
             let plan = Plan::new(seed, settings.seconds());
             show(&plan);
             let outcome = quorumlog_sim::world::run(plan, trace.clone());
+            SeedResult::new(seed, &outcome, trace.digest())
+        }
+        World::Delivery => {
+            let plan = delivery::plan::Plan::new(seed, settings.seconds());
+            show(&plan);
+            let outcome = delivery::run(plan, trace.clone());
             SeedResult::new(seed, &outcome, trace.digest())
         }
         World::MasterSlave => {

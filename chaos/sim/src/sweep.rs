@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use crate::master_slave;
 use crate::report::{FLOORS, SeedResult, Totals};
+use crate::{delivery, master_slave};
 
 /// The kind of group that a run simulates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -15,6 +15,8 @@ pub enum World {
     Raft,
     /// A master and its slaves, with name servers and an operator
     MasterSlave,
+    /// A group with timers, transactions, retries and POP, under retention and clock steps
+    Delivery,
 }
 
 /// Settings that determine a run together with its seed.
@@ -23,7 +25,8 @@ pub struct Settings {
     /// Kind of group to simulate
     #[arg(long, value_enum, default_value_t = World::Raft)]
     pub world: World,
-    /// Minimum length of a run in simulated seconds [default: 20 for raft, 40 for master-slave]
+    /// Minimum length of a run in simulated seconds [default: 20 for raft, 40 for master-slave, 30
+    /// for delivery]
     #[arg(long)]
     seconds: Option<u64>,
 }
@@ -34,6 +37,7 @@ impl Settings {
         self.seconds.unwrap_or(match self.world {
             World::Raft => 20,
             World::MasterSlave => 40,
+            World::Delivery => 30,
         })
     }
 
@@ -42,6 +46,7 @@ impl Settings {
         let world = match self.world {
             World::Raft => "",
             World::MasterSlave => " --world master-slave",
+            World::Delivery => " --world delivery",
         };
         format!("seed {seed}{world} --seconds {}", self.seconds())
     }
@@ -58,6 +63,7 @@ impl Settings {
         match self.world {
             World::Raft => totals.missing(FLOORS, &[]),
             World::MasterSlave => totals.missing(counts::FLOORS, counts::CEILINGS),
+            World::Delivery => totals.missing(delivery::FLOORS, &[]),
         }
     }
 }

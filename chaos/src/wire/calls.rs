@@ -135,6 +135,20 @@ impl Topic {
             perm: 6,
         }
     }
+
+    /// Builds the request that creates or updates the topic.
+    pub fn request(&self) -> Frame {
+        Frame::request(code::CREATE_TOPIC)
+            .with("topic", &self.name)
+            .with("defaultTopic", "TBW102")
+            .with("readQueueNums", self.read_queues)
+            .with("writeQueueNums", self.write_queues)
+            .with("perm", self.perm)
+            .with("topicFilterType", "SINGLE_TAG")
+            .with("topicSysFlag", 0)
+            .with("order", false)
+            .with("attributes", "")
+    }
 }
 
 /// A consumer group in a heartbeat: a clustering push consumer of one topic that starts at the last
@@ -362,17 +376,7 @@ impl Connection {
     ///
     /// Fails on a transport error or an error code.
     pub async fn create_topic(&self, topic: &Topic) -> Result<(), WireError> {
-        let request = Frame::request(code::CREATE_TOPIC)
-            .with("topic", &topic.name)
-            .with("defaultTopic", "TBW102")
-            .with("readQueueNums", topic.read_queues)
-            .with("writeQueueNums", topic.write_queues)
-            .with("perm", topic.perm)
-            .with("topicFilterType", "SINGLE_TAG")
-            .with("topicSysFlag", 0)
-            .with("order", false)
-            .with("attributes", "");
-        self.call(request).await.map(drop)
+        self.call(topic.request()).await.map(drop)
     }
 
     /// Deletes a topic.

@@ -1,0 +1,37 @@
+//! The clients of a delivery run. They share one machine, and reach every running node.
+
+mod client;
+mod consumers;
+mod operator;
+mod producer;
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use tokio::task::spawn_local;
+
+use self::client::Client;
+use super::ledger::Ledger;
+use super::plan::{Group, NODES, Plan};
+use crate::host::tcp::Interface;
+
+/// Sets the group up, starts the other clients, and acts as the operator. Never returns.
+pub(super) async fn run(
+    plan: Plan,
+    interface: Interface,
+    brokers: [SocketAddr; NODES],
+    ledger: Rc<RefCell<Ledger>>,
+) -> turmoil::Result {
+    let mut client = Client::new(interface, brokers, ledger, plan.seed);
+    operator::set_up(&mut client).await;
+    let distant_timer = producer::send_distant_timer(&mut client).await;
+    spawn_local(producer::run(client.fork()));
+    spawn_local(consumers::pull(client.fork(), Group::Pull));
+    spawn_local(consumers::pop(client.fork(), Group::Pop));
+    spawn_local(consumers::pop(client.fork(), Group::Orderly));
+    spawn_local(operator::watch_lag(client.fork()));
+    operator::run(&mut client, &plan, distant_timer).await;
+    // turmoil stops all tasks of a client whose main future has returned.
+    std::future::pending().await
+}

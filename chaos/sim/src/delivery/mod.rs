@@ -1,0 +1,63 @@
+//! Simulation of message delivery: timers, delay levels, transactions, send-back and POP in a group
+//! of three voters, under retention, operator actions, failures and clock steps.
+//!
+//! - [`plan`] derives the sizes and the schedule from the seed.
+//! - `world` runs the nodes and injects the faults. `clocks` holds the nodes' system clocks.
+//! - `clients` are the producers, the consumers and the operator. They use the client protocol.
+//! - `observer` reads the queues of the most advanced node after every step.
+//! - `ledger` receives the events of the clients and of the observer, and checks the invariants. It
+//!   keeps a record of each `message`, and one `obligation` for each message and consumer group.
+
+mod clients;
+mod clocks;
+mod ledger;
+mod message;
+mod obligation;
+mod observer;
+pub mod plan;
+mod world;
+
+use std::sync::Arc;
+
+use self::plan::Plan;
+use self::world::World;
+use crate::counts::Counters;
+use crate::trace::Trace;
+use crate::world::Outcome;
+
+/// Minimum totals of the counters per 100 seeds. They are far below the averages.
+pub(crate) const FLOORS: &[(&str, u64)] = &[
+    ("acknowledged_pops", 2000),
+    ("clock_steps_back", 15),
+    ("clock_steps_forward", 15),
+    ("commits", 200),
+    ("dead_letters", 50),
+    ("delivered_delayed", 200),
+    ("delivered_timers", 300),
+    ("exact_lag_checks", 500),
+    ("leader_changes", 50),
+    ("majority_restarts", 15),
+    ("offset_resets", 10),
+    ("power_losses", 20),
+    ("queue_count_changes", 10),
+    ("recalls", 100),
+    ("retries", 1000),
+    ("sent_back", 300),
+    ("settled_clock_checks", 20),
+    ("switches_to_pull", 3),
+    ("topic_deletions", 3),
+    ("transaction_checks", 200),
+    ("trims", 200),
+    ("trims_of_unacknowledged", 50),
+];
+
+/// Runs a plan to its end or to the first violation.
+pub fn run(plan: Plan, trace: Arc<Trace>) -> Outcome<Counters> {
+    let mut world = World::new(plan, trace.clone());
+    let violation = world.run().err();
+    if let Some(violation) = &violation {
+        trace.note(format_args!("violation: {violation:?}"));
+    }
+    let counts = world.into_counts();
+    Outcome { violation, counts }
+}

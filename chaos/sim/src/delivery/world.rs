@@ -1,0 +1,364 @@
+//! The nodes of a delivery run, the injection of faults, and the step function.
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use quorumlog::config::Config;
+use quorumlog::store::Store;
+use quorumlog_raft::Role;
+use quorumlog_raft::env::Files;
+use quorumlog_raft::env::faulty::FaultyFiles;
+use turmoil::Sim;
+
+use super::clients;
+use super::ledger::{Ledger, Phase, UNBOUNDED};
+use super::observer::Observer;
+use super::plan::{Ending, Fault, LEVELS_MS, NODES, Plan, Retention, Target};
+use crate::check::step::{Verdict, violated};
+use crate::counts::Counters;
+use crate::host::DIR;
+use crate::host::process::{
+    BrokerProcess, CLIENT_PORT, Control, Exit, Launcher, SLOW_HEARTBEATS, new_sim,
+};
+use crate::host::tcp::{Machine, Network};
+use crate::trace::Trace;
+use crate::world::step_hosts;
+
+/// Time limit of the phases before and after the faults, in milliseconds. It exceeds the sum of the
+/// operator's own limits.
+const PHASE_MAX_MS: u64 = 180_000;
+/// Time in milliseconds after the final checks within which no message may remain pending.
+const LEFTOVERS_MAX_MS: u64 = 20_000;
+/// Maximum size in bytes of a checkpoint when all messages are consumed. The topics, groups and
+/// offsets of a run take about two thirds of it.
+const IDLE_CHECKPOINT_BYTES_MAX: usize = 3072;
+
+/// The machine of one voter.
+struct Node {
+    launcher: Launcher,
+    disk: FaultyFiles,
+    /// The running process, if there is one.
+    control: Option<Arc<Control>>,
+    /// Set once the process has begun to end: the way, and the time at which it is destroyed.
+    ending: Option<(Ending, u64)>,
+    /// The earliest start of the next process.
+    start_ms: u64,
+}
+
+impl Node {
+    /// Returns the store of the running node, unless a power loss has made it unreadable.
+    fn store(&self) -> Option<&Store> {
+        let router = self.control.as_ref()?.router.get()?;
+        (!self.disk.is_off()).then_some(&router.node.cluster.store)
+    }
+
+    fn leader_term(&self) -> Option<u64> {
+        let router = self.control.as_ref()?.router.get()?;
+        let view = router.node.cluster.group.view();
+        let view = view.borrow();
+        (view.role == Role::Leader).then_some(view.term)
+    }
+
+    /// Returns the size in bytes of the newest checkpoint, or 0 if there is none.
+    fn checkpoint_bytes(&self) -> usize {
+        let dir = Path::new(DIR).join("checkpoint");
+        let names = self.disk.list(&dir).unwrap_or_default().into_iter();
+        let newest = names.filter(|name| name.ends_with(".ckpt")).max();
+        (newest.and_then(|name| self.disk.bytes(&dir.join(name)))).map_or(0, |bytes| bytes.len())
+    }
+}
+
+pub(super) struct World {
+    plan: Plan,
+    sim: Sim<'static>,
+    network: Network,
+    nodes: Vec<Node>,
+    /// The cut links, each with the time at which it is restored.
+    cuts: Vec<(u64, Machine, Machine)>,
+    /// The highest term that has had a leader, and that leader.
+    leader: (u64, Machine),
+    observer: Observer,
+    ledger: Rc<RefCell<Ledger>>,
+    trace: Arc<Trace>,
+    now_ms: u64,
+}
+
+fn address(machine: Machine) -> SocketAddr {
+    ([10, 0, 0, 1 + machine as u8], CLIENT_PORT).into()
+}
+
+fn config(plan: &Plan, node: Machine) -> Config {
+    let peers = (0..NODES).map(|peer| format!("n{peer}-{}:40911", address(peer).ip()));
+    let levels = LEVELS_MS.map(|delay_ms| format!("{}s", delay_ms / 1000));
+    // No transaction uses up its checks, because the producer answers them in the end.
+    let text = format!(
+        "brokerName=sim\nbrokerIP1={}\nlistenPort={CLIENT_PORT}\nnamesrvListenPort=0\n\
+         storePathRootDir={DIR}\nenableDLegerCommitLog=true\ndLegerGroup=sim\ndLegerPeers={}\n\
+         dLegerSelfId=n{node}\nwriteFronts=false\nautoCreateTopicEnable=false\n\
+         messageDelayLevel={}\nrecallMessageEnable=true\ntransactionTimeOut=2000\n\
+         transactionCheckInterval=3000\ntransactionCheckMax=1000\n{SLOW_HEARTBEATS}",
+        address(node).ip(),
+        Vec::from_iter(peers).join(";"),
+        levels.join(" "),
+    );
+    let mut config = Config::parse(&text, "sim").expect("the generated configuration is valid");
+    // These sizes are below the minimums that the parser accepts.
+    config.segment_bytes = plan.segment_bytes;
+    match plan.retention {
+        Retention::Unlimited => {}
+        Retention::Bytes(bytes) => config.retention.bytes = Some(bytes),
+        Retention::Expired => config.retention.hours = 0,
+    }
+    // `deleteWhen` names every hour, so that the time zone of the real machine has no effect.
+    config.retention.delete_hours = (0..24).collect();
+    config
+}
+
+impl World {
+    pub fn new(plan: Plan, trace: Arc<Trace>) -> World {
+        quorumlog_raft::env::random::seed_this_thread(plan.seed ^ 0x0072_6166_7400);
+        let mut sim = new_sim(plan.seed, plan.step_ms);
+        let network = Network::new(plan.seed, plan.latency_max_ms);
+        let nodes = Vec::from_iter((0..NODES).map(|node| {
+            let disk = FaultyFiles::new(plan.seed.wrapping_mul(31).wrapping_add(node as u64));
+            let latency = Duration::from_millis(plan.disk_latency_max_ms);
+            disk.set_pace(Duration::ZERO, latency);
+            Node {
+                launcher: Launcher::new(&mut sim, node, format!("n{node}")),
+                disk,
+                control: None,
+                ending: None,
+                start_ms: 0,
+            }
+        }));
+        let ledger = Rc::new(RefCell::new(Ledger::new(plan.retention, trace.clone())));
+        let interface = network.attach(NODES, address(NODES).ip(), false);
+        let brokers = std::array::from_fn(address);
+        let clients = clients::run(plan.clone(), interface, brokers, ledger.clone());
+        sim.client("clients", clients);
+        World {
+            plan,
+            sim,
+            network,
+            nodes,
+            cuts: Vec::new(),
+            leader: (0, 0),
+            observer: Observer::default(),
+            ledger,
+            trace,
+            now_ms: 0,
+        }
+    }
+
+    /// Runs all phases, or stops at the first violation.
+    pub fn run(&mut self) -> Verdict {
+        self.run_until(Phase::Faults)?;
+        let begun_ms = self.now_ms;
+        for (at_ms, fault) in self.plan.faults.clone() {
+            self.step_to(begun_ms + at_ms)?;
+            self.inject(fault);
+        }
+        self.step_to(begun_ms + self.plan.fault_phase_ms)?;
+        self.heal();
+        self.run_until(Phase::Done)?;
+        self.check_idle_state()
+    }
+
+    pub fn into_counts(self) -> Counters {
+        let mut counts = std::mem::take(&mut self.ledger.borrow_mut().counts);
+        counts.set("simulated_ms", self.now_ms);
+        counts
+    }
+
+    fn step_to(&mut self, until_ms: u64) -> Verdict {
+        while self.now_ms < until_ms {
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    fn run_until(&mut self, phase: Phase) -> Verdict {
+        let deadline_ms = self.now_ms + PHASE_MAX_MS;
+        while self.ledger.borrow().phase < phase {
+            if self.now_ms > deadline_ms {
+                let evidence = format!("the operator has not reached the phase {phase:?}");
+                return violated("I-20 the group serves requests without faults", evidence);
+            }
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    /// Ends and starts what is due, runs every process for one step, and observes the outcome.
+    fn step(&mut self) -> Verdict {
+        let now_ms = self.now_ms;
+        for (_, a, b) in self.cuts.extract_if(.., |cut| cut.0 <= now_ms) {
+            self.network.restore(a, b);
+        }
+        for node in 0..NODES {
+            self.reap_if_ended(node)?;
+            self.start_if_due(node);
+        }
+        self.now_ms += self.plan.step_ms;
+        self.ledger.borrow_mut().now_ms = self.now_ms;
+        self.network.advance(self.now_ms);
+        step_hosts(&mut self.sim, &self.trace)?;
+        self.observe()
+    }
+
+    fn observe(&mut self) -> Verdict {
+        let ledger = &mut *self.ledger.borrow_mut();
+        let stores = self.nodes.iter().filter_map(Node::store);
+        if let Some(store) = stores.max_by_key(|store| store.applied_index()) {
+            self.observer.observe(store, ledger);
+        }
+        for (machine, node) in self.nodes.iter().enumerate() {
+            if let Some(term) = node.leader_term().filter(|term| *term > self.leader.0) {
+                ledger.note(format_args!("n{machine} leads in term {term}"));
+                if self.leader.0 > 0 {
+                    ledger.counts.add("leader_changes");
+                }
+                self.leader = (term, machine);
+            }
+        }
+        if !self.cuts.is_empty() || self.nodes.iter().any(|node| node.store().is_none()) {
+            ledger.clocks.during_fault(self.now_ms);
+        }
+        ledger.violation.take().map_or(Ok(()), Err)
+    }
+
+    fn reap_if_ended(&mut self, machine: Machine) -> Verdict {
+        let node = &mut self.nodes[machine];
+        let Some(control) = &node.control else {
+            return Ok(());
+        };
+        let is_due = node.ending.is_some_and(|(_, at_ms)| at_ms <= self.now_ms);
+        let exit = control.exit.get();
+        if exit.is_none() && !is_due && !node.disk.is_off() {
+            return Ok(());
+        }
+        let loses_power = matches!(node.ending, Some((Ending::PowerLoss(_), _)));
+        if let Some(Exit::Failed(why) | Exit::Refused(why)) = exit.filter(|_| !loses_power) {
+            let evidence = format!("n{machine}: {why}");
+            return violated("I-22 a node exits only after a disk error", evidence);
+        }
+        self.trace.note(format_args!("n{machine} ends: {exit:?}"));
+        (node.launcher).destroy(&mut self.sim, &self.network, Some(&node.disk), loses_power);
+        (node.control, node.ending) = (None, None);
+        Ok(())
+    }
+
+    fn start_if_due(&mut self, machine: Machine) {
+        let node = &mut self.nodes[machine];
+        if node.control.is_some() || node.start_ms > self.now_ms {
+            return;
+        }
+        self.trace.note(format_args!("n{machine} starts"));
+        let process = BrokerProcess {
+            config: config(&self.plan, machine),
+            alone: false,
+            disk: node.disk.clone(),
+            interface: self.network.attach(machine, address(machine).ip(), true),
+            clock_offset: self.ledger.borrow().clocks.offsets[machine].clone(),
+            control: node.control.insert(Arc::default()).clone(),
+            on_apply: Box::new(|_| {}),
+        };
+        (node.launcher).start(&mut self.sim, process.run().boxed_local());
+    }
+
+    fn select(&self, target: Target) -> Vec<Machine> {
+        let distances = match target {
+            Target::Leader => 0..1,
+            Target::Follower => 1..2,
+            Target::LeaderAndFollower => 0..2,
+            Target::Followers => 1..NODES,
+            Target::All => 0..NODES,
+        };
+        Vec::from_iter(distances.map(|distance| (self.leader.1 + distance) % NODES))
+    }
+
+    fn inject(&mut self, fault: Fault) {
+        self.trace.note(format_args!("begin {fault:?}"));
+        match fault {
+            Fault::Down(target, ending, for_ms) => self.take_down(target, ending, for_ms),
+            Fault::Isolate(target, for_ms) => {
+                self.count("partitions");
+                for a in self.select(target) {
+                    for b in (0..NODES).filter(|b| *b != a) {
+                        self.network.cut(a, b);
+                        self.cuts.push((self.now_ms + for_ms, a, b));
+                    }
+                }
+            }
+            Fault::SetClocks(target, offset_ms) => {
+                let nodes = self.select(target);
+                let change_ms =
+                    (self.ledger.borrow_mut().clocks).set(&nodes, offset_ms, self.now_ms);
+                self.count(match change_ms {
+                    ..0 => "clock_steps_back",
+                    0 => "clock_steps_of_a_minority",
+                    1.. => "clock_steps_forward",
+                });
+            }
+        }
+    }
+
+    fn take_down(&mut self, target: Target, ending: Ending, for_ms: u64) {
+        let machines = self.select(target);
+        self.count(ending.counter());
+        if machines.len() > NODES / 2 {
+            self.count("majority_restarts");
+        }
+        for machine in machines {
+            let node = &mut self.nodes[machine];
+            node.start_ms = self.now_ms + for_ms;
+            if let Some(control) = node.control.as_ref().filter(|_| node.ending.is_none()) {
+                let at_ms = control.begin_ending(ending, Some(&node.disk), self.now_ms);
+                node.ending = Some((ending, at_ms));
+            }
+        }
+    }
+
+    /// Ends all faults, and sets the clocks so that the timers of the run become due.
+    fn heal(&mut self) {
+        self.trace.note("heal");
+        self.cuts.iter_mut().for_each(|cut| cut.0 = 0);
+        self.nodes.iter_mut().for_each(|node| node.start_ms = 0);
+        let (ledger, all) = (&mut *self.ledger.borrow_mut(), self.select(Target::All));
+        if ledger.clocks.has_stepped {
+            (ledger.clocks).set(&all, ledger.clocks.highest_ms, self.now_ms);
+        }
+        ledger.phase = Phase::Drain;
+    }
+
+    /// Checks that consumed messages leave nothing behind in the leader's state. A message whose
+    /// send had an unknown outcome may stay pending for a little longer.
+    fn check_idle_state(&mut self) -> Verdict {
+        let deadline_ms = self.now_ms + LEFTOVERS_MAX_MS;
+        loop {
+            let leader = &self.nodes[self.leader.1];
+            let (pending, checkpoint) = (
+                leader.store().map(Store::pending_bytes),
+                leader.checkpoint_bytes(),
+            );
+            (self.ledger.borrow_mut().counts).set("checkpoint_bytes", checkpoint as u64);
+            if pending == Some(0) && (1..=IDLE_CHECKPOINT_BYTES_MAX).contains(&checkpoint) {
+                return Ok(());
+            }
+            if self.now_ms > deadline_ms {
+                let evidence = format!("{pending:?} bytes pending, {checkpoint} in the checkpoint");
+                return violated(UNBOUNDED, evidence);
+            }
+            self.step()?;
+        }
+    }
+
+    fn count(&self, name: &str) {
+        self.ledger.borrow_mut().counts.add(name);
+    }
+}
