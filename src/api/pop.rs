@@ -18,7 +18,7 @@ pub struct PopSource {
     pub long_poll: Duration,
     /// Whether a queue delivers nothing while one of its messages is in flight.
     pub orderly: bool,
-    /// Idempotency key of an orderly pop: a repeated pop returns the same messages.
+    /// Idempotency key of a pop: a repeated pop returns the same messages, with a new receipt.
     pub attempt: Option<String>,
 }
 
@@ -51,10 +51,11 @@ pub struct PopResponse {
     pub orderly: bool,
     /// The number of messages that the group has not popped yet.
     pub remaining: i64,
-    /// For each message in `records`, the number of earlier pops that count as a failed attempt.
+    /// For each message in `records`, the number of failed orderly deliveries from its queue.
     pub retries: Vec<i32>,
     /// The messages as consecutive stored records, grouped by queue. Their reconsume counts
-    /// include `retries`. Forwarding carries them separately.
+    /// include `retries`. A retry has the topic `%RETRY%group+topic`. Forwarding carries the
+    /// records separately.
     #[serde(skip)]
     pub records: Bytes,
 }
@@ -96,7 +97,7 @@ pub struct NotificationResponse {
 pub struct AckRequest {
     /// The consumer group.
     pub group: String,
-    /// The topic of the message.
+    /// The topic of the popped record. For a retry, this is `%RETRY%group+topic`.
     pub topic: String,
     /// The id of the queue that holds the message.
     pub queue: i32,
@@ -110,7 +111,7 @@ pub struct AckRequest {
 /// Identifies one delivery of a popped message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageReceipt {
-    /// The time of the pop or of the last change of the invisible time, in ms since the Unix epoch.
+    /// The time of the pop, in ms since the Unix epoch. It is compared only for equality.
     pub pop_ms: i64,
     /// RocketMQ's `reviveQid`. The broker only returns it to the client.
     pub revive_queue: i32,
@@ -125,7 +126,7 @@ pub struct BatchAckRequest(pub Vec<QueueAck>);
 pub struct QueueAck {
     /// The consumer group.
     pub group: String,
-    /// The topic of the messages.
+    /// The topic of the popped records. For retries, this is `%RETRY%group+topic`.
     pub topic: String,
     /// The id of the queue that holds the acknowledged messages.
     pub queue: i32,
@@ -146,11 +147,11 @@ pub struct ChangeInvisibleRequest {
     pub suspend: bool,
 }
 
-/// The new receipt of a message whose invisible time was changed.
+/// The receipt of a message whose invisible time was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeInvisibleResponse {
-    /// The receipt that replaces the previous receipt.
+    /// The receipt of the pop, which stays valid.
     pub receipt: MessageReceipt,
-    /// How long the popped message stays hidden from its consumer group, in ms.
+    /// The end of the invisible time minus the time in the receipt, in ms.
     pub invisible_ms: i64,
 }

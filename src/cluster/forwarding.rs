@@ -3,6 +3,7 @@
 //! This module bounds the number and size of requests that are forwarded or wait for a leader. It
 //! also holds the monotonic read index, which `router::reads` explains.
 
+mod cancel;
 pub(super) mod wire;
 
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use quorumlog_raft::{CALL_BYTES_MAX, CALLS_PER_LINK, CallError, Group, NodeId, N
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
+use self::cancel::{CancelOnDrop, Cancellations};
 use self::wire::{Forwarded, PeerAnswer, PeerRequest};
 use super::clock::PeerTime;
 use super::request::Request;
@@ -42,6 +44,7 @@ pub(super) struct Forwarding {
     requests: AtomicUsize,
     bytes: AtomicUsize,
     long_polls: Arc<Semaphore>,
+    pub cancellations: Cancellations,
     /// The highest applied index that a peer reported with a read response for a client of this
     /// node. Later local reads must reflect at least this index.
     monotonic_read_index: AtomicU64,
@@ -69,6 +72,7 @@ impl Forwarding {
             requests: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
             long_polls: Arc::new(Semaphore::new(LONG_POLLS_MAX)),
+            cancellations: Cancellations::default(),
             monotonic_read_index: AtomicU64::new(0),
         }
     }
@@ -100,7 +104,8 @@ impl Forwarding {
     }
 
     /// Forwards a request to `node`. Returns the outcome and the node's applied index, or `None` if
-    /// the node cannot serve the request and has changed nothing.
+    /// the node cannot serve the request and has changed nothing. Dropping the future cancels a
+    /// long poll at `node`.
     ///
     /// # Errors
     ///
@@ -118,7 +123,10 @@ impl Forwarding {
                 "the request timed out before it was forwarded".to_string(),
             ));
         }
+        let is_long_poll = !request.body.long_poll().is_zero();
+        let long_poll = is_long_poll.then(|| self.cancellations.next_number());
         let forwarded = Forwarded {
+            long_poll,
             caller: request.caller,
             id: request.id,
             is_retry: request.is_retry,
@@ -129,7 +137,12 @@ impl Forwarding {
         if let Err(too_large) = check_size(&call) {
             return Ok(Some((Err(too_large), self.monotonic_read_index())));
         }
-        match PeerAnswer::decode(self.group.call(node, call, left).await?) {
+        let guard = long_poll.map(|number| CancelOnDrop::new(&self.group, node, number));
+        let answer = self.group.call(node, call, left).await;
+        if let Some(guard) = guard {
+            guard.disarm();
+        }
+        match PeerAnswer::decode(answer?) {
             Ok(PeerAnswer::Served { applied, outcome }) => Ok(Some((outcome, applied))),
             Ok(PeerAnswer::Lost) => {
                 let why = "the node lost leadership before the outcome was known";

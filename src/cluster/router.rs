@@ -69,7 +69,7 @@ enum Served {
     Elsewhere(Outcome),
     /// A peer forwarded the request, and this node cannot serve it.
     ReturnedToPeer,
-    /// The client disconnected.
+    /// The client disconnected, or the forwarding peer stopped waiting.
     ClientGone,
 }
 

@@ -33,7 +33,7 @@ const TOLERANCE_MS: u64 = 1_000;
 const STEP_AFTER: Duration = Duration::from_secs(10);
 /// The longest log time in ms between two entries.
 const IDLE_MAX_MS: i64 = 300_000;
-/// The longest log time in ms between two entries while a message is pending.
+/// The longest log time in ms between two entries while a message is pending or in flight.
 const IDLE_WITH_PENDING_MAX_MS: i64 = 10_000;
 
 /// Maintains the clocks. Never returns.
@@ -114,9 +114,11 @@ async fn correct_wall_time(cluster: &Cluster, stepper: &mut Stepper) {
 }
 
 async fn record_idle_time(cluster: &Cluster) {
-    let idle_max_ms = match cluster.store.pending_bytes() {
-        0 => IDLE_MAX_MS,
-        _ => IDLE_WITH_PENDING_MAX_MS,
+    let has_deadlines = cluster.store.pending_bytes() > 0 || cluster.store.has_in_flight();
+    let idle_max_ms = if has_deadlines {
+        IDLE_WITH_PENDING_MAX_MS
+    } else {
+        IDLE_MAX_MS
     };
     if cluster.clock.log_time_ms() - cluster.store.clock().log_time_ms >= idle_max_ms {
         propose(cluster, &Command::Noop).await;

@@ -8,6 +8,7 @@ use quorumlog_raft::WriteKind;
 
 use crate::protocol::message::{NewRecord, Record};
 use crate::protocol::names;
+use crate::store::format::pop::Requeue;
 use crate::store::{Command, EntryBuilder, PendingMessage, SendId};
 
 /// A prepared write. It is kept until its outcome is known, because the response depends on both
@@ -40,6 +41,8 @@ pub(crate) enum Change {
     Messages(Messages),
     /// A pending message, its record length, and the copy that replaces it.
     Delivery(PendingMessage, u32, Messages),
+    /// A popped message, and the copy that replaces it in a retry or dead-letter topic.
+    Requeue(Box<Requeue>, Messages),
     /// A command that changes the replicated metadata.
     Command(Command),
 }
@@ -95,7 +98,8 @@ impl Change {
             // Retention moves a pending message to free its segment, which must work on a full
             // disk.
             Change::Delivery(.., copy) if names::is_pending_topic(&copy.topic) => WriteKind::State,
-            Change::Messages(_) | Change::Delivery(..) => WriteKind::Messages,
+            Change::Requeue(from, _) if from.is_eviction() => WriteKind::State,
+            Change::Messages(_) | Change::Delivery(..) | Change::Requeue(..) => WriteKind::Messages,
             Change::Command(_) => WriteKind::State,
         }
     }
@@ -123,6 +127,9 @@ impl Change {
                     *bytes,
                     &copy.records().next().expect("a copy is one message"),
                 );
+            }
+            Change::Requeue(from, copy) => {
+                entry.push_requeue(from, &copy.records().next().expect("a copy is one message"));
             }
             Change::Command(command) => entry.push_command(command),
         }

@@ -69,7 +69,7 @@ fn check_payload(payload: &[u8], newest_ms: &mut Option<i64>) -> Result<(), Stri
     for operation in describe(payload)? {
         let record = match &operation {
             Described::Send(records) => records.last(),
-            Described::Delivery { record, .. } => Some(record),
+            Described::Delivery { record, .. } | Described::Requeue(record) => Some(record),
             Described::Command(_) => None,
         };
         *newest_ms = record.map(|record| record.store_ms()).max(*newest_ms);

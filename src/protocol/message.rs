@@ -13,7 +13,8 @@ pub use batch::{BatchItem, push_batch_item, split_batch};
 pub use ids::{new_unique_key, offset_message_id, parse_offset_message_id, unique_key_of};
 pub use properties::{HotProperties, Properties, push_property, tags_code};
 pub use record::{
-    NewRecord, Record, RecordError, fill_in, records, set_reconsume_times, split_records,
+    NewRecord, Record, RecordError, fill_in, records, rename_topic, set_reconsume_times,
+    split_records,
 };
 
 /// Upper limit of `maxMessageSize`, in bytes. A body, its properties and a header must fit into one
@@ -76,6 +77,8 @@ pub mod property {
     pub const CLUSTER: &str = "CLUSTER";
     /// The receipt of a popped message.
     pub const POP_CK: &str = "POP_CK";
+    /// The time of the first pop of a retried message, in Unix milliseconds.
+    pub const FIRST_POP_TIME: &str = "1ST_POP_TIME";
     /// Marks a transactional message.
     pub const TRAN_MSG: &str = "TRAN_MSG";
     /// The original topic of a dead letter.

@@ -14,6 +14,8 @@ pub const REGION: &str = "DefaultRegion";
 
 const RETRY_PREFIX: &str = "%RETRY%";
 const DLQ_PREFIX: &str = "%DLQ%";
+/// Separates the group from the topic in the name of a POP retry topic. No valid name contains it.
+const POP_RETRY_SEPARATOR: char = '+';
 
 /// The template from which automatically created topics inherit their settings.
 pub const AUTO_CREATE_TOPIC: &str = "TBW102";
@@ -164,6 +166,31 @@ pub fn retry_topic(group: &str) -> String {
     format!("{RETRY_PREFIX}{group}")
 }
 
+/// Returns the name of the topic that holds the POP retries of one group and topic. The form is
+/// that of RocketMQ's `KeyBuilder.buildPopRetryTopicV2`.
+pub fn pop_retry_topic(group: &str, topic: &str) -> String {
+    format!("{RETRY_PREFIX}{group}{POP_RETRY_SEPARATOR}{topic}")
+}
+
+/// Returns the topic whose retries `topic` holds, if `topic` is a POP retry topic.
+pub fn pop_retry_origin(topic: &str) -> Option<&str> {
+    let names = topic.strip_prefix(RETRY_PREFIX)?;
+    Some(names.split_once(POP_RETRY_SEPARATOR)?.1)
+}
+
+/// Returns the name under which remoting clients see a POP retry topic: `%RETRY%group_topic`, the
+/// only form that all 5.x clients understand. It has the same length as the stored name.
+pub fn pop_retry_alias(topic: &str) -> String {
+    topic.replace(POP_RETRY_SEPARATOR, "_")
+}
+
+/// Returns the POP retry topic that `alias` denotes for `group`, if any. An alias is ambiguous
+/// without its group.
+pub fn resolve_pop_retry_alias(group: &str, alias: &str) -> Option<String> {
+    let rest = alias.strip_prefix(RETRY_PREFIX)?.strip_prefix(group)?;
+    Some(pop_retry_topic(group, rest.strip_prefix('_')?))
+}
+
 /// Returns the name of a group's dead-letter topic.
 pub fn dlq_topic(group: &str) -> String {
     format!("{DLQ_PREFIX}{group}")
@@ -278,6 +305,21 @@ mod tests {
         assert_eq!(group_of("g"), None);
         assert!(is_retry_topic("%RETRY%g") && !is_retry_topic("%DLQ%g"));
         assert!(is_dlq_topic("%DLQ%g") && !is_dlq_topic("%RETRY%g"));
+    }
+
+    #[test]
+    fn pop_retry_topics_with_the_same_alias_stay_distinct() {
+        for (group, topic) in [("a_b", "c"), ("a", "b_c")] {
+            let stored = pop_retry_topic(group, topic);
+            assert_eq!(pop_retry_origin(&stored), Some(topic));
+            assert_eq!(pop_retry_alias(&stored), "%RETRY%a_b_c");
+            assert!(check_topic(&stored).is_err(), "clients cannot create it");
+            assert_eq!(resolve_pop_retry_alias(group, "%RETRY%a_b_c"), Some(stored));
+        }
+        assert_eq!(pop_retry_origin("%RETRY%a"), None);
+        assert_eq!(resolve_pop_retry_alias("a", "%RETRY%ab_c"), None);
+        let longest = pop_retry_topic(&"g".repeat(GROUP_CHARS_MAX), &"t".repeat(TOPIC_CHARS_MAX));
+        assert_eq!(longest.len(), RETRY_TOPIC_CHARS_MAX);
     }
 
     #[test]

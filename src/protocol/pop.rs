@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
 use super::body::{MessageModel, MessageQueue};
+use super::names::pop_retry_topic;
 
 /// The body of `BATCH_ACK_MESSAGE`.
 #[derive(Debug, Default, Deserialize)]
@@ -19,7 +20,10 @@ pub(crate) struct BatchAck {
     #[serde(rename = "c", alias = "consumerGroup")]
     pub group: String,
     #[serde(rename = "t", alias = "topic")]
-    pub topic: String,
+    topic: String,
+    /// `0` for messages of the topic, and another number for messages of its POP retry topic.
+    #[serde(rename = "r", alias = "retry", default)]
+    retry: String,
     #[serde(rename = "q", alias = "queueId")]
     pub queue: i32,
     #[serde(rename = "pt", alias = "popTime")]
@@ -32,6 +36,14 @@ pub(crate) struct BatchAck {
 }
 
 impl BatchAck {
+    /// Returns the topic that stores the acknowledged messages.
+    pub fn stored_topic(&self) -> String {
+        match self.retry.as_str() {
+            "" | "0" => self.topic.clone(),
+            _ => pop_retry_topic(&self.group, &self.topic),
+        }
+    }
+
     /// Returns the acknowledged offsets, or `None` if the bit set is not valid Base64.
     pub fn offsets(&self) -> Option<impl Iterator<Item = i64>> {
         let bytes = (0i64..).zip(STANDARD.decode(&self.bits).ok()?);

@@ -11,6 +11,8 @@
 //!   [`ClockState`].
 //! - A *pending* message is a delayed, timer or half message that is stored in a system topic and
 //!   has been neither delivered nor discarded.
+//! - A popped message is *in flight* until it is acknowledged or *requeued*, that is, replaced with
+//!   a copy in a retry or dead-letter topic.
 //! - A record is *filled in* when its queue offset, position and store host have been set. These
 //!   fields are not final in the log, and every read sets them.
 
@@ -51,6 +53,7 @@ pub(crate) use self::persist::files::read_file;
 pub use self::persist::files::replace_file;
 pub use self::read::handle::{ReadLimits, ReadOutcome, Store, Wait};
 pub use self::read::key_lookup::KeyQuery;
+pub use self::read::pops::DueRetries;
 pub use self::read::stats::QueueLag;
 pub use self::read::trim::PendingQueue;
 pub use self::state::pending::Half;

@@ -27,7 +27,7 @@ INTENDED = {
     "client's clock": lambda d: d.op.get("bad") in ("bornTime", "pollTime"),
     "start of a filtered pop": lambda d: d.key == "x.startOffsetInfo" and X(d.op, "exp") not in (None, "*"),
     "orderly pop under way": lambda d: X(d.op, "order") == "true" and (d.request == 200052 or d.key == "x.restNum"),
-    "orderly invisible time": lambda d: d.request == 200053 and d.key == "x.invisibleTime" and d.run.rb["extFields"]["reviveQid"] == "999",
+    "changed invisible time": lambda d: d.request == 200053 and d.key == "x.invisibleTime",
     "rest of a filtered pop": lambda d: (d.key in ("x.restNum", "x.hasMsg") or d.request == 200052) and any(X(op, "exp") == "A" for op in d.run.done + [d.op]),
     "limits of a pop": lambda d: d.code == 29 and d.op.get("bad") in ("invisibleTime", "maxMsgNums"),
     "bounds of BETWEEN": lambda d: d.code == 23 and "the lower bound of BETWEEN" in d.remark,

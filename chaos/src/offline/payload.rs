@@ -28,7 +28,25 @@ pub enum Unit {
         offset: i64,
         record: Placed,
     },
+    /// A popped message, and its copy in a retry or dead-letter topic.
+    Requeue(Requeue, Placed),
     Command(Command),
+}
+
+/// The popped message that a requeue operation replaces.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Requeue {
+    /// The group, the topic, the queue and the offset.
+    pub message: (String, String, i64, i64),
+    pub expected: Expected,
+}
+
+/// The state that a requeued message must have.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub enum Expected {
+    /// Holds the pop time and the end of the invisible time.
+    InFlight(i64, i64),
+    Waiting,
 }
 
 /// The idempotency key of a send, with its session's window and its deadline.
@@ -71,7 +89,7 @@ pub enum Command {
     RollBack(i64, u64),
     CheckHalves(u64, Vec<(i64, u64)>),
     EnsureOffsets(String, String, Vec<(i64, i64)>),
-    Pop([String; 2], [i64; 2], bool, Option<String>, Vec<Take>),
+    Pop([String; 2], [i64; 5], Option<i64>, Option<u64>, Vec<Take>),
     Acknowledge(Vec<Receipt>),
     ChangeInvisibleTime(Receipt, i64, bool),
     SetRequestMode(String, String, u64, i64),
@@ -85,6 +103,7 @@ pub enum Command {
     Noop,
     /// Steps group wall time. Holds its new offset.
     StepClock(i64),
+    SwitchToPull(String, String),
 }
 
 type Group = (String, bool, bool, u64, i64, bool, [u64; 2], GroupExtras);
@@ -103,14 +122,34 @@ pub struct Topic {
 }
 
 impl Topic {
+    /// Returns a topic with one queue, as a requeue operation creates it.
+    pub fn plain(name: &str) -> Topic {
+        Topic {
+            name: name.to_owned(),
+            read_queues: 1,
+            write_queues: 1,
+            permission: 6,
+            flags: 0,
+            order: false,
+            attributes: String::new(),
+        }
+    }
+
     /// Returns the number of queues.
     pub fn queues(&self) -> u64 {
         self.read_queues.max(self.write_queues)
     }
 }
 
-type Take = (i64, Vec<i64>, Option<(i64, i64)>);
-type Receipt = (String, String, i64, Vec<i64>, i64);
+/// A queue of the popped topic, or its retry queue.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub enum PopQueue {
+    Topic(i64),
+    Retry,
+}
+
+type Take = (PopQueue, Vec<i64>, Option<(i64, i64)>);
+pub type Receipt = (String, String, i64, Vec<i64>, i64);
 
 /// The decoded payload of an entry.
 #[derive(Clone, Debug, Default)]
@@ -142,7 +181,8 @@ pub fn units(payload: &Bytes) -> Result<Units, String> {
         let unit = match kind {
             Some(1) => send(&content, start),
             Some(kind @ (2 | 4 | 5)) => delivery(kind, &content, start),
-            Some(3) => command(&content)
+            Some(7) => requeue(&content, start),
+            Some(3) => versioned(&content)
                 .map(Unit::Command)
                 .ok_or_else(|| "invalid command".to_owned()),
             _ => Err("unknown kind".to_owned()),
@@ -215,6 +255,13 @@ fn delivery(kind: u8, content: &Bytes, start: usize) -> Result<Unit, String> {
     })
 }
 
+fn requeue(content: &Bytes, start: usize) -> Result<Unit, String> {
+    let mut fields = Fields(content);
+    let record = record(content, start, &mut fields)?;
+    let from = versioned(fields.0).ok_or("invalid requeued message")?;
+    Ok(Unit::Requeue(from, record))
+}
+
 fn record(content: &Bytes, start: usize, fields: &mut Fields<'_>) -> Result<Placed, String> {
     let crc = fields.u32().ok_or("no record")?;
     let at = content.len() - fields.0.len();
@@ -238,7 +285,8 @@ fn record(content: &Bytes, start: usize, fields: &mut Fields<'_>) -> Result<Plac
     }
 }
 
-fn command(content: &[u8]) -> Option<Command> {
+/// Decodes a value that follows the version of the commands.
+fn versioned<T: DeserializeOwned>(content: &[u8]) -> Option<T> {
     let (version, command) = content.split_first()?;
     decode(command).filter(|_| *version == 4)
 }

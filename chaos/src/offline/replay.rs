@@ -1,6 +1,10 @@
 //! A model of the state machine that replays a log and assigns queue offsets. It covers topics,
 //! deduplication and the delivery of pending messages. Groups, consumer offsets and locks are
 //! omitted, because no queue offset depends on them.
+//!
+//! The leader requeues only messages that it found in flight, so the model tracks only what can
+//! overtake a requeue operation in the scenarios: an acknowledgement, a change of the invisible
+//! time, or the same operation.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::IpAddr;
@@ -8,7 +12,8 @@ use std::sync::Arc;
 
 use super::index_file::Key;
 use super::payload::{
-    Command, DELAY_TOPIC, HALF_TOPIC, Placed, SendId, TIMER_TOPIC, Topic, Unit, Units,
+    Command, DELAY_TOPIC, Expected, HALF_TOPIC, Placed, Receipt, Requeue, SendId, TIMER_TOPIC,
+    Topic, Unit, Units,
 };
 use super::segment::Entry;
 use crate::history::Got;
@@ -117,6 +122,9 @@ struct Session {
     ended: BTreeSet<u64>,
 }
 
+/// A delivery of a popped message: its group, topic, queue and offset, and its pop time.
+type Delivery = ((String, String, i64, i64), Option<i64>);
+
 /// The state while a log is replayed.
 #[derive(Debug, Default)]
 pub struct Replay {
@@ -133,6 +141,8 @@ pub struct Replay {
     ended: VecDeque<(Arc<str>, BTreeMap<i32, i64>)>,
     /// The open session of each node.
     sessions: BTreeMap<u64, Session>,
+    /// The changed end of each delivery's invisible time, or `None` if the delivery has ended.
+    deliveries: HashMap<Delivery, Option<i64>>,
     done: Replayed,
 }
 
@@ -147,6 +157,7 @@ impl Replay {
         for unit in units.units {
             match unit {
                 Unit::Command(command) => self.command(entry, command),
+                Unit::Requeue(from, record) => self.requeue(entry, from, record),
                 Unit::Send {
                     id,
                     deduplicate,
@@ -169,6 +180,49 @@ impl Replay {
                     }
                 }
             }
+        }
+    }
+
+    fn requeue(&mut self, entry: &Entry, from: Requeue, copy: Placed) {
+        let (pop_ms, until_ms) = match from.expected {
+            Expected::InFlight(pop_ms, until_ms) => (Some(pop_ms), until_ms),
+            Expected::Waiting => (None, 0),
+        };
+        let delivery = (from.message, pop_ms);
+        let is_current = |changed: i64| until_ms == changed || until_ms == i64::MIN;
+        let known = self.deliveries.get(&delivery);
+        if known.is_some_and(|changed| !changed.is_some_and(is_current)) {
+            return;
+        }
+        self.command(
+            entry,
+            Command::EnsureTopic(Topic::plain(&copy.record.topic)),
+        );
+        if self.send(entry, false, vec![copy]) {
+            self.deliveries.insert(delivery, None);
+        }
+    }
+
+    /// Changes the invisible time of the deliveries in a receipt, or ends them.
+    fn change_deliveries(&mut self, receipt: Receipt, until_ms: Option<i64>) {
+        let (group, topic, queue, offsets, pop_ms) = receipt;
+        for offset in offsets {
+            let delivery = ((group.clone(), topic.clone(), queue, offset), Some(pop_ms));
+            let known = self.deliveries.entry(delivery).or_insert(until_ms);
+            *known = known.and(until_ms);
+        }
+    }
+
+    /// Deletes the POP retry topics, `%RETRY%group+topic`, whose group and topic `selects` accepts.
+    fn delete_pop_retries(&mut self, entry: &Entry, selects: impl Fn((&str, &str)) -> bool) {
+        let names = self.topics.keys().filter(|name| {
+            let names = name.strip_prefix("%RETRY%");
+            names
+                .and_then(|it| it.split_once('+'))
+                .is_some_and(&selects)
+        });
+        for name in Vec::from_iter(names.cloned()) {
+            self.command(entry, Command::DeleteTopic(name));
         }
     }
 
@@ -202,7 +256,19 @@ impl Replay {
             Command::BeginEpoch(wall_ms, _) => self.begin_epoch(wall_ms),
             Command::Recall(offset, _) => _ = self.waiting((TIMER_TOPIC, 0)).remove(&offset),
             Command::RollBack(offset, _) => _ = self.waiting((HALF_TOPIC, 0)).remove(&offset),
+            Command::Acknowledge(receipts) => {
+                for receipt in receipts {
+                    self.change_deliveries(receipt, None);
+                }
+            }
+            Command::ChangeInvisibleTime(receipt, until_ms, _) => {
+                self.change_deliveries(receipt, Some(until_ms));
+            }
+            Command::DeleteGroup(name, true) => {
+                self.delete_pop_retries(entry, |(group, _)| group == name);
+            }
             Command::DeleteTopic(name) => {
+                self.delete_pop_retries(entry, |(_, topic)| topic == name);
                 if let Some(gone) = self.topics.remove(&name) {
                     if gone.next.values().any(|next| *next > 0) {
                         self.ended.push_back((gone.name.clone(), gone.next));

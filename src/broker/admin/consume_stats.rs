@@ -21,6 +21,7 @@ use crate::protocol::codes::{request as code, response};
 use crate::protocol::filter::Filter;
 use crate::protocol::frame::Reply;
 use crate::protocol::message::{Record, split_records, tags_code};
+use crate::protocol::names::pop_retry_topic;
 use crate::store::{QueueLag, ReadLimits, ReadOutcome, Store, StoreError};
 
 /// The time limit of a request for consumption statistics. The limit is long because one message
@@ -168,16 +169,17 @@ async fn topic_stats(node: &Node, request: &Request) -> Result<Reply, Refusal> {
 /// Returns a group's progress without timestamps.
 ///
 /// Tools compute the lag as broker offset minus consumer offset. The reported broker offset
-/// therefore excludes the offset gaps that a change of master leaves.
+/// therefore excludes the offset gaps that a change of master leaves. For a POP group, which
+/// acknowledges out of order, the reported consumer offset is the broker offset minus the lag.
 fn consume_stats(node: &Node, group: &str, queues: &[QueueLag]) -> ConsumeStats {
-    let progress = |queue: &QueueLag| Progress {
-        broker_offset: queue.next
-            + node
-                .store
-                .messages_from(&queue.topic, queue.queue, queue.next),
-        consumer_offset: queue.next,
-        last_timestamp: 0,
-        pull_offset: queue.next + queue.in_flight,
+    let progress = |queue: &QueueLag| {
+        let consumer_offset = queue.next + queue.consumed_ahead;
+        Progress {
+            broker_offset: consumer_offset + queue.lag,
+            consumer_offset,
+            last_timestamp: 0,
+            pull_offset: consumer_offset + queue.in_flight,
+        }
     };
     let topics = queues.chunk_by(|a, b| a.topic == b.topic);
     ConsumeStats {
@@ -248,7 +250,9 @@ fn requested_stats<'a>(
     let given = |name| ext.text(name).filter(|text| !text.trim().is_empty());
     let queues = match given("topicList").or_else(|| given("topic")) {
         Some(list) => {
-            let topics = BTreeSet::from_iter(list.splitn(QUEUES_MAX, ';'));
+            // The POP retries of a topic are part of its lag.
+            let with_retries = |topic: &str| [topic.to_string(), pop_retry_topic(group, topic)];
+            let topics = BTreeSet::from_iter(list.splitn(QUEUES_MAX, ';').flat_map(with_retries));
             for_one_reply(topics.iter().flat_map(|topic| node.lag_in(group, topic)))?
         }
         None => for_one_reply(node.lag_of(group))?,

@@ -4,15 +4,16 @@
 //! A pop runs on the leader. It waits for available messages, claims their queues, reads the
 //! messages and proposes a `Pop` command. The client receives only the messages that the applied
 //! command grants, so the next leader knows which messages are invisible. `pop_acks` handles
-//! acknowledgements.
+//! acknowledgements, and `scheduled::retries` copies unacknowledged messages to the retry queue of
+//! the group and topic. Every pop also reads that queue.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::pop_rules::{self as rules, PoppedMessage};
 use super::pull::{LONG_POLL_REQUEST_BYTES_MAX, TIME_LIMIT};
@@ -30,7 +31,7 @@ use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::protocol::filter::Filter;
 use crate::protocol::message::split_records;
-use crate::store::format::pop::{Pop, PopSelection};
+use crate::store::format::pop::{Pop, PopQueue, PopSelection};
 use crate::store::state::popped::Available;
 use crate::store::{Command, CommandOutcome, ReadLimits, ReadOutcome, Wait};
 
@@ -63,9 +64,15 @@ struct Plan<'a> {
     request: &'a Request,
     source: &'a PopSource,
     queues: Range<i32>,
+    retry_topic: String,
+    /// The group's `retryMaxTimes`.
+    retries_max: i32,
     /// The time at which the long poll ends.
     until: Instant,
 }
+
+/// The long polls of a request: one on its topic, and one on its retry queue.
+type LongPolls = [LongPoll; 2];
 
 async fn pop(node: &Node, request: &Request, args: &PopRequest) -> Outcome {
     let limits = rules::limits(args.max_messages)?;
@@ -155,18 +162,12 @@ async fn propose_pop(
 async fn peek(node: &Node, request: &Request, args: &PeekRequest) -> Outcome {
     let limits = rules::limits(args.max_messages)?;
     let plan = Plan::check(node, request, &args.source).await?;
-    let new = |queue| {
-        (
-            queue,
-            Available::New {
-                from: plan.offset(queue),
-                count: limits.messages_max,
-            },
-        )
+    let unread = |queue| {
+        let (offset, count) = (plan.offset(queue), limits.messages_max);
+        (queue, Available::From { offset, count })
     };
-    let (_, messages) = plan
-        .read(plan.queues.clone().map(new).collect(), limits, &Filter::All)
-        .await?;
+    let queues = plan.pop_now(0).all_queues().map(unread).collect();
+    let (_, messages) = plan.read(queues, limits, &Filter::All).await?;
     Ok(ClientResponse::Peek(PeekResponse {
         remaining: plan.remaining(),
         records: messages.concat().into(),
@@ -211,13 +212,18 @@ async fn notification(node: &Node, request: &Request, args: &NotificationRequest
     }))
 }
 
-/// Returns the queue ids that a request covers, after checking that its group may consume them.
-fn queues_of(node: &Node, request: &Request, source: &PopSource) -> Result<Range<i32>, Refusal> {
+/// Returns the queue ids that a request covers and the group's retry limit, after checking that the
+/// group may consume the queues.
+fn queues_of(
+    node: &Node,
+    request: &Request,
+    source: &PopSource,
+) -> Result<(Range<i32>, i32), Refusal> {
     let (group, topic) = (
         node.store.group(&source.group),
         node.store.topic(&source.topic),
     );
-    let (_, topic) = check_access(&source.group, &source.topic, group, topic)?;
+    let (group, topic) = check_access(&source.group, &source.topic, group, topic)?;
     let queues = match source.queue {
         ..0 => 0..topic.read_queues as i32,
         queue => {
@@ -225,7 +231,7 @@ fn queues_of(node: &Node, request: &Request, source: &PopSource) -> Result<Range
             queue..queue + 1
         }
     };
-    Ok(queues)
+    Ok((queues, group.retry_max_times))
 }
 
 impl<'a> Plan<'a> {
@@ -235,7 +241,7 @@ impl<'a> Plan<'a> {
         source: &'a PopSource,
     ) -> Result<Plan<'a>, Refusal> {
         node.ensure_group(&source.group, request).await?;
-        let queues = queues_of(node, request, source)?;
+        let (queues, retries_max) = queues_of(node, request, source)?;
         let wait = if request.wire_bytes <= LONG_POLL_REQUEST_BYTES_MAX {
             request.long_poll()
         } else {
@@ -246,57 +252,72 @@ impl<'a> Plan<'a> {
             request,
             source,
             queues,
+            retry_topic: rules::retry_topic(&source.group, &source.topic)?,
+            retries_max,
             until: request.arrived + wait,
         })
     }
 
-    fn register_long_poll(&self) -> Option<LongPoll> {
-        self.node.long_polls.register(
-            &self.source.topic.as_str().into(),
-            self.source.queue.max(ANY_QUEUE),
-        )
+    fn register_long_poll(&self) -> Option<LongPolls> {
+        let register = |topic: &str, queue| self.node.long_polls.register(&topic.into(), queue);
+        Some([
+            register(&self.source.topic, self.source.queue.max(ANY_QUEUE))?,
+            register(&self.retry_topic, 0)?,
+        ])
     }
 
     fn pop_now(&self, invisible_ms: i64) -> Pop {
+        let source = self.source;
         Pop {
-            group: self.source.group.to_string(),
-            topic: self.source.topic.to_string(),
-            pop_ms: self.node.log_time_ms(),
+            group: source.group.to_string(),
+            topic: source.topic.to_string(),
+            queues: self.queues.clone(),
+            pop_ms: self.node.wall_time_ms(),
+            now_ms: self.node.log_time_ms(),
             invisible_ms,
-            orderly: self.source.orderly,
-            attempt: self.source.attempt.clone(),
+            orderly: source.orderly.then_some(self.retries_max),
+            attempt: source.attempt.as_ref().map(|id| xxh3_64(id.as_bytes())),
+        }
+    }
+
+    /// Returns the stored topic and the id of a queue.
+    fn locate(&self, queue: PopQueue) -> (&str, i32) {
+        match queue {
+            PopQueue::Topic(id) => (&self.source.topic, id),
+            PopQueue::Retry => (&self.retry_topic, 0),
         }
     }
 
     /// Returns the availability of each queue. The order rotates every ms, so no queue starves.
-    fn available(&self) -> Vec<(i32, Available)> {
+    fn available(&self) -> Vec<(PopQueue, Available)> {
         let pop = self.pop_now(0);
-        let mut available = self.node.store.available(&pop, self.queues.clone());
-        let first = pop.pop_ms as usize % available.len().max(1);
+        let mut available = self.node.store.available(&pop);
+        let first = pop.now_ms as usize % available.len().max(1);
         available.rotate_left(first);
         available
     }
 
     /// Returns the offset of the first message in `queue` that the group has not popped.
-    fn offset(&self, queue: i32) -> i64 {
-        let (store, PopSource { group, topic, .. }) = (&self.node.store, self.source);
-        let first = || store.queue_bounds(topic, queue).map_or(0, |(min, _)| min);
-        store.pop_offset(group, topic, queue).unwrap_or_else(first)
+    fn offset(&self, queue: PopQueue) -> i64 {
+        let (store, (topic, id)) = (&self.node.store, self.locate(queue));
+        let first = || store.queue_bounds(topic, id).map_or(0, |(min, _)| min);
+        let popped = store.pop_offset(&self.source.group, topic, id);
+        popped.unwrap_or_else(first)
     }
 
     /// Returns the number of messages in the requested queues that the group has not popped.
     fn remaining(&self) -> i64 {
         let of = |queue| {
-            self.node
-                .store
-                .messages_from(&self.source.topic, queue, self.offset(queue))
+            let (topic, id) = self.locate(queue);
+            self.node.store.messages_from(topic, id, self.offset(queue))
         };
-        self.queues.clone().map(of).sum()
+        let of_topic = self.queues.clone().map(PopQueue::Topic);
+        of_topic.map(of).sum::<i64>() + of(PopQueue::Retry)
     }
 
     /// Initializes missing consumer offsets as RocketMQ does. A new group starts at the first
     /// message if `start_at_first` is set or the queue has only recent messages, and otherwise at
-    /// the last message.
+    /// the last message. Also records that the group pops the topic.
     async fn ensure_offsets(&self, start_at_first: bool) -> Result<(), Refusal> {
         let (store, PopSource { group, topic, .. }) = (&self.node.store, self.source);
         let new = self.queues.clone().filter(|&queue| {
@@ -319,7 +340,7 @@ impl<'a> Plan<'a> {
             )
         };
         let offsets: Vec<_> = new.map(first_offset).collect();
-        if !offsets.is_empty() {
+        if !offsets.is_empty() || !store.is_popping(group, topic) {
             let command = Command::EnsureOffsets {
                 group: group.to_string(),
                 topic: topic.to_string(),
@@ -339,9 +360,9 @@ impl<'a> Plan<'a> {
     async fn claim(
         &self,
         claim: &mut Claim<'_>,
-        poll: &LongPoll,
+        poll: &LongPolls,
         wanted: usize,
-    ) -> Option<Vec<(i32, Available)>> {
+    ) -> Option<Vec<(PopQueue, Available)>> {
         let wait_queue = claim.wait_queue.clone();
         self.wait_for(&wait_queue, poll, || {
             // The group has no offsets if the topic was deleted and recreated during the wait.
@@ -363,19 +384,20 @@ impl<'a> Plan<'a> {
     /// Returns whether the request is still valid and its client is reading responses. Messages
     /// granted to a backlogged client would be invisible to the other members but not consumed.
     fn is_current(&self) -> bool {
-        queues_of(self.node, self.request, self.source).is_ok_and(|queues| queues == self.queues)
+        queues_of(self.node, self.request, self.source)
+            .is_ok_and(|(queues, _)| queues == self.queues)
             && !self.request.is_backlogged()
     }
 
     /// Calls `check_available` until it succeeds or the long poll ends.
     ///
     /// After the first attempt, only the request at the head of the wait queue retries. It retries
-    /// when a queue changes, and at the time that `check_available` returned as its error, in ms since the
-    /// Unix epoch.
+    /// when a queue changes, and at the time that `check_available` returned as its error, in log
+    /// time.
     async fn wait_for<T>(
         &self,
         wait_queue: &WaitQueue,
-        poll: &LongPoll,
+        poll: &LongPolls,
         mut check_available: impl FnMut() -> Result<T, i64>,
     ) -> Option<T> {
         let waiting = async {
@@ -385,13 +407,14 @@ impl<'a> Plan<'a> {
             }
             let _first = wait_queue.lock().await;
             while self.is_current() {
-                let changed = poll.grown();
+                let [changed, retried] = poll.each_ref().map(LongPoll::grown);
                 let wait_ms = match check_available() {
                     Ok(found) => return Some(found),
                     Err(visible_ms) => visible_ms.saturating_sub(self.node.log_time_ms()).max(1),
                 };
                 tokio::select! {
                     () = changed => {}
+                    () = retried => {}
                     () = sleep(Duration::from_millis(wait_ms as u64).min(ClientRequest::LONG_POLL_MAX)) => {}
                 }
             }
@@ -421,26 +444,26 @@ impl<'a> Plan<'a> {
     /// Reads the claimed queues in order until the message or byte limit is reached.
     async fn read(
         &self,
-        claims: Vec<(i32, Available)>,
+        claims: Vec<(PopQueue, Available)>,
         mut left: ReadLimits,
         filter: &Filter,
     ) -> Result<(Vec<PopSelection>, Vec<Bytes>), Refusal> {
         let (mut selections, mut all) = (Vec::new(), Vec::new());
         for (queue, available) in claims {
-            let (mut messages, new) = match available {
+            let (mut messages, scanned) = match available {
                 _ if left.messages_max == 0 || left.bytes_max == 0 => break,
                 Available::Again(offsets) => (self.read_again(queue, offsets, left).await?, None),
-                Available::New { from, count } => {
+                Available::From { offset, count } => {
                     let limits = ReadLimits {
                         messages_max: left.messages_max.min(count),
                         ..left
                     };
-                    let (messages, next) = self.read_new(queue, from, limits, filter).await?;
-                    (messages, Some((from, next)))
+                    let (messages, next) = self.read_from(queue, offset, limits, filter).await?;
+                    (messages, Some(offset..next))
                 }
                 Available::NotBefore(_) => continue,
             };
-            let selection = rules::select(queue, &mut messages, new);
+            let selection = rules::select(queue, &mut messages, scanned);
             let bytes: usize = messages.iter().map(Bytes::len).sum();
             // A message that exceeds the byte limit is returned only in a response of its own.
             if bytes > left.bytes_max && !all.is_empty() {
@@ -456,16 +479,14 @@ impl<'a> Plan<'a> {
 
     async fn read_again(
         &self,
-        queue: i32,
+        queue: PopQueue,
         mut offsets: Vec<i64>,
         limits: ReadLimits,
     ) -> Result<Vec<Bytes>, Refusal> {
         offsets.truncate(limits.messages_max);
-        let (store, host, topic) = (
-            self.node.store.clone(),
-            self.node.address(),
-            self.source.topic.to_string(),
-        );
+        let (store, host) = (self.node.store.clone(), self.node.address());
+        let (topic, queue) = self.locate(queue);
+        let topic = topic.to_string();
         let read =
             move || store.messages_at_offsets(&topic, queue, &offsets, limits.bytes_max, host);
         self.node
@@ -475,16 +496,22 @@ impl<'a> Plan<'a> {
             .map_err(unreadable)
     }
 
-    /// Reads messages that were never popped. Returns them with the next offset to read.
-    async fn read_new(
+    /// Reads the matching messages at and after `from`. Returns them with the next offset to read.
+    /// A retry has matched once, so it is not filtered again.
+    async fn read_from(
         &self,
-        queue: i32,
+        queue: PopQueue,
         from: i64,
         limits: ReadLimits,
         filter: &Filter,
     ) -> Result<(Vec<Bytes>, i64), Refusal> {
-        let (store, host, filter) = (self.node.store.clone(), self.node.address(), filter.clone());
-        let topic: Arc<str> = self.source.topic.as_str().into();
+        let filter = match queue {
+            PopQueue::Topic(_) => filter.clone(),
+            PopQueue::Retry => Filter::All,
+        };
+        let (store, host) = (self.node.store.clone(), self.node.address());
+        let (topic, queue) = self.locate(queue);
+        let topic = topic.to_string();
         let read = move |wait: Wait| store.read(&topic, queue, from, limits, &filter, host, wait);
         Ok(match read_queue(self.node, self.request, read).await? {
             ReadOutcome::Found { records, next, .. } => (split_records(records).collect(), next),

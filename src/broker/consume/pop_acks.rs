@@ -99,9 +99,12 @@ fn check(node: &Node, request: &Request, receipt: &Receipt) -> Result<(), Refusa
             Cause::TopicNotFound.refusal(format!("topic[{name}] not exist, apply first please!"))
         );
     };
-    check_queue(queue, &topic, request.caller.address)?;
-    let (min, end) = node.store.queue_bounds(name, queue).unwrap_or((0, 0));
     let popped = node.store.pop_offset(&receipt.group, name, queue);
+    // A receipt stays valid if its queue is removed while the message is in flight.
+    if popped.is_none() {
+        check_queue(queue, &topic, request.caller.address)?;
+    }
+    let (min, end) = node.store.queue_bounds(name, queue).unwrap_or((0, 0));
     let remark = match receipt
         .offsets
         .iter()
@@ -132,23 +135,19 @@ fn finish(node: &Node, request: &Request, write: &Write, outcome: WriteOutcome) 
         node.long_polls.wake(&receipt.topic, receipt.queue);
     }
     if outcome != WriteOutcome::Command(CommandOutcome::Done) {
-        let remark =
-            "invalid receipt: the message was already acknowledged, popped again, or never popped";
+        let remark = "invalid receipt: the message was already acknowledged, retried or popped again, or was never popped";
         return Err(Cause::InvalidReceipt.refusal(remark));
     }
 
-    let Change::Command(Command::ChangeInvisibleTime {
-        receipt, until_ms, ..
-    }) = &write.change
-    else {
+    let Change::Command(Command::ChangeInvisibleTime { until_ms, .. }) = &write.change else {
         return Ok(ClientResponse::Done);
     };
-    let change: &ChangeInvisibleRequest = request.payload();
+    // The receipt keeps its time, so clients that ignore this response can still use it. Clients
+    // add the two fields to find the end of the invisible time.
+    let receipt = decoded_receipt(&request.payload::<ChangeInvisibleRequest>().message)?;
+    let until_ms = until_ms + node.store.clock().wall_offset_ms;
     Ok(ClientResponse::ChangeInvisible(ChangeInvisibleResponse {
-        receipt: MessageReceipt {
-            pop_ms: receipt.pop_ms.max(until_ms - change.invisible_ms),
-            ..decoded_receipt(&change.message)?
-        },
-        invisible_ms: change.invisible_ms,
+        receipt,
+        invisible_ms: until_ms.saturating_sub(receipt.pop_ms),
     }))
 }

@@ -1,11 +1,14 @@
 //! Limits of a pop and the construction of its response. Pure functions without state or I/O.
 
+use std::ops::Range;
+
 use bytes::{Bytes, BytesMut};
 
 use crate::api::{Cause, ClientResponse, PopResponse, Refusal};
 use crate::protocol::message::{Record, set_reconsume_times};
+use crate::protocol::names::{self, RETRY_TOPIC_CHARS_MAX};
 use crate::store::ReadLimits;
-use crate::store::format::pop::{Pop, PopSelection};
+use crate::store::format::pop::{Pop, PopQueue, PopSelection};
 use crate::store::state::popped::POP_MESSAGES_MAX;
 
 /// The maximum size of the messages in one response, in bytes. A single message may exceed it.
@@ -18,7 +21,7 @@ const OFFSET_SPAN_MAX: i64 = 1 << 16;
 /// A message that was granted to a pop.
 pub(crate) struct PoppedMessage {
     pub message: Bytes,
-    /// The number of earlier deliveries of the message to the group.
+    /// The number of failed deliveries of the message from its queue.
     pub retries: i32,
 }
 
@@ -43,26 +46,40 @@ pub(crate) fn invisible_ms(requested: i64) -> Result<i64, Refusal> {
     }
 }
 
+/// Returns the POP retry topic of a group and topic, or rejects a topic that cannot have one.
+pub(crate) fn retry_topic(group: &str, topic: &str) -> Result<String, Refusal> {
+    let retry_topic = names::pop_retry_topic(group, topic);
+    let remark = if names::is_retry_topic(topic) {
+        format!("the retry topic {topic} cannot be popped: pop the original topic, or pull it")
+    } else if retry_topic.len() > RETRY_TOPIC_CHARS_MAX {
+        format!(
+            "the names of group {group} and topic {topic} are too long for a retry topic: use a shorter group name, or pull"
+        )
+    } else {
+        return Ok(retry_topic);
+    };
+    Err(Cause::InvalidParameter.refusal(remark))
+}
+
 /// Builds the selection of one queue for the `Pop` command. Messages beyond [`OFFSET_SPAN_MAX`] are
-/// removed from `messages` and left for the next pop. `new` is the scanned offset range if the
-/// messages were never popped.
+/// removed from `messages` and left for the next pop. `scanned` is `None` for a repeated attempt.
 pub(crate) fn select(
-    queue: i32,
+    queue: PopQueue,
     messages: &mut Vec<Bytes>,
-    new: Option<(i64, i64)>,
+    scanned: Option<Range<i64>>,
 ) -> PopSelection {
     let mut offsets: Vec<i64> = messages
         .iter()
         .map(|message| Record::stored(message).queue_offset())
         .collect();
     let near = offsets.partition_point(|offset| offset - offsets[0] < OFFSET_SPAN_MAX);
-    let new = new.map(|(from, next)| (from, offsets.get(near).copied().unwrap_or(next)));
+    let scanned = scanned.map(|it| it.start..offsets.get(near).copied().unwrap_or(it.end));
     offsets.truncate(near);
     messages.truncate(near);
     PopSelection {
         queue,
         offsets,
-        new,
+        scanned,
     }
 }
 
@@ -81,7 +98,7 @@ pub(crate) fn response(pop: &Pop, messages: &[PoppedMessage], remaining: i64) ->
     ClientResponse::Pop(PopResponse {
         pop_ms: pop.pop_ms,
         invisible_ms: pop.invisible_ms,
-        orderly: pop.orderly,
+        orderly: pop.orderly.is_some(),
         remaining,
         retries: messages.iter().map(|popped| popped.retries).collect(),
         records: records.freeze(),

@@ -56,6 +56,10 @@ async fn pull(node: &Node, request: &Request, pull: &PullRequest) -> Outcome {
         node.ensure_group(&pull.group, request).await?;
     }
     let plan = plan(node, pull, request).map_err(Refusal::not_here)?;
+    if node.store.is_popping(&pull.group, &pull.topic) && !node.cluster.has_no_leader() {
+        // The future is boxed to keep the future of an ordinary pull small.
+        Box::pin(switch_to_pull(node, pull)).await;
+    }
     if let Some(moved) = follow_reset(node, pull, &plan).await? {
         return Ok(moved);
     }
@@ -83,6 +87,19 @@ async fn pull(node: &Node, request: &Request, pull: &PullRequest) -> Outcome {
         return Ok(respond(node, &plan, found));
     }
     Err(Refusal::NotHere(Box::new(Ok(redirect(node, &plan, found)))))
+}
+
+/// Records that a group pulls a topic that it has popped, so that its retries reach the puller. A
+/// failure does not fail the pull, because the next pull tries again.
+async fn switch_to_pull(node: &Node, pull: &PullRequest) {
+    let command = Command::SwitchToPull {
+        group: pull.group.to_string(),
+        topic: pull.topic.to_string(),
+    };
+    let deadline = Instant::now() + REPLY_WITHIN;
+    if let Err(error) = node.cluster.write(&command, deadline).await {
+        tracing::debug!(%error, "cannot record that a POP group has switched to pull");
+    }
 }
 
 /// Completes a response, suggesting the replica that should serve the next offset.

@@ -11,5 +11,6 @@ pub(super) mod offset_commits;
 pub(super) mod pop_claims;
 pub(super) mod read_replica;
 pub(super) mod subscription;
+pub(super) mod system_properties;
 pub(super) mod topic_settings;
 pub(crate) mod traffic;

@@ -10,6 +10,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::long_poll::{ANY_QUEUE, LongPolls};
 use crate::api::PopSource;
+use crate::protocol::names::pop_retry_topic;
+use crate::store::format::pop::PopQueue;
 use crate::store::state::popped::Available;
 
 /// The consumer group and the topic that a claim belongs to.
@@ -24,7 +26,7 @@ pub(crate) struct PopClaims(Mutex<BTreeMap<Key, Pops>>);
 struct Pops {
     count: usize,
     /// The claimed queues. A queue is claimed while a pop reads it or waits for its `Pop` command.
-    busy: BTreeSet<i32>,
+    busy: BTreeSet<PopQueue>,
     /// The wait queues by queue id and by whether the pop is orderly.
     wait_queues: BTreeMap<(i32, bool), WaitQueue>,
 }
@@ -34,7 +36,7 @@ pub(crate) struct Claim<'a> {
     registry: &'a PopClaims,
     long_polls: &'a LongPolls,
     key: Key,
-    claimed: Vec<i32>,
+    claimed: Vec<PopQueue>,
     pub wait_queue: WaitQueue,
 }
 
@@ -64,17 +66,18 @@ impl PopClaims {
 }
 
 impl Claim<'_> {
-    /// Claims unclaimed queues until they provide `wanted` messages.
+    /// Claims unclaimed queues until they provide `wanted` messages. The messages of a repeated
+    /// attempt need no claim, because no other pop can take them.
     ///
     /// # Errors
     ///
     /// If no queue can be claimed, returns the earliest time at which an invisible message becomes
-    /// visible, in ms since the Unix epoch, or `i64::MAX`.
+    /// visible, in log time, or `i64::MAX`.
     pub fn claim(
         &mut self,
         mut wanted: usize,
-        available: impl FnOnce() -> Vec<(i32, Available)>,
-    ) -> Result<Vec<(i32, Available)>, i64> {
+        available: impl FnOnce() -> Vec<(PopQueue, Available)>,
+    ) -> Result<Vec<(PopQueue, Available)>, i64> {
         let mut all = self.registry.lock();
         let busy = &mut all
             .get_mut(&self.key)
@@ -85,8 +88,11 @@ impl Claim<'_> {
         // applied, so the state of an unclaimed queue is up to date.
         for (queue, available) in available() {
             let count = match &available {
-                Available::Again(offsets) => offsets.len(),
-                Available::New { count, .. } => *count,
+                Available::Again(_) => {
+                    claims.push((queue, available));
+                    continue;
+                }
+                Available::From { count, .. } => *count,
                 Available::NotBefore(ms) => {
                     visible_ms = visible_ms.min(*ms);
                     continue;
@@ -113,8 +119,12 @@ impl Claim<'_> {
         if let Some(pops) = self.registry.lock().get_mut(&self.key) {
             pops.busy.retain(|queue| !self.claimed.contains(queue));
         }
+        let (group, topic) = &self.key;
         for queue in self.claimed.drain(..) {
-            self.long_polls.wake(&self.key.1, queue);
+            match queue {
+                PopQueue::Topic(id) => self.long_polls.wake(topic, id),
+                PopQueue::Retry => self.long_polls.wake(&pop_retry_topic(group, topic), 0),
+            }
         }
     }
 }
@@ -143,15 +153,25 @@ mod tests {
             queue: ANY_QUEUE,
             ..PopSource::default()
         };
-        let new = || Available::New { from: 0, count: 5 };
-        let available = || vec![(0, new()), (1, Available::NotBefore(7)), (2, new())];
+        let new = |queue| {
+            (
+                queue,
+                Available::From {
+                    offset: 0,
+                    count: 5,
+                },
+            )
+        };
+        let (of_topic, retry) = (PopQueue::Topic(0), PopQueue::Retry);
+        let waiting = (PopQueue::Topic(1), Available::NotBefore(7));
+        let available = || vec![new(of_topic), waiting.clone(), new(retry)];
         let [mut first, mut second, mut third] =
             [0; 3].map(|_| registry.enter(&long_polls, &source));
-        assert_eq!(first.claim(5, available), Ok(vec![(0, new())]));
-        assert_eq!(second.claim(32, available), Ok(vec![(2, new())]));
+        assert_eq!(first.claim(5, available), Ok(vec![new(of_topic)]));
+        assert_eq!(second.claim(32, available), Ok(vec![new(retry)]));
         assert_eq!(third.claim(32, available), Err(7));
         drop(first);
-        assert_eq!(third.claim(32, available), Ok(vec![(0, new())]));
+        assert_eq!(third.claim(32, available), Ok(vec![new(of_topic)]));
         drop((second, third));
         assert!(registry.lock().is_empty());
     }

@@ -4,4 +4,3 @@ pub(super) mod reply;
 pub(super) mod send;
 pub(super) mod send_back;
 pub(super) mod send_rules;
-pub(super) mod system_properties;

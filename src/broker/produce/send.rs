@@ -10,12 +10,12 @@ use quorumlog_raft::{NodeId, WriteKind};
 use smallvec::SmallVec;
 
 use super::send_rules::{self as rules, Destination, Hold, QueueChoice};
-use super::system_properties::{check_reserve, check_supported};
 use crate::api::{
     AckStatus, Cause, ClientResponse, Listener, Outcome, Refusal, RequestKind, SendRequest,
     SendResponse,
 };
 use crate::broker::context::node::Node;
+use crate::broker::context::system_properties::{check_reserve, check_supported};
 use crate::broker::context::topic_settings::template;
 use crate::broker::naming::front_node;
 use crate::broker::naming::system_topics::delay_topic;

@@ -6,9 +6,9 @@ use quorumlog_raft::WriteKind;
 
 use super::send::{ensure_dlq, ensure_pending_topic};
 use super::send_rules::{self as rules, Destination, Hold};
-use super::system_properties::reserved_value;
 use crate::api::{Cause, ClientResponse, Outcome, Refusal, RequestKind, SendBackRequest};
 use crate::broker::context::node::Node;
+use crate::broker::context::system_properties::reserved_value;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::request::Request;
 use crate::cluster::write::{Change, Messages, Write};

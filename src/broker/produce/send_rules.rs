@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorumlog_raft::NodeId;
 
-use super::system_properties::{check_reserve, check_supported, missing_feature};
 use crate::api::{Cause, Refusal, SendRequest};
+use crate::broker::context::system_properties::{check_reserve, check_supported, missing_feature};
 use crate::cluster::proposer::WRITE_BYTES_MAX;
 use crate::config::{Config, TimerConfig};
 use crate::protocol::message::{

@@ -175,9 +175,13 @@ pub async fn deliver(node: &Node, deliveries: Vec<Write>) -> Result<(), Refusal>
     let mut outcomes = Vec::new();
     for delivery in deliveries {
         let (sender, outcome) = oneshot::channel();
+        let stats = node.cluster.stats.clone();
         node.cluster
             .proposer
-            .submit(delivery, None, deadline, |_, written| {
+            .submit(delivery, None, deadline, move |write, written| {
+                if let (Some(metrics), Ok(written)) = (stats.metrics.get(), &written) {
+                    metrics.written(&write, &written.outcome);
+                }
                 // The receiver is gone if an earlier delivery has failed.
                 let _ = sender.send(written);
             });

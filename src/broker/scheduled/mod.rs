@@ -1,7 +1,9 @@
-//! Background work on the leader: delayed, timer and transactional messages, and retention.
+//! Background work on the leader: delayed, timer and transactional messages, POP retries and
+//! retention.
 
 pub(super) mod delay;
 pub(super) mod delivery;
 pub(super) mod retention;
+pub(super) mod retries;
 pub(super) mod timers;
 pub(super) mod transactions;

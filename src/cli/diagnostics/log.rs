@@ -128,7 +128,9 @@ fn entry_lines(
                         text.push_str(&record_line(record));
                     }
                 }
-                Described::Delivery { record, .. } => text.push_str(&record_line(record)),
+                Described::Delivery { record, .. } | Described::Requeue(record) => {
+                    text.push_str(&record_line(record))
+                }
                 Described::Command(_) => {}
             }
         }
@@ -149,7 +151,7 @@ fn units_text(units: &[Described<'_>]) -> String {
                 sends += 1;
                 messages += records.len();
             }
-            Described::Delivery { .. } => deliveries += 1,
+            Described::Delivery { .. } | Described::Requeue(_) => deliveries += 1,
             Described::Command(command) => parts.push(command_text(command)),
         }
     }
@@ -189,6 +191,7 @@ fn command_text(command: &Command) -> String {
         Command::ChangeInvisibleTime { receipt, .. } => {
             format!("change invisible time {} {}", receipt.group, receipt.topic)
         }
+        Command::SwitchToPull { group, topic } => format!("switch to pull {group} {topic}"),
         Command::SetRequestMode { group, topic, .. } => format!("request mode {group} {topic}"),
         Command::Trim { position, mins } => {
             format!("trim before position {position}, {} queues", mins.len())
@@ -270,7 +273,9 @@ impl Counts {
         for unit in &units {
             match unit {
                 Described::Send(records) => records.iter().for_each(|r| self.take_record(r)),
-                Described::Delivery { record, .. } => self.take_record(record),
+                Described::Delivery { record, .. } | Described::Requeue(record) => {
+                    self.take_record(record)
+                }
                 Described::Command(_) => {}
             }
         }

@@ -31,6 +31,8 @@ pub(crate) enum PeerRequest<R = ClientRequest, C = Command> {
     Time,
     /// Return the receiving node's record of the group's outages.
     Downtime,
+    /// End the sender's forwarded long poll that has this [`Forwarded::long_poll`].
+    Cancel(u64),
 }
 
 /// The routing state of a forwarded request. The fields mirror those of `Request`.
@@ -42,6 +44,8 @@ pub(crate) struct Forwarded {
     pub was_delayed: bool,
     /// The time that the receiver has for its response, long poll included, in ms.
     pub budget_ms: u32,
+    /// For a long poll, the number by which the sender can cancel it.
+    pub long_poll: Option<u64>,
 }
 
 /// The response to a [`PeerRequest`].
@@ -106,7 +110,7 @@ impl PeerRequest<&ClientRequest, &Command> {
     pub fn encode(&self) -> Bytes {
         match self {
             PeerRequest::Forward(request, _) => encode(self, request.body()),
-            PeerRequest::Write(_) | PeerRequest::Time | PeerRequest::Downtime => encode(self, &[]),
+            _ => encode(self, &[]),
         }
     }
 }
@@ -159,6 +163,7 @@ mod tests {
         is_retry: true,
         was_delayed: true,
         budget_ms: 1500,
+        long_poll: Some(7),
     };
 
     fn send() -> SendRequest {
@@ -223,8 +228,8 @@ mod tests {
             assert_eq!(decoded.err(), Some(WireError::Short(end)));
         }
         let mut other = whole.to_vec();
-        other[0] = 9;
+        other[0] = VERSION + 1;
         let decoded = PeerRequest::decode(other.into());
-        assert_eq!(decoded.err(), Some(WireError::Version(9)));
+        assert_eq!(decoded.err(), Some(WireError::Version(VERSION + 1)));
     }
 }

@@ -30,6 +30,10 @@ impl<N: Send + Sync> Router<N> {
             Ok(PeerRequest::Downtime) => {
                 return PeerAnswer::Downtime(self.cluster.downtime.export());
             }
+            Ok(PeerRequest::Cancel(number)) => {
+                self.cluster.forwarding.cancellations.cancel(from, number);
+                return PeerAnswer::NotServed;
+            }
             Err(error) => {
                 tracing::warn!(from = %NodeName(from), %error, "rejected a malformed request from a peer; check that all nodes run the same version");
                 return PeerAnswer::NotServed;
@@ -51,7 +55,17 @@ impl<N: Send + Sync> Router<N> {
         };
         let (peer, replied) = oneshot::channel();
         self.handle(request, ReplyTo::Peer(peer));
-        let outcome = match replied.await {
+        // Dropping `replied` ends a read. That also happens when the peer's connection closes.
+        let cancellations = &self.cluster.forwarding.cancellations;
+        let replied = match forwarded.long_poll {
+            Some(number) => tokio::select! {
+                biased;
+                replied = replied => replied,
+                () = cancellations.cancelled(from, number) => return PeerAnswer::NotServed,
+            },
+            None => replied.await,
+        };
+        let outcome = match replied {
             Ok(PeerReply::NotServed) => return PeerAnswer::NotServed,
             Ok(PeerReply::Lost) => return PeerAnswer::Lost,
             Ok(PeerReply::Served(outcome)) => outcome,

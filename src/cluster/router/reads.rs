@@ -33,9 +33,9 @@ use tokio::time::Instant;
 
 use super::decision::Decision;
 use super::{Forwarded, Pending, Served};
-use crate::api::{ClientResponse, Outcome, Refusal};
+use crate::api::{ClientChannel, ClientResponse, Outcome, Refusal};
 use crate::cluster::endpoint::{Handler, Merge, Placement};
-use crate::cluster::request::Request;
+use crate::cluster::request::{ReplyTo, Request};
 use crate::cluster::{PEER_QUERY_TIMEOUT, wait_for_change};
 
 /// The interval at which a read that waits for a leader is retried if the Raft view does not
@@ -79,7 +79,7 @@ impl<N: Send + Sync> Pending<N> {
             let reply = tokio::select! {
                 biased;
                 reply = read(&router.node, &self.request) => reply,
-                () = client_gone(&self.request) => return Served::ClientGone,
+                () = caller_gone(&self.request, &mut self.reply_to) => return Served::ClientGone,
             };
             // Check the lease again: a new leader may have acknowledged writes while the read
             // waited.
@@ -212,6 +212,8 @@ impl<N: Send + Sync> Pending<N> {
     async fn try_forward(&mut self) -> Option<Served> {
         let router = self.router.clone();
         let mut view = router.cluster.group.view();
+        let is_long_poll = !self.request.body.long_poll().is_zero();
+        let client = self.request.channel.clone();
         loop {
             view.borrow_and_update();
             // A call to a powered-off master would fail only when its connection times out.
@@ -220,6 +222,8 @@ impl<N: Send + Sync> Pending<N> {
                 () = router.cluster.loses_master() => {
                     return Some(Served::Here(Err(router.no_leader())));
                 }
+                // A forwarded pop would otherwise take messages for a client that is gone.
+                () = closed(client.as_deref()), if is_long_poll => return Some(Served::ClientGone),
                 attempt = self.forward_once() => attempt,
             };
             let refusal = match attempt {
@@ -239,8 +243,16 @@ impl<N: Send + Sync> Pending<N> {
     }
 }
 
-async fn client_gone(request: &Request) {
-    match &request.channel {
+/// Resolves when the client has disconnected, or when the forwarding peer has stopped waiting.
+async fn caller_gone(request: &Request, reply_to: &mut ReplyTo) {
+    match reply_to {
+        ReplyTo::Client(_) => closed(request.channel.as_deref()).await,
+        ReplyTo::Peer(peer) => peer.closed().await,
+    }
+}
+
+async fn closed(channel: Option<&dyn ClientChannel>) {
+    match channel {
         Some(channel) => channel.closed().await,
         None => std::future::pending().await,
     }

@@ -145,7 +145,7 @@ impl Metrics {
 
     /// Counts ended transactions, timer messages and dead letters.
     #[inline(never)]
-    pub(in crate::cluster) fn written(&self, write: &Write, outcome: &WriteOutcome) {
+    pub(crate) fn written(&self, write: &Write, outcome: &WriteOutcome) {
         if let Some(end) = &write.ends
             && matches!(
                 outcome,
@@ -160,7 +160,7 @@ impl Metrics {
             self.count(event, &end.topic, "", end.age_ms);
         }
         let (
-            Change::Messages(messages),
+            Change::Messages(messages) | Change::Requeue(_, messages),
             WriteOutcome::Stored {
                 duplicate: false, ..
             },

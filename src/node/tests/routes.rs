@@ -100,14 +100,14 @@ pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Str
             let fields = [
                 ("consumerGroup", "pops"),
                 ("offset", offset),
-                ("extraInfo", "0 9000000000000 0 0 0 b 0 0"),
+                ("extraInfo", "0 0 0 0 0 b 0 0"),
                 ("invisibleTime", "1"),
             ];
             ([&queue[..], &fields].concat(), body(""))
         }
         200_151 => (
             Vec::new(),
-            body(r#"{"acks":[{"c":"pops","t":"t","q":0,"pt":0,"so":0,"b":"Aw=="}]}"#),
+            body(r#"{"acks":[{"c":"pops","t":"t","q":0,"pt":0,"so":0,"b":"AQ=="}]}"#),
         ),
         38 => (vec![group], body("")),
         41 | 42 => {
@@ -210,6 +210,13 @@ pub(super) async fn message_reference(
             "recallHandle",
             send("TIMER_DELAY_SEC\u{1}600", "recallHandle").await,
         ),
+        code::ACK_MESSAGE | code::CHANGE_MESSAGE_INVISIBLETIME => {
+            // The pop repeats its attempt, so it returns the same messages.
+            let (fields, _) = valid(code::POP_MESSAGE).unwrap();
+            let reply = client.call(code::POP_MESSAGE, &fields, "").await;
+            let pop_ms = reply.header.ext.text("popTime").unwrap();
+            ("extraInfo", format!("0 {pop_ms} 0 0 0 b 0 0"))
+        }
         code::CONSUMER_SEND_MSG_BACK | code::VIEW_MESSAGE_BY_ID => {
             ("offset", client.pull_one().await.to_string())
         }

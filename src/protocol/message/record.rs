@@ -409,6 +409,18 @@ pub(super) fn split(bytes: &[u8], len: usize) -> Option<(&[u8], &[u8])> {
     bytes.split_at_checked(len)
 }
 
+/// Replaces the topic of a record with a name of the same length.
+///
+/// # Panics
+///
+/// Panics if `record` is not a valid record, or if the lengths of the names differ.
+pub fn rename_topic(record: &mut [u8], topic: &str) {
+    let old = Record::stored(record);
+    let end = old.len() - old.properties.len() - 2;
+    let start = end - old.topic.len();
+    record[start..end].copy_from_slice(topic.as_bytes());
+}
+
 /// Sets the queue offset, the physical offset (log position) and the store host in a record that
 /// was copied from the log.
 ///

@@ -19,8 +19,8 @@ use crate::protocol::codes::request as code;
 use crate::protocol::frame::Frame;
 use crate::protocol::header::{Ext, FieldError};
 use crate::protocol::message::{SYS_FLAG_COMMIT, SYS_FLAG_ROLLBACK};
+use crate::protocol::names::resolve_pop_retry_alias;
 use crate::protocol::pop::BatchAcks;
-use crate::store::state::popped::UNACKNOWLEDGED_MAX;
 
 /// Bits of a pull's `sysFlag`, from RocketMQ's `PullSysFlag`.
 const PULL_COMMIT_OFFSET: i32 = 1;
@@ -28,8 +28,10 @@ const PULL_SUSPEND: i32 = 1 << 1;
 const PULL_SUBSCRIPTION: i32 = 1 << 2;
 /// The `initMode` of a POP group that starts at the first message.
 const INIT_MODE_FIRST: i32 = 0;
-/// The longest `attemptId`, in bytes. The replicated state stores the id.
+/// The longest `attemptId`, in bytes.
 const ATTEMPT_BYTES_MAX: usize = 128;
+/// The maximum number of messages in a batch of acknowledgements.
+const BATCH_ACKS_MAX: usize = 10_000;
 
 /// Returns the type of request that a remoting request code denotes.
 pub(crate) fn kind_of(request_code: i32) -> RequestKind {
@@ -234,9 +236,11 @@ fn pop_source(ext: &Ext) -> Result<PopSource, FieldError> {
 }
 
 fn ack(ext: &Ext) -> Result<AckRequest, FieldError> {
+    let group: String = required(ext, "consumerGroup")?;
+    let topic: String = required(ext, "topic")?;
     Ok(AckRequest {
-        group: required(ext, "consumerGroup")?,
-        topic: required(ext, "topic")?,
+        topic: resolve_pop_retry_alias(&group, &topic).unwrap_or(topic),
+        group,
         queue: ext.required_i32("queueId")?,
         offset: ext.required_i64("offset")?,
         receipt: receipt(ext).map_err(|error| error.to_string()),
@@ -273,16 +277,16 @@ fn batch_ack(body: &[u8]) -> Result<BatchAckRequest, Refusal> {
                 .refusal("the bit set of a batch acknowledgement (field b) is not valid Base64")
         };
         let offsets = ack.offsets().ok_or_else(not_base64)?;
-        let offsets: Vec<i64> = offsets.take(UNACKNOWLEDGED_MAX + 1).collect();
+        let offsets: Vec<i64> = offsets.take(BATCH_ACKS_MAX + 1).collect();
         count += offsets.len().max(1);
-        if count > UNACKNOWLEDGED_MAX {
+        if count > BATCH_ACKS_MAX {
             return Err(Cause::InvalidParameter.refusal(format!(
-                "the batch of acknowledgements names more than {UNACKNOWLEDGED_MAX} messages: send smaller batches"
+                "the batch of acknowledgements names more than {BATCH_ACKS_MAX} messages: send smaller batches"
             )));
         }
         acks.push(QueueAck {
+            topic: ack.stored_topic(),
             group: ack.group,
-            topic: ack.topic,
             queue: ack.queue,
             offsets,
             pop_ms: ack.pop_ms,

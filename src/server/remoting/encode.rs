@@ -11,7 +11,7 @@ use crate::protocol::body::{consumer_ids, json, locked_queues};
 use crate::protocol::codes::{request, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::header::{Header, SentExt};
-use crate::protocol::message::{Record, offset_message_id, property, records};
+use crate::protocol::message::{Record, offset_message_id, property, records, rename_topic};
 use crate::protocol::names::{self, REGION};
 use crate::protocol::pop::{Assignment, Assignments};
 
@@ -73,7 +73,7 @@ impl Encoder {
             ClientResponse::Pull(pulled) => pull(pulled),
             ClientResponse::Pop(popped) => pop(popped),
             ClientResponse::Peek(peek) => {
-                let reply = found_or(response::PULL_NOT_FOUND, peek.records);
+                let reply = found_or(response::PULL_NOT_FOUND, with_aliases(peek.records));
                 without_receipt(reply, peek.remaining)
             }
             ClientResponse::Notification(notification) => success
@@ -257,6 +257,23 @@ fn without_receipt(reply: Reply, remaining: i64) -> Reply {
         .with("restNum", remaining)
 }
 
+/// Renames the POP retry topic in `stored` records to its alias. Clients derive the receipt from
+/// the record's topic, and then show the topic that they popped.
+fn with_aliases(stored: Bytes) -> Bytes {
+    let all = || records(&stored).into_iter().flatten();
+    let is_retry = |record: &Record<'_>| names::pop_retry_origin(record.topic()).is_some();
+    if !all().any(|record| is_retry(&record)) {
+        return stored;
+    }
+    let mut shown = Vec::with_capacity(stored.len());
+    for record in all() {
+        let start = shown.len();
+        shown.extend_from_slice(record.bytes());
+        rename_topic(&mut shown[start..], &names::pop_retry_alias(record.topic()));
+    }
+    shown.into()
+}
+
 /// Builds the three lists from which clients derive receipts (RocketMQ's `ExtraInfoUtil`).
 fn pop(popped: PopResponse) -> Reply {
     let messages = records(&popped.records)
@@ -265,7 +282,10 @@ fn pop(popped: PopResponse) -> Reply {
         .zip(popped.retries);
     let messages: Vec<(Record<'_>, i32)> = messages.collect();
     let (mut starts, mut offsets, mut counts) = (Vec::new(), Vec::new(), Vec::new());
-    for of_queue in messages.chunk_by(|(a, _), (b, _)| a.queue_id() == b.queue_id()) {
+    let same_queue = |(a, _): &(Record<'_>, i32), (b, _): &(Record<'_>, i32)| {
+        a.queue_id() == b.queue_id() && a.topic() == b.topic()
+    };
+    for of_queue in messages.chunk_by(same_queue) {
         let first = &of_queue[0].0;
         let (flag, queue) = (
             u8::from(names::is_retry_topic(first.topic())),
@@ -284,7 +304,7 @@ fn pop(popped: PopResponse) -> Reply {
         starts.push(format!("{flag} {queue} {}", first.queue_offset()));
         offsets.push(format!("{flag} {queue} {}", each.join(",")));
     }
-    let reply = found_or(response::POLLING_TIMEOUT, popped.records);
+    let reply = found_or(response::POLLING_TIMEOUT, with_aliases(popped.records));
     let reply = if popped.orderly {
         reply
             .with("reviveQid", ORDERLY_REVIVE_QUEUE)

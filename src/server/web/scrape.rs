@@ -347,6 +347,8 @@ fn storage(out: &mut Series, node: &Node, report: &NodeReport) {
 
 /// Exports the `named_max` largest consumer lags as separate series, and the rest as one sum.
 fn lags(out: &mut Series, node: &Node, named_max: usize) {
+    let limited = node.store.groups_at_in_flight_limit().len();
+    out.put("quorumlog_pop_limited_groups", &[], limited as f64);
     for (rank, lag) in tables::lags(node).iter().enumerate() {
         let Lag {
             messages,

@@ -146,8 +146,8 @@ pub enum Command {
     PutTopic(TopicConfig),
     /// Creates a topic unless it exists.
     EnsureTopic(TopicConfig),
-    /// Removes a topic with its queues, consumer offsets and locks. Succeeds if the topic is
-    /// absent.
+    /// Removes a topic with its queues, consumer offsets, locks and POP retry topics. Succeeds if
+    /// the topic is absent.
     DeleteTopic {
         /// Topic name.
         name: String,
@@ -226,7 +226,8 @@ pub enum Command {
         halves: Vec<(i64, u32)>,
     },
     /// Initializes a group's offsets in the queues where the group has none. In every listed queue,
-    /// an offset beyond the end of the queue is lowered to that end.
+    /// an offset beyond the end of the queue is lowered to that end. Also records that the group
+    /// pops the topic.
     EnsureOffsets {
         /// Consumer group.
         group: String,
@@ -243,7 +244,7 @@ pub enum Command {
     ChangeInvisibleTime {
         /// The receipt of the popped messages whose invisible time changes.
         receipt: Receipt,
-        /// Log time, in Unix milliseconds, until which the messages stay invisible.
+        /// Log time, in milliseconds, until which the messages stay invisible.
         until_ms: i64,
         /// If set, the next delivery does not count as a retry.
         suspend: bool,
@@ -291,11 +292,12 @@ pub enum Command {
     },
     /// Creates or replaces several topics.
     PutTopics(Vec<TopicConfig>),
-    /// Removes a subscription group with its locks and POP state. Succeeds if the group is absent.
+    /// Removes a subscription group with its locks. Succeeds if the group is absent.
     DeleteGroup {
         /// Group name.
         name: String,
-        /// Whether the group's consumer offsets are removed too.
+        /// Whether the group's consumer offsets, messages in flight and POP retry topics are
+        /// removed too.
         with_offsets: bool,
     },
     /// Overrides keys of the nodes' configuration files.
@@ -321,6 +323,14 @@ pub enum Command {
         /// Group wall time minus log time, in ms.
         wall_offset_ms: i64,
     },
+    /// Records that a group pulls a topic that it has popped. Its retries then go to its ordinary
+    /// retry topic, until it pops again.
+    SwitchToPull {
+        /// Consumer group.
+        group: String,
+        /// Topic name.
+        topic: String,
+    },
 }
 
 /// The result of applying a [`Command`].
@@ -336,7 +346,7 @@ pub enum CommandOutcome {
     NoSuchGroup,
     /// The message is no longer pending, or the receipt is no longer valid.
     Gone,
-    /// For each message selected by a pop: the number of earlier deliveries that count as retries,
+    /// For each message selected by a pop: the number of its failed deliveries from that queue,
     /// or `None` if the message was no longer available.
     Popped(Vec<Option<i32>>),
 }

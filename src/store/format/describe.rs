@@ -18,6 +18,8 @@ pub enum Described<'a> {
         /// The copy that is stored in place of the pending message.
         record: Record<'a>,
     },
+    /// The copy of a popped message in a retry or dead-letter topic.
+    Requeue(Record<'a>),
     /// A metadata change.
     Command(Command),
 }
@@ -42,6 +44,7 @@ pub fn describe(payload: &[u8]) -> Result<Vec<Described<'_>>, String> {
                 pending,
                 record: checked(payload, record)?,
             }),
+            EntryOp::Requeue { record, .. } => checked(payload, record).map(Described::Requeue),
             EntryOp::Command { at, bytes } => super::codec::decode(bytes)
                 .map(Described::Command)
                 .map_err(|error| format!("payload byte {at}: {error}")),

@@ -10,6 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::codec;
 use super::command::{Command, CommandOutcome};
 use super::pending::PendingMessage;
+use super::pop::Requeue;
 use super::send_id::SendId;
 use crate::protocol::message::NewRecord;
 
@@ -27,6 +28,7 @@ pub(crate) const KIND_DELIVERY: u8 = 2;
 pub(crate) const KIND_COMMAND: u8 = 3;
 pub(crate) const KIND_TIMER_DELIVERY: u8 = 4;
 pub(crate) const KIND_HALF_DELIVERY: u8 = 5;
+pub(crate) const KIND_REQUEUE: u8 = 7;
 pub(crate) const SEND_DEDUPLICATE: u8 = 1;
 /// Send flag: a [`SendId`] follows the flags.
 pub(crate) const SEND_NUMBERED: u8 = 2;
@@ -67,7 +69,7 @@ pub enum WriteOutcome {
     /// The queue did not exist when the entry was applied. The messages never become visible.
     NoSuchQueue,
     /// A delivery had no effect: its message is no longer pending, or is not next in its delay
-    /// level.
+    /// level. For a requeue operation, the message is no longer in the expected state.
     NotNext,
     /// A send with a [`SendId`] arrived after its deadline. No copy of the send is or will be
     /// stored.
@@ -166,6 +168,17 @@ impl EntryBuilder {
         self.buffer.put_i64_le(offset);
         self.buffer.put_u32_le(bytes);
         self.push_record(record);
+        self.end(start);
+    }
+
+    /// Adds the operation that replaces a popped message with `record`, its copy in a retry or
+    /// dead-letter topic. Apply creates that topic if it is missing.
+    pub fn push_requeue(&mut self, from: &Requeue, record: &NewRecord<'_>) {
+        let from = codec::encode(from);
+        let content = RECORD_PREFIX_BYTES + record.encoded_len() + from.len();
+        let start = self.begin(KIND_REQUEUE, content);
+        self.push_record(record);
+        self.buffer.put_slice(&from);
         self.end(start);
     }
 

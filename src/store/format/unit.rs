@@ -6,11 +6,12 @@
 use crate::protocol::message::{Record, RecordError};
 
 use super::entry::{
-    KIND_COMMAND, KIND_DELIVERY, KIND_HALF_DELIVERY, KIND_SEND, KIND_TIMER_DELIVERY,
+    KIND_COMMAND, KIND_DELIVERY, KIND_HALF_DELIVERY, KIND_REQUEUE, KIND_SEND, KIND_TIMER_DELIVERY,
     PAYLOAD_HEADER_BYTES, PAYLOAD_VERSION, RECORD_PREFIX_BYTES, SEND_DEDUPLICATE, SEND_NUMBERED,
     UNIT_HEADER_BYTES,
 };
 use super::pending::PendingMessage;
+use super::pop::Requeue;
 use super::send_id::SendId;
 
 /// A payload decoding error, with its byte offset in the payload.
@@ -55,6 +56,11 @@ pub(crate) enum EntryOp<'a> {
         pending: PendingMessage,
         /// Record length of the pending message, in bytes.
         bytes: u32,
+        record: PlacedRecord<'a>,
+    },
+    /// A popped message, and its copy in a retry or dead-letter topic.
+    Requeue {
+        from: Requeue,
         record: PlacedRecord<'a>,
     },
     /// An encoded command, which starts at byte `at` of the payload.
@@ -144,6 +150,7 @@ impl<'a> EntryOps<'a> {
             }
             KIND_TIMER_DELIVERY => inner.delivery(PendingMessage::Timer),
             KIND_HALF_DELIVERY => inner.delivery(PendingMessage::Half),
+            KIND_REQUEUE => inner.requeue(),
             KIND_COMMAND => Ok(EntryOp::Command { at, bytes: content }),
             other => Err(inner.error_at(start, EntryOpErrorKind::Kind(other))),
         }
@@ -273,6 +280,13 @@ impl<'a> Cursor<'a> {
             bytes,
             record,
         })
+    }
+
+    fn requeue(&mut self) -> Result<EntryOp<'a>, EntryOpError> {
+        let record = self.record()?;
+        let from = super::codec::decode(&self.bytes[self.at..])
+            .map_err(|error| self.error_at(self.at, EntryOpErrorKind::Command(error)))?;
+        Ok(EntryOp::Requeue { from, record })
     }
 
     fn expect_end(&self) -> Result<(), EntryOpError> {

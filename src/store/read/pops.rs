@@ -1,145 +1,93 @@
-//! Applies POP commands and answers POP queries. Keeps a group's consumer offset at its oldest
-//! unacknowledged message. The rules for a single queue are in `state::popped`.
+//! Queries about POP consumption: available messages, and messages that must be requeued.
 
-use std::borrow::Cow;
-use std::ops::Range;
-
+use crate::protocol::names::pop_retry_topic;
+use crate::protocol::pop::Mode;
 use crate::store::Store;
-use crate::store::format::command::{CommandOutcome, RequestMode};
-use crate::store::format::pop::{Pop, PopSelection, Receipt};
-use crate::store::state::popped::{Available, Popped};
-use crate::store::state::{State, Topic};
+use crate::store::format::command::{Command, RequestMode};
+use crate::store::format::pop::{Pop, PopQueue};
+use crate::store::state::popped::{Available, InFlight};
 
-impl State {
-    /// Returns the first and the next offset of a queue.
-    fn bounds(&self, topic: &str, queue: i32) -> (i64, i64) {
-        self.queue(topic, queue)
-            .map_or((0, 0), |queue| (queue.min, queue.next()))
-    }
-
-    /// Returns a group's POP state in a queue, or `None` if the group has no offset there.
-    fn popped(&self, group: &str, topic: &str, queue: i32) -> Option<Cow<'_, Popped>> {
-        let kept = || self.metadata.popped.get(topic)?.get(group)?.get(&queue);
-        kept().map(Cow::Borrowed).or_else(|| {
-            let offset = *self.metadata.offsets.get(group)?.get(topic)?.get(&queue)?;
-            let (min, end) = self.bounds(topic, queue);
-            Some(Cow::Owned(Popped::beginning_at(offset.clamp(min, end))))
-        })
-    }
-
-    /// Removes a group's POP state in a queue. The next pop starts at the committed offset.
-    pub(crate) fn remove_popped(&mut self, group: &str, topic: &str, queue: i32) -> Option<Popped> {
-        self.metadata
-            .popped
-            .get_mut(topic)?
-            .get_mut(group)?
-            .remove(&queue)
-    }
-
-    fn change_popped<T>(
-        &mut self,
-        group: &str,
-        topic: &str,
-        queue: i32,
-        change: impl FnOnce(&mut Popped) -> T,
-    ) -> Option<T> {
-        let kept = self.remove_popped(group, topic, queue);
-        let mut popped = kept.or_else(|| self.popped(group, topic, queue).map(Cow::into_owned))?;
-        let outcome = change(&mut popped);
-        let offsets = self.metadata.offsets.get_mut(group)?.get_mut(topic)?;
-        offsets.insert(queue, popped.committed());
-        if !popped.is_empty() {
-            let groups = self.metadata.popped.entry(topic.to_string()).or_default();
-            groups
-                .entry(group.to_string())
-                .or_default()
-                .insert(queue, popped);
-        }
-        Some(outcome)
-    }
-
-    pub(crate) fn ensure_offsets(
-        &mut self,
-        group: String,
-        topic: String,
-        offsets: Vec<(i32, i64)>,
-    ) -> CommandOutcome {
-        let Some(Topic { queues, .. }) = self.topics.by_name(&topic) else {
-            return CommandOutcome::NoSuchTopic;
-        };
-        let known = self
-            .metadata
-            .offsets
-            .entry(group)
-            .or_default()
-            .entry(topic)
-            .or_default();
-        for (queue, offset) in offsets {
-            let known = known.entry(queue).or_insert(offset);
-            *known = queues
-                .get(&queue)
-                .map_or(0, |queue| queue.next())
-                .min(*known);
-        }
-        CommandOutcome::Done
-    }
-
-    pub(crate) fn pop(&mut self, pop: &Pop, takes: &[PopSelection]) -> CommandOutcome {
-        let given = takes.iter().flat_map(|take| {
-            // A pop starts at the committed offset, so it completes a pending reset.
-            self.end_reset(&pop.group, &pop.topic, take.queue);
-            self.change_popped(&pop.group, &pop.topic, take.queue, |popped| {
-                popped.take(pop, take)
-            })
-            .unwrap_or_else(|| vec![None; take.offsets.len()])
-        });
-        CommandOutcome::Popped(given.collect())
-    }
-
-    /// Calls `change` with the offset and pop time of each message in the receipts. Returns `Gone`
-    /// if any call returns `false`, which marks an invalid receipt.
-    pub(crate) fn change_each(
-        &mut self,
-        receipts: &[Receipt],
-        change: impl Fn(&mut Popped, i64, i64) -> bool,
-    ) -> CommandOutcome {
-        let mut all_count = true;
-        for receipt in receipts {
-            let known =
-                self.change_popped(&receipt.group, &receipt.topic, receipt.queue, |popped| {
-                    for &offset in &receipt.offsets {
-                        all_count &= change(popped, offset, receipt.pop_ms);
-                    }
-                });
-            all_count &= known.is_some();
-        }
-        if all_count {
-            CommandOutcome::Done
-        } else {
-            CommandOutcome::Gone
-        }
-    }
+/// The messages of one queue that the leader must requeue for a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DueRetries {
+    /// Consumer group.
+    pub group: String,
+    /// The topic that stores the messages.
+    pub topic: String,
+    /// Queue id.
+    pub queue: i32,
+    /// The ascending offsets, each with the delivery that has ended. There is no delivery if the
+    /// message waits in the POP retry queue of a group that has switched to pull.
+    pub messages: Vec<(i64, Option<InFlight>)>,
 }
 
 impl Store {
-    /// Returns the messages available to a pop in each queue. Queues in which the group has no
-    /// offset are omitted.
-    pub fn available(&self, pop: &Pop, queues: Range<i32>) -> Vec<(i32, Available)> {
-        let state = self.shared.read();
-        let of = |queue| {
-            let popped = state.popped(&pop.group, &pop.topic, queue)?;
-            Some((
-                queue,
-                popped.available(pop, state.bounds(&pop.topic, queue).1),
-            ))
-        };
-        queues.filter_map(of).collect()
+    /// Returns the messages available to a pop in each of its queues. Queues in which the group has
+    /// no offset are omitted. A pop that repeats an attempt gets only the messages of that attempt.
+    pub fn available(&self, pop: &Pop) -> Vec<(PopQueue, Available)> {
+        self.shared.read().available(pop)
     }
 
     /// Returns the first offset that no pop of the group has examined, or `None` if the group has
     /// no offset in the queue.
     pub fn pop_offset(&self, group: &str, topic: &str, queue: i32) -> Option<i64> {
-        Some(self.shared.read().popped(group, topic, queue)?.next)
+        self.shared.read().pop_offset(group, topic, queue)
+    }
+
+    /// Returns whether a group has popped a topic, and has not switched to pull since.
+    pub fn is_popping(&self, group: &str, topic: &str) -> bool {
+        self.shared.read().metadata.pop_groups.mode(group, topic) == Some(Mode::Pop)
+    }
+
+    /// Returns whether any group has a popped message in flight.
+    pub fn has_in_flight(&self) -> bool {
+        self.shared.read().metadata.popped.iter().next().is_some()
+    }
+
+    /// Returns the messages that must be requeued at log time `now_ms`, at most `limit` of each
+    /// queue. The cost is proportional to the number of queues with messages in flight.
+    pub fn due_retries(&self, now_ms: i64, limit: usize) -> Vec<DueRetries> {
+        let (state, mut all) = (self.shared.read(), Vec::new());
+        let mut add = |group: &str, topic: &str, queue: i32, messages: Vec<_>| {
+            if !messages.is_empty() {
+                all.push(DueRetries {
+                    group: group.to_string(),
+                    topic: topic.to_string(),
+                    queue,
+                    messages,
+                });
+            }
+        };
+        for (group, topic, queue, popped) in state.metadata.popped.iter() {
+            let known = state.topics.by_name(topic);
+            let is_readable = known.is_some_and(|it| (queue as u32) < it.config.read_queues);
+            let due = popped.due(now_ms, is_readable, limit).into_iter();
+            let due = due.map(|(offset, delivery)| (offset, Some(delivery)));
+            add(group, topic, queue, due.collect());
+        }
+        for (group, topic) in state.metadata.pop_groups.pulling() {
+            let retry = pop_retry_topic(group, topic);
+            if let Some(queue) = state.queue(&retry, 0) {
+                let after = |offset: &i64| Some(queue.skip_gap(offset + 1));
+                let offsets = std::iter::successors(state.next_retry(group, &retry), after);
+                let offsets = offsets.take_while(|it| *it < queue.next()).take(limit);
+                add(group, &retry, 0, offsets.map(|it| (it, None)).collect());
+            }
+        }
+        all
+    }
+
+    /// Returns the trim that apply has deferred until its messages in flight are requeued, if any.
+    pub fn deferred_trim(&self) -> Option<Command> {
+        let (position, mins) = self.shared.read().metadata.deferred_trim.clone()?;
+        Some(Command::Trim { position, mins })
+    }
+
+    /// Returns the groups whose pops return nothing because they have too many messages in flight.
+    pub fn groups_at_in_flight_limit(&self) -> Vec<String> {
+        let state = self.shared.read();
+        let groups = state.metadata.popped.full_groups();
+        groups.map(str::to_string).collect()
     }
 
     /// Returns the number of messages in a queue at or after offset `from`.

@@ -36,6 +36,8 @@ pub struct QueueLag {
     pub next: i64,
     /// Number of retained messages that are not consumed.
     pub lag: i64,
+    /// Number of messages after `next` that are consumed. Only POP consumes out of order.
+    pub consumed_ahead: i64,
     /// First offset that has not been delivered to a consumer.
     pub pulled: i64,
     /// Number of unconsumed messages that have been delivered but not acknowledged.
@@ -63,13 +65,18 @@ impl State {
                 .get(&*topic.name)?
                 .get(&id)
         };
-        let popped = || self.metadata.popped.get(&*topic.name)?.get(group)?.get(&id);
         let within = |offset: i64| queue.skip_gap(offset.clamp(queue.min, queue.next()));
         let offset = offset().copied();
-        let next = within(offset.unwrap_or(queue.min));
-        let (pulled, in_flight) = popped().map_or((next, 0), |popped| {
-            (within(popped.next), popped.len() as i64)
-        });
+        let committed = within(offset.unwrap_or(queue.min));
+        let (next, pulled, in_flight) = match self.metadata.popped.get(group, &topic.name, id) {
+            Some(popped) => (
+                popped.first().unwrap_or(committed),
+                within(popped.next(committed)),
+                popped.len() as i64,
+            ),
+            None => (committed, committed, 0),
+        };
+        let lag = in_flight + queue.count_from(pulled);
         QueueLag {
             topic: topic.name.clone(),
             queue: id,
@@ -77,7 +84,8 @@ impl State {
             end: queue.next(),
             offset,
             next,
-            lag: in_flight + queue.count_from(pulled),
+            lag,
+            consumed_ahead: queue.count_from(next) - lag,
             pulled,
             in_flight,
         }

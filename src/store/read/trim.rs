@@ -54,7 +54,7 @@ impl State {
     }
 
     pub(crate) fn trim(&mut self, position: Position, mins: &[(QueueKey, i64)]) -> CommandOutcome {
-        if position <= self.metadata.trimmed {
+        if position <= self.metadata.trimmed || self.defers_trim(position, mins) {
             return CommandOutcome::Done;
         }
         self.metadata.trimmed = position;
@@ -65,15 +65,6 @@ impl State {
                 {
                     queue.trim(mins[at].1, position);
                 }
-            }
-            let groups = self
-                .metadata
-                .popped
-                .get_mut(&*topic.name)
-                .into_iter()
-                .flatten();
-            for (id, popped) in groups.flat_map(|(_, queues)| queues) {
-                popped.trim(topic.queues.get(id).map_or(0, |queue| queue.min));
             }
         }
         // A trim includes pending messages only if they were already purged: see `trim_purged`.

@@ -15,11 +15,15 @@ use super::keys::Keys;
 use super::queue::Queue;
 use super::{State, Topic};
 use crate::protocol::message::{Record, property, tags_code};
-use crate::protocol::names::{TIMER_TOPIC, TRANSACTION_HALF_TOPIC, is_pending_topic};
+use crate::protocol::names::{
+    TIMER_TOPIC, TRANSACTION_HALF_TOPIC, is_pending_topic, is_retry_topic,
+};
+use crate::protocol::permission::PERM_READ_WRITE;
 use crate::store::format::codec;
-use crate::store::format::command::Command;
+use crate::store::format::command::{Command, TopicConfig};
 use crate::store::format::entry::{OutcomeWriter, WriteOutcome};
 use crate::store::format::pending::PendingMessage;
+use crate::store::format::pop::Requeue;
 use crate::store::format::send_id::SendId;
 use crate::store::format::unit::{EntryOp, EntryOpError, EntryOpErrorKind, EntryOps, PlacedRecord};
 use crate::store::index::queue_item::{IndexEntry, TimerItem};
@@ -70,6 +74,7 @@ impl State {
                     bytes,
                     record,
                 } => self.deliver(pending, bytes, record, context)?,
+                EntryOp::Requeue { from, record } => self.requeue(&from, record, context)?,
                 EntryOp::Command { at, bytes } => {
                     let command: Command = codec::decode(bytes).map_err(|error| EntryOpError {
                         at,
@@ -140,6 +145,26 @@ impl State {
             }
             _ => {}
         }
+    }
+
+    /// Replaces a popped message with its copy, unless the message has left the expected state.
+    fn requeue(
+        &mut self,
+        from: &Requeue,
+        copy: PlacedRecord<'_>,
+        context: &mut EntryContext<'_>,
+    ) -> Result<WriteOutcome, EntryOpError> {
+        if !self.may_requeue(from) {
+            return Ok(WriteOutcome::NotNext);
+        }
+        let topic = copy.record.topic();
+        let config = TopicConfig::plain(topic, 1, PERM_READ_WRITE);
+        self.command(Command::EnsureTopic(config));
+        let outcome = self.send(false, std::iter::once(Ok(copy)), context)?;
+        if matches!(outcome, WriteOutcome::Stored { .. }) {
+            self.end_requeue(from, is_retry_topic(topic).then_some(topic));
+        }
+        Ok(outcome)
     }
 
     /// Stores a send, unless its session already has an outcome for `id` or the deadline has

@@ -8,6 +8,7 @@ use chrono::DateTime;
 use super::popped::Popped;
 use super::queue::Queue;
 use super::{Lock, SETTING_CHANGES_MAX, State, TOMBSTONES_MAX, Topic, TopicTombstone};
+use crate::protocol::pop::Mode;
 use crate::store::format::command::{
     Command, CommandOutcome, LOCK_EXPIRY_MS, NodeInfo, QueueId, SubscriptionGroupConfig,
     TopicConfig,
@@ -107,7 +108,11 @@ impl State {
             } => self.change_each(&[receipt], |popped, offset, pop_ms| {
                 popped.hide_until(offset, pop_ms, until_ms, suspend)
             }),
+            Command::SwitchToPull { group, topic } => self.switch_to_pull(&group, &topic),
             Command::SetRequestMode { group, topic, mode } => {
+                if mode.mode == Mode::Pull {
+                    self.switch_to_pull(&group, &topic);
+                }
                 self.metadata
                     .request_modes
                     .entry(topic)
@@ -255,7 +260,9 @@ impl State {
             return CommandOutcome::Done;
         };
         self.add_tombstone(&topic);
-        self.metadata.popped.remove(name);
+        for retry_topic in self.remove_pops(|_, topic| topic == name) {
+            self.delete_topic(&retry_topic);
+        }
         self.metadata.request_modes.remove(name);
         self.changes.topics.add(name.to_string());
         for group in self.metadata.offsets.values_mut() {
@@ -298,14 +305,14 @@ impl State {
         metadata.groups.remove(name);
         metadata.locks.remove(name);
         metadata.resets.remove(name);
-        for groups in metadata.popped.values_mut() {
-            groups.remove(name);
-        }
         for groups in metadata.request_modes.values_mut() {
             groups.remove(name);
         }
         if with_offsets {
             metadata.offsets.remove(name);
+            for retry_topic in self.remove_pops(|group, _| group == name) {
+                self.delete_topic(&retry_topic);
+            }
         }
         CommandOutcome::Done
     }
@@ -327,12 +334,15 @@ impl State {
         if !known.has_queue(queue) && !known.queues.contains_key(&queue) {
             return CommandOutcome::NoSuchTopic;
         }
-        self.remove_popped(&group, &topic, queue);
         if self.pending_reset(&group, &topic, queue).is_some() {
             return CommandOutcome::Done;
         }
         let resumed = self.resume_offset(&group, &topic, queue, offset);
         let offset = resumed.unwrap_or(offset);
+        let popped = &mut self.metadata.popped;
+        if popped.get(&group, &topic, queue).is_some() {
+            popped.update(&group, &topic, queue, |popped| popped.move_offset(offset));
+        }
         let topics = self.metadata.offsets.entry(group).or_default();
         topics.entry(topic).or_default().insert(queue, offset);
         CommandOutcome::Done

@@ -5,6 +5,7 @@
 
 pub(super) mod apply;
 pub(super) mod apply_command;
+mod apply_pop;
 pub(super) mod changes;
 pub mod counts;
 pub(super) mod dedup;
@@ -30,7 +31,8 @@ use self::counts::{Kind, Stored};
 use self::dedup::Window;
 use self::keys::Keys;
 use self::pending::{OpenTransactions, PendingTimers};
-use self::popped::Popped;
+use self::popped::groups::PopGroups;
+use self::popped::table::PopTable;
 use self::queue::Queue;
 use self::sessions::Sessions;
 use self::settings::Settings;
@@ -185,8 +187,11 @@ pub(crate) struct Metadata {
     /// Total record length in bytes of all pending messages. The state does not keep the length of
     /// each message, so the entry that ends a pending message carries that length.
     pub pending_bytes: u64,
-    /// POP state by topic, group and queue. Present only while a message is unacknowledged.
-    pub popped: BTreeMap<String, BTreeMap<String, BTreeMap<i32, Popped>>>,
+    /// The popped messages that are neither acknowledged nor requeued.
+    pub popped: PopTable,
+    pub pop_groups: PopGroups,
+    /// The position and the new first offsets of a trim that waits for popped messages.
+    pub deferred_trim: Option<(Position, Vec<(QueueKey, i64)>)>,
     /// Request modes by topic and group.
     pub request_modes: BTreeMap<String, BTreeMap<String, RequestMode>>,
     pub clock: ClockState,

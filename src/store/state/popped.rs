@@ -1,183 +1,239 @@
-//! POP state of one consumer group in one queue: the unacknowledged messages, and the rules for the
-//! next pop. This module does no I/O.
+//! The messages that one consumer group has in flight in one queue, and the rules for the next pop.
+//! This module does no I/O.
 //!
-//! A message whose invisible time has ended is redelivered from its original queue. It is not
-//! copied to a retry topic.
+//! An unordered pop advances the group's offset. Its messages stay in flight until they are
+//! acknowledged, or until the leader requeues them after their invisible time.
+//!
+//! An orderly pop blocks its queue, and the group's offset stays at the first unacknowledged
+//! message. When all invisible times have ended, the next pop reads again from that offset, as
+//! RocketMQ's `ConsumerOrderInfoManager` arranges. An orderly message is requeued only if its
+//! attempts are used up, or if it cannot be delivered from its queue again.
 
-use crate::store::format::pop::{Pop, PopSelection};
+mod encoding;
+pub(crate) mod groups;
+pub(crate) mod table;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// A queue delivers no new messages to a group that has this many unacknowledged messages in it.
-pub const UNACKNOWLEDGED_MAX: usize = 10_000;
+use crate::store::format::pop::{EVICTED, Pop, PopSelection};
+
 /// Maximum number of messages per pop.
 pub const POP_MESSAGES_MAX: usize = 32;
+/// Upper bound on the messages in flight of all groups. Each queue in which a group has messages in
+/// flight counts as 16 more messages. One group alone can use two thirds of the bound.
+pub const IN_FLIGHT_MAX: usize = 180_000;
+/// Interval in ms at which a pop checks whether its group may have more messages in flight.
+const ROOM_POLL_MS: i64 = 200;
+/// Number of consecutive offsets that one [`Batch`] can cover.
+const BATCH_SPAN: i64 = u32::BITS as i64;
 
 /// The messages of one queue that are available to a pop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Available {
-    /// Previously popped messages are due for redelivery. The offsets are ascending.
+    /// The pop repeats an attempt that received the messages at these ascending offsets.
     Again(Vec<i64>),
-    /// Messages that were never popped are available.
-    New {
-        /// Offset of the first new message.
-        from: i64,
-        /// Maximum number of new messages that the pop may take.
+    /// The pop may read the queue.
+    From {
+        /// The offset to read from.
+        offset: i64,
+        /// Maximum number of messages that the pop may take.
         count: usize,
     },
-    /// Nothing is available before the given log time (Unix milliseconds), unless a message arrives
-    /// or is acknowledged.
+    /// Nothing is available before the given log time, unless a message arrives, is acknowledged or
+    /// is requeued.
     NotBefore(i64),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Unacknowledged {
-    /// Log time of the message's latest delivery, in Unix milliseconds. A receipt with an older
-    /// time belongs to an earlier delivery.
-    pop_ms: i64,
-    invisible_until_ms: i64,
-    /// Number of earlier deliveries that count as retries.
-    retries: i32,
-    /// If set, the current delivery does not count as a retry.
-    suspended: bool,
+impl Available {
+    /// Returns whether a pop may take `selection` from a queue that ends at `end`.
+    pub(crate) fn permits(&self, selection: &PopSelection, end: i64) -> bool {
+        let offsets = &selection.offsets;
+        match (self, &selection.scanned) {
+            (Available::Again(again), None) => offsets.iter().all(|it| again.contains(it)),
+            (Available::From { offset, count }, Some(scanned)) => {
+                scanned.start == *offset
+                    && (*offset..=end).contains(&scanned.end)
+                    && offsets.len() <= POP_MESSAGES_MAX.min(*count)
+                    && offsets.iter().all(|it| scanned.contains(it))
+            }
+            _ => false,
+        }
+    }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The current delivery of a message in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InFlight {
+    /// The [`Pop::pop_ms`] of the delivery.
+    pub pop_ms: i64,
+    /// The end of the invisible time in log time, or [`EVICTED`].
+    pub until_ms: i64,
+    /// Number of failed deliveries from this queue. Only orderly pops raise it.
+    pub retries: i32,
+    /// If set, the delivery does not count as a failed attempt.
+    pub suspended: bool,
+    attempt: Option<u64>,
+}
+
+impl InFlight {
+    /// Returns the number of failed deliveries from this queue once this delivery has ended.
+    pub fn next_retries(&self) -> i32 {
+        self.retries.saturating_add((!self.suspended).into())
+    }
+}
+
+/// Nearby messages that share a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Batch {
+    /// Bit n denotes the message at the batch's first offset plus n. Bit 0 is always set.
+    members: u32,
+    delivery: InFlight,
+}
+
+impl Batch {
+    fn offsets(self, first: i64) -> impl Iterator<Item = i64> {
+        let bits = (0..BATCH_SPAN).filter(move |bit| self.members >> bit & 1 == 1);
+        bits.map(move |bit| first + bit)
+    }
+}
+
+/// The state of the orderly pop that blocks a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Orderly {
+    /// The first offset that the pop has not examined.
+    next: i64,
+    /// The number of retries after which a message is requeued instead of redelivered.
+    retries_max: i32,
+}
+
+/// The messages that a group has in flight in one queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Popped {
-    /// The first offset that no pop has examined.
-    pub next: i64,
-    messages: BTreeMap<i64, Unacknowledged>,
-    /// The end of the invisible time and the offset of each entry in `messages`.
+    /// The batches by their first offset. Each message is in one batch.
+    batches: BTreeMap<i64, Batch>,
+    /// The end of the invisible time and the first offset of each batch.
     by_time: BTreeSet<(i64, i64)>,
-    /// Whether the last pop was orderly.
-    orderly: bool,
-    /// The client's `attemptId` of the last pop.
-    attempt: Option<String>,
-    /// Whether the last pop was a redelivery. New messages and redeliveries alternate, so that a
-    /// message that always fails does not block the queue.
-    last_was_redelivery: bool,
+    /// The attempt and the first offset of each batch that has an attempt.
+    by_attempt: BTreeSet<(u64, i64)>,
+    len: usize,
+    orderly: Option<Orderly>,
 }
 
 impl Popped {
-    pub(crate) fn beginning_at(next: i64) -> Popped {
-        Popped {
-            next,
-            ..Popped::default()
-        }
-    }
-
+    /// Returns the number of messages in flight.
     pub(crate) fn len(&self) -> usize {
-        self.messages.len()
+        self.len
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.messages.is_empty()
+        self.len == 0
     }
 
-    /// Returns the group's committed offset. All messages before it are acknowledged.
-    pub(crate) fn committed(&self) -> i64 {
-        self.messages.keys().next().copied().unwrap_or(self.next)
+    /// Returns the lowest offset in flight.
+    pub(crate) fn first(&self) -> Option<i64> {
+        self.batches.keys().next().copied()
     }
 
-    /// Returns the messages available to `pop`. `end` is the queue's next offset.
-    pub(crate) fn available(&self, pop: &Pop, end: i64) -> Available {
-        if let Some(&(last_ms, _)) = self.by_time.last().filter(|_| pop.orderly) {
-            return if last_ms < pop.pop_ms || self.is_repeated(pop) {
-                Available::Again(
-                    self.messages
-                        .keys()
-                        .take(POP_MESSAGES_MAX)
-                        .copied()
-                        .collect(),
-                )
-            } else {
-                Available::NotBefore(last_ms + 1)
-            };
-        }
-        let room = UNACKNOWLEDGED_MAX.saturating_sub(self.messages.len());
-        let count = room.min(usize::try_from(end - self.next).unwrap_or(0));
-        let visible = self
-            .by_time
-            .range(..(pop.pop_ms, i64::MIN))
-            .take(POP_MESSAGES_MAX);
-        let mut again: Vec<i64> = visible.map(|(_, offset)| *offset).collect();
-        again.sort_unstable();
-        if count > 0 && (again.is_empty() || self.last_was_redelivery) {
-            return Available::New {
-                from: self.next,
-                count,
-            };
-        }
-        if again.is_empty() {
-            Available::NotBefore(self.by_time.first().map_or(i64::MAX, |(ms, _)| ms + 1))
-        } else {
-            Available::Again(again)
-        }
+    /// Returns the first offset that no pop has examined, given the group's offset.
+    pub(crate) fn next(&self, committed: i64) -> i64 {
+        self.orderly.map_or(committed, |it| it.next.max(committed))
     }
 
-    fn is_repeated(&self, pop: &Pop) -> bool {
-        pop.orderly && pop.attempt.is_some() && pop.attempt == self.attempt
+    /// Returns the group's offset, given the first offset that no pop has examined.
+    pub(crate) fn committed(&self, next: i64) -> i64 {
+        self.orderly.and(self.first()).unwrap_or(next)
     }
 
-    /// Makes the selected messages invisible. Returns the retry count of each message, or `None`
-    /// for a message that is no longer available.
-    pub(crate) fn take(&mut self, pop: &Pop, take: &PopSelection) -> Vec<Option<i32>> {
-        let is_repeated = self.is_repeated(pop);
-        let is_stale = match take.new {
-            Some((from, _)) => from != self.next || (pop.orderly && !self.is_empty()),
-            None => pop.orderly && !matches!(self.available(pop, self.next), Available::Again(_)),
+    /// Returns the delivery of the message at `offset`, if the message is in flight.
+    pub(crate) fn get(&self, offset: i64) -> Option<InFlight> {
+        Some(self.batch_of(offset)?.1.delivery)
+    }
+
+    /// Returns the ascending offsets of the invisible messages that an earlier pop with the same
+    /// attempt received.
+    pub(crate) fn repeated(&self, pop: &Pop) -> Vec<i64> {
+        let same_kind = pop.orderly.is_some() == self.orderly.is_some();
+        let Some(attempt) = pop.attempt.filter(|_| same_kind) else {
+            return Vec::new();
         };
-        if is_stale {
-            return vec![None; take.offsets.len()];
-        }
-        self.next = take.new.map_or(self.next, |(_, next)| next);
-        self.last_was_redelivery = take.new.is_none();
-        self.orderly = pop.orderly;
-        self.attempt.clone_from(&pop.attempt);
-        let give = |&offset: &i64| {
-            let (pop_ms, retries) = match self.messages.get(&offset) {
-                None if take.new.is_some() => (pop.pop_ms, 0),
-                Some(before) if before.invisible_until_ms < pop.pop_ms => (
-                    pop.pop_ms,
-                    before.retries.saturating_add((!before.suspended).into()),
-                ),
-                Some(before) if is_repeated => (before.pop_ms, before.retries),
-                _ => return None,
-            };
-            let invisible_until_ms = pop.pop_ms + pop.invisible_ms;
-            self.put(
-                offset,
-                Unacknowledged {
-                    pop_ms,
-                    invisible_until_ms,
-                    retries,
-                    suspended: false,
-                },
-            );
-            Some(retries)
-        };
-        take.offsets.iter().map(give).collect()
+        // An orderly batch is repeated as a whole, or a message could overtake its predecessor.
+        let whole = self.orderly.and(self.by_time.last()).map(|(ms, _)| *ms);
+        let keys = (attempt, i64::MIN)..=(attempt, i64::MAX);
+        let batches = self.by_attempt.range(keys);
+        let batches = batches.map(|(_, first)| (*first, self.batches[first]));
+        let offsets = batches
+            .filter(|(_, batch)| whole.unwrap_or(batch.delivery.until_ms) >= pop.now_ms)
+            .flat_map(|(first, batch)| batch.offsets(first));
+        let mut offsets: Vec<i64> = offsets.take(POP_MESSAGES_MAX).collect();
+        offsets.sort_unstable();
+        offsets
     }
 
-    /// Acknowledges a message, even after its invisible time has ended.
-    ///
-    /// Returns `false` if the message was never popped. In an orderly queue, a receipt of an
-    /// earlier delivery also returns `false`, because the next message would overtake the current
-    /// delivery.
+    /// Returns the messages available to a pop that repeats no attempt. `next..end` are the offsets
+    /// that no pop has examined. Without `has_room`, the number of messages in flight cannot grow.
+    pub(crate) fn available(&self, pop: &Pop, next: i64, end: i64, has_room: bool) -> Available {
+        let from = |offset: i64, max: usize| Available::From {
+            offset,
+            count: max.min(usize::try_from(end - offset).unwrap_or(0)),
+        };
+        match (pop.orderly.and(self.first()), self.by_time.last()) {
+            (Some(first), Some(&(last_ms, _))) => {
+                if self.orderly.is_none() || !self.due(pop.now_ms, true, 1).is_empty() {
+                    Available::NotBefore(i64::MAX)
+                } else if last_ms >= pop.now_ms {
+                    Available::NotBefore(last_ms.saturating_add(1))
+                } else {
+                    from(first, if has_room { usize::MAX } else { self.len })
+                }
+            }
+            _ if next >= end => Available::NotBefore(i64::MAX),
+            _ if has_room => from(next, usize::MAX),
+            _ => Available::NotBefore(pop.now_ms.saturating_add(ROOM_POLL_MS)),
+        }
+    }
+
+    /// Makes the messages of a permitted selection invisible, and returns their retry counts.
+    pub(crate) fn take(&mut self, pop: &Pop, selection: &PopSelection) -> Vec<i32> {
+        let retries_of = |&offset: &i64| match (self.get(offset), &selection.scanned) {
+            (Some(before), Some(_)) => before.next_retries(),
+            (Some(before), None) => before.retries,
+            (None, _) => 0,
+        };
+        let retries: Vec<i32> = selection.offsets.iter().map(retries_of).collect();
+        if let Some(scanned) = &selection.scanned {
+            let next = scanned.end;
+            if pop.orderly.is_some() {
+                *self = Popped::default();
+            }
+            self.orderly = pop.orderly.map(|retries_max| Orderly { next, retries_max });
+        }
+        for (&offset, &retries) in selection.offsets.iter().zip(&retries) {
+            let delivery = InFlight {
+                pop_ms: pop.pop_ms,
+                until_ms: pop.now_ms.saturating_add(pop.invisible_ms),
+                retries,
+                suspended: false,
+                attempt: pop.attempt,
+            };
+            self.put(offset, delivery);
+        }
+        retries
+    }
+
+    /// Acknowledges a message, even after its invisible time has ended. Returns `false` if the
+    /// message is in flight with another receipt. A repeated acknowledgement succeeds.
     pub(crate) fn acknowledge(&mut self, offset: i64, pop_ms: i64) -> bool {
-        let message = self.messages.get(&offset);
-        if offset >= self.next
-            || (self.orderly && message.is_some_and(|message| pop_ms < message.pop_ms))
-        {
-            return false;
+        let is_valid = self.get(offset).is_none_or(|it| it.pop_ms == pop_ms);
+        if is_valid {
+            self.remove(offset);
         }
-        self.remove(offset);
-        true
+        is_valid
     }
 
-    /// Changes the end of a message's invisible time. Returns `false` if the message was
-    /// acknowledged or popped again.
+    /// Changes the end of a message's invisible time. Its receipt stays valid. Returns `false` if
+    /// the message is not in flight with this receipt, or is evicted.
     pub(crate) fn hide_until(
         &mut self,
         offset: i64,
@@ -185,41 +241,119 @@ impl Popped {
         until_ms: i64,
         suspended: bool,
     ) -> bool {
-        let Some(&message) = self
-            .messages
-            .get(&offset)
-            .filter(|message| message.pop_ms <= pop_ms)
-        else {
+        let is_valid = |it: &InFlight| it.pop_ms == pop_ms && it.until_ms != EVICTED;
+        let Some(mut delivery) = self.get(offset).filter(is_valid) else {
             return false;
         };
-        self.put(
-            offset,
-            Unacknowledged {
-                invisible_until_ms: until_ms,
-                suspended,
-                ..message
-            },
-        );
+        (delivery.until_ms, delivery.suspended) = (until_ms, suspended);
+        self.put(offset, delivery);
         true
     }
 
-    /// Drops the messages below `min`, which retention has deleted.
-    pub(crate) fn trim(&mut self, min: i64) {
-        self.next = self.next.max(min);
-        while self.committed() < min {
-            self.remove(self.committed());
+    /// Returns up to `limit` messages that must be requeued at log time `now_ms`, by ascending
+    /// offset. `is_readable` states whether pops still read the queue.
+    pub(crate) fn due(&self, now_ms: i64, is_readable: bool, limit: usize) -> Vec<(i64, InFlight)> {
+        let stays = |delivery: &InFlight| {
+            self.orderly.is_some_and(|orderly| {
+                let has_attempts = delivery.suspended || delivery.retries < orderly.retries_max;
+                is_readable && has_attempts && delivery.until_ms != EVICTED
+            })
+        };
+        let ended = self.by_time.range(..(now_ms, i64::MIN));
+        let messages = ended
+            .map(|(_, first)| (*first, self.batches[first]))
+            .filter(|(_, batch)| !stays(&batch.delivery))
+            .flat_map(|(first, batch)| batch.offsets(first).map(move |it| (it, batch.delivery)));
+        let mut due: Vec<_> = messages.take(limit).collect();
+        due.sort_unstable_by_key(|(offset, _)| *offset);
+        due
+    }
+
+    /// Makes the batches with a message below `min` due, because retention needs their segments.
+    /// An orderly batch is evicted as a whole, which keeps its order. A delivery that is cut short
+    /// does not count as a failed attempt.
+    pub(crate) fn evict_below(&mut self, min: i64, now_ms: i64) {
+        let is_whole = self.orderly.is_some() && self.first().is_some_and(|first| first < min);
+        let end = if is_whole { i64::MAX } else { min };
+        for (first, mut batch) in Vec::from_iter(self.batches.range(..end).map(|(k, v)| (*k, *v))) {
+            self.remove_batch(first);
+            batch.delivery.suspended |= batch.delivery.until_ms >= now_ms;
+            batch.delivery.until_ms = EVICTED;
+            self.insert_batch(first, batch);
         }
     }
 
-    fn put(&mut self, offset: i64, message: Unacknowledged) {
-        self.remove(offset);
-        self.by_time.insert((message.invisible_until_ms, offset));
-        self.messages.insert(offset, message);
+    /// Cancels the deliveries that the group's new `offset` supersedes: those of an orderly pop,
+    /// and those that the group will read again.
+    pub(crate) fn move_offset(&mut self, offset: i64) {
+        self.cancel_orderly();
+        let batches = self.batches.range(offset.saturating_sub(BATCH_SPAN)..);
+        let messages = batches.flat_map(|(first, batch)| batch.offsets(*first));
+        for again in Vec::from_iter(messages.filter(|it| *it >= offset)) {
+            self.remove(again);
+        }
     }
 
-    fn remove(&mut self, offset: i64) {
-        if let Some(message) = self.messages.remove(&offset) {
-            self.by_time.remove(&(message.invisible_until_ms, offset));
+    /// Cancels an orderly pop. The group's offset still precedes its unacknowledged messages.
+    pub(crate) fn cancel_orderly(&mut self) {
+        if self.orderly.is_some() {
+            *self = Popped::default();
+        }
+    }
+
+    /// Ends the delivery of a message, if the message is in flight.
+    pub(crate) fn remove(&mut self, offset: i64) {
+        let Some((first, batch)) = self.batch_of(offset) else {
+            return;
+        };
+        self.remove_batch(first);
+        let rest = batch.members & !(1 << (offset - first));
+        if rest != 0 {
+            let skipped = rest.trailing_zeros();
+            let members = rest >> skipped;
+            self.insert_batch(first + i64::from(skipped), Batch { members, ..batch });
+        }
+    }
+
+    /// Sets the delivery of a message. The message joins a preceding batch if it can.
+    fn put(&mut self, offset: i64, delivery: InFlight) {
+        self.remove(offset);
+        let same = self.near(offset).find(|(_, it)| it.delivery == delivery);
+        let (first, before) = same.map_or((offset, 0), |(first, it)| (first, it.members));
+        self.remove_batch(first);
+        let members = before | 1 << (offset - first);
+        self.insert_batch(first, Batch { members, delivery });
+    }
+
+    /// Iterates over the batches whose span covers `offset`, the nearest first.
+    fn near(&self, offset: i64) -> impl Iterator<Item = (i64, Batch)> {
+        let firsts = offset.saturating_sub(BATCH_SPAN - 1)..=offset;
+        let batches = self.batches.range(firsts).rev();
+        batches.map(|(first, batch)| (*first, *batch))
+    }
+
+    fn batch_of(&self, offset: i64) -> Option<(i64, Batch)> {
+        self.near(offset)
+            .find(|(first, batch)| batch.members >> (offset - first) & 1 == 1)
+    }
+
+    fn insert_batch(&mut self, first: i64, batch: Batch) {
+        self.len += batch.members.count_ones() as usize;
+        self.by_time.insert((batch.delivery.until_ms, first));
+        if let Some(attempt) = batch.delivery.attempt {
+            self.by_attempt.insert((attempt, first));
+        }
+        self.batches.insert(first, batch);
+    }
+
+    fn remove_batch(&mut self, first: i64) {
+        let Some(batch) = self.batches.remove(&first) else {
+            return;
+        };
+        self.len -= batch.members.count_ones() as usize;
+        self.by_time.remove(&(batch.delivery.until_ms, first));
+        if let Some(attempt) = batch.delivery.attempt {
+            self.by_attempt.remove(&(attempt, first));
         }
     }
 }

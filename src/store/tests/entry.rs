@@ -54,6 +54,7 @@ fn describe(payload: &[u8]) -> Result<Vec<String>, unit::EntryOpError> {
                 "deliver {pending:?} {}",
                 String::from_utf8_lossy(record.record.body())
             ),
+            EntryOp::Requeue { from, .. } => format!("{from:?}"),
             EntryOp::Command { bytes, .. } => format!("{:?}", codec::decode::<Command>(bytes)),
         });
     }

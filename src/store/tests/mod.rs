@@ -6,6 +6,7 @@ mod epoch;
 mod fake_log;
 mod key;
 mod pending;
+mod pop;
 mod read;
 mod restart;
 mod route_cache;

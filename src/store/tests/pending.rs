@@ -1,9 +1,7 @@
-//! Tests of timer, half and popped messages across sealed segments and restarts.
+//! Tests of timer and half messages across sealed segments and restarts.
 
 use super::world::{Message, Node, stored, topic};
 use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
-use crate::store::format::pop::{Pop, PopSelection, Receipt};
-use crate::store::state::popped::Available;
 use crate::store::*;
 
 fn node(segment_bytes: u64) -> Node {
@@ -170,54 +168,4 @@ fn one_node_gets_each_check() {
     }
     let half = node.store.half(0).unwrap();
     assert_eq!((half.checks, half.checked_by), (1, 2));
-}
-
-#[test]
-fn pop_state_survives_a_restart_but_not_an_offset_commit() {
-    let mut node = node(1_000);
-    node.command(Command::PutGroup(SubscriptionGroupConfig::new("g")));
-    node.send(&Message::new("orders", 0, "m").batch(3));
-    let reset = Command::CommitOffset {
-        group: "g".into(),
-        topic: "orders".into(),
-        queue: 0,
-        offset: 0,
-    };
-    node.command(reset.clone());
-    let mut pop = Pop {
-        group: "g".into(),
-        topic: "orders".into(),
-        pop_ms: 0,
-        invisible_ms: 10,
-        orderly: false,
-        attempt: None,
-    };
-    node.command(Command::Pop(
-        pop.clone(),
-        vec![PopSelection {
-            queue: 0,
-            offsets: vec![0, 1, 2],
-            new: Some((0, 3)),
-        }],
-    ));
-    let receipt = Receipt {
-        group: "g".into(),
-        topic: "orders".into(),
-        queue: 0,
-        offsets: vec![0, 2],
-        pop_ms: 0,
-    };
-    node.command(Command::Acknowledge(vec![receipt]));
-    let mut node = restart_from_checkpoint(node);
-    assert_eq!(node.store.consumer_offset("g", "orders", 0), Some(1));
-    pop.pop_ms = 11;
-    assert_eq!(
-        node.store.available(&pop, 0..1),
-        [(0, Available::Again(vec![1]))]
-    );
-    node.command(reset);
-    assert_eq!(
-        node.store.available(&pop, 0..1),
-        [(0, Available::New { from: 0, count: 3 })]
-    );
 }

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use super::fake_log::FakeLog;
 use super::world::{HOST, Message, Node, stored, topic};
 use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
-use crate::store::format::pop::{Pop, PopSelection};
 use crate::store::persist::log_bytes::LogBytes;
-use crate::store::state::popped::Available;
 use crate::store::*;
 
 fn node() -> Node {
@@ -136,47 +134,6 @@ fn steps_of_wall_time_do_not_change_the_age_of_messages() {
         assert_eq!(now_expired, expired);
     }
     assert_eq!(node.store.clock().wall_peak_ms, node.now_ms + YEAR_MS);
-}
-
-#[test]
-fn a_pop_continues_at_the_first_retained_message() {
-    let mut node = node();
-    fill(&mut node, 50);
-    let (group, topic) = ("g".to_string(), "busy".to_string());
-    node.command(Command::EnsureOffsets {
-        group: group.clone(),
-        topic: topic.clone(),
-        offsets: vec![(0, 0)],
-    });
-    let mut pop = Pop {
-        group,
-        topic,
-        pop_ms: 1,
-        invisible_ms: 1,
-        orderly: true,
-        attempt: None,
-    };
-    node.command(Command::Pop(
-        pop.clone(),
-        vec![PopSelection {
-            queue: 0,
-            offsets: vec![0, 1],
-            new: Some((0, 2)),
-        }],
-    ));
-    trim(&mut node, 5_000);
-    pop.pop_ms = 10;
-    let (from, end) = node.store.queue_bounds("busy", 0).unwrap();
-    assert_eq!(
-        node.store.available(&pop, 0..1),
-        [(
-            0,
-            Available::New {
-                from,
-                count: (end - from) as usize
-            }
-        )]
-    );
 }
 
 #[test]

@@ -10,7 +10,7 @@ pub mod small_disk;
 
 use std::net::SocketAddr;
 use std::ops::Deref;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -202,6 +202,11 @@ impl Cluster {
     /// Process id of a running node.
     pub fn pid(&self, at: usize) -> u32 {
         done(self.processes[at].pid())
+    }
+
+    /// Returns the data directory of a node.
+    pub fn store(&self, at: usize) -> PathBuf {
+        self.processes[at].store.clone()
     }
 
     /// Resident memory of a node, bytes.

@@ -9,6 +9,7 @@ mod limits;
 mod lookups;
 mod message_types;
 mod messages;
+mod pop;
 mod retention;
 mod retry;
 mod routes;

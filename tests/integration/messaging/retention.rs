@@ -7,7 +7,7 @@ use crate::common::pair::{Pair, until};
 use crate::common::requests::min_offset;
 use crate::common::{Cluster, Setup};
 
-const KEYS: [(&str, &str); 3] = [
+pub const KEYS: [(&str, &str); 3] = [
     ("mappedFileSizeCommitLog", "1048576"),
     ("fileReservedBytes", "1048576"),
     ("cleanResourceInterval", "50"),
@@ -20,7 +20,7 @@ async fn send(to: &Connection, message: Message) -> Frame {
 }
 
 /// Sends bulk messages until retention has deleted all earlier segments.
-async fn displace(to: &Connection) {
+pub async fn displace(to: &Connection) {
     until("the topic is there", async || {
         to.create_topic(&Topic::new("bulk", 1)).await.is_ok()
     })

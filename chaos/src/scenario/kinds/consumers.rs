@@ -5,23 +5,33 @@ use std::collections::BTreeSet;
 
 use super::steps::{
     Answered, CLOCK_ERROR, Counts, GROUP, MESSAGES, TOPIC, all_with_kill, ask, follower,
-    kill_leader, sends, start, with_kill,
+    kill_leader, number_of, sends, start, with_kill,
 };
 use crate::scenario::prelude::*;
 use crate::wire::Popped;
 
 const INVISIBLE: Duration = secs(8);
 
-/// Tracks the messages delivered to a POP consumer group, by queue offset.
+/// Tracks the messages delivered to a POP consumer group, by the result of [`Pops::id`].
 #[derive(Default)]
 struct Pops {
     orderly: bool,
     counts: Counts,
     invisible_until: BTreeMap<i64, Instant>,
     acknowledged: BTreeSet<i64>,
+    /// The messages that were acknowledged before they could be copied to the retry queue.
+    settled: BTreeSet<i64>,
 }
 
 impl Pops {
+    /// Identifies a message. An unordered retry has a new offset, so it is known by its key.
+    fn id(&self, popped: &Popped) -> Result<i64> {
+        if self.orderly {
+            return Ok(popped.record.offset);
+        }
+        number_of(&popped.record).map(|number| number as i64)
+    }
+
     fn request(&self) -> Frame {
         Frame::pop(GROUP, TOPIC, if self.orderly { 20 } else { 2 }, INVISIBLE)
             .with("order", self.orderly)
@@ -30,14 +40,15 @@ impl Pops {
 
     fn note(&mut self, answered: &Answered) -> Result<Vec<Popped>> {
         let popped = answered.reply.popped(GROUP).map_err(violated)?;
-        let offsets: Vec<i64> = popped.iter().map(|popped| popped.record.offset).collect();
+        let offsets = popped.iter().map(|popped| self.id(popped));
+        let offsets = offsets.collect::<Result<Vec<i64>>>()?;
         for (at, &offset) in offsets.iter().enumerate() {
             let before = self
                 .invisible_until
                 .insert(offset, answered.begun + INVISIBLE);
             self.counts.early +=
                 usize::from(before.is_some_and(|until| Instant::now() + CLOCK_ERROR < until));
-            self.counts.repeated += usize::from(self.acknowledged.contains(&offset));
+            self.counts.repeated += usize::from(self.settled.contains(&offset));
             let is_next = (0..offset).all(|earlier| {
                 self.acknowledged.contains(&earlier) || offsets[..at].contains(&earlier)
             });
@@ -46,10 +57,15 @@ impl Pops {
         Ok(popped)
     }
 
-    fn note_acknowledged(&mut self, popped: &Popped, answered: &Answered) {
+    fn note_acknowledged(&mut self, popped: &Popped, answered: &Answered) -> Result {
+        let id = self.id(popped)?;
         if answered.reply.code == code::SUCCESS {
-            self.acknowledged.insert(popped.record.offset);
+            self.acknowledged.insert(id);
+            if self.orderly || Instant::now() + CLOCK_ERROR < self.invisible_until[&id] {
+                self.settled.insert(id);
+            }
         }
+        Ok(())
     }
 
     /// Pops and acknowledges the remaining messages, and continues until every invisible time has
@@ -60,7 +76,7 @@ impl Pops {
             || (self.acknowledged.len() < MESSAGES && begun.elapsed() < PROGRESS_TIMEOUT)
         {
             for popped in self.note(&ask(&to, self.request()).await?)? {
-                self.note_acknowledged(&popped, &ask(&to, popped.acknowledge()).await?);
+                self.note_acknowledged(&popped, &ask(&to, popped.acknowledge()).await?)?;
             }
         }
         self.counts.lost = MESSAGES.saturating_sub(self.acknowledged.len());
@@ -88,9 +104,10 @@ pub async fn pop(run: &mut Run, orderly: bool) -> Result {
     let (done, slow) = popped[..2 * third].split_at(third);
     let acknowledged = all_with_kill(run, done.iter().map(Popped::acknowledge).collect()).await?;
     for (popped, answered) in done.iter().zip(&acknowledged) {
-        pops.note_acknowledged(popped, answered);
+        pops.note_acknowledged(popped, answered)?;
     }
-    let hidden = all_with_kill(
+    // A change is rejected if its message has already been copied to the retry queue.
+    let hidden = with_kill(
         run,
         slow.iter()
             .map(|popped| popped.hide_for(INVISIBLE))
@@ -98,8 +115,10 @@ pub async fn pop(run: &mut Run, orderly: bool) -> Result {
     )
     .await?;
     for (popped, answered) in slow.iter().zip(hidden) {
-        pops.invisible_until
-            .insert(popped.record.offset, answered.begun + INVISIBLE);
+        if answered.reply.code == code::SUCCESS {
+            let id = pops.id(popped)?;
+            pops.invisible_until.insert(id, answered.begun + INVISIBLE);
+        }
     }
     pops.drain(run).await?;
     pops.counts.judge(run, 0);

@@ -42,7 +42,7 @@ const RESERVED: &[(&str, usize)] = &[
     (property::POP_CK, RECEIPT_BYTES),
     (property::MAX_OFFSET, LONG_BYTES),
     ("MIN_OFFSET", LONG_BYTES),
-    ("1ST_POP_TIME", LONG_BYTES),
+    (property::FIRST_POP_TIME, LONG_BYTES),
     ("ORIGIN_GROUP", GROUP_CHARS_MAX),
     ("CONSUME_START_TIME", LONG_BYTES),
     ("RECONSUME_TIME", INT_BYTES),

@@ -1,0 +1,295 @@
+//! Background task that requeues popped messages: it copies them to a retry or dead-letter topic.
+//!
+//! Only the leader requeues. The copy and the end of the message's delivery are one operation,
+//! which takes effect only if the message is still in the state in which the leader found it. A
+//! message is therefore requeued once, and never after it was acknowledged or hidden again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorumlog_raft::WriteKind;
+use tokio::time::{Instant, sleep};
+
+use super::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
+use crate::api::Refusal;
+use crate::broker::context::errors::unreadable;
+use crate::broker::context::node::Node;
+use crate::broker::context::system_properties::reserved_value;
+use crate::cluster::request::REPLY_WITHIN;
+use crate::cluster::wait_for_change;
+use crate::cluster::write::{Change, Messages, Write};
+use crate::protocol::message::{Record, offset_message_id, property, push_property};
+use crate::protocol::names;
+use crate::store::format::pop::{EVICTED, Expected, Receipt, Requeue};
+use crate::store::state::popped::{IN_FLIGHT_MAX, InFlight};
+use crate::store::{Command, DueRetries, SubscriptionGroupConfig};
+
+/// Minimum time between two warnings about groups that have too many messages in flight.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The topics that can receive a requeued message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Target {
+    /// `%RETRY%group+topic`, which pops of the topic read.
+    PopRetry,
+    /// `%RETRY%group`, which pull consumers read.
+    PullRetry,
+    /// `%DLQ%group`.
+    DeadLetter,
+}
+
+/// Returns the topics for a requeued message, in order of preference. `failures` is the number of
+/// failed deliveries, and is `None` if the message is requeued without a new failure.
+fn targets(failures: Option<i32>, retries_max: i32, pops: bool) -> &'static [Target] {
+    let is_exhausted = failures.is_some_and(|failures| failures > retries_max);
+    match (is_exhausted, pops) {
+        (true, _) => &[Target::DeadLetter, Target::PopRetry],
+        (false, true) => &[Target::PopRetry],
+        (false, false) => &[Target::PullRetry, Target::DeadLetter, Target::PopRetry],
+    }
+}
+
+/// Requeues due messages while this node is the leader. Never returns.
+pub(crate) async fn run(node: Arc<Node>) {
+    let mut view = node.cluster.group.view();
+    let mut next_warning = Instant::now();
+    loop {
+        if !node.cluster.accepts(WriteKind::State) {
+            wait_for_change(&mut view, RETRY_DELAY).await;
+            continue;
+        }
+        if Instant::now() >= next_warning && warn_about_full_groups(&node) {
+            next_warning = Instant::now() + WARNING_INTERVAL;
+        }
+        match round(&node).await {
+            Ok(true) => {}
+            Ok(false) => sleep(POLL_INTERVAL).await,
+            Err(why) => {
+                tracing::warn!(%why, "cannot move popped messages to their retry queues, retrying");
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+/// Logs the groups that have too many messages in flight. Returns whether there are any.
+fn warn_about_full_groups(node: &Node) -> bool {
+    let groups = node.store.groups_at_in_flight_limit();
+    if let Some(group) = groups.first() {
+        tracing::warn!(
+            %group,
+            groups = groups.len(),
+            "a consumer group has used its share of the {IN_FLIGHT_MAX} POP messages that can be in flight, so its pops return nothing: acknowledge messages, or use shorter invisible times"
+        );
+    }
+    !groups.is_empty()
+}
+
+/// Requeues some due messages of every queue, and then proposes the trim that waited for them.
+/// Returns `true` if more messages may be due. A queue that cannot be read does not stop the rest.
+async fn round(node: &Node) -> Result<bool, Refusal> {
+    let has_space = node.cluster.accepts(WriteKind::Messages);
+    let (mut batch, mut more, mut evicts, mut failed) = (Batch::default(), false, false, None);
+    let now_ms = node.log_time_ms();
+    for mut due in node.store.due_retries(now_ms, PIPELINE.messages_max) {
+        // On a full disk, only the copies that let retention free space are written.
+        due.messages.retain(|(_, it)| has_space || is_evicted(*it));
+        if due.messages.is_empty() {
+            continue;
+        }
+        evicts |= due.messages.iter().any(|(_, it)| is_evicted(*it));
+        match read(node, &due).await {
+            Ok(messages) => {
+                let added = batch.add(node, &due, &messages);
+                more |= added > 0 && (added < due.messages.len() || added == PIPELINE.messages_max);
+            }
+            Err(refusal) => failed = Some(refusal),
+        }
+        if batch.writes.len() >= PIPELINE.messages_max || batch.bytes >= PIPELINE.bytes_max {
+            std::mem::take(&mut batch).propose(node).await?;
+        }
+    }
+    batch.propose(node).await?;
+    if !evicts && let Some(trim) = node.store.deferred_trim() {
+        let deadline = Instant::now() + REPLY_WITHIN;
+        node.cluster.proposer.command(deadline, &trim).await?;
+    }
+    failed.filter(|_| !more).map_or(Ok(more), Err)
+}
+
+fn is_evicted(delivery: Option<InFlight>) -> bool {
+    delivery.is_some_and(|delivery| delivery.until_ms == EVICTED)
+}
+
+/// Reads a prefix of the due messages of a queue.
+async fn read(node: &Node, due: &DueRetries) -> Result<Vec<Bytes>, Refusal> {
+    let (topic, queue, host) = (due.topic.clone(), due.queue, node.address());
+    let offsets = Vec::from_iter(due.messages.iter().map(|(offset, _)| *offset));
+    let read = node.blocking(move |store| {
+        store.messages_at_offsets(&topic, queue, &offsets, PIPELINE.bytes_max, host)
+    });
+    let read = read.await?;
+    let is_purged = node.cluster.group.reader().first_position() > node.store.trimmed();
+    if is_purged && !read.as_ref().is_ok_and(|messages| !messages.is_empty()) {
+        discard_purged(node, due).await?;
+        return Ok(Vec::new());
+    }
+    read.map_err(unreadable)
+}
+
+/// Ends the delivery of the first due message, whose segment no longer exists. This happens only if
+/// a master purged the segment and then lost the end of its log, including the copy and the trim.
+async fn discard_purged(node: &Node, due: &DueRetries) -> Result<(), Refusal> {
+    let Some(&(offset, Some(delivery))) = due.messages.first() else {
+        return Ok(());
+    };
+    let (group, topic, queue) = (due.group.clone(), due.topic.clone(), due.queue);
+    tracing::warn!(%group, %topic, queue, offset, "a popped message cannot be retried, because its copy was lost with the end of the log");
+    let command = Command::Acknowledge(vec![Receipt {
+        group,
+        topic,
+        queue,
+        offsets: vec![offset],
+        pop_ms: delivery.pop_ms,
+    }]);
+    let deadline = Instant::now() + REPLY_WITHIN;
+    let written = node.cluster.proposer.command(deadline, &command);
+    written.await.map(drop)
+}
+
+/// Requeue operations that are proposed together.
+#[derive(Default)]
+struct Batch {
+    writes: Vec<Write>,
+    bytes: usize,
+    /// The topics and queues that the messages leave.
+    sources: Vec<(String, i32)>,
+}
+
+impl Batch {
+    /// Adds the operations for `messages`, a prefix of the `due` messages. Returns their number.
+    fn add(&mut self, node: &Node, due: &DueRetries, messages: &[Bytes]) -> usize {
+        let group = node.store.group(&due.group);
+        let group = group.unwrap_or_else(|| SubscriptionGroupConfig::new(&due.group));
+        let before = self.writes.len();
+        for (message, (_, delivery)) in messages.iter().zip(&due.messages) {
+            self.writes
+                .extend(requeue(node, &group, message, *delivery));
+            self.bytes += message.len();
+        }
+        self.sources.push((due.topic.clone(), due.queue));
+        self.writes.len() - before
+    }
+
+    async fn propose(self, node: &Node) -> Result<(), Refusal> {
+        let proposed = delivery::deliver(node, self.writes).await;
+        // An orderly pop may be waiting for these messages to leave their queues.
+        for (topic, queue) in &self.sources {
+            node.long_polls.wake(topic, *queue);
+        }
+        proposed
+    }
+}
+
+/// Builds the operation that requeues a message. Returns `None` if the message must keep waiting in
+/// its POP retry queue, because no other topic can receive it.
+fn requeue(
+    node: &Node,
+    group: &SubscriptionGroupConfig,
+    message: &Bytes,
+    delivery: Option<InFlight>,
+) -> Option<Write> {
+    let record = Record::stored(message);
+    let origin = names::pop_retry_origin(record.topic()).unwrap_or(record.topic());
+    let retries = delivery.map_or(0, |delivery| delivery.next_retries());
+    let reconsume_times = record.reconsume_times().saturating_add(retries);
+    let failures = delivery.filter(|it| !it.suspended).map(|_| reconsume_times);
+    let pops = node.store.is_popping(&group.name, origin);
+    let name = |target: &Target| match target {
+        Target::PopRetry => names::pop_retry_topic(&group.name, origin),
+        Target::PullRetry => names::retry_topic(&group.name),
+        Target::DeadLetter => names::dlq_topic(&group.name),
+    };
+    // Apply creates a missing topic, but an operator can leave a topic without queues.
+    let has_queue = |name: &String| node.store.topic(name).is_none_or(|it| it.read_queues > 0);
+    let mut names = targets(failures, group.retry_max_times, pops)
+        .iter()
+        .map(name);
+    let topic = names.find(has_queue)?;
+    if delivery.is_none() && topic == record.topic() {
+        return None;
+    }
+    let properties = properties_of_copy(&record, origin, &topic, delivery);
+    let mut copy = Messages::copy_of(message, &topic, 0, properties, node.wall_time_ms());
+    copy.common.reconsume_times = reconsume_times;
+    copy.common.prepared_transaction_offset = 0;
+    let from = Requeue {
+        group: group.name.clone(),
+        topic: record.topic().to_string(),
+        queue: record.queue_id(),
+        offset: record.queue_offset(),
+        expected: delivery.map_or(Expected::Waiting, |it| Expected::InFlight {
+            pop_ms: it.pop_ms,
+            until_ms: it.until_ms,
+        }),
+    };
+    Some(Change::Requeue(Box::new(from), copy).into())
+}
+
+/// Returns the properties of a message's copy in `topic`: the original ones, and its origin. A send
+/// reserves the space for each added property.
+fn properties_of_copy(
+    record: &Record<'_>,
+    origin: &str,
+    topic: &str,
+    delivery: Option<InFlight>,
+) -> Vec<u8> {
+    let old = record.properties();
+    let id = offset_message_id(record.store_host(), record.physical_offset() as u64);
+    let id = reserved_value(old, property::ORIGIN_MESSAGE_ID).unwrap_or(&id);
+    let origin = reserved_value(old, property::RETRY_TOPIC).unwrap_or(origin);
+    let pop_ms = delivery.map(|delivery| delivery.pop_ms.to_string());
+    let first_pop_ms = reserved_value(old, property::FIRST_POP_TIME).or(pop_ms.as_deref());
+    let mut added = vec![
+        (property::RETRY_TOPIC, origin),
+        (property::ORIGIN_MESSAGE_ID, id),
+    ];
+    added.extend(first_pop_ms.map(|ms| (property::FIRST_POP_TIME, ms)));
+    if names::is_dlq_topic(topic) {
+        added.push((property::DLQ_ORIGIN_TOPIC, origin));
+        added.push((property::DLQ_ORIGIN_MESSAGE_ID, id));
+    }
+    let mut properties = Vec::with_capacity(old.0.len() + 128);
+    let kept = old
+        .iter()
+        .filter(|(name, _)| added.iter().all(|(it, _)| it != name));
+    for (name, value) in kept.chain(added.iter().copied()) {
+        push_property(&mut properties, name, value);
+    }
+    properties
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Target::{DeadLetter, PopRetry, PullRetry};
+    use super::*;
+
+    #[test]
+    fn only_a_failure_beyond_the_limit_leads_to_the_dead_letter_topic() {
+        // Columns: failures, the group's limit, whether the group pops, the preferred topic.
+        for (failures, retries_max, pops, expected) in [
+            (Some(16), 16, true, PopRetry),
+            (Some(17), 16, true, DeadLetter),
+            (Some(1), 0, true, DeadLetter),
+            (None, 0, true, PopRetry),
+            (Some(16), 16, false, PullRetry),
+            (Some(17), 16, false, DeadLetter),
+            (None, 0, false, PullRetry),
+        ] {
+            let targets = targets(failures, retries_max, pops);
+            assert_eq!(targets[0], expected, "{failures:?} {retries_max} {pops}");
+            assert_eq!(targets.last(), Some(&PopRetry), "it always has a queue");
+        }
+    }
+}

@@ -1,0 +1,323 @@
+//! POP retries, dead letters, lag, receipts and the bound on messages in flight.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use quorumlog_chaos::wire::{Connection, Frame, Message, Popped, Pull, SendOptions, code};
+use serde_json::json;
+
+use super::retention::{KEYS, displace};
+use crate::common::pair::until;
+use crate::common::requests::send_batch;
+use crate::common::{Cluster, Setup, read_at_least};
+
+const TOPIC: &str = "t";
+const GROUP: &str = "g";
+const PATIENCE: Duration = Duration::from_secs(30);
+const LONG: Duration = Duration::from_secs(3_600);
+const GET_CONSUME_STATS: i32 = 208;
+const UPDATE_GROUP: i32 = 200;
+const BATCH_ACK: i32 = 200_151;
+
+async fn start(setup: Setup, queues: i32) -> (Cluster, Connection) {
+    let cluster = Cluster::start_with(setup).await;
+    cluster.create_topic(TOPIC, queues).await;
+    let to = cluster.connect_leader().await.with_timeout(2 * PATIENCE);
+    (cluster, to)
+}
+
+fn single() -> Setup {
+    Setup {
+        nodes: 1,
+        ..Setup::default()
+    }
+}
+
+/// Sends messages to a queue. Their keys are the given numbers.
+async fn fill(to: &Connection, queue: i32, numbers: std::ops::Range<usize>) {
+    let message = |number: usize| Message::new(TOPIC, queue, &number.to_string(), "body");
+    for first in numbers.clone().step_by(1_000) {
+        let batch = Vec::from_iter((first..numbers.end.min(first + 1_000)).map(message));
+        let sent = send_batch(to, &batch, &SendOptions::default()).await;
+        assert!(sent.stored().is_some(), "{sent:?}");
+    }
+}
+
+/// Builds a pop that returns immediately, and whose messages stay invisible during the test.
+fn now() -> Frame {
+    Frame::pop(GROUP, TOPIC, 32, LONG)
+}
+
+fn waiting() -> Frame {
+    now().with("pollTime", PATIENCE.as_millis())
+}
+
+async fn pop(to: &Connection, request: Frame) -> Vec<Popped> {
+    let reply = to.request(request).await.unwrap();
+    assert!(matches!(reply.code, 0 | 210), "{reply:?}");
+    reply.popped(GROUP).unwrap()
+}
+
+/// Returns the key and the reconsume count of each message.
+fn keys(popped: &[Popped]) -> Vec<(&str, i32)> {
+    let records = popped.iter().map(|popped| &popped.record);
+    let keys = records.map(|record| (record.key().unwrap(), record.reconsume_times));
+    keys.collect()
+}
+
+async fn call_all(to: &Connection, requests: impl Iterator<Item = Frame>) {
+    for reply in join_all(requests.map(|request| to.call(request))).await {
+        reply.unwrap();
+    }
+}
+
+/// Ends the invisible time of a message.
+async fn fail(to: &Connection, popped: &Popped) {
+    to.call(popped.hide_for(Duration::ZERO)).await.unwrap();
+}
+
+/// Returns the group's lag in the topic, as `mqadmin consumerProgress` computes it.
+async fn lag(to: &Connection) -> i64 {
+    let request = Frame::request(GET_CONSUME_STATS).with("consumerGroup", GROUP);
+    let reply = to.call(request.with("topic", TOPIC)).await.unwrap();
+    let text = String::from_utf8_lossy(&reply.body);
+    let sum = |field: &str| -> i64 {
+        let numbers = text
+            .split(field)
+            .skip(1)
+            .map(|rest| rest.split([',', '}']).next());
+        numbers.map(|it| it.unwrap().parse::<i64>().unwrap()).sum()
+    };
+    sum("\"brokerOffset\":") - sum("\"consumerOffset\":")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_in_flight_survives_the_deletion_of_its_segment() {
+    let setup = KEYS
+        .iter()
+        .fold(single(), |it, (key, value)| it.with(key, value));
+    let setup = setup.with("brokerDeduplication", "false");
+    let (_cluster, to) = start(setup.with("fileReservedBytes", "8388608"), 1).await;
+    fill(&to, 0, 0..2).await;
+    let popped = pop(&to, now()).await;
+    to.call(popped[1].acknowledge()).await.unwrap();
+    displace(&to).await;
+    let again = pop(&to, now()).await;
+    assert_eq!(keys(&again), [("0", 0)], "no attempt has failed");
+    fail(&to, &again[0]).await;
+    assert_eq!(keys(&pop(&to, waiting()).await), [("0", 1)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_failing_message_is_a_lag_of_one_and_follows_its_group_to_pull() {
+    let (_cluster, to) = start(single(), 1).await;
+    fill(&to, 0, 0..2_001).await;
+    let failing = pop(&to, now().with("maxMsgNums", 1)).await.remove(0);
+    while let good @ [_, ..] = &pop(&to, now()).await[..] {
+        call_all(&to, good.iter().map(Popped::acknowledge)).await;
+    }
+    assert_eq!(lag(&to).await, 1);
+    assert_eq!(to.consumer_offset(GROUP, TOPIC, 0).await, Ok(Some(2_001)));
+    fail(&to, &failing).await;
+    until("the retry is stored", async || {
+        to.max_offset("%RETRY%g+t", 0).await == Ok(1)
+    })
+    .await;
+    assert_eq!(lag(&to).await, 1);
+
+    to.pull(&Pull::new(GROUP, TOPIC, 0, 2_001)).await.unwrap();
+    let retries = read_at_least(&to, Pull::new(GROUP, "%RETRY%g", 0, 0), 1, PATIENCE).await;
+    let retry = &retries[0];
+    assert_eq!((retries.len(), retry.key()), (1, Some("0")));
+    assert_eq!(retry.property("RETRY_TOPIC"), Some(TOPIC));
+    assert_eq!((retry.reconsume_times, lag(&to).await), (1, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_ignores_the_filter_and_is_acknowledged_in_a_batch() {
+    let (_cluster, to) = start(single(), 2).await;
+    fill(&to, 1, 0..1).await;
+    let first = pop(&to, now()).await.remove(0);
+    fail(&to, &first).await;
+    let request = waiting().with("exp", "other").with("queueId", 1);
+    let reply = to.call(request).await.unwrap();
+    assert_eq!(reply.ext["msgOffsetInfo"], "1 0 0");
+    let retry = reply.popped(GROUP).unwrap().remove(0);
+    assert_eq!(retry.record.topic, "%RETRY%g_t");
+    let first_pop_ms = first.pop_ms.to_string();
+    assert_eq!(retry.record.property("1ST_POP_TIME"), Some(&*first_pop_ms));
+    let ack =
+        json!({"c": GROUP, "t": TOPIC, "r": "1", "q": 0, "pt": retry.pop_ms, "so": 0, "b": "AQ=="});
+    let batch = Frame::request(BATCH_ACK).with_body(json!({"acks": [ack]}).to_string());
+    to.call(batch).await.unwrap();
+    assert_eq!(lag(&to).await, 0);
+    let direct = to.request(now().with("topic", "%RETRY%g+t")).await;
+    assert_eq!(direct.unwrap().code, 29);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_broker_dead_letters_a_message_whose_attempts_are_used_up() {
+    for orderly in [false, true] {
+        let (_cluster, to) = start(single(), 1).await;
+        let group = json!({"groupName": GROUP, "retryMaxTimes": 2});
+        let update = Frame::request(UPDATE_GROUP).with_body(group.to_string());
+        to.call(update).await.unwrap();
+        fill(&to, 0, 0..1).await;
+        let next = || waiting().with("order", orderly);
+        for attempt in 0..3 {
+            let popped = pop(&to, next()).await;
+            assert_eq!(keys(&popped), [("0", attempt)]);
+            fail(&to, &popped[0]).await;
+        }
+        let dead = read_at_least(&to, Pull::new("reader", "%DLQ%g", 0, 0), 1, PATIENCE).await;
+        assert_eq!(dead[0].property("DLQ_ORIGIN_TOPIC"), Some(TOPIC));
+        assert_eq!(lag(&to).await, 0);
+        fill(&to, 0, 1..2).await;
+        assert_eq!(keys(&pop(&to, next()).await), [("1", 0)]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_orderly_retry_repeats_the_messages_after_the_unacknowledged_one() {
+    let (_cluster, to) = start(single(), 1).await;
+    fill(&to, 0, 0..3).await;
+    let popped = pop(&to, now().with("order", true)).await;
+    call_all(&to, popped[1..].iter().map(Popped::acknowledge)).await;
+    fail(&to, &popped[0]).await;
+    let again = pop(&to, waiting().with("order", true)).await;
+    assert_eq!(keys(&again), [("0", 1), ("1", 0), ("2", 0)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_attempt_gets_the_same_messages_from_any_queue() {
+    for orderly in [true, false] {
+        let (_cluster, to) = start(single(), 8).await;
+        for queue in 0..8 {
+            fill(&to, queue as i32, 2 * queue..2 * queue + 2).await;
+        }
+        let attempt = |id| {
+            let request = now().with("maxMsgNums", 2).with("order", orderly);
+            request.with("attemptId", id)
+        };
+        let first = pop(&to, attempt("a")).await;
+        assert_ne!(keys(&pop(&to, attempt("b")).await), keys(&first));
+        for _ in 0..8 {
+            assert_eq!(keys(&pop(&to, attempt("a")).await), keys(&first));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_receipt_outlives_its_leader_and_its_queue() {
+    let (mut cluster, to) = start(Setup::default(), 2).await;
+    fill(&to, 1, 0..2).await;
+    let popped = pop(&to, waiting()).await;
+    let changed = to.call(popped[0].hide_for(LONG)).await.unwrap();
+    assert_eq!(changed.number("popTime"), Some(popped[0].pop_ms));
+    assert!(changed.number("invisibleTime") > Some(LONG.as_millis() as i64 - 10));
+    cluster.create_topic(TOPIC, 1).await;
+    cluster.kill(&[cluster.leader().await]);
+    cluster.wait_serving().await;
+    let to = cluster.connect_leader().await.with_timeout(2 * PATIENCE);
+    to.call(popped[0].acknowledge()).await.unwrap();
+    fail(&to, &popped[1]).await;
+    assert_eq!(keys(&pop(&to, waiting()).await), [("1", 1)]);
+    assert_eq!(lag(&to).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forwarded_pop_ends_with_the_connection_of_its_client() {
+    let (cluster, to) = start(Setup::default(), 1).await;
+    let follower = cluster.followers().await[0];
+    let (dying, live) = (
+        cluster.connect(follower).await,
+        cluster.connect(follower).await,
+    );
+    // The leader initializes the group's offset when the pop arrives, before the pop waits.
+    let has_arrived = until("the pop waits at the leader", async || {
+        let query = Frame::request(code::QUERY_OFFSET).with("setZeroIfNotFound", false);
+        let query = query.with("consumerGroup", GROUP).with("topic", TOPIC);
+        to.call(query.with("queueId", 0)).await.is_ok()
+    });
+    tokio::select! {
+        reply = dying.request_within(waiting(), PATIENCE) => panic!("{reply:?}"),
+        () = has_arrived => {}
+    }
+    drop(dying);
+    // Nothing shows when the cancellation has arrived. These pops take the same path after it.
+    for _ in 0..5 {
+        assert!(pop(&live, now().with("pollTime", 200)).await.is_empty());
+    }
+    fill(&to, 0, 0..1).await;
+    let popped = pop(&to, now().with("pollTime", 5_000)).await;
+    assert_eq!(keys(&popped), [("0", 0)]);
+}
+
+/// Postpones `postponed` messages of one queue, and then lets another group pop `flood` messages
+/// without acknowledging them. Returns the number of messages that this group received.
+async fn postpone_and_flood(postponed: usize, flood: usize) -> (Cluster, usize) {
+    let setup = single().with("mappedFileSizeCommitLog", "16777216");
+    let (cluster, to) = start(setup, 1).await;
+    fill(&to, 0, 0..postponed).await;
+    let pops = futures_util::stream::iter(0..postponed.div_ceil(32));
+    pops.for_each_concurrent(8, async |_| {
+        let popped = pop(&to, waiting()).await;
+        let postpone = |(at, it): (u32, &Popped)| it.hide_for(LONG + LONG / 32 * at);
+        call_all(&to, (0..).zip(&popped).map(postpone)).await;
+    })
+    .await;
+    fill(&to, 0, postponed..postponed + 1).await;
+    assert_eq!(keys(&pop(&to, now()).await), [(&*postponed.to_string(), 0)]);
+
+    fill(&to, 0, postponed + 1..flood).await;
+    let (mut received, before) = (0, cluster.resident(0));
+    for _ in 0..flood / 32 {
+        received += pop(&to, now().with("consumerGroup", "flood")).await.len();
+    }
+    // The absolute size depends on the build profile and on the sends, so the growth is checked.
+    let grown = cluster.resident(0).saturating_sub(before);
+    assert!(grown < 32 << 20, "the pops added {grown} resident bytes");
+    let other = pop(&to, now().with("consumerGroup", "other")).await;
+    assert_eq!(other.len(), 32);
+    (cluster, received)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn postponed_messages_do_not_block_their_queue() {
+    postpone_and_flood(10_016, 0).await;
+}
+
+/// Set `POP_FULL_SIZE` to run this test with 100,000 postponed messages and a flood of a million.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn a_group_that_never_acknowledges_is_limited_and_others_continue() {
+    let (postponed, flood) = match std::env::var_os("POP_FULL_SIZE") {
+        Some(_) => (100_000, 1_000_000),
+        None => (0, 125_000),
+    };
+    let (cluster, received) = postpone_and_flood(postponed, flood).await;
+    let share = (180_000 - postponed) / 3 * 2;
+    assert!(received.abs_diff(share) < 100, "{received} of {share}");
+    let resident = cluster.resident(0);
+    println!("{received} messages of the flood in flight, {resident} bytes resident");
+
+    // A checkpoint is written when a segment is full.
+    let dir = cluster.store(0).join("checkpoint");
+    let checkpoints = || {
+        let files = std::fs::read_dir(&dir).into_iter().flatten().flatten();
+        let files = files.filter(|file| file.path().extension().is_some_and(|it| it == "ckpt"));
+        Vec::from_iter(files.filter_map(|file| Some(file.metadata().ok()?.len())))
+    };
+    let (to, before) = (cluster.connect_leader().await, checkpoints().len());
+    let large = Message::new(TOPIC, 0, "large", vec![7; 2 << 20]);
+    until("a checkpoint is written", async || {
+        to.send(&large, &SendOptions::default()).await;
+        checkpoints().len() > before
+    })
+    .await;
+    let largest = checkpoints().into_iter().max().unwrap();
+    println!("the largest checkpoint has {largest} bytes");
+    assert!(largest < 8 << 20, "{largest} bytes");
+}
