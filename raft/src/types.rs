@@ -79,6 +79,9 @@ pub(crate) const UNKNOWN_CANDIDATE: NodeId = proxy_of(0);
 /// Class of a write, which decides how much free disk space the write requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum WriteKind {
+    /// A write that frees disk space: a deletion, or a copy that must precede a deletion. Accepted
+    /// until free space falls below half of the disk reserve.
+    Reclaim,
     /// A metadata change, such as a consumer offset or a lock. Accepted until free space falls
     /// below three quarters of the disk reserve.
     State,

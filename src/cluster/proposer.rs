@@ -214,16 +214,22 @@ impl Proposer {
         deadline: Instant,
         done: impl FnOnce(Write, Result<Written, Refusal>) + Send + 'static,
     ) {
+        let (write_kind, waits) = (write.change.write_kind(), write.change.waits());
         for command in &write.first {
             let encode = |(): &(), entry: &mut EntryBuilder| entry.push_command(command);
             // The result can be ignored. If the command fails, the main write also fails or
             // reports the missing topic.
-            self.put(WriteKind::State, deadline, (), encode, |(), _| {});
+            self.put(
+                write_kind.min(WriteKind::State),
+                deadline,
+                (),
+                encode,
+                |(), _| {},
+            );
         }
         let encode = |write: &Write, entry: &mut EntryBuilder| {
             write.change.encode(id.as_ref(), entry);
         };
-        let (write_kind, waits) = (write.change.write_kind(), write.change.waits());
         self.enqueue(write_kind, waits, deadline, write, encode, done);
     }
 

@@ -226,7 +226,10 @@ impl<N: Send + Sync> Pending<N> {
     /// that has a sequence number, and state commands are idempotent.
     fn may_repeat(&self) -> bool {
         self.request.id.is_some()
-            || matches!(self.endpoint.placement, Placement::Write(WriteKind::State))
+            || matches!(
+                self.endpoint.placement,
+                Placement::Write(WriteKind::State | WriteKind::Reclaim)
+            )
     }
 
     /// Decides which node serves the request, and makes one forwarding attempt if that is a peer.

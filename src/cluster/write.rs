@@ -97,8 +97,11 @@ impl Change {
         match self {
             // Retention moves a pending message to free its segment, which must work on a full
             // disk.
-            Change::Delivery(.., copy) if names::is_pending_topic(&copy.topic) => WriteKind::State,
-            Change::Requeue(from, _) if from.is_eviction() => WriteKind::State,
+            Change::Delivery(.., copy) if names::is_pending_topic(&copy.topic) => {
+                WriteKind::Reclaim
+            }
+            Change::Requeue(from, _) if from.is_eviction() => WriteKind::Reclaim,
+            Change::Command(Command::Trim { .. }) => WriteKind::Reclaim,
             Change::Messages(_) | Change::Delivery(..) | Change::Requeue(..) => WriteKind::Messages,
             Change::Command(_) => WriteKind::State,
         }

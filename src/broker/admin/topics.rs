@@ -28,7 +28,7 @@ const ATTRIBUTES_BYTES_MAX: usize = 4 * 1024;
 pub const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::read_then_write(
         RequestKind::Admin(code::DELETE_EXPIRED_COMMITLOG),
-        WriteKind::State,
+        WriteKind::Reclaim,
         Audience::Admin,
         |node, _| Box::pin(delete_expired(node)),
         done,

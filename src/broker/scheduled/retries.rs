@@ -55,7 +55,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut view = node.cluster.group.view();
     let mut next_warning = Instant::now();
     loop {
-        if !node.cluster.accepts(WriteKind::State) {
+        if !node.cluster.accepts(WriteKind::Reclaim) {
             wait_for_change(&mut view, RETRY_DELAY).await;
             continue;
         }
@@ -112,8 +112,7 @@ async fn round(node: &Node) -> Result<bool, Refusal> {
     }
     batch.propose(node).await?;
     if !evicts && let Some(trim) = node.store.deferred_trim() {
-        let deadline = Instant::now() + REPLY_WITHIN;
-        node.cluster.proposer.command(deadline, &trim).await?;
+        delivery::deliver(node, vec![trim.into()]).await?;
     }
     failed.filter(|_| !more).map_or(Ok(more), Err)
 }

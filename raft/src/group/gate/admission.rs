@@ -132,11 +132,11 @@ pub(crate) struct SpaceLevel {
     pub free: u64,
     /// True if free disk space is below the reserve, so that message proposals are rejected.
     pub refuse_messages: bool,
-    /// True if free disk space is below three quarters of the reserve, so that all proposals are
-    /// rejected.
-    pub refuse_proposals: bool,
-    /// True if free disk space is below half of the reserve, so that entries from the leader are
-    /// rejected too. The remaining half is for votes, checkpoints and indexes.
+    /// True if free disk space is below three quarters of the reserve, so that metadata proposals
+    /// are rejected too. The next quarter is for writes that free space.
+    pub refuse_metadata: bool,
+    /// True if free disk space is below half of the reserve, so that all proposals and entries from
+    /// the leader are rejected. The remaining half is for votes, checkpoints and indexes.
     pub refuse_entries: bool,
 }
 
@@ -155,7 +155,7 @@ impl SpaceLevel {
         SpaceLevel {
             free,
             refuse_messages: free < enough,
-            refuse_proposals: free < enough / 4 * 3,
+            refuse_metadata: free < enough / 4 * 3,
             refuse_entries: free < enough / 2,
         }
     }
@@ -163,10 +163,15 @@ impl SpaceLevel {
     /// Returns the kind of write with the highest free space requirement that may still be
     /// proposed, if any.
     pub(crate) fn accepts(self) -> Option<WriteKind> {
-        match (self.refuse_messages, self.refuse_proposals) {
-            (false, _) => Some(WriteKind::Messages),
-            (true, false) => Some(WriteKind::State),
-            (true, true) => None,
+        match (
+            self.refuse_messages,
+            self.refuse_metadata,
+            self.refuse_entries,
+        ) {
+            (false, ..) => Some(WriteKind::Messages),
+            (true, false, _) => Some(WriteKind::State),
+            (true, true, false) => Some(WriteKind::Reclaim),
+            (true, true, true) => None,
         }
     }
 }

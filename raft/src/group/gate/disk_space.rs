@@ -1,10 +1,11 @@
 //! Disk space monitoring. Every node polls its own disk, and the leader also polls its peers.
 //!
-//! As free space falls, a node first stops proposing messages, then stops proposing anything, and
-//! finally rejects entries from the leader. It still votes, answers heartbeats and learns the
-//! commit index. Writes therefore stop before the disk is full, and resume automatically when space
-//! is freed. A leader with a full disk transfers leadership to a node that has space. A replica
-//! with a full disk frees space by accepting the leader's snapshot (`maintenance::install`).
+//! As free space falls, a node first stops proposing messages, and then metadata. It can still
+//! propose writes that free space, until it finally also rejects entries from the leader. It still
+//! votes, answers heartbeats and learns the commit index. Writes therefore stop before the disk is
+//! full, and resume automatically when space is freed. A leader with a full disk transfers
+//! leadership to a node that has space. A replica with a full disk frees space by accepting the
+//! leader's snapshot (`maintenance::install`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -109,6 +110,7 @@ impl DiskSpace {
                     // of the reserve.
                     (WriteKind::Messages, Some(_)) => reserve / 2 + self.config.segment_bytes,
                     (WriteKind::State, _) => reserve / 4 * 3,
+                    (WriteKind::Reclaim, _) => reserve / 2,
                 },
             });
         }
@@ -141,6 +143,7 @@ impl DiskSpace {
             Some(left) if left >= MAX_IN_FLIGHT_BYTES + MAX_IN_FLIGHT_BYTES / 2 => {
                 Some(WriteKind::State)
             }
+            Some(left) if left >= MAX_IN_FLIGHT_BYTES => Some(WriteKind::Reclaim),
             Some(_) => None,
         };
         self.disk.borrow().accepts().min(in_log)
@@ -299,7 +302,7 @@ impl DiskSpace {
                 others.insert(node, (Instant::now(), reported));
             }
             let lately = transfer_started.is_some_and(|at| at.elapsed() < TRANSFER_INTERVAL);
-            let weights = [WriteKind::Messages, WriteKind::State];
+            let weights = [WriteKind::Messages, WriteKind::State, WriteKind::Reclaim];
             let better = weights
                 .into_iter()
                 .find(|write_kind| should_transfer(self.disks(&view.voters, *write_kind)));

@@ -223,8 +223,8 @@ fn a_full_disk_accepts_replicated_entries_down_to_half_of_the_reserve() {
         (1600, Some(WriteKind::Messages), false),
         (1599, Some(WriteKind::State), false),
         (1200, Some(WriteKind::State), false),
-        (1199, None, false),
-        (800, None, false),
+        (1199, Some(WriteKind::Reclaim), false),
+        (800, Some(WriteKind::Reclaim), false),
         (799, None, true),
         (0, None, true),
     ] {
