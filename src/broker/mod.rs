@@ -47,6 +47,7 @@ pub(crate) fn endpoints() -> Endpoints<Node> {
         consume::pop_acks::ENDPOINTS,
         admin::topics::ENDPOINTS,
         admin::groups::ENDPOINTS,
+        admin::transactions::ENDPOINTS,
         admin::query_message::ENDPOINTS,
         admin::connections::ENDPOINTS,
         admin::consume_stats::ENDPOINTS,
@@ -85,7 +86,7 @@ pub(crate) fn start(
     tokio::spawn(scheduled::retention::run(node.clone()));
     tokio::spawn(scheduled::retries::run(node.clone()));
     tokio::spawn(scheduled::timers::run(node.clone()));
-    tokio::spawn(scheduled::transactions::run(node.clone()));
+    tokio::spawn(scheduled::transaction_checks::run(node.clone()));
     tokio::spawn(consume::heartbeat::expire_clients(node.clone()));
     Router::new(node, cluster, endpoints(), write_hold)
 }

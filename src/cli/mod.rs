@@ -90,6 +90,9 @@ enum Command {
     /// List consumer groups, show their lag, and reset their offsets
     #[command(subcommand)]
     Group(admin::group::GroupCommand),
+    /// List open transactions, and commit, roll back or abandon them
+    #[command(subcommand)]
+    Transaction(admin::transaction::TransactionCommand),
     /// Find a message by key or id, and show whether and where it is stored
     Query(admin::query::QueryArgs),
     /// Benchmark a broker or a disk
@@ -168,6 +171,9 @@ impl Cli {
             Command::Send(args) => admin::send::run(&args).map(|()| ExitCode::SUCCESS),
             Command::Read(args) => admin::read::run(&args).map(|()| ExitCode::SUCCESS),
             Command::Group(command) => admin::group::run(command).map(|()| ExitCode::SUCCESS),
+            Command::Transaction(command) => {
+                admin::transaction::run(command).map(|()| ExitCode::SUCCESS)
+            }
             Command::Query(args) => Ok(admin::query::run(&args)),
             Command::Bench(command) => bench::run(command),
             Command::Drill(command) => drill::run(command),

@@ -84,6 +84,7 @@ pub mod request {
         SEND_BATCH_MESSAGE = 320,
         QUERY_CONSUME_QUEUE = 321,
         QUERY_DATA_VERSION = 322,
+        RESUME_CHECK_HALF_MESSAGE = 323,
         SEND_REPLY_MESSAGE = 324,
         SEND_REPLY_MESSAGE_V2 = 325,
         PUSH_REPLY_MESSAGE_TO_CLIENT = 326,
@@ -111,6 +112,8 @@ pub mod request {
         BATCH_ACK_MESSAGE = 200151,
         /// A quorumlog extension that makes a node a voter or a learner.
         SET_VOTER = 30001,
+        LIST_TRANSACTIONS = 30002,
+        RESOLVE_TRANSACTIONS = 30003,
     }
 }
 

@@ -96,6 +96,8 @@ pub mod property {
     /// The log time in ms from which a delay level counts. Only a pending message has this
     /// property, which RocketMQ does not know.
     pub const DELAY_START_MS: &str = "DELAY_START_MS";
+    /// The `UNIQ_KEY` of a timer message to cancel, optionally after its topic and a `+`.
+    pub const TIMER_DEL_UNIQKEY: &str = "TIMER_DEL_UNIQKEY";
     /// The producer group of a half message.
     pub const PGROUP: &str = "PGROUP";
     /// The id of a half message's transaction.

@@ -46,7 +46,7 @@ pub use self::format::command::{
     Command, CommandOutcome, NodeInfo, SettingsSource, SubscriptionGroupConfig, TopicConfig,
 };
 pub use self::format::entry::{EntryBuilder, WriteOutcome, begin_epoch_payload};
-pub use self::format::pending::PendingMessage;
+pub use self::format::pending::{PendingMessage, TimerKind};
 pub use self::format::send_id::SendId;
 pub use self::index::key_item::KeyKind;
 pub(crate) use self::persist::files::read_file;
@@ -56,7 +56,8 @@ pub use self::read::key_lookup::KeyQuery;
 pub use self::read::pops::DueRetries;
 pub use self::read::stats::QueueLag;
 pub use self::read::trim::PendingQueue;
-pub use self::state::pending::Half;
+pub use self::state::pending::PendingBytes;
+pub use self::state::pending::transactions::{Half, Stage, TransactionScope};
 pub use self::state::sessions::OPEN_NUMBERS_MAX;
 pub use arriving::MessageArrivingListener;
 pub use clock::ClockState;

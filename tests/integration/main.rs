@@ -17,6 +17,7 @@ mod golden;
 mod messaging;
 mod offline;
 mod operations;
+mod pending;
 mod real_clients;
 mod replication;
 mod runbooks;

@@ -136,6 +136,8 @@ pub struct Replay {
     wall_offset_ms: i64,
     /// By topic and queue, the offsets of messages that were neither delivered nor discarded.
     waiting: BTreeMap<(&'static str, i32), BTreeSet<i64>>,
+    /// The current offsets of moved half messages, by their first offsets.
+    moved_halves: BTreeMap<i64, i64>,
     window: Window,
     /// Deleted topics and the end offsets of their queues.
     ended: VecDeque<(Arc<str>, BTreeMap<i32, i64>)>,
@@ -171,14 +173,7 @@ impl Replay {
                     from,
                     offset,
                     record,
-                } => {
-                    let waiting = self.waiting(from);
-                    let is_next = from.0 != DELAY_TOPIC || waiting.first() == Some(&offset);
-                    if is_next && waiting.contains(&offset) && self.send(entry, false, vec![record])
-                    {
-                        self.waiting(from).remove(&offset);
-                    }
-                }
+                } => self.deliver(entry, from, offset, record),
             }
         }
     }
@@ -226,6 +221,30 @@ impl Replay {
         }
     }
 
+    fn deliver(&mut self, entry: &Entry, from: (&'static str, i32), named: i64, record: Placed) {
+        let moves_half = record.record.topic == HALF_TOPIC;
+        let offset = match from.0 {
+            HALF_TOPIC if !moves_half => self.half_offset(named),
+            _ => named,
+        };
+        let waiting = self.waiting(from);
+        let is_next = from.0 != DELAY_TOPIC || waiting.first() == Some(&offset);
+        if !(is_next && waiting.contains(&offset) && self.send(entry, false, vec![record])) {
+            return;
+        }
+        self.waiting(from).remove(&offset);
+        if moves_half && let Some(&copy) = self.waiting(from).last() {
+            let earlier = self.moved_halves.iter().find(|(_, at)| **at == offset);
+            let first = earlier.map_or(offset, |(first, _)| *first);
+            self.moved_halves.insert(first, copy);
+        }
+    }
+
+    /// Returns the current offset of the half message that was first stored at offset `first`.
+    fn half_offset(&self, first: i64) -> i64 {
+        self.moved_halves.get(&first).copied().unwrap_or(first)
+    }
+
     fn waiting(&mut self, queue: (&'static str, i32)) -> &mut BTreeSet<i64> {
         self.waiting.entry(queue).or_default()
     }
@@ -255,7 +274,10 @@ impl Replay {
             Command::ResumeClock(ms) | Command::StepClock(ms) => self.wall_offset_ms = ms,
             Command::BeginEpoch(wall_ms, _) => self.begin_epoch(wall_ms),
             Command::Recall(offset, _) => _ = self.waiting((TIMER_TOPIC, 0)).remove(&offset),
-            Command::RollBack(offset, _) => _ = self.waiting((HALF_TOPIC, 0)).remove(&offset),
+            Command::RollBack(first, _) => {
+                let offset = self.half_offset(first);
+                self.waiting((HALF_TOPIC, 0)).remove(&offset);
+            }
             Command::Acknowledge(receipts) => {
                 for receipt in receipts {
                     self.change_deliveries(receipt, None);

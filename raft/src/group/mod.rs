@@ -147,6 +147,11 @@ impl Group {
             .percent_of_majority(&self.inner.view.borrow().voters)
     }
 
+    /// Returns the free space on this node's disk in bytes, as last measured.
+    pub fn disk_free(&self) -> u64 {
+        self.inner.disk_space.free()
+    }
+
     /// Returns a random id that identifies this run of the node.
     pub fn incarnation(&self) -> u64 {
         self.inner.incarnation

@@ -11,3 +11,4 @@ pub(super) mod rates;
 pub(super) mod reset;
 pub(super) mod settings;
 pub(super) mod topics;
+pub(super) mod transactions;

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -56,8 +56,13 @@ pub struct Node {
     /// Locked while a runtime info request reads message ages, so a hung disk blocks at most one
     /// thread.
     pub(crate) age_read_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Whether retention cannot free space because most of the log consists of pending messages.
-    pub(crate) retention_blocked: AtomicBool,
+    /// The limit that the disk sets for the size of all pending messages, in bytes. Each retention
+    /// round updates it.
+    pub(crate) pending_disk_limit: AtomicU64,
+    /// The size in bytes of the pending messages that are admitted but not applied yet.
+    pub(crate) pending_in_flight: Arc<AtomicU64>,
+    /// Whether an admin has requested the deletion of expired segments, and it is incomplete.
+    pub(crate) expiry_requested: AtomicBool,
     /// The start time of this node, in ms since the Unix epoch.
     pub(crate) boot_ms: i64,
     /// Becomes `true` when the node's shutdown begins.
@@ -77,7 +82,9 @@ impl Node {
             pop_claims: PopClaims::default(),
             traffic: Arc::default(),
             age_read_lock: Arc::default(),
-            retention_blocked: AtomicBool::new(false),
+            pending_disk_limit: AtomicU64::new(u64::MAX),
+            pending_in_flight: Arc::default(),
+            expiry_requested: AtomicBool::new(false),
             boot_ms,
             stops: watch::Sender::new(false),
             round_robin: AtomicU32::new(0),

@@ -19,7 +19,7 @@ use crate::broker::context::system_properties::{check_reserve, check_supported};
 use crate::broker::context::topic_settings::template;
 use crate::broker::naming::front_node;
 use crate::broker::naming::system_topics::delay_topic;
-use crate::broker::scheduled::retention::check_pending_capacity;
+use crate::broker::scheduled::capacity;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::request::{REPLY_WITHIN, Request};
 use crate::cluster::write::{Change, Message, Messages, Write};
@@ -63,6 +63,19 @@ pub(crate) fn ensure_pending_topic(node: &Node, messages: &Messages, ensure: &mu
     }
 }
 
+/// Checks `messages` against the limits on pending messages, and returns the guard of their write.
+pub(crate) fn admit(
+    node: &Node,
+    request: &Request,
+    messages: &Messages,
+) -> Result<Option<Box<dyn Send>>, Refusal> {
+    // The first attempt of a retry may be committed, and apply deduplicates by `SendId`.
+    if request.is_retry {
+        return Ok(None);
+    }
+    capacity::admit(node, messages)
+}
+
 fn prepare(node: &Node, request: &Request, send: &SendRequest) -> Result<Prepared, Refusal> {
     let mut target = target(node, send, request)?;
     let messages = if send.batch {
@@ -73,6 +86,7 @@ fn prepare(node: &Node, request: &Request, send: &SendRequest) -> Result<Prepare
     ensure_pending_topic(node, &messages, &mut target.ensure);
     Ok(Prepared::Write(Write {
         first: target.ensure,
+        guard: admit(node, request, &messages)?,
         ..Change::Messages(messages).into()
     }))
 }
@@ -219,11 +233,7 @@ fn single(
     } else {
         rules::hold(send, &found, &node.config, arrived_ms, now_ms)?
     };
-    // Skip this check on a retry: the first attempt may be committed, and apply deduplicates by
-    // `SendId`.
-    if matches!(hold, Some(Hold::Level(_) | Hold::Timer { .. })) && !request.is_retry {
-        check_pending_capacity(node)?;
-    }
+    rules::check_cancellation(&found, hold)?;
     rules::check_body(body, node.config.message_bytes_max)?;
     rules::check_properties(send.properties.as_bytes())?;
     let destination = Destination {
@@ -240,8 +250,7 @@ fn single(
     );
     rules::push_delay_start(&mut properties, &destination, log_time_ms);
     check_reserve(&properties)?;
-    if let Some(Hold::Half { group }) = hold {
-        rules::check_half(&properties, node.store.open_transactions(group))?;
+    if let Some(Hold::Half { .. }) = hold {
         common.sys_flag &= !SYS_FLAG_TRANSACTION_MASK;
     }
     let (topic, queue_id) = destination.stored_at();

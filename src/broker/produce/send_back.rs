@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorumlog_raft::WriteKind;
 
-use super::send::{ensure_dlq, ensure_pending_topic};
+use super::send::{admit, ensure_dlq, ensure_pending_topic};
 use super::send_rules::{self as rules, Destination, Hold};
 use crate::api::{Cause, ClientResponse, Outcome, Refusal, RequestKind, SendBackRequest};
 use crate::broker::context::node::Node;
@@ -108,6 +108,7 @@ async fn prepare(
     ensure_pending_topic(node, &messages, &mut ensure);
     Ok(Prepared::Write(Write {
         first: ensure,
+        guard: admit(node, request, &messages)?,
         ..Change::Messages(messages).into()
     }))
 }

@@ -20,13 +20,6 @@ use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
 use crate::store::format::entry::RECORD_PREFIX_BYTES;
 use crate::store::{SubscriptionGroupConfig, TopicConfig};
 
-/// The number of property bytes that a half message must leave free for its transaction check
-/// counter.
-const CHECKS_BYTES: usize = 64;
-/// The maximum number of open transactions of one producer group.
-const OPEN_OF_GROUP_MAX: usize = 50_000;
-/// The maximum number of open transactions of all producer groups together.
-const OPEN_MAX: usize = 200_000;
 /// V3_4_9, the first client version whose `maxReconsumeTimes` is honoured.
 const VERSION_WITH_MAX_RECONSUME: i32 = 121;
 /// The maximum number of queues in an automatically created topic.
@@ -142,6 +135,8 @@ pub(crate) struct Scanned<'a> {
     pub delay: Option<&'a str>,
     /// Whether a `TIMER_*` property requests a delivery time.
     pub timer: bool,
+    /// The value of `TIMER_DEL_UNIQKEY`, which names a timer message to cancel.
+    pub cancels: Option<&'a str>,
     pub transaction: bool,
     /// Whether the message was pulled from a broker before, as its `MAX_OFFSET` property shows.
     pub pulled: bool,
@@ -156,6 +151,7 @@ pub(crate) fn scan(properties: &[u8]) -> Scanned<'_> {
         unique_key: None,
         delay: None,
         timer: false,
+        cancels: None,
         transaction: false,
         pulled: false,
         waits: true,
@@ -165,6 +161,7 @@ pub(crate) fn scan(properties: &[u8]) -> Scanned<'_> {
         match name {
             property::UNIQ_KEY => found.unique_key = Some(value),
             property::DELAY => found.delay = Some(value),
+            property::TIMER_DEL_UNIQKEY => found.cancels = Some(value),
             property::MAX_OFFSET => found.pulled = true,
             property::WAIT => found.waits = value.eq_ignore_ascii_case("true"),
             property::TRAN_MSG => found.transaction = value.eq_ignore_ascii_case("true"),
@@ -306,31 +303,24 @@ fn timer(
     Ok((!is_past).then_some(Hold::Timer { due_ms }))
 }
 
-/// Checks the size of a half message's stored properties and the limits on open transactions, which
-/// occupy memory. The pair holds the open transactions of the group and of all groups.
-pub(crate) fn check_half(
-    properties: &[u8],
-    (of_group, of_all): (usize, usize),
+/// Checks that a message with `TIMER_DEL_UNIQKEY` is held like a timer. Otherwise it would cancel
+/// nothing, and be delivered itself.
+pub(crate) fn check_cancellation(
+    found: &Scanned<'_>,
+    hold: Option<Hold<'_>>,
 ) -> Result<(), Refusal> {
-    let limit = PROPERTIES_BYTES_MAX - CHECKS_BYTES;
-    if properties.len() > limit {
-        let remark = format!(
-            "the message is illegal: the properties of a half message have {}B, limit {limit}B",
-            properties.len()
-        );
-        return Err(Cause::IllegalMessage.refusal(remark));
+    match (found.cancels, hold) {
+        (None, _) => Ok(()),
+        (Some(key), Some(Hold::Timer { .. })) if !key.is_empty() => Ok(()),
+        _ => Err(Cause::IllegalMessage.refusal(
+            "timer message illegal: a cancellation needs the UNIQ_KEY of a timer in TIMER_DEL_UNIQKEY, and the timer's delivery time, which must be in the future",
+        )),
     }
-    if of_group >= OPEN_OF_GROUP_MAX || of_all >= OPEN_MAX {
-        return Err(Refusal::Busy(format!(
-            "too many open transactions: {of_group} in this producer group (limit {OPEN_OF_GROUP_MAX}) and {of_all} in total (limit {OPEN_MAX}); commit them or roll them back"
-        )));
-    }
-    Ok(())
 }
 
 /// Rejects transactional and timer messages in a batch, which would deliver them immediately.
 pub(crate) fn check_not_held(found: &Scanned<'_>, sys_flag: i32) -> Result<(), Refusal> {
-    if !is_half(found, sys_flag) && !found.timer {
+    if !is_half(found, sys_flag) && !found.timer && found.cancels.is_none() {
         return Ok(());
     }
     let remark = "a batch cannot have transactional messages (TRAN_MSG) or timer messages (TIMER_*): send them one by one";

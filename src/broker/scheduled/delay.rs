@@ -70,6 +70,15 @@ fn delay_of(levels: &[Duration], index: usize) -> Duration {
     level.copied().unwrap_or_default()
 }
 
+/// Returns the log time at which a record of the schedule topic is due.
+pub(super) fn due_ms(node: &Node, record: &Record<'_>) -> i64 {
+    let delay = delay_of(&node.config.delay_levels, record.queue_id() as usize);
+    let start_ms: Option<i64> = record.properties().number(property::DELAY_START_MS);
+    start_ms
+        .unwrap_or(0)
+        .saturating_add(delay.as_millis() as i64)
+}
+
 /// Delivers one batch of a level's due messages. Returns `true` if more messages may be due.
 async fn deliver_level(
     node: &Node,
@@ -88,13 +97,11 @@ async fn deliver_level(
     let Some(found) = read(node, queue, progress).await? else {
         return Ok(false);
     };
-    let delay_ms = delay_of(&node.config.delay_levels, index).as_millis() as i64;
     let now_ms = node.log_time_ms();
     let mut deliveries = Vec::new();
     for message in split_records(found) {
         let record = Record::stored(&message);
-        let start_ms: Option<i64> = record.properties().number(property::DELAY_START_MS);
-        let due_ms = start_ms.unwrap_or(0).saturating_add(delay_ms);
+        let due_ms = due_ms(node, &record);
         if due_ms > now_ms {
             let offset = record.queue_offset();
             *next = Some(Next { offset, due_ms });

@@ -19,7 +19,9 @@ use crate::cluster::write::{Change, Messages, Write};
 use crate::protocol::message::{Properties, Record, property, push_property};
 use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
-use crate::store::{Command, PendingMessage, ReadLimits, StoreError, TopicConfig};
+use crate::store::{
+    Command, CommandOutcome, PendingMessage, ReadLimits, StoreError, TopicConfig, WriteOutcome,
+};
 
 /// Interval at which the leader checks for due messages. RocketMQ delivers 50 to 300 ms late.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -98,12 +100,9 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    /// Builds the log write that delivers `message`, creating the destination topic if necessary.
-    ///
-    /// # Panics
-    ///
-    /// Panics if `message` is not a delayed, timer or half message.
-    pub fn write(mut self, node: &Node, message: &Bytes) -> Write {
+    /// Builds the log write that delivers `message` and ends `pending`, creating the destination
+    /// topic if necessary.
+    pub fn write(mut self, node: &Node, pending: PendingMessage, message: &Bytes) -> Write {
         let mut first = Vec::new();
         // Fault injection: skipping this step can lose an acknowledged message when it is due.
         if !sabotage::on(Sabotage::DueDropped) {
@@ -122,55 +121,28 @@ impl<'a> Delivery<'a> {
         );
         copy.common.sys_flag = self.sys_flag;
         copy.common.prepared_transaction_offset = self.prepared_transaction_offset;
-        let waiting = PendingMessage::of(&Record::stored(message))
-            .expect("only pending messages are delivered");
         Write {
             first,
-            ..Change::Delivery(waiting, message.len() as u32, copy).into()
+            ..Change::Delivery(pending, message.len() as u32, copy).into()
         }
     }
 }
 
 /// Builds the log write that delivers a delayed or timer message.
-pub fn when_due(node: &Node, message: &Bytes) -> Write {
-    Delivery::of(&Record::stored(message)).write(node, message)
-}
-
-/// Returns the queue offset at which a pending message was first stored, which its producer knows.
 ///
-/// A moved message stores that offset plus 1 in `prepared_transaction_offset`, which is otherwise
-/// 0.
-pub fn first_offset(record: &Record<'_>) -> i64 {
-    match record.prepared_transaction_offset() {
-        0 => record.queue_offset(),
-        moved => moved - 1,
-    }
-}
-
-/// Builds the log write that moves a pending message to the end of its queue, where it stays
-/// pending.
-pub fn to_end_of_queue(message: &Bytes) -> Write {
+/// # Panics
+///
+/// Panics if `message` is not in a topic of pending messages.
+pub fn when_due(node: &Node, message: &Bytes) -> Write {
     let record = Record::stored(message);
-    let properties = record.properties().0.to_vec();
-    let mut copy = Messages::copy_of(
-        message,
-        record.topic(),
-        record.queue_id(),
-        properties,
-        record.store_ms(),
-    );
-    copy.common.prepared_transaction_offset = first_offset(&record) + 1;
-    Change::Delivery(
-        PendingMessage::of(&record).expect("only pending messages are moved"),
-        message.len() as u32,
-        copy,
-    )
-    .into()
+    let pending = PendingMessage::of(&record).expect("only pending messages are delivered");
+    Delivery::of(&record).write(node, pending, message)
 }
 
-/// Proposes the deliveries in order and waits for their outcomes, returning the first error. A
-/// message whose destination topic changed in the meantime stays pending.
-pub async fn deliver(node: &Node, deliveries: Vec<Write>) -> Result<(), Refusal> {
+/// Proposes the deliveries in order and waits for their outcomes. Returns the number that took
+/// effect, or the first error. A message whose destination topic changed in the meantime stays
+/// pending.
+pub async fn deliver(node: &Node, deliveries: Vec<Write>) -> Result<usize, Refusal> {
     let deadline = Instant::now() + REPLY_WITHIN;
     let mut outcomes = Vec::new();
     for delivery in deliveries {
@@ -187,12 +159,17 @@ pub async fn deliver(node: &Node, deliveries: Vec<Write>) -> Result<(), Refusal>
             });
         outcomes.push(outcome);
     }
+    let mut applied = 0;
     for outcome in outcomes {
-        outcome
+        let written = outcome
             .await
             .map_err(|_| Refusal::Unknown("this node is stopping".to_string()))??;
+        applied += usize::from(matches!(
+            written.outcome,
+            WriteOutcome::Stored { .. } | WriteOutcome::Command(CommandOutcome::Done)
+        ));
     }
-    Ok(())
+    Ok(applied)
 }
 
 /// Reads the timer or half messages at these queue offsets, up to the byte limit of [`PIPELINE`].

@@ -2,30 +2,26 @@
 //!
 //! The leader records its decision as a trim entry, so that every replica drops the same messages.
 //! The store applies the entry, and each node then deletes its own segment files. Pending messages
-//! are never deleted: if their segments must go, they are first copied to the end of the log.
+//! are never deleted: `copy_forward` first copies them to the end of the log.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use chrono::{Local, TimeZone, Timelike};
 use quorumlog_raft::{Position, WriteKind};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use super::delivery::{self, PIPELINE};
+use super::copy_forward::{self, Candidates, Planner};
+use super::{capacity, delivery};
 use crate::api::Refusal;
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::Prepared;
-use crate::cluster::request::REPLY_WITHIN;
 use crate::config::RetentionConfig;
-use crate::protocol::message::Record;
 use crate::store::{Command, Store};
 
-/// Maximum number of segments whose pending messages one round copies to the end of the log. The
-/// copies need disk space before the old segments are freed.
-const MOVED_SEGMENTS_MAX: usize = 4;
-const TOO_MANY_PENDING: &str = "more than half of the log consists of pending messages, so retention cannot free space: \
-               new delayed messages are rejected until pending messages are delivered, or the disks or fileReservedBytes are enlarged";
+const HELD_BACK: &str = "pending messages fill more than half of the oldest segments, so copying them would free too little space. \
+    Deletion resumes when they are delivered, or when more segments are due for deletion";
 /// A trim that deletes nothing.
 const NO_TRIM: Command = Command::Trim {
     position: 0,
@@ -52,157 +48,172 @@ fn deletes_expired(keys: &RetentionConfig, disk_percent: u8, hour: u32) -> bool 
     keys.delete_hours.contains(&hour) || disk_percent > keys.expired_percent
 }
 
-/// Rejects a new delayed or timer message while pending messages prevent retention from freeing
-/// space. They could otherwise fill the disks and block all other sends.
-pub(crate) fn check_pending_capacity(node: &Node) -> Result<(), Refusal> {
-    if node.retention_blocked.load(Ordering::Relaxed) {
-        Err(Refusal::Busy(TOO_MANY_PENDING.into()))
-    } else {
-        Ok(())
-    }
-}
-
 /// Runs a retention round on the leader at the configured interval. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
-    let mut last_error = None;
+    let (mut planner, mut last_error) = (Planner::default(), None);
     loop {
         sleep(node.config.retention.interval).await;
-        // Ignore disk usage until the last round's segments are deleted, or too much would be
-        // trimmed.
-        let reader = node.cluster.group.reader();
-        let is_purged = reader
-            .segment_at(reader.first_position())
-            .is_some_and(|(_, end)| end > node.store.trimmed());
-        if !node.cluster.accepts(WriteKind::State) {
-            node.retention_blocked.store(false, Ordering::Relaxed);
-            continue;
+        let mut limit = capacity::disk_limit(log_bytes(&node), node.cluster.group.disk_free());
+        if node.cluster.accepts(WriteKind::Reclaim) {
+            let why = match round(&node, &mut planner).await {
+                Ok(Progress::Complete | Progress::Partial) => None,
+                Ok(Progress::HeldBack { is_forced }) => {
+                    // More pending messages would fill the disks and block all other sends.
+                    if is_forced {
+                        limit = limit.min(log_bytes(&node) / 2);
+                    }
+                    Some(HELD_BACK.to_string())
+                }
+                Err(refusal) => Some(refusal.to_string()),
+            };
+            if let Some(why) = why.as_ref().filter(|_| why != last_error) {
+                tracing::warn!("retention cannot delete old messages: {why}");
+            }
+            last_error = why;
         }
-        let percent = if is_purged {
-            node.cluster.group.disk_percent()
-        } else {
-            0
-        };
-        let why = round(&node, percent).await.err().map(|why| why.to_string());
-        if let Some(why) = why.as_ref().filter(|_| why != last_error) {
-            tracing::warn!("retention cannot delete old messages: {why}");
-        }
-        last_error = why;
+        node.pending_disk_limit.store(limit, Ordering::Relaxed);
     }
 }
 
-async fn round(node: &Node, disk_percent: u8) -> Result<(), Refusal> {
-    let keys = &node.live().retention;
+/// The result of a retention round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    /// No segment is due for deletion any more.
+    Complete,
+    /// The next round can delete more.
+    Partial,
+    /// Pending messages hold back the oldest segment.
+    HeldBack {
+        /// Whether the size limit or disk usage demands the deletion of that segment.
+        is_forced: bool,
+    },
+}
+
+/// Returns the size of the retained log in bytes.
+fn log_bytes(node: &Node) -> u64 {
+    let trimmed = node.store.trimmed();
+    node.store.segment_ends().1.saturating_sub(trimmed)
+}
+
+/// Returns whether this node has deleted the files of all trimmed segments.
+fn is_purged(node: &Node) -> bool {
+    let reader = node.cluster.group.reader();
+    let oldest = reader.segment_at(reader.first_position());
+    oldest.is_some_and(|(_, end)| end > node.store.trimmed())
+}
+
+async fn round(node: &Node, planner: &mut Planner) -> Result<Progress, Refusal> {
     if node.cluster.group.reader().first_position() > node.store.trimmed()
         && let Some(command) = node
             .blocking(Store::trim_purged)
             .await?
             .map_err(unreadable)?
     {
-        node.cluster
-            .write(&command, Instant::now() + REPLY_WITHIN)
-            .await?;
+        delivery::deliver(node, vec![command.into()]).await?;
     }
-    let (ends, end) = node.store.segment_ends();
-    let Some(&oldest) = ends.first() else {
-        node.retention_blocked.store(false, Ordering::Relaxed);
-        return Ok(());
+    // Ignore disk usage until the last round's segments are deleted, or too much would be trimmed.
+    let disk_percent = if is_purged(node) {
+        node.cluster.group.disk_percent()
+    } else {
+        0
     };
+    let keys = &node.live().retention;
+    let (ends, end) = node.store.segment_ends();
     let forced = forced(keys, disk_percent, &ends, end);
     let now = Local.timestamp_millis_opt(node.system_time_ms()).earliest();
-    let expired = deletes_expired(keys, disk_percent, now.map_or(0, |now| now.hour()));
-    let moved = match forced {
-        0 => Ok(Moved::All),
-        _ => {
-            move_waiting(
-                node,
-                forced.min(ends[ends.len().min(MOVED_SEGMENTS_MAX) - 1]),
-                end - node.store.trimmed(),
-            )
-            .await
-        }
-    };
-    let too_much = matches!(moved, Ok(Moved::TooMuchPending));
-    node.retention_blocked.store(too_much, Ordering::Relaxed);
-    let command = match trim(node, forced, expired).await? {
-        Some(command) => command,
-        None => return moved.and_then(|_| check_pending_capacity(node)),
-    };
-    node.cluster
-        .write(&command, Instant::now() + REPLY_WITHIN)
-        .await?;
+    let is_requested = node.expiry_requested.swap(false, Ordering::Relaxed);
+    let wanted =
+        if is_requested || deletes_expired(keys, disk_percent, now.map_or(0, |now| now.hour())) {
+            forced.max(expired(node).await?)
+        } else {
+            forced
+        };
+    let before = node.store.trimmed();
+    let progress = delete_up_to(node, planner, forced, wanted).await;
+    if is_requested && progress == Ok(Progress::Partial) {
+        node.expiry_requested.store(true, Ordering::Relaxed);
+    }
     let position = node.store.trimmed();
-    if position >= oldest && keys.force_enabled && disk_percent > keys.forced_percent {
+    if position > before && keys.force_enabled && disk_percent > keys.forced_percent {
         tracing::warn!(
             position,
             disk_percent,
             "disk usage exceeds diskSpaceCleanForciblyRatio: deleted the oldest messages even if they had not expired"
         );
-    } else if position >= oldest {
+    } else if position > before {
         tracing::info!(position, "retention deleted old messages");
+    }
+    progress
+}
+
+/// Deletes segments up to position `wanted`, as far as one round of copies permits. The segments up
+/// to position `forced` are deleted even if that frees little space.
+async fn delete_up_to(
+    node: &Node,
+    planner: &mut Planner,
+    forced: Position,
+    wanted: Position,
+) -> Result<Progress, Refusal> {
+    trim(node, wanted).await?;
+    let start = node.store.trimmed();
+    if start >= wanted {
+        return Ok(Progress::Complete);
+    }
+    // The disk reserve holds only one round of copies, so the previous round must free its space.
+    let lacks_space = !node.cluster.accepts(WriteKind::Messages) && !is_purged(node);
+    // A deferred trim waits for popped messages, not for pending messages.
+    if lacks_space || node.store.deferred_trim().is_some() {
+        return Ok(Progress::Partial);
+    }
+    let mut ends = node.store.segment_ends().0;
+    ends.retain(|end| *end <= wanted);
+    // If most of the log is pending, forced copies would rewrite the log without shrinking it.
+    let can_shrink = node.store.pending_bytes() <= log_bytes(node) / 2;
+    let candidates = Candidates {
+        start,
+        forced: ends.partition_point(|end| can_shrink && *end <= forced),
+        ends,
+    };
+    let Some(before) = planner.plan(node, candidates).await? else {
+        let is_forced = start < forced;
+        return Ok(Progress::HeldBack { is_forced });
+    };
+    copy_forward::copy_before(node, before).await?;
+    trim(node, wanted).await?;
+    Ok(Progress::Partial)
+}
+
+/// Returns the end of the newest expired segment, or 0 if there is none.
+async fn expired(node: &Node) -> Result<Position, Refusal> {
+    let age_ms = i64::from(node.live().retention.hours) * 3_600_000;
+    let now_ms = node.log_time_ms();
+    let end = node.blocking(move |store| store.older_than(age_ms, now_ms));
+    end.await?.map_err(unreadable)
+}
+
+/// Returns the command that deletes the segments up to position `wanted` that precede all pending
+/// messages, or `None` if there is no such segment.
+async fn trim_command(node: &Node, wanted: Position) -> Result<Option<Command>, Refusal> {
+    if wanted <= node.store.trimmed() {
+        return Ok(None);
+    }
+    let command = node.blocking(move |store| store.trim_up_to(wanted));
+    command.await?.map_err(unreadable)
+}
+
+async fn trim(node: &Node, wanted: Position) -> Result<(), Refusal> {
+    if let Some(command) = trim_command(node, wanted).await? {
+        delivery::deliver(node, vec![command.into()]).await?;
     }
     Ok(())
 }
 
-/// Returns the command that trims the log up to `forced` and, if `expired` is set, also trims
-/// expired messages. Returns `None` if there is nothing to trim.
-async fn trim(node: &Node, forced: Position, expired: bool) -> Result<Option<Command>, Refusal> {
-    if forced == 0 && !expired {
-        return Ok(None);
-    }
-    let (age_ms, now_ms) = (
-        i64::from(node.live().retention.hours) * 3_600_000,
-        node.log_time_ms(),
-    );
-    let command = node.blocking(move |store| {
-        if expired {
-            store.trim_up_to(forced.max(store.older_than(age_ms, now_ms)?))
-        } else {
-            store.trim_up_to(forced)
-        }
-    });
-    command.await?.map_err(unreadable)
-}
-
+/// Prepares the deletion of the expired segments that precede all pending messages. The following
+/// rounds copy pending messages and delete the other expired segments.
 pub(crate) async fn delete_expired(node: &Node) -> Result<Prepared, Refusal> {
-    Ok(trim(node, 0, true).await?.unwrap_or(NO_TRIM).into())
-}
-
-/// Result of [`move_waiting`].
-enum Moved {
-    All,
-    /// More than half of the log is pending, so copies would free too little space.
-    TooMuchPending,
-}
-
-/// Copies the pending messages located before position `before` to the ends of their queues, so
-/// that their segments can be deleted. Stops if pending messages exceed half of `log_bytes`.
-async fn move_waiting(node: &Node, before: Position, log_bytes: u64) -> Result<Moved, Refusal> {
-    loop {
-        let (mut moves, host) = (Vec::new(), node.address());
-        for waiting in node.store.pending_queues(PIPELINE.messages_max) {
-            let read = node.blocking(move |store| {
-                store.messages_at_offsets(
-                    waiting.topic,
-                    waiting.queue,
-                    &waiting.offsets,
-                    PIPELINE.bytes_max,
-                    host,
-                )
-            });
-            let messages = read.await?.map_err(unreadable)?;
-            let old = messages
-                .iter()
-                .filter(|message| (Record::stored(message).physical_offset() as u64) < before);
-            moves.extend(old.map(delivery::to_end_of_queue));
-        }
-        if moves.is_empty() {
-            return Ok(Moved::All);
-        }
-        if node.store.pending_bytes() > log_bytes / 2 {
-            return Ok(Moved::TooMuchPending);
-        }
-        delivery::deliver(node, moves).await?;
-    }
+    let command = trim_command(node, expired(node).await?).await?;
+    node.expiry_requested.store(true, Ordering::Relaxed);
+    Ok(command.unwrap_or(NO_TRIM).into())
 }
 
 #[cfg(test)]

@@ -187,7 +187,7 @@ impl Batch {
         for (topic, queue) in &self.sources {
             node.long_polls.wake(topic, *queue);
         }
-        proposed
+        proposed.map(drop)
     }
 }
 

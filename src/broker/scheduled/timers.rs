@@ -2,6 +2,7 @@
 //!
 //! The leader delivers each timer message when it is due, unless its producer has recalled it.
 //! Delivery and recall are both log entries, and only the first of them to be applied takes effect.
+//! The timer topic also holds cancellations, and delayed messages that retention has moved.
 
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use quorumlog_raft::WriteKind;
 use tokio::time::sleep;
 
 use super::delivery::{self, PIPELINE, POLL_INTERVAL, RETRY_DELAY};
+use super::{cancellation, copy_forward};
 use crate::api::{
     AckStatus, Cause, ClientResponse, Outcome, RecallRequest, RecallResponse, Refusal, RequestKind,
 };
@@ -20,7 +22,9 @@ use crate::cluster::write::Write;
 use crate::protocol::message::{Record, property};
 use crate::protocol::names::TIMER_TOPIC;
 use crate::protocol::recall::RecallHandle;
-use crate::store::{Command, CommandOutcome, KeyKind, KeyQuery, PendingMessage, WriteOutcome};
+use crate::store::{
+    Command, CommandOutcome, KeyKind, KeyQuery, PendingMessage, StoreError, TimerKind, WriteOutcome,
+};
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     RequestKind::Recall,
@@ -36,7 +40,7 @@ const CLOCK_SKEW_MAX_MS: i64 = 3_000;
 /// Delivers timer messages when they are due. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     loop {
-        match deliver_due(&node).await {
+        match step(&node).await {
             Ok(true) => {}
             Ok(false) => sleep(POLL_INTERVAL).await,
             Err(why) => {
@@ -47,19 +51,33 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Delivers one batch of due timer messages. Returns `true` if more messages may be due.
-async fn deliver_due(node: &Node) -> Result<bool, Refusal> {
+/// Processes one batch of cancellations and one of due timers. Returns `true` if more may be due.
+async fn step(node: &Node) -> Result<bool, Refusal> {
     if node.store.pending_timers() == 0 {
         return Ok(false);
     }
+    let cancelled = if node.cluster.accepts(WriteKind::State) {
+        cancellation::process_batch(node).await
+    } else {
+        Ok(false)
+    };
+    // A cancellation that fails holds back only the timers from its own due time on.
+    Ok(deliver_due(node).await? | cancelled?)
+}
+
+/// Delivers one batch of due timer messages. Returns `true` if more messages may be due.
+async fn deliver_due(node: &Node) -> Result<bool, Refusal> {
     // A follower also scans, to advance its cursor. Otherwise, on becoming the leader, it would
     // first have to skip every timer delivered since it started.
     let leads = node.cluster.accepts(WriteKind::Messages);
-    let (now_ms, limit) = (
-        node.wall_time_ms(),
-        if leads { PIPELINE.messages_max } else { 1 },
-    );
-    let due = node.blocking(move |store| store.due_timers(now_ms, limit));
+    let limit = if leads { PIPELINE.messages_max } else { 1 };
+    let (log_time_ms, wall_time_ms) = (node.log_time_ms(), node.wall_time_ms());
+    let due = node.blocking(move |store| -> Result<_, StoreError> {
+        let before_ms = wall_time_ms.min(cancellation::unaffected_before_ms(store)?);
+        let mut due = store.due_timers(TimerKind::Delayed, log_time_ms, limit)?;
+        due.extend(store.due_timers(TimerKind::Message, before_ms, limit)?);
+        Ok(due)
+    });
     let due = due.await?.map_err(unreadable)?;
     if !leads || due.is_empty() {
         return Ok(false);
@@ -70,7 +88,7 @@ async fn deliver_due(node: &Node) -> Result<bool, Refusal> {
         .iter()
         .map(|message| delivery::when_due(node, message));
     delivery::deliver(node, deliveries.collect()).await?;
-    Ok(count == limit || messages.len() < count)
+    Ok(count >= limit || messages.len() < count)
 }
 
 fn failed(cause: Cause, why: &str) -> Refusal {
@@ -158,9 +176,7 @@ async fn moved_to(node: &Node, handle: &RecallHandle) -> Result<Option<i64>, Ref
     let found = node.blocking(move |store| store.messages_by_key(&query, host));
     let found = found.await?.map_err(unreadable)?;
     let mut records = found.iter().map(|message| Record::stored(message));
-    let moved = records.find(|record| {
-        record.topic() == TIMER_TOPIC && delivery::first_offset(record) == handle.offset
-    });
+    let moved = records.find(|record| copy_forward::first_offset(record) == Some(handle.offset));
     Ok(moved.map(|record| record.queue_offset()))
 }
 

@@ -18,6 +18,7 @@ use crate::protocol::body::runtime_info;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::names::SCHEDULE_TOPIC;
+use crate::store::TransactionScope;
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read(
     RequestKind::Admin(code::GET_BROKER_RUNTIME_INFO),
@@ -86,7 +87,9 @@ fn add_node_keys(node: &Node, table: &mut BTreeMap<String, String>) {
     put("timerCongestNum", node.store.pending_timers().to_string());
     put(
         "openTransactions",
-        node.store.open_transactions("").1.to_string(),
+        node.store
+            .open_transactions(TransactionScope::All)
+            .to_string(),
     );
     for level in 1..=node.delay_queues() {
         let bounds = node.store.queue_bounds(SCHEDULE_TOPIC, level as i32 - 1);

@@ -97,7 +97,7 @@ impl Broker {
     }
 
     /// Sends a request, and returns `None` if the response has the code `absent`.
-    fn find(&self, request: Request, absent: i32) -> Result<Option<Response>, CliError> {
+    pub fn find(&self, request: Request, absent: i32) -> Result<Option<Response>, CliError> {
         self.execute(async |node| match node.call(&request).await {
             Err(ClientError::Code { code, .. }) if code == absent => Ok(None),
             reply => reply.map(Some),
@@ -106,10 +106,10 @@ impl Broker {
 
     /// Runs a request that needs admin rights. After `NO_PERMISSION` the request is retried on the
     /// other nodes, because a node on this machine accepts it without `adminWhitelist`.
-    pub fn change(
+    pub fn change<T>(
         &self,
-        request: impl AsyncFn(&Connection) -> Result<(), ClientError>,
-    ) -> Result<(), CliError> {
+        request: impl AsyncFn(&Connection) -> Result<T, ClientError>,
+    ) -> Result<T, CliError> {
         let mut done = self.runtime.block_on(request(&self.connection));
         for node in &self.nodes {
             if let Err(ClientError::Code {

@@ -8,5 +8,6 @@ pub(super) mod read;
 pub(super) mod send;
 pub(super) mod status;
 pub(super) mod topic;
+pub(super) mod transaction;
 pub(super) mod voter;
 mod when;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cluster::endpoint::{Endpoint, Handler, Placement};
-use crate::protocol::message::parse_offset_message_id;
+use crate::protocol::message::{Record, parse_offset_message_id};
 
 /// Returns the fields and body of a valid request with `code`. The tests fail for an endpoint that
 /// has no entry here.
@@ -137,6 +137,16 @@ pub(super) fn valid(code: i32) -> Option<(Vec<(&'static str, &'static str)>, Str
         201 => (vec![("groupSeq", "0"), ("maxGroupNum", "5")], body("")),
         352 => (vec![("group", "g")], body("")),
         30001 => (vec![("node", "n0"), ("votes", "true")], body("")),
+        323 => (vec![("topic", "t"), ("msgId", "")], body("")),
+        30002 | 30003 => {
+            let fields = [
+                ("producerGroup", "pg"),
+                ("outcome", "abandon"),
+                ("firstId", "0"),
+                ("endId", "99"),
+            ];
+            (fields.to_vec(), body(""))
+        }
         1002 => (vec![("brokerId", "0")], body("")),
         1011 => (vec![("brokerControllerIdsToClean", ";")], body("")),
         1006 => (Vec::new(), body("[\"broker-a\"]")),
@@ -205,6 +215,16 @@ pub(super) async fn message_reference(
             let (_, position) =
                 parse_offset_message_id(&send("TRAN_MSG\u{1}true", "msgId").await).unwrap();
             ("commitLogOffset", position.to_string())
+        }
+        code::RESUME_CHECK_HALF_MESSAGE => {
+            send("TRAN_MSG\u{1}true\u{2}TAGS\u{1}A", "msgId").await;
+            let (fields, _) = valid(code::RESOLVE_TRANSACTIONS).unwrap();
+            client.call(code::RESOLVE_TRANSACTIONS, &fields, "").await;
+            let (mut fields, _) = valid(code::QUERY_MESSAGE).unwrap();
+            fields[0] = ("topic", "TRANS_CHECK_MAX_TIME_TOPIC");
+            let found = client.call(code::QUERY_MESSAGE, &fields, "").await;
+            let position = Record::stored(&found.body).physical_offset();
+            ("msgId", format!("{position:032X}"))
         }
         code::RECALL_MESSAGE => (
             "recallHandle",

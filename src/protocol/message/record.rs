@@ -58,8 +58,9 @@ pub struct NewRecord<'a> {
     pub store_host: SocketAddrV4,
     /// Number of earlier attempts to consume the message.
     pub reconsume_times: i32,
-    /// The log position of the half message, if this is a committed transactional message. In a
-    /// pending message that retention has moved, the original queue offset plus 1.
+    /// The log position of the half message, if this is a committed transactional message. After
+    /// retention has moved a pending message: the original queue offset plus 1 of a timer message,
+    /// or the due time of a delayed message in log time.
     pub prepared_transaction_offset: i64,
     /// The message body.
     pub body: &'a [u8],
@@ -301,8 +302,8 @@ impl<'a> Record<'a> {
         self.i32_at(AT_RECONSUME_TIMES)
     }
 
-    /// Returns the position of the half message, if this is a committed transactional message. In a
-    /// pending message that retention has moved, the field is the original queue offset plus 1.
+    /// Returns the position of the half message, if this is a committed transactional message. See
+    /// [`NewRecord::prepared_transaction_offset`] for its meaning in a pending message.
     pub fn prepared_transaction_offset(&self) -> i64 {
         self.i64_at(AT_PREPARED_OFFSET)
     }

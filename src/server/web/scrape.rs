@@ -16,6 +16,7 @@ use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
 use crate::config::WebConfig;
 use crate::protocol::codes::{request, response};
 use crate::protocol::names;
+use crate::store::TransactionScope;
 use crate::store::state::counts::{Kind, SIZE_BOUNDS, Stored};
 
 const STORAGE: Labels<'_> = &[("storage_medium", "disk"), ("storage_type", "local")];
@@ -396,7 +397,7 @@ fn waiting(out: &mut Series, node: &Node) {
     out.put(
         "rocketmq_half_messages",
         &[("topic", OTHER)],
-        store.open_transactions("").1 as f64,
+        store.open_transactions(TransactionScope::All) as f64,
     );
     out.put(
         "rocketmq_timing_messages",

@@ -215,14 +215,14 @@ pub enum Command {
     },
     /// Discards the timer message with this queue offset and record length, if it is pending.
     Recall(i64, u32),
-    /// Discards the half message with this queue offset and record length, if it is pending.
+    /// Discards the half message with this transaction id and record length, if it is pending.
     RollBack(i64, u32),
     /// Assigns the next transaction check of some half messages to a node.
     CheckHalves {
         /// The node that will send the checks to producers.
         node: u64,
-        /// Queue offset and number of previous checks of each half message. A message is skipped if
-        /// the number is out of date.
+        /// Id and number of previous checks of each transaction. A transaction is skipped if the
+        /// number is out of date.
         halves: Vec<(i64, u32)>,
     },
     /// Initializes a group's offsets in the queues where the group has none. In every listed queue,

@@ -23,8 +23,17 @@ impl IndexEntry {
 /// The due time of a timer message, and its queue offset in the timer topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TimerItem {
+    /// The due time as a key of the timer index: see `TimerKind::key`.
     pub due_ms: i64,
     pub offset: i64,
+}
+
+impl TimerItem {
+    /// Returns the lowest item with the key `due_ms`.
+    pub(crate) fn first_at(due_ms: i64) -> TimerItem {
+        let offset = i64::MIN;
+        TimerItem { due_ms, offset }
+    }
 }
 
 /// The topic's incarnation and the queue id. The pair is never reused, even after the topic is

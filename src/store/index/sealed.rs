@@ -12,11 +12,16 @@ pub(crate) struct Sealed {
     pub first: Position,
     pub end: Position,
     unwritten: Mutex<Unwritten>,
-    /// Search hint: the index blocks before this block contain no pending timer.
-    pub first_timer_block: AtomicUsize,
-    /// Search hint: no pending timer of the segment is due before this group wall time, in
-    /// Unix milliseconds.
-    pub first_due_ms: AtomicI64,
+    /// One search hint for each kind of timer.
+    pub timer_hints: [TimerHint; 3],
+}
+
+/// The starting point of a search for a segment's due timers of one kind.
+pub(crate) struct TimerHint {
+    /// The index blocks before this block contain no pending timer of the kind.
+    pub first_block: AtomicUsize,
+    /// No pending timer of the kind has a lower key.
+    pub first_key: AtomicI64,
 }
 
 /// An index that is not in a file yet. The first reader sorts and encodes it, so apply does not
@@ -37,8 +42,10 @@ impl Sealed {
                 content: content.map(Box::new),
                 bytes: None,
             }),
-            first_timer_block: AtomicUsize::new(0),
-            first_due_ms: AtomicI64::new(i64::MIN),
+            timer_hints: std::array::from_fn(|_| TimerHint {
+                first_block: AtomicUsize::new(0),
+                first_key: AtomicI64::new(i64::MIN),
+            }),
         }
     }
 

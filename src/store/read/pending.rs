@@ -3,12 +3,14 @@
 //! The timers of a sealed segment are in its index file, sorted by due time. Memory holds only one
 //! bit for each of them.
 
+use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::store::format::pending::PendingMessage;
+use crate::store::format::pending::{PendingMessage, TimerKind};
 use crate::store::index::queue_item::TimerItem;
 use crate::store::index::sealed::Sealed;
-use crate::store::state::pending::Half;
+use crate::store::state::pending::transactions::{Half, Stage, TransactionScope};
 use crate::store::{Store, StoreError};
 
 impl Store {
@@ -23,88 +25,142 @@ impl Store {
         self.shared.read().metadata.timers.len()
     }
 
-    /// Returns the queue offsets of up to `limit` pending timers that are due before `now_ms`, the
-    /// earliest first. May block on disk I/O.
+    /// Returns the queue offsets of up to `limit` pending timers of one kind that are due before
+    /// `now_ms`, the earliest first. May block on disk I/O.
     ///
     /// # Errors
     ///
     /// Fails if an index can be neither read nor rebuilt.
-    pub fn due_timers(&self, now_ms: i64, limit: usize) -> Result<Vec<i64>, StoreError> {
+    pub fn due_timers(
+        &self,
+        kind: TimerKind,
+        now_ms: i64,
+        limit: usize,
+    ) -> Result<Vec<i64>, StoreError> {
+        let due = self.timers_below(kind, kind.key(now_ms), limit)?;
+        Ok(due.iter().map(|timer| timer.offset).collect())
+    }
+
+    /// Returns the earliest due time of the pending timers of one kind. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an index can be neither read nor rebuilt.
+    pub fn first_due_ms(&self, kind: TimerKind) -> Result<Option<i64>, StoreError> {
+        let keys = kind.keys();
+        let first = self.timers_below(kind, keys.end, 1)?.pop();
+        Ok(first.map(|timer| timer.due_ms - keys.start))
+    }
+
+    /// Returns the first `limit` pending timers of one kind whose keys are below `end`.
+    fn timers_below(
+        &self,
+        kind: TimerKind,
+        end: i64,
+        limit: usize,
+    ) -> Result<Vec<TimerItem>, StoreError> {
         let (mut due, sealed): (Vec<TimerItem>, _) = {
             let state = self.shared.read();
-            let active = state
-                .timers
-                .iter()
-                .take_while(|timer| timer.due_ms < now_ms);
+            let keys = TimerItem::first_at(kind.keys().start)..TimerItem::first_at(end);
+            let active = state.timers.range(keys);
             let active = active.filter(|timer| state.metadata.timers.contains(timer.offset));
             (active.take(limit).copied().collect(), state.sealed.clone())
         };
         for segment in sealed.iter() {
             // Once `limit` timers are found, only earlier timers can change the result.
             let last = due.last().filter(|_| due.len() == limit);
-            let before_ms = last.map_or(now_ms, |last| last.due_ms + 1);
-            if segment.first_due_ms.load(Relaxed) < before_ms {
-                due.extend(self.due_in(segment, before_ms, limit)?);
+            let end = last.map_or(end, |last| last.due_ms + 1);
+            if segment.timer_hints[kind as usize].first_key.load(Relaxed) < end {
+                due.extend(self.timers_in(segment, kind, end, limit)?);
                 due.sort();
                 due.truncate(limit);
             }
         }
-        Ok(due.iter().map(|timer| timer.offset).collect())
+        Ok(due)
     }
 
-    /// Returns a segment's pending timers that are due before `now_ms`, the earliest first. Stops
-    /// at the end of the block in which `limit` is reached.
-    fn due_in(
+    /// Returns a segment's pending timers of one kind whose keys are below `end`, the earliest
+    /// first. Stops at the end of the block in which `limit` is reached.
+    fn timers_in(
         &self,
         segment: &Sealed,
-        now_ms: i64,
+        kind: TimerKind,
+        end: i64,
         limit: usize,
     ) -> Result<Vec<TimerItem>, StoreError> {
+        let (hint, keys) = (&segment.timer_hints[kind as usize], kind.keys());
         let mut due = Vec::new();
-        for number in segment.first_timer_block.load(Relaxed).. {
+        for number in hint.first_block.load(Relaxed).. {
             let block = self
                 .shared
                 .with_index(segment, |index| index.timers(number))?;
             let mut block = block.unwrap_or_default();
-            let last_ms = block.last().map_or(i64::MAX, |last| last.due_ms);
+            let last_key = block.last().map_or(i64::MAX, |last| last.due_ms);
             let state = self.shared.read();
-            block.retain(|timer| state.metadata.timers.contains(timer.offset));
+            block.retain(|timer| {
+                keys.contains(&timer.due_ms) && state.metadata.timers.contains(timer.offset)
+            });
             if due.is_empty() {
-                let first_ms = block.first().map_or(last_ms, |first| first.due_ms);
-                segment.first_timer_block.fetch_max(number, Relaxed);
-                segment.first_due_ms.fetch_max(first_ms, Relaxed);
+                let first_key = block.first().map_or(last_key, |first| first.due_ms);
+                hint.first_block.fetch_max(number, Relaxed);
+                hint.first_key.fetch_max(first_key, Relaxed);
             }
-            due.extend(block.iter().take_while(|timer| timer.due_ms < now_ms));
-            if last_ms >= now_ms || due.len() >= limit {
+            due.extend(block.iter().take_while(|timer| timer.due_ms < end));
+            if last_key >= end || due.len() >= limit {
                 break;
             }
         }
         Ok(due)
     }
 
-    /// Returns the open transaction of the half message at a queue offset, if any.
-    pub fn half(&self, offset: i64) -> Option<Half> {
+    /// Returns the transaction with this [id](Half::id), if it is open.
+    pub fn half(&self, id: i64) -> Option<Half> {
+        self.shared.read().metadata.halves.get(id).cloned()
+    }
+
+    /// Returns up to `limit` open transactions in `scope` whose [`Half::since_ms`] is below the
+    /// cutoff of their stage. A stage without a cutoff is skipped.
+    ///
+    /// The cost does not depend on the number of transactions that are not due. Apply is blocked
+    /// during the calls of `cutoff_ms`.
+    pub fn due_transactions(
+        &self,
+        scope: TransactionScope<'_>,
+        limit: usize,
+        cutoff_ms: impl Fn(Stage) -> Option<i64>,
+    ) -> Vec<Half> {
         self.shared
             .read()
             .metadata
             .halves
-            .all()
-            .get(&offset)
-            .cloned()
+            .due(scope, limit, cutoff_ms)
     }
 
-    /// Returns up to `limit` open transactions with their queue offsets, starting at `from`.
-    pub fn halves(&self, from: i64, limit: usize) -> Vec<(i64, Half)> {
-        let state = self.shared.read();
-        let halves = state.metadata.halves.all().range(from..).take(limit);
-        halves
-            .map(|(offset, half)| (*offset, half.clone()))
-            .collect()
+    /// Returns the first `limit` of a producer group's open transactions with an id in `ids`, and
+    /// the number of all such transactions. Examines every transaction of the group.
+    pub fn transactions_of(
+        &self,
+        group: &str,
+        ids: Range<i64>,
+        limit: usize,
+    ) -> (Vec<Half>, usize) {
+        let mut found = {
+            let halves = &self.shared.read().metadata.halves;
+            let all = halves.ids(TransactionScope::Group(group));
+            Vec::from_iter(all.filter(|id| ids.contains(id)))
+        };
+        found.sort_unstable();
+        let first = found.iter().take(limit).filter_map(|id| self.half(*id));
+        (first.collect(), found.len())
     }
 
-    /// Returns the number of open transactions of a producer group, and of all groups.
-    pub fn open_transactions(&self, group: &str) -> (usize, usize) {
-        let halves = &self.shared.read().metadata.halves;
-        (halves.count_of(group), halves.all().len())
+    /// Returns the producer groups that have open transactions, each with their number.
+    pub fn transaction_groups(&self) -> Vec<(Arc<str>, usize)> {
+        self.shared.read().metadata.halves.groups().collect()
+    }
+
+    /// Returns the number of open transactions in `scope`.
+    pub fn open_transactions(&self, scope: TransactionScope<'_>) -> usize {
+        self.shared.read().metadata.halves.count(scope)
     }
 }

@@ -13,7 +13,7 @@ use crate::store::state::counts::{Count, Kind, Stored};
 use crate::store::state::queue::Queue;
 use crate::store::state::settings::Settings;
 use crate::store::state::{State, Topic};
-use crate::store::{Store, StoreError};
+use crate::store::{Store, StoreError, TimerKind};
 
 /// Upper limit of the reported number of overdue timers.
 const OVERDUE_MAX: usize = 10_000;
@@ -187,7 +187,7 @@ impl Store {
     ///
     /// Fails if the log or an index cannot be read.
     pub fn overdue_timers(&self, now_ms: i64) -> Result<(usize, i64), StoreError> {
-        let due = self.due_timers(now_ms, OVERDUE_MAX)?;
+        let due = self.due_timers(TimerKind::Message, now_ms, OVERDUE_MAX)?;
         let first = self
             .messages_at_offsets(TIMER_TOPIC, 0, &due, 0, NO_HOST)?
             .pop();

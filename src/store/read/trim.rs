@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorumlog_raft::Position;
 
+use super::locate::Located;
 use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
 use crate::store::format::command::{Command, CommandOutcome};
 use crate::store::format::pending::PendingMessage;
@@ -12,7 +13,11 @@ use crate::store::index::index_file::{IndexFile, partition_point};
 use crate::store::index::queue_item::QueueKey;
 use crate::store::persist::checkpoint;
 use crate::store::state::State;
-use crate::store::{Store, StoreError};
+use crate::store::state::pending::{PENDING_TOPICS, PendingBytes};
+use crate::store::{Store, StoreError, Wait};
+
+/// Number of pending messages that are listed at a time while the state is locked.
+const OFFSETS_PER_STEP: usize = 256;
 
 /// A queue of a system topic that contains pending messages.
 pub struct PendingQueue {
@@ -25,30 +30,38 @@ pub struct PendingQueue {
 }
 
 impl State {
+    /// Returns up to `limit` offsets of the pending messages in a queue, starting at `from`.
+    fn pending_offsets(&self, topic: &str, id: i32, from: i64, limit: usize) -> Vec<i64> {
+        match (topic, self.queue(topic, id)) {
+            (TIMER_TOPIC, _) => self.metadata.timers.iter_from(from).take(limit).collect(),
+            (TRANSACTION_HALF_TOPIC, _) => {
+                let halves = self.metadata.halves.by_offset().range(from..);
+                halves.take(limit).map(|(offset, _)| *offset).collect()
+            }
+            (SCHEDULE_TOPIC, Some(queue)) => {
+                let first = queue.skip_gap(from.max(self.next_delivery(id as u32 + 1)));
+                let offsets = std::iter::successors(Some(first), |at| Some(queue.skip_gap(at + 1)));
+                let offsets = offsets.take_while(|offset| *offset < queue.next());
+                offsets.take(limit).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
     fn pending_queues(&self, limit: usize) -> Vec<PendingQueue> {
         let mut all = Vec::new();
-        let mut add = |topic, queue, offsets: &mut dyn Iterator<Item = i64>| {
-            let offsets = Vec::from_iter(offsets.take(limit));
-            if !offsets.is_empty() {
-                all.push(PendingQueue {
-                    topic,
-                    queue,
-                    offsets,
-                });
+        for topic in PENDING_TOPICS {
+            let known = self.topics.by_name(topic);
+            for &queue in known.iter().flat_map(|topic| topic.queues.keys()) {
+                let offsets = self.pending_offsets(topic, queue, 0, limit);
+                if !offsets.is_empty() {
+                    all.push(PendingQueue {
+                        topic,
+                        queue,
+                        offsets,
+                    });
+                }
             }
-        };
-        add(TIMER_TOPIC, 0, &mut self.metadata.timers.iter());
-        add(
-            TRANSACTION_HALF_TOPIC,
-            0,
-            &mut self.metadata.halves.all().keys().copied(),
-        );
-        let levels = self.topics.by_name(SCHEDULE_TOPIC);
-        for (&id, queue) in levels.iter().flat_map(|topic| &topic.queues) {
-            let next = self.next_delivery(id as u32 + 1);
-            let offsets = std::iter::successors(Some(next), |at| Some(queue.skip_gap(at + 1)));
-            let mut offsets = offsets.take_while(|offset| *offset < queue.next());
-            add(SCHEDULE_TOPIC, id, &mut offsets);
         }
         all
     }
@@ -73,22 +86,25 @@ impl State {
         let timers = self
             .metadata
             .timers
-            .iter()
+            .iter_from(0)
             .take_while(|offset| *offset < timers)
             .map(PendingMessage::Timer);
         let halves = self
             .metadata
             .halves
-            .all()
+            .by_offset()
             .range(..halves)
             .map(|(offset, _)| PendingMessage::Half(*offset));
         for gone in Vec::from_iter(timers.chain(halves)) {
             self.remove_pending(gone, 0);
         }
         // The lengths of purged messages are unknown. They stay in the count until a trim finds
-        // no pending message.
-        if self.pending_queues(1).is_empty() {
-            self.metadata.pending_bytes = 0;
+        // no pending message in their topic.
+        let pending = self.pending_queues(1);
+        for topic in PENDING_TOPICS {
+            if pending.iter().all(|queue| queue.topic != topic) {
+                self.metadata.pending_bytes.update(topic, |_| 0);
+            }
         }
         CommandOutcome::Done
     }
@@ -136,7 +152,60 @@ impl Store {
 
     /// Returns the total record length, in bytes, of all pending messages.
     pub fn pending_bytes(&self) -> u64 {
+        self.pending_bytes_by_topic().total()
+    }
+
+    /// Returns the total record length, in bytes, of the pending messages in each system topic.
+    pub fn pending_bytes_by_topic(&self) -> PendingBytes {
         self.shared.read().metadata.pending_bytes
+    }
+
+    /// Returns the total record length, in bytes, of the pending messages in each of the oldest
+    /// segments. `ends` holds their end positions. Reads the index entry of each such message, and
+    /// may block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an index can be neither read nor rebuilt.
+    pub fn pending_bytes_by_segment(&self, ends: &[Position]) -> Result<Vec<u64>, StoreError> {
+        let mut bytes = vec![0; ends.len()];
+        for queue in self.pending_queues(1) {
+            self.add_pending_bytes(&queue, ends, &mut bytes)?;
+        }
+        Ok(bytes)
+    }
+
+    /// Adds the length of each pending message of a queue to its segment's element of `bytes`.
+    fn add_pending_bytes(
+        &self,
+        pending: &PendingQueue,
+        ends: &[Position],
+        bytes: &mut [u64],
+    ) -> Result<(), StoreError> {
+        let (topic, mut from) = (pending.topic, 0);
+        loop {
+            let state = self.shared.read();
+            let offsets = state.pending_offsets(topic, pending.queue, from, OFFSETS_PER_STEP);
+            let key = state.keyed_queue(topic, pending.queue).map(|(key, _)| key);
+            drop(state);
+            let (Some(key), Some(&first)) = (key, offsets.first()) else {
+                return Ok(());
+            };
+            let Located::IndexRange(run) = self.shared.locate(topic, key, first, Wait::Yes)? else {
+                return Ok(());
+            };
+            from = first + 1;
+            for (offset, item) in run.from(first) {
+                let segment = ends.partition_point(|end| *end <= item.position);
+                let Some(total) = bytes.get_mut(segment) else {
+                    return Ok(());
+                };
+                if offsets.binary_search(&offset).is_ok() {
+                    *total += u64::from(item.length);
+                    from = offset + 1;
+                }
+            }
+        }
     }
 
     /// Returns a command that trims everything before the log's snapshot, or `None` without a

@@ -12,9 +12,10 @@ use smallvec::SmallVec;
 use super::counts::Kind;
 use super::dedup::{Key, KeyHasher, StoredAt};
 use super::keys::Keys;
+use super::pending::transactions::Half;
 use super::queue::Queue;
 use super::{State, Topic};
-use crate::protocol::message::{Record, property, tags_code};
+use crate::protocol::message::{Record, tags_code};
 use crate::protocol::names::{
     TIMER_TOPIC, TRANSACTION_HALF_TOPIC, is_pending_topic, is_retry_topic,
 };
@@ -22,7 +23,7 @@ use crate::protocol::permission::PERM_READ_WRITE;
 use crate::store::format::codec;
 use crate::store::format::command::{Command, TopicConfig};
 use crate::store::format::entry::{OutcomeWriter, WriteOutcome};
-use crate::store::format::pending::PendingMessage;
+use crate::store::format::pending::{PendingMessage, TimerKind};
 use crate::store::format::pop::Requeue;
 use crate::store::format::send_id::SendId;
 use crate::store::format::unit::{EntryOp, EntryOpError, EntryOpErrorKind, EntryOps, PlacedRecord};
@@ -95,6 +96,13 @@ impl State {
         record: PlacedRecord<'a>,
         context: &mut EntryContext<'_>,
     ) -> Result<WriteOutcome, EntryOpError> {
+        let (topic, length) = (record.record.topic(), record.record.len() as u32);
+        // A move names the copy that it replaces, so a repeated move has no effect.
+        let pending = if is_pending_topic(topic) {
+            pending
+        } else {
+            self.current(pending)
+        };
         let is_next = match pending {
             PendingMessage::Delayed { level, offset } => self.next_delivery(level) == offset,
             PendingMessage::Timer(_) | PendingMessage::Half(_) => self.is_pending(pending),
@@ -102,8 +110,12 @@ impl State {
         if !is_next {
             return Ok(WriteOutcome::NotNext);
         }
-        let (topic, length) = (record.record.topic(), record.record.len() as u32);
         let outcome = self.send(false, std::iter::once(Ok(record)), context)?;
+        if let (PendingMessage::Half(from), TRANSACTION_HALF_TOPIC) = (pending, topic)
+            && let WriteOutcome::Stored { queue_offset, .. } = outcome
+        {
+            self.metadata.halves.relocate(from, queue_offset);
+        }
         // If the topic or queue is gone, the message stays pending and the leader picks another
         // destination.
         let is_stored = matches!(outcome, WriteOutcome::Stored { .. });
@@ -129,19 +141,17 @@ impl State {
     }
 
     /// Registers a newly stored timer or half message as pending. Such messages are never batched.
-    fn add_pending(&mut self, record: &Record<'_>, offset: i64) {
+    fn add_pending(&mut self, record: &Record<'_>, offset: i64, position: Position) {
         match record.topic() {
             TIMER_TOPIC => {
-                let due_ms = record
-                    .properties()
-                    .number(property::TIMER_OUT_MS)
-                    .unwrap_or(0);
+                let (kind, due_ms) = TimerKind::of(record);
+                let due_ms = kind.key(due_ms);
                 self.metadata.timers.insert(offset);
                 self.timers.insert(TimerItem { due_ms, offset });
             }
             TRANSACTION_HALF_TOPIC => {
-                let now_ms = self.metadata.clock.log_time_ms;
-                self.metadata.halves.insert(offset, record, now_ms)
+                let half = Half::new(record, offset, position, self.metadata.clock.log_time_ms);
+                self.metadata.halves.insert(half);
             }
             _ => {}
         }
@@ -234,10 +244,9 @@ impl State {
             topic.stored.add(items.iter().map(|item| item.length));
             self.stored.add(items.iter().map(|item| item.length));
         }
-        if is_pending_topic(&topic.name) {
-            let bytes = items.iter().map(|item| u64::from(item.length));
-            self.metadata.pending_bytes += bytes.sum::<u64>();
-        }
+        let lengths = items.iter().map(|item| u64::from(item.length));
+        let with_items = |total| total + lengths.sum::<u64>();
+        self.metadata.pending_bytes.update(&topic.name, with_items);
         let begin = self.metadata.first_offset;
         let queue = topic.queues.entry(queue_id);
         let queue = queue.or_insert_with(|| Queue::beginning_at(begin));
@@ -245,7 +254,7 @@ impl State {
         queue.note_store_time(first.record.store_ms());
         items.into_iter().for_each(|item| queue.push(item));
         context.grew(&topic.name, queue_id, queue);
-        self.add_pending(&first.record, queue_offset);
+        self.add_pending(&first.record, queue_offset, position);
         if let Some(key) = key {
             let place = StoredAt {
                 queue: queue_id,

@@ -141,6 +141,7 @@ impl State {
     }
 
     fn discard(&mut self, pending: PendingMessage, bytes: u32) -> CommandOutcome {
+        let pending = self.current(pending);
         if !self.is_pending(pending) {
             return CommandOutcome::Gone;
         }
@@ -149,10 +150,10 @@ impl State {
     }
 
     fn check_halves(&mut self, node: u64, halves: &[(i64, u32)]) -> CommandOutcome {
-        for &(offset, checks) in halves {
+        for &(id, checks) in halves {
             self.metadata
                 .halves
-                .check(offset, checks, node, self.metadata.clock.log_time_ms);
+                .check(id, checks, node, self.metadata.clock.log_time_ms);
         }
         CommandOutcome::Done
     }
@@ -260,6 +261,7 @@ impl State {
             return CommandOutcome::Done;
         };
         self.add_tombstone(&topic);
+        self.metadata.halves.orphan_topic(name);
         for retry_topic in self.remove_pops(|_, topic| topic == name) {
             self.delete_topic(&retry_topic);
         }
@@ -303,6 +305,7 @@ impl State {
     fn delete_group(&mut self, name: &str, with_offsets: bool) -> CommandOutcome {
         let metadata = &mut self.metadata;
         metadata.groups.remove(name);
+        metadata.halves.orphan_group(name);
         metadata.locks.remove(name);
         metadata.resets.remove(name);
         for groups in metadata.request_modes.values_mut() {

@@ -30,7 +30,8 @@ use self::changes::Changes;
 use self::counts::{Kind, Stored};
 use self::dedup::Window;
 use self::keys::Keys;
-use self::pending::{OpenTransactions, PendingTimers};
+use self::pending::transactions::OpenTransactions;
+use self::pending::{PendingBytes, PendingTimers};
 use self::popped::groups::PopGroups;
 use self::popped::table::PopTable;
 use self::queue::Queue;
@@ -40,7 +41,7 @@ use super::clock::ClockState;
 use super::format::command::{
     NodeInfo, QueueId, RequestMode, SubscriptionGroupConfig, TopicConfig,
 };
-use super::format::pending::PendingMessage;
+use super::format::pending::{PendingMessage, TimerKind};
 use super::index::index_file::SealedContent;
 use super::index::queue_item::{QueueKey, TimerItem};
 use super::index::sealed::Sealed;
@@ -186,7 +187,7 @@ pub(crate) struct Metadata {
     pub halves: OpenTransactions,
     /// Total record length in bytes of all pending messages. The state does not keep the length of
     /// each message, so the entry that ends a pending message carries that length.
-    pub pending_bytes: u64,
+    pub pending_bytes: PendingBytes,
     /// The popped messages that are neither acknowledged nor requeued.
     pub popped: PopTable,
     pub pop_groups: PopGroups,
@@ -230,7 +231,7 @@ pub(crate) struct State {
     pub metadata: Metadata,
     pub window: Window,
     pub keys: Keys,
-    /// The timers in the active segment, sorted by due time.
+    /// The timers in the active segment, sorted by kind and due time.
     pub timers: BTreeSet<TimerItem>,
     /// The retained sealed segments, oldest first. Readers share the list, which may have thousands
     /// of elements.
@@ -268,13 +269,23 @@ impl State {
         match pending {
             PendingMessage::Delayed { level, offset } => offset >= self.next_delivery(level),
             PendingMessage::Timer(offset) => self.metadata.timers.contains(offset),
-            PendingMessage::Half(offset) => self.metadata.halves.all().contains_key(&offset),
+            PendingMessage::Half(offset) => self.metadata.halves.by_offset().contains_key(&offset),
+        }
+    }
+
+    /// Returns the current location of a pending message. An outcome names a half message by the id
+    /// of its transaction, so that it also applies after retention has moved the message.
+    pub(crate) fn current(&self, pending: PendingMessage) -> PendingMessage {
+        match pending {
+            PendingMessage::Half(id) => PendingMessage::Half(self.metadata.halves.offset_of(id)),
+            other => other,
         }
     }
 
     /// Marks a pending message, whose record is `bytes` long, as delivered or discarded.
     pub(crate) fn remove_pending(&mut self, pending: PendingMessage, bytes: u32) {
-        self.metadata.pending_bytes = self.metadata.pending_bytes.saturating_sub(bytes.into());
+        let without = |total: u64| total.saturating_sub(bytes.into());
+        self.metadata.pending_bytes.update(pending.topic(), without);
         match pending {
             PendingMessage::Delayed { level, offset } => {
                 self.metadata.delay_progress.insert(level, offset + 1);
@@ -282,15 +293,22 @@ impl State {
             PendingMessage::Timer(offset) => {
                 self.metadata.timers.remove(offset);
                 self.timers_ended += u64::from(self.counts);
-                while self
-                    .timers
-                    .first()
-                    .is_some_and(|first| !self.metadata.timers.contains(first.offset))
-                {
-                    self.timers.pop_first();
-                }
+                self.drop_ended_timers();
             }
-            PendingMessage::Half(offset) => self.metadata.halves.remove(offset),
+            PendingMessage::Half(offset) => _ = self.metadata.halves.remove(offset),
+        }
+    }
+
+    /// Removes the leading timers of each kind that are no longer pending, so that a search for due
+    /// timers need not skip them.
+    fn drop_ended_timers(&mut self) {
+        for kind in TimerKind::ALL {
+            let start = TimerItem::first_at(kind.keys().start);
+            while let Some(&first) = self.timers.range(start..).next()
+                && !self.metadata.timers.contains(first.offset)
+            {
+                self.timers.remove(&first);
+            }
         }
     }
 

@@ -1,15 +1,45 @@
-//! Tracks which timer messages and half messages are pending.
+//! Tracks which timer messages and half messages are pending, and the size of all pending messages.
 //!
 //! Apply consults this state, so each message is delivered or discarded once, even if several
 //! leaders propose it. The broker decides when a message is due. Delayed messages are delivered in
 //! order and need only an offset per level.
 
-use std::collections::BTreeMap;
+pub(crate) mod transactions;
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::message::{Record, property};
+use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC};
+
+/// The system topics that hold pending messages.
+pub(crate) const PENDING_TOPICS: [&str; 3] = [SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC];
+
+/// Total record length in bytes of the pending messages in each of their system topics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingBytes([u64; 3]);
+
+impl PendingBytes {
+    /// Returns the size of all pending messages.
+    pub fn total(&self) -> u64 {
+        self.0.iter().sum()
+    }
+
+    /// Returns the size of the pending messages in one system topic, and 0 for any other topic.
+    pub fn of(&self, topic: &str) -> u64 {
+        Self::slot(topic).map_or(0, |slot| self.0[slot])
+    }
+
+    /// Replaces the size of `topic` with the result of `change`, if it holds pending messages.
+    pub(crate) fn update(&mut self, topic: &str, change: impl FnOnce(u64) -> u64) {
+        if let Some(slot) = Self::slot(topic) {
+            self.0[slot] = change(self.0[slot]);
+        }
+    }
+
+    fn slot(topic: &str) -> Option<usize> {
+        PENDING_TOPICS.iter().position(|name| *name == topic)
+    }
+}
 
 /// Bitmap of the queue offsets of pending timer messages.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -28,80 +58,14 @@ impl PendingTimers {
         self.0.contains(offset as u64)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = i64> {
-        self.0.iter().map(|offset| offset as i64)
+    /// Iterates over the offsets from `first` on, in ascending order.
+    pub(crate) fn iter_from(&self, first: i64) -> impl Iterator<Item = i64> {
+        let mut offsets = self.0.iter();
+        offsets.advance_to(first as u64);
+        offsets.map(|offset| offset as i64)
     }
 
     pub(crate) fn len(&self) -> u64 {
         self.0.len()
-    }
-}
-
-/// An open transaction: a half message that is neither committed nor rolled back.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Half {
-    /// The producer group that is asked for the outcome of the transaction.
-    pub group: String,
-    /// Log time, in milliseconds, at which the half message was stored or its transaction was
-    /// last checked.
-    pub since_ms: i64,
-    /// Number of seconds before the transaction's first check, if the message sets
-    /// `CHECK_IMMUNITY_TIME_IN_SECONDS`.
-    pub immunity_s: Option<u32>,
-    /// Number of times that the transaction has been checked with a producer.
-    pub checks: u32,
-    /// The node to which the transaction's last check was assigned.
-    pub checked_by: u64,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct OpenTransactions {
-    by_offset: BTreeMap<i64, Half>,
-    count_by_group: BTreeMap<String, usize>,
-}
-
-impl OpenTransactions {
-    pub(crate) fn all(&self) -> &BTreeMap<i64, Half> {
-        &self.by_offset
-    }
-
-    pub(crate) fn count_of(&self, group: &str) -> usize {
-        self.count_by_group.get(group).copied().unwrap_or(0)
-    }
-
-    pub(crate) fn insert(&mut self, offset: i64, record: &Record<'_>, now_ms: i64) {
-        let properties = record.properties();
-        let group = properties.value(property::PGROUP).unwrap_or_default();
-        *self.count_by_group.entry(group.to_string()).or_default() += 1;
-        let half = Half {
-            group: group.to_string(),
-            since_ms: now_ms,
-            immunity_s: properties.number(property::CHECK_IMMUNITY_TIME_IN_SECONDS),
-            checks: 0,
-            checked_by: 0,
-        };
-        self.by_offset.insert(offset, half);
-    }
-
-    pub(crate) fn remove(&mut self, offset: i64) {
-        let Some(Half { group, .. }) = self.by_offset.remove(&offset) else {
-            return;
-        };
-        match self.count_of(&group) {
-            1 => self.count_by_group.remove(&group),
-            count => self.count_by_group.insert(group, count - 1),
-        };
-    }
-
-    /// Assigns the next check to `node`, provided that the transaction has had exactly `checks`
-    /// checks. Of several nodes that propose the same check, only the first gets it.
-    pub(crate) fn check(&mut self, offset: i64, checks: u32, node: u64, now_ms: i64) {
-        if let Some(half) = self.by_offset.get_mut(&offset)
-            && half.checks == checks
-        {
-            half.checks += 1;
-            half.checked_by = node;
-            half.since_ms = now_ms;
-        }
     }
 }

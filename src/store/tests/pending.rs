@@ -50,12 +50,22 @@ fn timers_are_due_in_time_order_across_segments() {
         let due = waiting.partition_point(|(due_ms, _)| *due_ms < now_ms);
         let due: Vec<i64> = waiting.drain(..due).map(|(_, offset)| offset).collect();
         for some in due.chunks(300) {
-            assert_eq!(node.store.due_timers(now_ms, 300).unwrap(), some);
+            assert_eq!(
+                node.store
+                    .due_timers(TimerKind::Message, now_ms, 300)
+                    .unwrap(),
+                some
+            );
             for offset in some {
                 stored(deliver(&mut node, PendingMessage::Timer(*offset), "orders"));
             }
         }
-        assert!(node.store.due_timers(now_ms, 300).unwrap().is_empty());
+        assert!(
+            node.store
+                .due_timers(TimerKind::Message, now_ms, 300)
+                .unwrap()
+                .is_empty()
+        );
         node = restart_from_checkpoint(node);
         assert_eq!(node.store.pending_timers(), waiting.len() as u64);
     }
@@ -99,7 +109,7 @@ fn only_the_first_outcome_of_a_pending_message_applies() {
             );
             assert_eq!(node.command(discard(offset, 0)), CommandOutcome::Gone);
         }
-        assert_eq!(node.store.open_transactions("g"), (0, 0));
+        assert_eq!(node.store.open_transactions(TransactionScope::All), 0);
     }
 }
 
@@ -157,6 +167,131 @@ fn pending_bytes_are_exact_through_moves_deliveries_and_restarts() {
 }
 
 #[test]
+fn timers_of_different_kinds_do_not_hide_each_other() {
+    // A segment holds more than one index block of each kind.
+    let mut node = node(300_000);
+    let kinds = [
+        (TimerKind::Delayed, "DELAY_START_MS"),
+        (TimerKind::Cancellation, "TIMER_DEL_UNIQKEY"),
+        (TimerKind::Message, "other"),
+    ];
+    for offset in 0..3_000 {
+        let timer = Message::new(TIMER_TOPIC, 0, "m")
+            .property("TIMER_OUT_MS", offset)
+            .property(kinds[offset as usize % 3].1, 1);
+        node.commit(|entry| {
+            timer.with_records(|records| {
+                let mut record = records[0].clone();
+                record.prepared_transaction_offset = offset;
+                entry.push_send(&[record], false, None);
+            })
+        });
+    }
+    assert!(!node.store.segment_ends().0.is_empty());
+    for first in [1, 2, 0] {
+        let kind = kinds[first as usize].0;
+        let all = Vec::from_iter((first..3_000).step_by(3));
+        assert_eq!(node.store.first_due_ms(kind).unwrap(), Some(first));
+        assert_eq!(node.store.due_timers(kind, 30, 999).unwrap(), all[..10]);
+        assert_eq!(node.store.due_timers(kind, i64::MAX, 9_999).unwrap(), all);
+        for offset in all {
+            node.command(Command::Recall(offset, 0));
+        }
+        assert_eq!(node.store.first_due_ms(kind).unwrap(), None);
+    }
+}
+
+#[test]
+fn pending_bytes_are_attributed_to_their_segments() {
+    let mut node = node(60_000);
+    node.command(Command::PutTopic(topic(SCHEDULE_TOPIC, 1)));
+    let mut pending = Vec::new();
+    for number in 0..2_400 {
+        if number == 1_200 {
+            node.log.begin_segment();
+            let (wall_ms, record) = (0, String::new());
+            node.command(Command::BeginEpoch { wall_ms, record });
+        }
+        let topic = [
+            TIMER_TOPIC,
+            TIMER_TOPIC,
+            TRANSACTION_HALF_TOPIC,
+            SCHEDULE_TOPIC,
+        ][number % 4];
+        let message = Message::new(topic, 0, &"m".repeat(number % 50));
+        let (offset, position, _) = stored(node.send(&message));
+        let mut bytes = 0;
+        message.with_records(|records| bytes = records[0].encoded_len() as u32);
+        match topic {
+            TIMER_TOPIC if number % 3 == 0 => _ = node.command(Command::Recall(offset, bytes)),
+            TRANSACTION_HALF_TOPIC if number < 900 => {
+                _ = node.command(Command::RollBack(offset, bytes))
+            }
+            _ => pending.push((position, u64::from(bytes))),
+        }
+    }
+    let ends = node.store.segment_ends().0;
+    assert!(ends.len() > 4);
+    let mut expected = vec![0; ends.len() + 1];
+    for (position, bytes) in pending {
+        expected[ends.partition_point(|end| *end <= position)] += bytes;
+    }
+    assert_eq!(node.store.pending_bytes(), expected.iter().sum::<u64>());
+    for count in 0..=ends.len() {
+        let found = node.store.pending_bytes_by_segment(&ends[..count]);
+        assert_eq!(found.unwrap(), expected[..count]);
+    }
+}
+
+#[test]
+fn a_moved_half_message_keeps_its_transaction() {
+    let mut node = node(1_000);
+    for _ in 0..2 {
+        node.send(&Message::new(TRANSACTION_HALF_TOPIC, 0, "m").property("PGROUP", "g"));
+    }
+    node.command(Command::CheckHalves {
+        node: 2,
+        halves: vec![(0, 0)],
+    });
+    let before = node.store.half(0).unwrap();
+    node.now_ms += 1_000;
+    for from in [0, 1, 2] {
+        let half = PendingMessage::Half(from);
+        stored(deliver(&mut node, half, TRANSACTION_HALF_TOPIC));
+        assert_eq!(
+            deliver(&mut node, half, TRANSACTION_HALF_TOPIC),
+            WriteOutcome::NotNext
+        );
+    }
+    let mut node = restart_from_checkpoint(node);
+    assert_eq!(
+        node.store.half(0),
+        Some(Half {
+            offset: 4,
+            ..before
+        })
+    );
+    // These outcomes could have been prepared before the moves.
+    stored(deliver(&mut node, PendingMessage::Half(0), "orders"));
+    assert_eq!(node.command(Command::RollBack(1, 0)), CommandOutcome::Done);
+    assert_eq!(node.store.open_transactions(TransactionScope::All), 0);
+}
+
+#[test]
+fn an_immunity_time_postpones_the_first_check_by_at_most_72_hours() {
+    let mut node = node(1_000);
+    for (id, (seconds, since_ms)) in [(60, 60_000), (u32::MAX, 72 * 3_600_000)]
+        .into_iter()
+        .enumerate()
+    {
+        let half = Message::new(TRANSACTION_HALF_TOPIC, 0, "m");
+        node.send(&half.property("CHECK_IMMUNITY_TIME_IN_SECONDS", seconds));
+        let half = node.store.half(id as i64).unwrap();
+        assert_eq!((half.stage.immune, half.since_ms), (true, since_ms));
+    }
+}
+
+#[test]
 fn one_node_gets_each_check() {
     let mut node = node(1_000);
     node.send(&Message::new(TRANSACTION_HALF_TOPIC, 0, "m"));
@@ -167,5 +302,5 @@ fn one_node_gets_each_check() {
         });
     }
     let half = node.store.half(0).unwrap();
-    assert_eq!((half.checks, half.checked_by), (1, 2));
+    assert_eq!((half.stage.checks, half.checked_by), (1, 2));
 }

@@ -25,6 +25,13 @@ impl SmallDisk {
         let mut ballast = std::fs::File::create(self.0.join("ballast")).unwrap();
         while ballast.write_all(&[1; 4096]).is_ok() {}
     }
+
+    /// Uses all free space except `bytes` for the file `ballast`.
+    pub fn fill_except(&self, bytes: u64) {
+        let disk = rustix::fs::statvfs(&self.0).unwrap();
+        let ballast = vec![1; (disk.f_bavail * disk.f_frsize - bytes) as usize];
+        std::fs::write(self.0.join("ballast"), ballast).unwrap();
+    }
 }
 
 impl Drop for SmallDisk {

@@ -10,7 +10,7 @@ mod lookups;
 mod message_types;
 mod messages;
 mod pop;
-mod retention;
+pub mod retention;
 mod retry;
 mod routes;
 pub mod semantics;

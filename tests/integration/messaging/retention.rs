@@ -28,7 +28,8 @@ pub async fn displace(to: &Connection) {
     let end = to.max_offset("bulk", 0).await.unwrap();
     until("old messages are deleted", async || {
         send(to, Message::new("bulk", 0, "k", vec![7; 300_000])).await;
-        min_offset(to, "bulk", 0).await.unwrap() > end + 4
+        let min = min_offset(to, "bulk", 0).await;
+        min.is_ok_and(|min| min > end + 4)
     })
     .await;
 }
@@ -61,7 +62,8 @@ async fn pending_messages_survive_the_deletion_of_their_segments() {
     .await;
     displace(&to).await;
     displace(&to).await;
-    cluster.restart_with(0, "messageDelayLevel=1s").await;
+    cluster.kill(&[0]);
+    cluster.restart_dead().await;
     let to = cluster.connect_leader().await;
 
     let moved = to.pull(&Pull::new("g", "t", 0, 0)).await.unwrap();
@@ -70,10 +72,7 @@ async fn pending_messages_survive_the_deletion_of_their_segments() {
     assert_eq!((found("plain").await, found("timer").await), (0, 1));
     to.call(timer.recall("t")).await.unwrap();
     assert_eq!(found("timer").await, 0);
-    until("the delayed message comes", async || {
-        to.max_offset("t", 0).await == Ok(2)
-    })
-    .await;
+    assert_eq!(found("delayed").await, 1);
     to.heartbeat("client", &["producers"], &[]).await.unwrap();
     let check = to
         .server_request(std::time::Duration::from_secs(30))
@@ -107,7 +106,9 @@ async fn a_master_down_for_longer_than_the_retention_follows_its_former_slave() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn timers_alone_cannot_fill_the_disk() {
-    let setup = Setup::default().with("brokerDeduplication", "false");
+    let setup = Setup::default()
+        .with("brokerDeduplication", "false")
+        .with("recallMessageEnable", "true");
     let setup = KEYS
         .iter()
         .fold(setup, |setup, (key, value)| setup.with(key, value));
@@ -116,13 +117,20 @@ async fn timers_alone_cannot_fill_the_disk() {
     let to = cluster.connect_leader().await;
     let plain = || Message::new("t", 0, "k", vec![7; 200_000]);
     let timer = || plain().with_property("TIMER_DELAY_SEC", "600");
+    let first = send(&to, timer()).await;
     until("timers are refused", async || {
         let reply = send(&to, timer()).await;
-        reply.code == 2 && reply.remark_text().contains("more than half of the log")
+        reply.code == 2 && reply.remark_text().contains("too many pending messages")
+    })
+    .await;
+    assert_eq!(send(&to, plain()).await.code, 0);
+    displace(&to).await;
+    assert_eq!(send(&to, timer()).await.code, 2);
+    until("a timer is recalled", async || {
+        to.call(first.recall("t")).await.is_ok()
     })
     .await;
     until("timers are accepted again", async || {
-        assert_eq!(send(&to, plain()).await.code, 0);
         send(&to, timer()).await.code == 0
     })
     .await;

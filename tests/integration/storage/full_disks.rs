@@ -1,13 +1,13 @@
-//! A slave on a small file system that has no free byte. Mounting the file system needs root.
+//! Brokers on a small file system that is full. Mounting the file system needs root.
 
 use std::time::Duration;
 
-use quorumlog_chaos::wire::{Pull, Topic, code};
+use quorumlog_chaos::wire::{Frame, Message, Pull, SendOptions, Topic, code};
 
 use super::lost_files::send_large;
 use crate::common::pair::{Pair, conf, send, until};
-use crate::common::read_at_least;
 use crate::common::small_disk::SmallDisk;
+use crate::common::{Cluster, Setup, read_at_least};
 
 const TOPIC: &str = "full";
 const KEYS: &str = "mappedFileSizeCommitLog=1048576\ndiskReserveBytes=8388608\n";
@@ -52,4 +52,42 @@ async fn a_full_slave_is_out_of_sync_and_recovers_when_the_master_has_deleted_en
     // The slave has kept the newest messages that it had confirmed.
     let pull = Pull::new("readers", TOPIC, 0, MESSAGES as i64 - 4);
     read_at_least(&pair.connect(1).await, pull, 10, Duration::from_secs(60)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root; run by .ci/run"]
+async fn retention_copies_and_deletes_on_a_disk_that_refuses_all_client_writes() {
+    let other_hour = chrono::Local::now() + chrono::TimeDelta::hours(12);
+    let setup = Setup {
+        nodes: 1,
+        ..Setup::default()
+    }
+    .with("mappedFileSizeCommitLog", "1048576")
+    .with("diskReserveBytes", "16777216")
+    .with("fileReservedTime", "0")
+    .with("diskMaxUsedSpaceRatio", "100")
+    .with("deleteWhen", &other_hour.format("%H").to_string());
+    let mut cluster = Cluster::prepare(setup).await;
+    let disk = SmallDisk::mount(cluster[0].store.clone());
+    cluster.restart_dead().await;
+    cluster.create_topic(TOPIC, 1).await;
+    let to = cluster.connect_leader().await;
+    let delayed = Message::new(TOPIC, 0, "delayed", vec![7; 700_000]).with_property("DELAY", "18");
+    to.call(SendOptions::default().request(&delayed))
+        .await
+        .unwrap();
+    send_large(&to, TOPIC, MESSAGES).await;
+
+    disk.fill_except(11 << 20);
+    until("metadata writes are refused", async || {
+        to.create_topic(&Topic::new("more", 1)).await.is_err()
+    })
+    .await;
+    to.call(Frame::request(329)).await.unwrap();
+    let last = Message::new(TOPIC, 0, "last", "body");
+    until("sends are accepted again", async || {
+        to.call(SendOptions::default().request(&last)).await.is_ok()
+    })
+    .await;
+    assert_eq!(to.query_messages(TOPIC, "delayed").await.unwrap().len(), 1);
 }

@@ -231,13 +231,20 @@ fn properties_select_a_delay_level_a_timer_or_a_transaction() {
 }
 
 #[test]
-fn open_transactions_are_bounded() {
-    let check = |bytes, open| check_half(&vec![0; bytes], open);
-    assert_eq!(code(check(32_703, (49_999, 199_999))), 0);
-    assert_eq!(code(check(32_704, (0, 0))), 13);
-    for open in [(50_000, 50_000), (0, 200_000)] {
-        assert!(matches!(check(1, open), Err(Refusal::Busy(_))));
+fn a_cancellation_needs_a_key_and_a_delivery_time() {
+    let timer = Some(Hold::Timer { due_ms: 5 });
+    let named = scan(b"TIMER_DEL_UNIQKEY\x01K\x02");
+    assert_eq!(code(check_cancellation(&named, timer)), 0);
+    for hold in [None, Some(Hold::Level(1)), Some(Hold::Half { group: "g" })] {
+        assert_eq!(code(check_cancellation(&named, hold)), 13);
+        assert_eq!(code(check_cancellation(&scan(b""), hold)), 0);
     }
+    let empty = Scanned {
+        cancels: Some(""),
+        ..named
+    };
+    assert_eq!(code(check_cancellation(&empty, timer)), 13);
+    assert_eq!(code(check_not_held(&named, 0)), 13);
 }
 
 #[test]

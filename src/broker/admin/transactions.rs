@@ -1,0 +1,228 @@
+//! Admin requests that list and resolve open transactions, and resume abandoned transactions.
+
+use std::cmp::Reverse;
+use std::ops::Range;
+
+use bytes::Bytes;
+use quorumlog_raft::WriteKind;
+use serde_json::{Value, json};
+
+use super::query_message::message_at;
+use crate::api::{ClientResponse, Outcome, Refusal, RequestKind};
+use crate::broker::context::errors::{truncate_for_remark, unreadable};
+use crate::broker::context::node::Node;
+use crate::broker::scheduled::capacity;
+use crate::broker::scheduled::delivery::PIPELINE;
+use crate::broker::scheduled::transactions::{self, Resolution};
+use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read};
+use crate::cluster::request::Request;
+use crate::cluster::write::{Change, Messages, Write};
+use crate::protocol::codes::{request as code, response};
+use crate::protocol::frame::Reply;
+use crate::protocol::message::{Record, parse_offset_message_id, property, push_property};
+use crate::protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_HALF_TOPIC};
+use crate::store::{Half, KeyKind, KeyQuery, WriteOutcome};
+
+/// Maximum number of producer groups in a listing.
+const GROUPS_MAX: usize = 1_000;
+/// Maximum number of transactions in a listing.
+const LISTED_MAX: usize = 100;
+
+pub const ENDPOINTS: &[Endpoint<Node>] = &[
+    Endpoint::read(
+        RequestKind::Admin(code::LIST_TRANSACTIONS),
+        Placement::FreshRead,
+        Audience::Observer,
+        |node, request| admin_read(list(node, request)),
+    ),
+    Endpoint::read(
+        RequestKind::Admin(code::RESOLVE_TRANSACTIONS),
+        Placement::Leader,
+        Audience::Admin,
+        |node, request| admin_read(resolve(node, request)),
+    )
+    // A failed batch may have ended some transactions, so its refusal is not that of a read.
+    .refusing(|_, _, refusal| Some(Err(refusal))),
+    Endpoint::read_then_write(
+        RequestKind::Admin(code::RESUME_CHECK_HALF_MESSAGE),
+        WriteKind::Messages,
+        Audience::Admin,
+        |node, request| Box::pin(resume(node, request)),
+        resumed,
+    ),
+];
+
+/// Returns the transaction ids that a request selects with the optional fields `firstId` and
+/// `endId`.
+fn requested_ids(request: &Request) -> Result<Range<i64>, Refusal> {
+    let ext = &request.frame().header.ext;
+    Ok(ext.i64("firstId")?.unwrap_or(0)..ext.i64("endId")?.unwrap_or(i64::MAX))
+}
+
+/// Returns the first `limit` selected transactions of the request's producer group, and the number
+/// of all selected transactions.
+async fn select(
+    node: &Node,
+    request: &Request,
+    limit: usize,
+) -> Result<(Vec<Half>, usize), Refusal> {
+    let group = request
+        .frame()
+        .header
+        .ext
+        .required("producerGroup")?
+        .to_string();
+    let ids = requested_ids(request)?;
+    node.blocking(move |store| store.transactions_of(&group, ids, limit))
+        .await
+}
+
+/// Lists the oldest transactions of a producer group, or the largest groups if none is named.
+async fn list(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let body = if request.frame().header.ext.text("producerGroup").is_some() {
+        let end_id = node
+            .store
+            .queue_bounds(TRANSACTION_HALF_TOPIC, 0)
+            .map_or(0, |(_, end)| end);
+        let (halves, open) = select(node, request, LISTED_MAX).await?;
+        let found = transactions::read(node, halves).await?;
+        let rows = Vec::from_iter(found.iter().map(|(half, message)| describe(half, message)));
+        json!({"open": open, "endId": end_id, "transactions": rows})
+    } else {
+        let listed = node.blocking(|store| {
+            let mut groups = store.transaction_groups();
+            groups.sort_by_key(|(_, open)| Reverse(*open));
+            let open: usize = groups.iter().map(|(_, open)| open).sum();
+            let largest = groups.iter().take(GROUPS_MAX);
+            let rows = largest.map(|(group, open)| json!({"group": &**group, "open": open}));
+            json!({"open": open, "groups": Vec::from_iter(rows)})
+        });
+        listed.await?
+    };
+    Ok(Reply::new(response::SUCCESS).with_body(body.to_string()))
+}
+
+fn describe(half: &Half, message: &Bytes) -> Value {
+    let record = Record::stored(message);
+    let hot = record.properties().hot();
+    json!({
+        "id": half.id,
+        "topic": &*half.topic,
+        "uniqueKey": hot.unique_key,
+        "keys": hot.keys,
+        "storeTimestamp": record.store_ms(),
+        "checks": half.stage.checks,
+    })
+}
+
+/// Ends one batch of the selected transactions, and reports how many remain.
+async fn resolve(node: &Node, request: &Request) -> Result<Reply, Refusal> {
+    let resolution = match request.frame().header.ext.required("outcome")? {
+        "commit" => Resolution::Commit,
+        "rollback" => Resolution::Rollback,
+        "abandon" => Resolution::Abandon,
+        other => {
+            let other = truncate_for_remark(other);
+            let remark = format!("outcome must be commit, rollback or abandon, not {other:?}");
+            return Err((response::INVALID_PARAMETER, remark).into());
+        }
+    };
+    let (halves, selected) = select(node, request, PIPELINE.messages_max).await?;
+    let first = halves.first().cloned();
+    let resolved = transactions::resolve(node, halves, resolution).await?;
+    if let Some(first) = first.filter(|_| resolved > 0) {
+        tracing::warn!(
+            group = &*first.group,
+            first_id = first.id,
+            count = resolved,
+            outcome = ?resolution,
+            caller = %request.caller.address,
+            "an admin request ended open transactions"
+        );
+    }
+    let body = json!({"resolved": resolved, "remaining": selected - resolved});
+    Ok(Reply::new(response::SUCCESS).with_body(body.to_string()))
+}
+
+/// Opens an abandoned transaction again, with a check count of 0.
+async fn resume(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
+    let ext = &request.frame().header.ext;
+    let failed = |why: &str| {
+        Refusal::from((
+            response::SYSTEM_ERROR,
+            format!("cannot resume the transaction: {why}"),
+        ))
+    };
+    let (_, position) = parse_offset_message_id(ext.required("msgId")?)
+        .ok_or_else(|| failed("msgId is not an offset message id"))?;
+    let message = message_at(node, request, position as i64).await?;
+    let record = Record::stored(&message);
+    // A recovery reuses log positions, so an old id can denote any message.
+    let topic = record
+        .properties()
+        .value(property::REAL_TOPIC)
+        .unwrap_or_default();
+    let is_named = |named: &str| ["", topic, TRANSACTION_GIVEN_UP_TOPIC].contains(&named);
+    if record.topic() != TRANSACTION_GIVEN_UP_TOPIC || !ext.text("topic").is_none_or(is_named) {
+        return Err(failed(&format!(
+            "msgId does not denote an abandoned transaction of this topic. Look up the message in {TRANSACTION_GIVEN_UP_TOPIC}"
+        )));
+    }
+    if is_open(node, topic, &record).await? {
+        return Ok(ClientResponse::Done.into());
+    }
+    let mut properties = Vec::new();
+    for (name, value) in record.properties().iter() {
+        if name != property::TRANSACTION_CHECK_TIMES {
+            push_property(&mut properties, name, value);
+        }
+    }
+    let half = Messages {
+        waits: true,
+        ..Messages::copy_of(
+            &message,
+            TRANSACTION_HALF_TOPIC,
+            0,
+            properties,
+            node.wall_time_ms(),
+        )
+    };
+    Ok(Prepared::Write(Write {
+        guard: capacity::admit(node, &half)?,
+        ..Change::Messages(half).into()
+    }))
+}
+
+/// Returns whether an abandoned transaction has been resumed and is still open.
+async fn is_open(node: &Node, topic: &str, abandoned: &Record<'_>) -> Result<bool, Refusal> {
+    let key = abandoned.properties().hot().unique_key;
+    let query = KeyQuery {
+        topic: Some(topic.to_string()),
+        kind: KeyKind::Key,
+        key: key.unwrap_or_default().to_string(),
+        stored_ms: i64::MIN..=i64::MAX,
+        limits: PIPELINE,
+    };
+    let host = node.address();
+    let found = node.blocking(move |store| store.messages_by_key(&query, host));
+    let found = found.await?.map_err(unreadable)?;
+    Ok(found
+        .iter()
+        .map(|message| Record::stored(message))
+        .any(|half| {
+            half.topic() == TRANSACTION_HALF_TOPIC
+                && half.properties().hot().unique_key == key
+                && (half.born_ms(), half.body_crc()) == (abandoned.born_ms(), abandoned.body_crc())
+        }))
+}
+
+fn resumed(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {
+    match outcome {
+        WriteOutcome::Stored { .. } => Ok(ClientResponse::Done),
+        other => Err((
+            response::SYSTEM_ERROR,
+            format!("the half message was not stored: {other:?}"),
+        )
+            .into()),
+    }
+}

@@ -1,0 +1,161 @@
+//! Limits on pending messages: their total size, and the number of open transactions.
+//!
+//! Retention cannot delete a pending message, so their size must stay well below the space of the
+//! log. Open transactions also occupy memory. Near either limit the largest holder is rejected
+//! first, which keeps room for the others.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use crate::api::Refusal;
+use crate::broker::context::node::Node;
+use crate::cluster::write::Messages;
+use crate::protocol::message::{Properties, property};
+use crate::protocol::names::{TRANSACTION_HALF_TOPIC, is_pending_topic};
+use crate::store::TransactionScope;
+
+/// One kind of pending message may use this multiple of the space that is still free. A single kind
+/// can thus use 80 % of the limit.
+const BYTES_PER_FREE_BYTE: u64 = 4;
+/// The maximum number of open transactions of one producer group.
+const OPEN_OF_GROUP_MAX: usize = 50_000;
+/// The number of open transactions from which only groups with few transactions may open more.
+const OPEN_CROWDED: usize = 200_000;
+/// The maximum number of open transactions of all producer groups together.
+const OPEN_MAX: usize = 250_000;
+/// From [`OPEN_CROWDED`] on, a group may hold this fraction of the places that are still free.
+const CROWDED_SHARE_DIVISOR: usize = 32;
+
+/// Counts an admitted message as pending until its write has an outcome. Without this, a burst of
+/// sends would pass the limit before the first of them is applied.
+struct InFlight {
+    total: Arc<AtomicU64>,
+    bytes: u64,
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+/// Admits `messages` if they are not pending or the limits permit it. Returns the guard that their
+/// write must hold.
+///
+/// # Errors
+///
+/// Returns [`Refusal::Busy`] if a limit is reached.
+pub(crate) fn admit(node: &Node, messages: &Messages) -> Result<Option<Box<dyn Send>>, Refusal> {
+    if !is_pending_topic(&messages.topic) {
+        return Ok(None);
+    }
+    let Some(record) = messages.records().next() else {
+        return Ok(None);
+    };
+    let properties = Properties(record.properties);
+    // A cancellation frees space.
+    if properties.value(property::TIMER_DEL_UNIQKEY).is_some() {
+        return Ok(None);
+    }
+    if messages.topic == TRANSACTION_HALF_TOPIC {
+        let group = properties.value(property::PGROUP).unwrap_or_default();
+        let count = |scope| node.store.open_transactions(scope);
+        check_open(
+            count(TransactionScope::Group(group)),
+            count(TransactionScope::All),
+        )?;
+    }
+    let (total, bytes) = (node.pending_in_flight.clone(), record.encoded_len() as u64);
+    let in_flight = total.fetch_add(bytes, Relaxed);
+    let guard = InFlight { total, bytes };
+    let stored = node.store.pending_bytes_by_topic();
+    let by_size = node
+        .config
+        .retention
+        .bytes
+        .map_or(u64::MAX, |bytes| bytes / 2);
+    let limit = by_size.min(node.pending_disk_limit.load(Relaxed));
+    check_bytes(
+        stored.of(&messages.topic) + in_flight,
+        stored.total() + in_flight,
+        limit,
+    )?;
+    Ok(Some(Box::new(guard)))
+}
+
+/// Returns the limit that the disk sets for the size of pending messages: a third of the space that
+/// the log can use. They then fill less than half of the log when disk usage forces deletions.
+pub(super) fn disk_limit(log_bytes: u64, free_bytes: u64) -> u64 {
+    log_bytes.saturating_add(free_bytes) / 3
+}
+
+/// Checks the size of the pending messages of one kind, and of all kinds, against `limit`.
+fn check_bytes(of_kind: u64, of_all: u64, limit: u64) -> Result<(), Refusal> {
+    if of_kind
+        < limit
+            .saturating_sub(of_all)
+            .saturating_mul(BYTES_PER_FREE_BYTE)
+    {
+        return Ok(());
+    }
+    Err(Refusal::Busy(format!(
+        "too many pending messages: this kind (delayed, timer or half) has {of_kind} bytes and all kinds have {of_all}, with a limit of {limit}. Retry after some are delivered, or enlarge fileReservedBytes or the disks"
+    )))
+}
+
+/// Checks the number of open transactions of one producer group, given that of all groups.
+fn check_open(of_group: usize, of_all: usize) -> Result<(), Refusal> {
+    let share = match of_all {
+        ..OPEN_CROWDED => OPEN_OF_GROUP_MAX,
+        _ => OPEN_MAX
+            .saturating_sub(of_all)
+            .div_ceil(CROWDED_SHARE_DIVISOR),
+    };
+    if of_group < share {
+        return Ok(());
+    }
+    Err(Refusal::Busy(format!(
+        "too many open transactions: this producer group has {of_group}, and its share is {share} while all groups have {of_all}. Commit them or roll them back, or see `quorumlog transaction list`"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_largest_kind_of_pending_message_is_rejected_first() {
+        for (of_kind, of_all, limit, is_admitted) in [
+            (0, 0, 1, true),
+            (799, 799, 1_000, true),
+            (800, 800, 1_000, false),
+            (0, 800, 1_000, true),
+            (160, 960, 1_000, false),
+            (0, 999, 1_000, true),
+            (0, 1_000, 1_000, false),
+            (0, 2_000, 1_000, false),
+            (1 << 60, 1 << 60, u64::MAX, true),
+        ] {
+            let checked = check_bytes(of_kind, of_all, limit);
+            assert_eq!(checked.is_ok(), is_admitted, "{of_kind} of {of_all}");
+        }
+    }
+
+    #[test]
+    fn the_groups_with_the_most_open_transactions_are_rejected_first() {
+        for (of_group, of_all, is_admitted) in [
+            (49_999, 199_999, true),
+            (50_000, 50_000, false),
+            (49_999, 200_000, false),
+            (1_500, 201_500, true),
+            (1_600, 201_600, false),
+            (0, 249_999, true),
+            (1, 249_999, false),
+            (0, 250_000, false),
+            (0, 260_000, false),
+        ] {
+            let checked = check_open(of_group, of_all);
+            assert_eq!(checked.is_ok(), is_admitted, "{of_group} of {of_all}");
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Background task that asks producers for the outcomes of open transactions, and abandons the
+//! transactions that get none.
+//!
+//! Any node may check a transaction with a producer that is connected to it. Each check is first
+//! recorded in the log, so that only one node sends it and the check count survives a leader
+//! change. A node looks only at the groups of its connected producers and only at due transactions,
+//! so transactions without a producer cost no time until they are abandoned.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use quorumlog_raft::WriteKind;
+use tokio::time::{Instant, sleep};
+
+use super::delivery::PIPELINE;
+use super::transactions::{self, Resolution, push_checks};
+use crate::api::{ClientChannel, Refusal, ServerCommand};
+use crate::broker::context::node::Node;
+use crate::cluster::request::REPLY_WITHIN;
+use crate::config::TransactionConfig;
+use crate::protocol::message::{Record, fill_in};
+use crate::protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
+use crate::store::{Command, Half, Stage, TransactionScope};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Extra delay in milliseconds before a follower checks a transaction, which lets the leader check
+/// first.
+const FOLLOWER_DELAY_MS: i64 = 1_000;
+/// Time in milliseconds without a reachable producer after which a transaction is abandoned. It
+/// equals RocketMQ's default retention of 72 hours.
+const UNCHECKED_MAX_MS: i64 = 72 * 3_600_000;
+/// Time that producers get to reconnect after a change in the group, before transactions without a
+/// reachable producer are abandoned.
+const PRODUCER_RECONNECT_GRACE: Duration = Duration::from_secs(600);
+
+/// Returns the time in ms between [`Half::since_ms`] and the next check in a stage.
+fn wait_ms(stage: Stage, keys: &TransactionConfig) -> i64 {
+    match (stage.checks, stage.immune) {
+        (0, true) => 0,
+        (0, false) => keys.timeout.as_millis() as i64,
+        _ => keys.check_interval.as_millis() as i64,
+    }
+}
+
+/// Returns the [`Half::since_ms`] below which a transaction in `stage` is to be checked. Only checks
+/// for which a producer was connected count towards `transactionCheckMax`.
+fn check_cutoff_ms(stage: Stage, keys: &TransactionConfig, now_ms: i64) -> Option<i64> {
+    (stage.checks < keys.checks_max).then(|| now_ms - wait_ms(stage, keys))
+}
+
+/// Returns the [`Half::since_ms`] below which a transaction in `stage` is to be abandoned: its last
+/// check is unanswered, or its next check is overdue by more than `patience_ms`.
+fn abandon_cutoff_ms(
+    stage: Stage,
+    keys: &TransactionConfig,
+    patience_ms: Option<i64>,
+    now_ms: i64,
+) -> Option<i64> {
+    let overdue_ms = if stage.checks < keys.checks_max {
+        patience_ms?
+    } else {
+        0
+    };
+    Some(now_ms - wait_ms(stage, keys) - overdue_ms)
+}
+
+/// Periodically checks and abandons the transactions that are due. Never returns.
+pub(crate) async fn run(node: Arc<Node>) {
+    node.cluster.clock.becomes_known().await;
+    loop {
+        match step(&node).await {
+            Ok(true) => tokio::task::yield_now().await,
+            Ok(false) => sleep(POLL_INTERVAL).await,
+            Err(why) => {
+                tracing::warn!(%why, "cannot check open transactions, retrying");
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// Processes at most one batch of each producer group, so that no group delays the others for long.
+/// Returns `true` if more transactions may be due.
+async fn step(node: &Node) -> Result<bool, Refusal> {
+    if node.store.open_transactions(TransactionScope::All) == 0 || node.cluster.has_lost_majority()
+    {
+        return Ok(false);
+    }
+    let leads = node.cluster.accepts(WriteKind::Messages);
+    let now_ms = node.log_time_ms() - if leads { 0 } else { FOLLOWER_DELAY_MS };
+    let (config, limit) = (node.live(), PIPELINE.messages_max);
+    let mut more = leads && abandon_due(node, &config.transactions, now_ms).await?;
+    let mut due = Vec::new();
+    for group in node.clients.producer_groups() {
+        let cutoff_ms = |stage| check_cutoff_ms(stage, &config.transactions, now_ms);
+        let first = node
+            .store
+            .due_transactions(TransactionScope::Group(&group), 1, cutoff_ms);
+        if first.iter().any(|half| producer_for(node, half).is_some()) {
+            due.push(node.store.due_transactions(
+                TransactionScope::Group(&group),
+                limit,
+                cutoff_ms,
+            ));
+        }
+    }
+    // Interleave the groups, because a batch of large messages covers only its first transactions.
+    let longest = due.iter().map(Vec::len).max().unwrap_or(0);
+    let turns =
+        (0..longest).flat_map(|turn| due.iter().filter_map(move |of_group| of_group.get(turn)));
+    let interleaved = Vec::from_iter(turns.cloned());
+    for batch in interleaved.chunks(limit) {
+        let sent = check(node, batch.to_vec()).await?;
+        more |= sent > 0 && (sent < batch.len() || longest == limit);
+    }
+    Ok(more)
+}
+
+/// Abandons one batch of due transactions. Returns `true` if there were any.
+async fn abandon_due(node: &Node, keys: &TransactionConfig, now_ms: i64) -> Result<bool, Refusal> {
+    // After an outage, producers first need time to reconnect.
+    let is_stable = !node.cluster.group.changed_within(PRODUCER_RECONNECT_GRACE);
+    // A deleted topic or group may still have a producer, possibly at a follower. Its checks
+    // postpone the cutoff, so the producer can still end its transactions.
+    let orphan_patience_ms = keys.check_interval.as_millis() as i64 + 2 * FOLLOWER_DELAY_MS;
+    let mut has_abandoned = false;
+    for (scope, patience_ms) in [
+        (TransactionScope::All, is_stable.then_some(UNCHECKED_MAX_MS)),
+        (
+            TransactionScope::Orphaned,
+            node.knows_all_clients().then_some(orphan_patience_ms),
+        ),
+    ] {
+        let cutoff_ms = |stage| abandon_cutoff_ms(stage, keys, patience_ms, now_ms);
+        let mut due = node
+            .store
+            .due_transactions(scope, PIPELINE.messages_max, cutoff_ms);
+        due.retain(|half| {
+            half.stage.checks >= keys.checks_max || producer_for(node, half).is_none()
+        });
+        let Some(first) = due.first().cloned() else {
+            continue;
+        };
+        let count = transactions::resolve(node, due, Resolution::Abandon).await?;
+        if count > 0 {
+            has_abandoned = true;
+            tracing::warn!(
+                count,
+                first_group = &*first.group,
+                first_topic = &*first.topic,
+                "giving up on transactions that were neither committed nor rolled back: moved their messages to {TRANSACTION_GIVEN_UP_TOPIC}"
+            );
+        }
+    }
+    Ok(has_abandoned)
+}
+
+/// Selects a connected producer of the transaction's group. Successive checks rotate through the
+/// producers, skipping any with a send backlog.
+fn producer_for(node: &Node, half: &Half) -> Option<Arc<dyn ClientChannel>> {
+    let mut producers = node.clients.producers(&half.group);
+    producers.retain(|producer| !producer.is_backlogged());
+    let turn = (half.id as usize + half.stage.checks as usize).checked_rem(producers.len())?;
+    Some(producers.swap_remove(turn))
+}
+
+/// Records a check of the leading transactions in the log, and then sends the checks that this node
+/// won. Returns their number.
+async fn check(node: &Node, mut halves: Vec<Half>) -> Result<usize, Refusal> {
+    // An earlier batch may have left a producer backlogged.
+    halves.retain(|half| producer_for(node, half).is_some());
+    let found = transactions::read(node, halves).await?;
+    if found.is_empty() {
+        return Ok(0);
+    }
+    let command = Command::CheckHalves {
+        node: node.id(),
+        halves: found
+            .iter()
+            .map(|(half, _)| (half.id, half.stage.checks))
+            .collect(),
+    };
+    let applied = node
+        .cluster
+        .write(&command, Instant::now() + REPLY_WITHIN)
+        .await?;
+    node.cluster.group.wait_applied(applied, REPLY_WITHIN).await;
+    // Select all producers before sending: the first checks would make a producer look backlogged.
+    let mut won = Vec::new();
+    for (before, message) in &found {
+        if let Some(half) = node.store.half(before.id)
+            && (half.stage.checks, half.checked_by) == (before.stage.checks + 1, node.id())
+            && let Some(producer) = producer_for(node, &half)
+        {
+            won.push((producer, half, message));
+        }
+    }
+    for (producer, half, message) in &won {
+        send_check(node, &**producer, half, message);
+    }
+    Ok(won.len())
+}
+
+/// Sends a one-way status check. The producer responds with a separate `END_TRANSACTION` request.
+fn send_check(node: &Node, producer: &dyn ClientChannel, half: &Half, message: &Bytes) {
+    let record = Record::stored(message);
+    let mut properties = record.properties().0.to_vec();
+    push_checks(&mut properties, half.stage.checks);
+    // The producer sees the original location, which stays valid when retention moves the message.
+    let mut shown = BytesMut::from(record.in_real_topic(half.id, &properties));
+    fill_in(
+        &mut shown,
+        half.id,
+        half.position as i64,
+        record.store_host(),
+    );
+    producer.push(ServerCommand::CheckTransaction {
+        broker_name: node.config.broker_name.clone(),
+        record: shown.freeze(),
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+
+    #[test]
+    fn checks_and_abandonment_follow_the_configured_timeouts() {
+        let keys = Config::parse("", "test").unwrap().transactions;
+        let patience = Some(UNCHECKED_MAX_MS);
+        // Columns: earlier checks, immunity, patience, ms since the wait started, whether a check
+        // is due, whether the transaction is abandoned without a producer.
+        for (checks, immune, patience_ms, now_ms, is_checked, is_abandoned) in [
+            (0, false, patience, 6_000, false, false),
+            (0, false, patience, 6_001, true, false),
+            (0, true, patience, 0, false, false),
+            (0, true, patience, 1, true, false),
+            (1, false, patience, 30_000, false, false),
+            (14, false, patience, 30_001, true, false),
+            // The producer also gets a full interval to answer the last check.
+            (15, false, patience, 30_000, false, false),
+            (15, false, None, 30_001, false, true),
+            (0, false, patience, UNCHECKED_MAX_MS + 6_000, true, false),
+            (0, false, patience, UNCHECKED_MAX_MS + 6_001, true, true),
+            (0, false, None, UNCHECKED_MAX_MS + 6_001, true, false),
+        ] {
+            let stage = Stage { checks, immune };
+            let decided = (
+                check_cutoff_ms(stage, &keys, now_ms) > Some(0),
+                abandon_cutoff_ms(stage, &keys, patience_ms, now_ms) > Some(0),
+            );
+            assert_eq!(decided, (is_checked, is_abandoned), "{stage:?} at {now_ms}");
+        }
+    }
+}

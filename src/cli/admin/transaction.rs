@@ -1,0 +1,217 @@
+//! `quorumlog transaction`: lists open transactions, ends them, and resumes abandoned transactions.
+
+use std::ops::Range;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::broker::{Broker, Common};
+use super::output::{counted, table, time};
+use crate::cli::CliError;
+use quorumlog::client::Request;
+use quorumlog::protocol::codes::{request as code, response};
+use quorumlog::protocol::message::{offset_message_id, records};
+use quorumlog::protocol::names::TRANSACTION_GIVEN_UP_TOPIC;
+
+#[derive(clap::Subcommand, Debug)]
+pub(in crate::cli) enum TransactionCommand {
+    /// Count the open transactions of each producer group, or list those of one group
+    List {
+        /// The producer group
+        group: Option<String>,
+        /// Start the list at this transaction id
+        #[arg(long, value_name = "ID", requires = "group", default_value_t = 0)]
+        from: i64,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Commit open transactions: their messages are delivered
+    Commit(Selection),
+    /// Roll back open transactions: their messages are discarded
+    Rollback(Selection),
+    /// Move open transactions to TRANS_CHECK_MAX_TIME_TOPIC, from where they can be resumed
+    Abandon(Selection),
+    /// Open an abandoned transaction again, so that its producer is asked for the outcome
+    Resume {
+        /// The unique id or a key of the message in TRANS_CHECK_MAX_TIME_TOPIC
+        key: String,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+#[derive(clap::Args, Debug)]
+pub(in crate::cli) struct Selection {
+    /// The producer group
+    group: String,
+    /// The transaction ids that `quorumlog transaction list GROUP` shows
+    #[arg(required_unless_present = "all", value_parser = clap::value_parser!(i64).range(0..i64::MAX))]
+    ids: Vec<i64>,
+    /// Select all transactions of the group that are open when the command starts
+    #[arg(long, conflicts_with = "ids")]
+    all: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// The response to a request that lists transactions. It has either groups or transactions.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Listing {
+    open: i64,
+    /// The id that the next transaction will get.
+    end_id: i64,
+    groups: Vec<Value>,
+    transactions: Vec<Value>,
+}
+
+/// The response to a request that ends a batch of transactions.
+#[derive(Deserialize)]
+struct Batch {
+    resolved: i64,
+    remaining: i64,
+}
+
+pub(in crate::cli) fn run(command: TransactionCommand) -> Result<(), CliError> {
+    match command {
+        TransactionCommand::List {
+            group,
+            from,
+            common,
+        } => match group {
+            Some(group) => list_transactions(&common.connect()?, &group, from),
+            None => list_groups(&common.connect()?),
+        },
+        TransactionCommand::Commit(selection) => resolve(&selection, "commit", "committed"),
+        TransactionCommand::Rollback(selection) => resolve(&selection, "rollback", "rolled back"),
+        TransactionCommand::Abandon(selection) => resolve(&selection, "abandon", "abandoned"),
+        TransactionCommand::Resume { key, common } => resume(&common.connect()?, &key),
+    }
+}
+
+fn listing(broker: &Broker, request: Request) -> Result<Listing, CliError> {
+    broker.execute(async |node| node.call(&request).await?.json())
+}
+
+fn of_group(code: i32, group: &str, ids: Range<i64>) -> Request {
+    let request = Request::new(code).with("producerGroup", group);
+    request.with("firstId", ids.start).with("endId", ids.end)
+}
+
+fn list_groups(broker: &Broker) -> Result<(), CliError> {
+    let Listing { open, groups, .. } = listing(broker, Request::new(code::LIST_TRANSACTIONS))?;
+    let mut text = table(&["group", "open"], &groups, "no open transactions");
+    let shown: i64 = groups
+        .iter()
+        .filter_map(|group| group["open"].as_i64())
+        .sum();
+    if open > shown {
+        text += &format!(
+            "and {} in smaller groups",
+            counted(open - shown, "transaction")
+        );
+    }
+    broker.print(&json!({"open": open, "groups": groups}), &text)
+}
+
+fn list_transactions(broker: &Broker, group: &str, from: i64) -> Result<(), CliError> {
+    let listed = listing(
+        broker,
+        of_group(code::LIST_TRANSACTIONS, group, from..i64::MAX),
+    )?;
+    let rows = Vec::from_iter(listed.transactions.iter().map(|row| {
+        json!({
+            "id": row["id"],
+            "topic": row["topic"],
+            "stored": row["storeTimestamp"].as_i64().and_then(time),
+            "checks": row["checks"],
+            "unique_id": row["uniqueKey"],
+            "key": row["keys"],
+        })
+    }));
+    let columns = ["id", "topic", "stored", "checks", "unique_id", "key"];
+    let mut text = table(
+        &columns,
+        &rows,
+        &format!("no open transactions in group {group}"),
+    );
+    let more = listed.open - rows.len() as i64;
+    if let Some(last) = rows
+        .last()
+        .and_then(|row| row["id"].as_i64())
+        .filter(|_| more > 0)
+    {
+        text += &format!("and {more} more: continue with --from {}", last + 1);
+    }
+    broker.print(
+        &json!({"group": group, "open": listed.open, "transactions": rows}),
+        &text,
+    )
+}
+
+/// Ends the selected transactions with `outcome`. Fails if a named transaction was not open.
+fn resolve(selection: &Selection, outcome: &str, participle: &str) -> Result<(), CliError> {
+    let (broker, group) = (selection.common.connect()?, selection.group.as_str());
+    let resolve_range = |ids: Range<i64>| {
+        let request = of_group(code::RESOLVE_TRANSACTIONS, group, ids).with("outcome", outcome);
+        let mut resolved = 0;
+        loop {
+            let batch: Batch = broker.change(async |node| node.call(&request).await?.json())?;
+            resolved += batch.resolved;
+            if batch.remaining == 0 {
+                return Ok::<_, CliError>(resolved);
+            }
+        }
+    };
+    let (mut resolved, mut missing) = (0, Vec::new());
+    if selection.all {
+        let end_id = listing(&broker, of_group(code::LIST_TRANSACTIONS, group, 0..0))?.end_id;
+        resolved = resolve_range(0..end_id)?;
+    }
+    for &id in &selection.ids {
+        match resolve_range(id..id + 1)? {
+            0 => missing.push(id.to_string()),
+            count => resolved += count,
+        }
+    }
+    let text = format!(
+        "{participle} {} of group {group}",
+        counted(resolved, "transaction")
+    );
+    broker.print(
+        &json!({"group": group, "outcome": outcome, "resolved": resolved}),
+        &text,
+    )?;
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::new(format!(
+        "group {group} has no open transaction with the id {}: it may have ended already. See `quorumlog transaction list {group}`",
+        missing.join(", ")
+    )))
+}
+
+/// Resumes the most recently abandoned transaction whose message has `key`.
+fn resume(broker: &Broker, key: &str) -> Result<(), CliError> {
+    let query = Request::new(code::QUERY_MESSAGE)
+        .with("topic", TRANSACTION_GIVEN_UP_TOPIC)
+        .with("key", key)
+        .with("maxNum", 1)
+        .with("beginTimestamp", 0)
+        .with("endTimestamp", i64::MAX);
+    let found = broker.find(query, response::QUERY_NOT_FOUND)?;
+    let body = found.map(|reply| reply.body).unwrap_or_default();
+    let Some(Ok(record)) = records(&body).pop() else {
+        return Err(CliError::new(format!(
+            "no abandoned transaction has the key or unique id {key}. See `quorumlog read {TRANSACTION_GIVEN_UP_TOPIC}`"
+        )));
+    };
+    let id = offset_message_id(record.store_host(), record.physical_offset() as u64);
+    let request = Request::new(code::RESUME_CHECK_HALF_MESSAGE)
+        .with("topic", TRANSACTION_GIVEN_UP_TOPIC)
+        .with("msgId", id);
+    broker.change(async |node| node.call(&request).await.map(drop))?;
+    let unique_id = record.properties().hot().unique_key.unwrap_or(key);
+    let text = format!("resumed the transaction of message {unique_id}");
+    broker.print(&json!({"unique_id": unique_id}), &text)
+}

@@ -1,0 +1,84 @@
+//! Cancellation of timer messages with `TIMER_DEL_UNIQKEY`.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use quorumlog_chaos::wire::Message;
+
+use super::{TOPIC, keys_in, message, send, start, try_send};
+use crate::common::pair::until;
+
+fn timer(key: &str, due_ms: u128) -> Message {
+    message(key).with_property("TIMER_DELIVER_MS", &due_ms.to_string())
+}
+
+fn cancellation(named: &str, due_ms: u128) -> Message {
+    timer("cancellation", due_ms).with_property("TIMER_DEL_UNIQKEY", named)
+}
+
+fn now_ms() -> u128 {
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap()
+        .as_millis()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cancellation_removes_only_the_timers_with_its_topic_key_and_time() {
+    let (cluster, to) = start(1, &[]).await;
+    cluster.create_topic("other", 1).await;
+    let due_ms = now_ms() + 3_600_000;
+    for key in ["retried", "retried", "prefixed", "later", "unnamed"] {
+        send(&to, timer(key, due_ms)).await;
+    }
+    let topic = "other".to_owned();
+    send(
+        &to,
+        Message {
+            topic,
+            ..timer("retried", due_ms)
+        },
+    )
+    .await;
+    for (named, due_ms) in [
+        ("retried", due_ms),
+        ("t+prefixed", due_ms + 999),
+        ("later", due_ms - 1_000),
+        ("unknown", due_ms),
+    ] {
+        send(&to, cancellation(named, due_ms)).await;
+    }
+    let count = async |topic, key| to.query_messages(topic, key).await.unwrap().len();
+    until("the cancellations are processed", async || {
+        count(TOPIC, "cancellation").await == 0
+    })
+    .await;
+    for (key, left) in [
+        ("retried", 0),
+        ("prefixed", 0),
+        ("later", 1),
+        ("unnamed", 1),
+    ] {
+        assert_eq!(count(TOPIC, key).await, left, "{key}");
+    }
+    assert_eq!(count("other", "retried").await, 1);
+    let untimed = message("untimed").with_property("TIMER_DEL_UNIQKEY", "later");
+    for invalid in [untimed, cancellation("later", 1)] {
+        assert_eq!(try_send(&to, invalid).await.code, 13);
+    }
+    assert_eq!(to.max_offset(TOPIC, 0).await, Ok(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn neither_a_cancelled_timer_nor_its_cancellation_is_delivered_by_the_next_leader() {
+    let (mut cluster, _) = start(3, &[]).await;
+    let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
+    let to = cluster.connect(follower).await;
+    let due_ms = now_ms() + 8_000;
+    send(&to, timer("cancelled", due_ms)).await;
+    send(&to, timer("kept", due_ms + 1)).await;
+    send(&to, cancellation("cancelled", due_ms)).await;
+    cluster.kill(&[leader]);
+    let to = cluster.connect_leader().await;
+    assert_eq!(keys_in(&to, TOPIC, 1).await, ["kept"]);
+}
