@@ -128,6 +128,16 @@ registry! {
     RecoveryWithoutEpoch = "recovery-without-epoch";
     /// A promotion waits for unreachable replicas although the operator has accepted their loss.
     LossNotAccepted = "loss-not-accepted";
+    /// Retention deletes popped messages that are not acknowledged.
+    InFlightTrimmed = "in-flight-trimmed";
+    /// A change of the invisible time is confirmed but not applied.
+    InvisibleTimeKept = "invisible-time-kept";
+    /// Group wall time follows the latest system clock instead of the median.
+    LatestClockWins = "latest-clock-wins";
+    /// The lag omits popped messages that are not acknowledged.
+    LagOmitsInFlight = "lag-omits-in-flight";
+    /// Pending messages are not copied forward, so one distant timer blocks retention.
+    PendingNotCopied = "pending-not-copied";
 }
 
 /// Returns whether the given bug is enabled: always false in this build, so the compiler removes

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
+use quorumlog_raft::sabotage::{self, Sabotage};
 use quorumlog_raft::{NodeId, Role};
 use tokio::time::Instant;
 
@@ -201,6 +202,12 @@ impl Median {
     /// Returns `None` if there are fewer `offsets` than a majority of `voters`.
     fn of(mut offsets: Vec<i64>, voters: usize) -> Option<Median> {
         offsets.sort_unstable();
+        if sabotage::on(Sabotage::LatestClockWins)
+            && let Some(&latest_ms) = offsets.last()
+        {
+            // Fault injection: one wrong clock makes timers due early.
+            offsets.fill(latest_ms);
+        }
         (offsets.len() > voters / 2).then(|| Median {
             low_ms: offsets[(offsets.len() - 1) / 2],
             high_ms: offsets[offsets.len() / 2],

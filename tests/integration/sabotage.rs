@@ -66,7 +66,7 @@ fn every_row_of_the_table_can_be_run() {
         assert_eq!(kind == "test", check.contains('/'), "{name}");
         assert_eq!(
             kind == "sim",
-            ["-", "master-slave"].contains(&check),
+            ["-", "master-slave", "delivery"].contains(&check),
             "{name}"
         );
         let allowed: u32 = allowed.parse().expect(name);

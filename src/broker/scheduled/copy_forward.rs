@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorumlog_raft::Position;
+use quorumlog_raft::sabotage::{self, Sabotage};
 use tokio::time::Instant;
 
 use super::delay;
@@ -61,6 +62,10 @@ impl Planner {
         node: &Node,
         candidates: Candidates,
     ) -> Result<Option<Position>, Refusal> {
+        if sabotage::on(Sabotage::PendingNotCopied) {
+            // Fault injection: the log grows for as long as its oldest message is pending.
+            return Ok(None);
+        }
         let pending_bytes = node.store.pending_bytes();
         if let Some((known, bytes, at)) = &self.futile
             && *known == candidates

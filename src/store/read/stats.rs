@@ -5,6 +5,8 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorumlog_raft::sabotage::{self, Sabotage};
+
 use crate::protocol::message::{Record, property};
 use crate::protocol::names::{TIMER_TOPIC, is_pending_topic};
 use crate::store::format::command::RequestMode;
@@ -76,7 +78,11 @@ impl State {
             ),
             None => (committed, committed, 0),
         };
-        let lag = in_flight + queue.count_from(pulled);
+        let mut lag = queue.count_from(pulled);
+        // Fault injection: skipping this step reports too small a lag.
+        if !sabotage::on(Sabotage::LagOmitsInFlight) {
+            lag += in_flight;
+        }
         QueueLag {
             topic: topic.name.clone(),
             queue: id,

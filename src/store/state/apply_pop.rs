@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use quorumlog_raft::Position;
+use quorumlog_raft::sabotage::{self, Sabotage};
 
 use super::State;
 use super::popped::{Available, Popped};
@@ -240,6 +241,10 @@ impl State {
     /// Returns whether a trim must wait because it would delete messages in flight. Those messages
     /// are evicted, unless another trim is already waiting.
     pub(crate) fn defers_trim(&mut self, position: Position, mins: &[(QueueKey, i64)]) -> bool {
+        if sabotage::on(Sabotage::InFlightTrimmed) {
+            // Fault injection: the messages in flight are deleted, so they cannot be retried.
+            return false;
+        }
         let (topics, metadata) = (&self.topics, &mut self.metadata);
         let min = |topic: &str, queue: i32| {
             let key = topics.by_name(topic).map(|it| (it.incarnation, queue));

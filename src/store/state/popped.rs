@@ -15,6 +15,7 @@ pub(crate) mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumlog_raft::sabotage::{self, Sabotage};
 use serde::{Deserialize, Serialize};
 
 use crate::store::format::pop::{EVICTED, Pop, PopSelection};
@@ -245,7 +246,10 @@ impl Popped {
         let Some(mut delivery) = self.get(offset).filter(is_valid) else {
             return false;
         };
-        (delivery.until_ms, delivery.suspended) = (until_ms, suspended);
+        // Fault injection: skipping this step can make the message visible early.
+        if !sabotage::on(Sabotage::InvisibleTimeKept) {
+            (delivery.until_ms, delivery.suspended) = (until_ms, suspended);
+        }
         self.put(offset, delivery);
         true
     }
