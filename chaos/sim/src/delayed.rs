@@ -60,8 +60,9 @@ pub(crate) fn is_done(running: &NodeHandles) -> bool {
     running.queue_bounds(SCHEDULE_QUEUE.0, SCHEDULE_QUEUE.1).1 == running.delivered(1)
 }
 
-/// Checks the delayed messages stored on a node against the send results.
-pub(crate) fn check(running: &NodeHandles, signals: &Signals) -> Verdict {
+/// Checks the delayed messages stored on a node against the send results. Store times prove an
+/// early delivery only if group wall time has not stepped back.
+pub(crate) fn check(running: &NodeHandles, signals: &Signals, has_stepped_back: bool) -> Verdict {
     let invariant = "I-1 a delayed message is delivered once and not early";
     // Once retention has deleted messages, only their number can be checked.
     if running.queue_bounds(SCHEDULE_QUEUE.0, SCHEDULE_QUEUE.1).0 > 0 {
@@ -95,7 +96,10 @@ pub(crate) fn check(running: &NodeHandles, signals: &Signals) -> Verdict {
             );
         }
         let due = begun.get(key).map(|store_ms| store_ms + DELAY_MS);
-        if times.iter().any(|time| due.is_none_or(|due| *time < due)) {
+        if times
+            .iter()
+            .any(|time| due.is_none_or(|due| *time < due && !has_stepped_back))
+        {
             return violated(
                 invariant,
                 format!("{key}: due at {due:?}, delivered at {times:?}"),

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use quorumlog::store::ClockState;
 use quorumlog_chaos::history::{NODE, WIPE};
 use quorumlog_chaos::offline::Vote;
 use quorumlog_raft::{Role, Status};
@@ -41,8 +42,8 @@ struct LastObserved {
     status: Option<Status>,
     /// Index of the last entry that the current process applied.
     applied: Option<u64>,
-    /// Last observed time of the node's state machine clock, in milliseconds.
-    now_ms: i64,
+    /// Last observed clocks of the node's state machine.
+    clock: ClockState,
     /// Last index that the previous process reported as durable. It must survive the restart.
     durable_floor: Option<u64>,
 }
@@ -58,6 +59,8 @@ pub(crate) struct StepChecker {
     committed: Option<u64>,
     /// Commit index advances that are not verified yet, as `(leader, term, index)`.
     counted: Vec<(Node, u64, u64)>,
+    /// Whether any node has stepped group wall time backward.
+    pub has_stepped_back: bool,
 }
 
 impl StepChecker {
@@ -70,7 +73,7 @@ impl StepChecker {
     pub fn on_process_exit(&mut self, host: &Host) {
         let last = self.nodes.entry(host.node).or_default();
         last.applied = None;
-        last.now_ms = 0;
+        last.clock = ClockState::default();
         if let Some(status) = last.status.take() {
             last.durable_floor = status.durable;
         }
@@ -171,12 +174,13 @@ impl StepChecker {
             return violated("harness", "Group::status did not complete immediately");
         };
         let last = self.nodes.entry(host.node).or_default();
-        let now_ms = running.now_ms();
-        if now_ms < last.now_ms {
-            let evidence = format!("n{}: {}, then {now_ms}", host.node, last.now_ms);
+        let clock = running.clock();
+        if clock.log_time_ms < last.clock.log_time_ms {
+            let evidence = format!("n{}: {:?}, then {clock:?}", host.node, last.clock);
             return violated("I-14 the state machine's clock is monotonic", evidence);
         }
-        last.now_ms = now_ms;
+        self.has_stepped_back |= clock.wall_offset_ms < last.clock.wall_offset_ms;
+        last.clock = clock;
         let before = match last.status.take() {
             Some(before) => before,
             None => {

@@ -13,7 +13,7 @@ use quorumlog::node::RunningNode;
 use quorumlog::protocol::filter::Filter;
 use quorumlog::protocol::frame::{Frame, Reply};
 use quorumlog::server::remoting::{Origin, dispatch};
-use quorumlog::store::{ReadLimits, ReadOutcome, Store, Wait};
+use quorumlog::store::{ClockState, ReadLimits, ReadOutcome, Store, Wait};
 use quorumlog_raft::{Group, Status};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
@@ -64,9 +64,9 @@ impl NodeHandles {
         }
     }
 
-    /// Returns the time of the state machine's clock, in milliseconds.
-    pub fn now_ms(&self) -> i64 {
-        self.store.clock().log_time_ms
+    /// Returns the clocks of the state machine.
+    pub fn clock(&self) -> ClockState {
+        self.store.clock()
     }
 
     /// Returns the queue offset up to which messages of a delay level have been delivered.

@@ -185,7 +185,7 @@ impl World<'_> {
             self.step()?;
         }
         if let Some(running) = &self.hosts[0].process().running {
-            delayed::check(running, &self.signals)?;
+            delayed::check(running, &self.signals, self.checker.has_stepped_back)?;
         }
         end_of_run::check(&self.plan, &self.hosts, &self.trace, &mut self.counts)
     }
