@@ -219,10 +219,14 @@ impl Median {
     }
 
     /// Returns the offset with which log time resumes. `last_ms` is the offset at the last entry,
-    /// which lacks the downtime. A clock that is well before that entry cannot tell the length of
-    /// the downtime, so the other clock decides.
+    /// which lacks the downtime.
+    ///
+    /// A clock that is well before that entry cannot tell the length of the downtime. The other
+    /// clock then decides, but only if it is the nearer one: the entry itself may have had a wrong
+    /// time, and a far clock would make timers early.
     fn after_restart(self, last_ms: i64) -> i64 {
-        if self.low_ms.saturating_add_unsigned(SKEW_WARNING_MS) < last_ms {
+        let behind_ms = last_ms.saturating_sub(self.low_ms);
+        if behind_ms > SKEW_WARNING_MS as i64 && self.high_ms.saturating_sub(last_ms) <= behind_ms {
             self.high_ms
         } else {
             self.nearest(last_ms)
@@ -304,12 +308,13 @@ mod tests {
     #[test]
     fn a_restart_takes_the_downtime_from_the_system_clocks() {
         // Columns: offsets of the system clocks, expected offset. The last entry had the offset 0.
-        let table: [(&[i64], i64); 7] = [
+        let table: [(&[i64], i64); 8] = [
             (&[300], 300),
             (&[-HOUR, -HOUR - 5], -HOUR),
             (&[60_000, HOUR], 60_000),
             (&[60_000, -HOUR], 60_000),
             (&[-900, HOUR], 0),
+            (&[-120_000, 8 * HOUR], 0),
             (&[60_000, -HOUR, 60_005], 60_000),
             (&[60_000, HOUR, 60_005], 60_005),
         ];
