@@ -82,6 +82,7 @@ pub(crate) fn start(
     let node = Arc::new(Node::new(config, cluster.clone(), long_polls));
     tokio::spawn(naming::system_topics::run(node.clone()));
     tokio::spawn(status::runtime_keys::run(node.clone()));
+    tokio::spawn(scheduled::cancellation::run(node.clone()));
     tokio::spawn(scheduled::delay::run(node.clone()));
     tokio::spawn(scheduled::retention::run(node.clone()));
     tokio::spawn(scheduled::retries::run(node.clone()));

@@ -378,7 +378,34 @@ impl Store {
         query: &KeyQuery,
         store_host: SocketAddrV4,
     ) -> Result<Vec<Bytes>, StoreError> {
-        self.shared.messages_by_key(query, store_host)
+        self.shared.messages_by_key(query, &|_| true, store_host)
+    }
+
+    /// Returns the newest pending messages for `topic` that have the `UNIQ_KEY` `key` and that
+    /// `selects` accepts, up to 32 MiB. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Store::messages_by_key`] does.
+    pub fn pending_by_unique_key(
+        &self,
+        topic: &str,
+        key: &str,
+        selects: impl Fn(&Record<'_>) -> bool,
+        store_host: SocketAddrV4,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        let query = KeyQuery {
+            topic: Some(topic.to_string()),
+            kind: KeyKind::UniqueKey,
+            key: key.to_string(),
+            stored_ms: i64::MIN..=i64::MAX,
+            limits: ReadLimits {
+                messages_max: usize::MAX,
+                bytes_max: 32 << 20,
+            },
+        };
+        let selects = |record: &Record<'_>| PendingMessage::of(record).is_some() && selects(record);
+        self.shared.messages_by_key(&query, &selects, store_host)
     }
 
     /// Finds a queue offset by store time. May block on disk I/O.

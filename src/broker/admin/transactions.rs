@@ -21,7 +21,7 @@ use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::message::{Record, parse_offset_message_id, property, push_property};
 use crate::protocol::names::{TRANSACTION_GIVEN_UP_TOPIC, TRANSACTION_HALF_TOPIC};
-use crate::store::{Half, KeyKind, KeyQuery, WriteOutcome};
+use crate::store::{Half, WriteOutcome};
 
 /// Maximum number of producer groups in a listing.
 const GROUPS_MAX: usize = 1_000;
@@ -196,24 +196,14 @@ async fn resume(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
 /// Returns whether an abandoned transaction has been resumed and is still open.
 async fn is_open(node: &Node, topic: &str, abandoned: &Record<'_>) -> Result<bool, Refusal> {
     let key = abandoned.properties().hot().unique_key;
-    let query = KeyQuery {
-        topic: Some(topic.to_string()),
-        kind: KeyKind::Key,
-        key: key.unwrap_or_default().to_string(),
-        stored_ms: i64::MIN..=i64::MAX,
-        limits: PIPELINE,
+    let (topic, key) = (topic.to_string(), key.unwrap_or_default().to_string());
+    let (sent, host) = ((abandoned.born_ms(), abandoned.body_crc()), node.address());
+    let is_same = move |half: &Record<'_>| {
+        half.topic() == TRANSACTION_HALF_TOPIC && (half.born_ms(), half.body_crc()) == sent
     };
-    let host = node.address();
-    let found = node.blocking(move |store| store.messages_by_key(&query, host));
-    let found = found.await?.map_err(unreadable)?;
-    Ok(found
-        .iter()
-        .map(|message| Record::stored(message))
-        .any(|half| {
-            half.topic() == TRANSACTION_HALF_TOPIC
-                && half.properties().hot().unique_key == key
-                && (half.born_ms(), half.body_crc()) == (abandoned.born_ms(), abandoned.body_crc())
-        }))
+    let found =
+        node.blocking(move |store| store.pending_by_unique_key(&topic, &key, is_same, host));
+    Ok(!found.await?.map_err(unreadable)?.is_empty())
 }
 
 fn resumed(_: &Node, _: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {

@@ -1,29 +1,47 @@
 //! Cancellation of timer messages by a second message with `TIMER_DEL_UNIQKEY`.
 //!
 //! A cancellation is stored like a timer, so it is as durable as any send. The leader processes it
-//! without waiting for its due time: it recalls the matching timers, and then the cancellation
-//! itself. A new leader repeats both steps. A timer is not delivered while an unprocessed
-//! cancellation could match it.
+//! without waiting for its due time: it recalls the matching timers that were stored before it, and
+//! then the cancellation itself. A new leader repeats both steps. A timer is not delivered while an
+//! unprocessed cancellation could match it.
 
-use super::delivery::{self, PIPELINE};
+use std::sync::Arc;
+
+use quorumlog_raft::WriteKind;
+use tokio::time::sleep;
+
+use super::copy_forward::first_offset;
+use super::delivery::{self, POLL_INTERVAL, RETRY_DELAY};
 use crate::api::Refusal;
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::Node;
 use crate::cluster::write::Write;
 use crate::protocol::message::{Record, property};
 use crate::protocol::names::TIMER_TOPIC;
-use crate::store::{Command, KeyKind, KeyQuery, ReadLimits, Store, StoreError, TimerKind};
+use crate::store::{Command, Store, StoreError, TimerKind};
 
 /// The due times of a cancellation and of its timer must differ by less than this many ms. RocketMQ
 /// requires the same slot of its timer wheel, which is one second long.
 const TOLERANCE_MS: i64 = 1_000;
 /// Maximum number of cancellations in one batch. Each needs a lookup by key.
 const BATCH_MAX: usize = 64;
-/// Limits of one lookup. A retried send can have stored a timer several times.
-const LOOKUP_LIMITS: ReadLimits = ReadLimits {
-    messages_max: PIPELINE.messages_max,
-    bytes_max: 32 << 20,
-};
+
+/// Processes cancellations while this node is the leader. Never returns.
+///
+/// This is a task of its own, because a recall waits for the replicas that the acknowledgement
+/// policy requires, and must not delay unrelated timers.
+pub(crate) async fn run(node: Arc<Node>) {
+    loop {
+        match process_batch(&node).await {
+            Ok(true) => {}
+            Ok(false) => sleep(POLL_INTERVAL).await,
+            Err(why) => {
+                tracing::warn!(%why, "cannot cancel timer messages, retrying");
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+}
 
 /// Returns the group wall time before which no pending cancellation can match a timer. May block on
 /// disk I/O.
@@ -33,7 +51,10 @@ pub(super) fn unaffected_before_ms(store: &Store) -> Result<i64, StoreError> {
 }
 
 /// Processes one batch of cancellations, the most urgent first. Returns `true` if there were any.
-pub(super) async fn process_batch(node: &Node) -> Result<bool, Refusal> {
+async fn process_batch(node: &Node) -> Result<bool, Refusal> {
+    if node.store.pending_timers() == 0 || !node.cluster.accepts(WriteKind::State) {
+        return Ok(false);
+    }
     let next =
         node.blocking(|store| store.due_timers(TimerKind::Cancellation, i64::MAX, BATCH_MAX));
     let offsets = next.await?.map_err(unreadable)?;
@@ -59,15 +80,16 @@ async fn recall_matches(node: &Node, cancellation: &Record<'_>) -> Result<Vec<Wr
     let topic = cancellation.real_topic();
     let named = cancellation.properties().value(property::TIMER_DEL_UNIQKEY);
     let key = unique_key(topic, named.unwrap_or_default());
-    let query = KeyQuery {
-        topic: Some(topic.to_string()),
-        kind: KeyKind::Key,
-        key: key.to_string(),
-        stored_ms: i64::MIN..=i64::MAX,
-        limits: LOOKUP_LIMITS,
+    let ((_, wanted_ms), sent_at) = (TimerKind::of(cancellation), first_offset(cancellation));
+    let is_match = move |timer: &Record<'_>| {
+        let (kind, due_ms) = TimerKind::of(timer);
+        (timer.topic(), kind) == (TIMER_TOPIC, TimerKind::Message)
+            && first_offset(timer) < sent_at
+            && due_ms.abs_diff(wanted_ms) < TOLERANCE_MS as u64
     };
-    let host = node.address();
-    let found = node.blocking(move |store| store.messages_by_key(&query, host));
+    let (of, named, host) = (topic.to_string(), key.to_string(), node.address());
+    let found =
+        node.blocking(move |store| store.pending_by_unique_key(&of, &named, is_match, host));
     let found = match found.await? {
         // A repeated lookup would fail in the same way, and hold back all later timers.
         Err(error @ StoreError::TooManyKeys) => {
@@ -76,16 +98,7 @@ async fn recall_matches(node: &Node, cancellation: &Record<'_>) -> Result<Vec<Wr
         }
         found => found.map_err(unreadable)?,
     };
-    let (_, wanted_ms) = TimerKind::of(cancellation);
-    let timers = found
-        .iter()
-        .map(|message| Record::stored(message))
-        .filter(|timer| {
-            let (kind, due_ms) = TimerKind::of(timer);
-            (timer.topic(), kind) == (TIMER_TOPIC, TimerKind::Message)
-                && timer.properties().hot().unique_key == Some(key)
-                && due_ms.abs_diff(wanted_ms) < TOLERANCE_MS as u64
-        });
+    let timers = found.iter().map(|message| Record::stored(message));
     Ok(timers.map(|timer| recall(&timer)).collect())
 }
 

@@ -53,10 +53,6 @@ pub(crate) fn admit(node: &Node, messages: &Messages) -> Result<Option<Box<dyn S
         return Ok(None);
     };
     let properties = Properties(record.properties);
-    // A cancellation frees space.
-    if properties.value(property::TIMER_DEL_UNIQKEY).is_some() {
-        return Ok(None);
-    }
     if messages.topic == TRANSACTION_HALF_TOPIC {
         let group = properties.value(property::PGROUP).unwrap_or_default();
         let count = |scope| node.store.open_transactions(scope);
@@ -75,18 +71,19 @@ pub(crate) fn admit(node: &Node, messages: &Messages) -> Result<Option<Box<dyn S
         .bytes
         .map_or(u64::MAX, |bytes| bytes / 2);
     let limit = by_size.min(node.pending_disk_limit.load(Relaxed));
-    check_bytes(
-        stored.of(&messages.topic) + in_flight,
-        stored.total() + in_flight,
-        limit,
-    )?;
+    // A cancellation frees space, so it may use the room that the timers have to leave.
+    let of_kind = match properties.value(property::TIMER_DEL_UNIQKEY) {
+        Some(_) => 0,
+        None => stored.of(&messages.topic) + in_flight,
+    };
+    check_bytes(of_kind, stored.total() + in_flight, limit)?;
     Ok(Some(Box::new(guard)))
 }
 
 /// Returns the limit that the disk sets for the size of pending messages: a third of the space that
 /// the log can use. They then fill less than half of the log when disk usage forces deletions.
-pub(super) fn disk_limit(log_bytes: u64, free_bytes: u64) -> u64 {
-    log_bytes.saturating_add(free_bytes) / 3
+pub(super) fn disk_limit(log_bytes: u64, available_bytes: u64) -> u64 {
+    log_bytes.saturating_add(available_bytes) / 3
 }
 
 /// Checks the size of the pending messages of one kind, and of all kinds, against `limit`.

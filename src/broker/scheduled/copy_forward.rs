@@ -161,10 +161,10 @@ fn copy(node: &Node, message: &Bytes) -> Option<Write> {
     Some(write)
 }
 
-/// Returns the queue offset at which a timer message was first stored, which its recall handle
-/// contains. Returns `None` for any other record.
+/// Returns the queue offset at which a timer message or a cancellation was first stored. A recall
+/// handle contains this offset. Returns `None` for any other record.
 pub(super) fn first_offset(record: &Record<'_>) -> Option<i64> {
-    let is_timer = record.topic() == TIMER_TOPIC && TimerKind::of(record).0 == TimerKind::Message;
+    let is_timer = record.topic() == TIMER_TOPIC && TimerKind::of(record).0 != TimerKind::Delayed;
     is_timer.then(|| match record.prepared_transaction_offset() {
         0 => record.queue_offset(),
         moved => moved - 1,

@@ -172,6 +172,12 @@ pub async fn deliver(node: &Node, deliveries: Vec<Write>) -> Result<usize, Refus
     Ok(applied)
 }
 
+/// Returns whether retention has deleted the timer or half message at this queue offset.
+pub fn is_trimmed(node: &Node, topic: &str, offset: i64) -> bool {
+    let bounds = node.store.queue_bounds(topic, 0);
+    bounds.is_some_and(|(min, _)| (0..min).contains(&offset))
+}
+
 /// Reads the timer or half messages at these queue offsets, up to the byte limit of [`PIPELINE`].
 pub async fn read(
     node: &Node,

@@ -1,7 +1,7 @@
 //! Background work on the leader: delayed, timer and transactional messages, POP retries and
 //! retention.
 
-mod cancellation;
+pub(super) mod cancellation;
 pub(super) mod capacity;
 mod copy_forward;
 pub(super) mod delay;

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorumlog_raft::WriteKind;
 use tokio::time::sleep;
 
@@ -19,12 +20,10 @@ use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
-use crate::protocol::message::{Record, property};
+use crate::protocol::message::Record;
 use crate::protocol::names::TIMER_TOPIC;
 use crate::protocol::recall::RecallHandle;
-use crate::store::{
-    Command, CommandOutcome, KeyKind, KeyQuery, PendingMessage, StoreError, TimerKind, WriteOutcome,
-};
+use crate::store::{Command, CommandOutcome, PendingMessage, StoreError, TimerKind, WriteOutcome};
 
 pub const ENDPOINTS: &[Endpoint<Node>] = &[Endpoint::read_then_write(
     RequestKind::Recall,
@@ -40,7 +39,7 @@ const CLOCK_SKEW_MAX_MS: i64 = 3_000;
 /// Delivers timer messages when they are due. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     loop {
-        match step(&node).await {
+        match deliver_due(&node).await {
             Ok(true) => {}
             Ok(false) => sleep(POLL_INTERVAL).await,
             Err(why) => {
@@ -51,22 +50,11 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Processes one batch of cancellations and one of due timers. Returns `true` if more may be due.
-async fn step(node: &Node) -> Result<bool, Refusal> {
+/// Delivers one batch of due timer messages. Returns `true` if more messages may be due.
+async fn deliver_due(node: &Node) -> Result<bool, Refusal> {
     if node.store.pending_timers() == 0 {
         return Ok(false);
     }
-    let cancelled = if node.cluster.accepts(WriteKind::State) {
-        cancellation::process_batch(node).await
-    } else {
-        Ok(false)
-    };
-    // A cancellation that fails holds back only the timers from its own due time on.
-    Ok(deliver_due(node).await? | cancelled?)
-}
-
-/// Delivers one batch of due timer messages. Returns `true` if more messages may be due.
-async fn deliver_due(node: &Node) -> Result<bool, Refusal> {
     // A follower also scans, to advance its cursor. Otherwise, on becoming the leader, it would
     // first have to skip every timer delivered since it started.
     let leads = node.cluster.accepts(WriteKind::Messages);
@@ -102,6 +90,11 @@ fn too_late() -> Refusal {
     )
 }
 
+fn foreign_handle() -> Refusal {
+    let why = "recallHandle does not refer to a timer message of this topic and broker";
+    failed(Cause::IllegalOperation, why)
+}
+
 fn concurrent_change() -> Refusal {
     Refusal::Busy(
         "the message was concurrently delivered, recalled or moved: retry the recall".to_string(),
@@ -125,59 +118,57 @@ async fn recall(node: &Node, request: &RecallRequest) -> Result<Prepared, Refusa
         return Err(failed(Cause::TopicNotFound, &why));
     }
     let handle = handle_of(request)?;
-    let waited = node.store.is_pending(PendingMessage::Timer(handle.offset));
-    let offset = if waited {
-        handle.offset
-    } else {
-        moved_to(node, &handle).await?.unwrap_or(handle.offset)
-    };
-    let found = delivery::read(node, TIMER_TOPIC, vec![offset]).await?;
-    let was_waiting = waited || offset != handle.offset;
-    // Retention may have moved the message and trimmed its old location since the check above.
-    if was_waiting && found.is_empty() {
-        return Err(concurrent_change());
+    if (&*handle.topic, &*handle.broker_name) != (topic, &*node.config.broker_name) {
+        return Err(foreign_handle());
     }
-    let record = found
-        .first()
-        .map(|message| Record::stored(message))
-        .filter(|record| {
-            (record.real_topic(), &*handle.topic) == (topic, topic)
-                && handle.broker_name == node.config.broker_name
-                && record.properties().hot().unique_key == Some(&handle.unique_key)
-        });
-    let Some(record) = record else {
-        let why = "recallHandle does not refer to a timer message of this topic and broker";
-        return Err(failed(Cause::IllegalOperation, why));
-    };
-    if was_waiting {
-        return Ok(Command::Recall(offset, record.len() as u32).into());
+    if node.store.is_pending(PendingMessage::Timer(handle.offset)) {
+        // Retention may have moved the message and trimmed its old location since the check above.
+        let message = original(node, &handle)
+            .await?
+            .ok_or_else(concurrent_change)?;
+        return Ok(Command::Recall(handle.offset, message.len() as u32).into());
     }
+    if let Some(message) = moved(node, &handle).await? {
+        let offset = Record::stored(&message).queue_offset();
+        return Ok(Command::Recall(offset, message.len() as u32).into());
+    }
+    let due_ms = match original(node, &handle).await? {
+        Some(message) => TimerKind::of(&Record::stored(&message)).1,
+        None if delivery::is_trimmed(node, TIMER_TOPIC, handle.offset) => handle.due_ms,
+        None => return Err(foreign_handle()),
+    };
     // A message that is no longer pending well before its due time must have been recalled, so a
     // repeated recall succeeds. Group wall time may have been past the due time before a step.
     let latest_ms = node.wall_time_ms().max(node.store.clock().wall_peak_ms);
-    let due_ms: Option<i64> = record.properties().number(property::TIMER_OUT_MS);
-    if due_ms > Some(latest_ms + CLOCK_SKEW_MAX_MS) {
+    if due_ms > latest_ms.saturating_add(CLOCK_SKEW_MAX_MS) {
         Ok(success(&handle).into())
     } else {
         Err(too_late())
     }
 }
 
-/// Returns the current queue offset of a timer message that retention has moved.
-async fn moved_to(node: &Node, handle: &RecallHandle) -> Result<Option<i64>, Refusal> {
-    let query = KeyQuery {
-        topic: Some(handle.topic.clone()),
-        kind: KeyKind::Key,
-        key: handle.unique_key.clone(),
-        stored_ms: 0..=i64::MAX,
-        limits: PIPELINE,
-    };
-    let host = node.address();
-    let found = node.blocking(move |store| store.messages_by_key(&query, host));
-    let found = found.await?.map_err(unreadable)?;
-    let mut records = found.iter().map(|message| Record::stored(message));
-    let moved = records.find(|record| copy_forward::first_offset(record) == Some(handle.offset));
-    Ok(moved.map(|record| record.queue_offset()))
+/// Reads the timer message at the offset in `handle`, if the offset exists.
+async fn original(node: &Node, handle: &RecallHandle) -> Result<Option<Bytes>, Refusal> {
+    let mut found = delivery::read(node, TIMER_TOPIC, vec![handle.offset]).await?;
+    let is_foreign = found.first().is_some_and(|message| {
+        let record = Record::stored(message);
+        record.real_topic() != handle.topic
+            || record.properties().hot().unique_key != Some(&handle.unique_key)
+    });
+    if is_foreign {
+        return Err(foreign_handle());
+    }
+    Ok(found.pop())
+}
+
+/// Returns the pending copy of a timer message that retention has moved.
+async fn moved(node: &Node, handle: &RecallHandle) -> Result<Option<Bytes>, Refusal> {
+    let (topic, key) = (handle.topic.clone(), handle.unique_key.clone());
+    let (offset, host) = (handle.offset, node.address());
+    let is_copy = move |record: &Record<'_>| copy_forward::first_offset(record) == Some(offset);
+    let found =
+        node.blocking(move |store| store.pending_by_unique_key(&topic, &key, is_copy, host));
+    Ok(found.await?.map_err(unreadable)?.pop())
 }
 
 fn recalled(_: &Node, request: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {

@@ -57,6 +57,9 @@ async fn end(node: &Node, request: &EndTransactionRequest) -> Result<Prepared, R
             .filter(|now| now.offset != half.offset);
     }
     let mut found = delivery::read(node, TRANSACTION_HALF_TOPIC, vec![named.offset]).await?;
+    if delivery::is_trimmed(node, TRANSACTION_HALF_TOPIC, named.offset) {
+        return Err(has_ended());
+    }
     let message = found.pop().ok_or_else(|| wrong("tranStateTableOffset"))?;
     let record = Record::stored(&message);
     let group = record.properties().value(property::PGROUP);

@@ -13,12 +13,14 @@ const TOPIC_BITS: u64 = 0xFFFF_FFFF;
 pub enum KeyKind {
     /// The message's `UNIQ_KEY`, or one word of its `KEYS` property.
     Key,
+    /// The message's `UNIQ_KEY`. It is always indexed, so the lookup skips the overflow key.
+    UniqueKey,
     /// The message's tag.
     Tag,
 }
 
-/// Overflow key, which is indexed in place of the keys beyond the limit per message. Every lookup
-/// also searches for the overflow key. No real key is empty.
+/// Overflow key, which is indexed in place of the keys beyond the limit per message. A lookup by
+/// [`KeyKind::Key`] also searches for the overflow key. No real key is empty.
 pub(crate) const OVERFLOW_KEY: &str = "";
 
 /// Index entry for one key of one message.
@@ -41,7 +43,7 @@ impl KeyItem {
 /// is inverted for a tag.
 pub(crate) fn hash(topic: TopicBits, kind: KeyKind, key: &str) -> u64 {
     match kind {
-        KeyKind::Key => key_hash(key) | topic.0,
+        KeyKind::Key | KeyKind::UniqueKey => key_hash(key) | topic.0,
         KeyKind::Tag => key_hash(key) | (topic.0 ^ TOPIC_BITS),
     }
 }
@@ -63,8 +65,8 @@ impl TopicBits {
 /// The hashes and the store time range that a lookup searches for.
 #[derive(Clone, Debug)]
 pub(crate) struct WantedKeys {
-    /// Hash ranges of the requested key and of the overflow key.
-    pub hashes: [RangeInclusive<u64>; 2],
+    /// Hash ranges of the requested key and, if it may stand for that key, of the overflow key.
+    pub hashes: Vec<RangeInclusive<u64>>,
     pub stored_s: RangeInclusive<u32>,
 }
 
@@ -77,14 +79,16 @@ impl WantedKeys {
         stored_ms: &RangeInclusive<i64>,
     ) -> WantedKeys {
         let seconds = |ms: i64| (ms / 1000).clamp(0, i64::from(u32::MAX)) as u32;
+        let hashes = |key| match topic {
+            Some(topic) => {
+                let hash = hash(TopicBits::of(topic), kind, key);
+                hash..=hash
+            }
+            None => key_hash(key)..=key_hash(key) | TOPIC_BITS,
+        };
+        let overflow = (kind == KeyKind::Key).then_some(OVERFLOW_KEY);
         WantedKeys {
-            hashes: [key, OVERFLOW_KEY].map(|key| match topic {
-                Some(topic) => {
-                    let hash = hash(TopicBits::of(topic), kind, key);
-                    hash..=hash
-                }
-                None => key_hash(key)..=key_hash(key) | TOPIC_BITS,
-            }),
+            hashes: std::iter::once(key).chain(overflow).map(hashes).collect(),
             stored_s: seconds(*stored_ms.start())..=seconds(*stored_ms.end()),
         }
     }

@@ -16,7 +16,7 @@ use crate::store::{ReadLimits, StoreError};
 /// Maximum number of candidates that one search examines. Different keys may share a hash.
 const EXAMINED_MAX: usize = 1024;
 /// Maximum number of searches per lookup. A search is repeated if a pending message with the key
-/// was delivered meanwhile.
+/// was delivered meanwhile, or if segments were deleted.
 const SEARCHES_MAX: usize = 3;
 
 /// The parameters of a lookup by key.
@@ -40,6 +40,7 @@ impl KeyQuery {
         let hot = record.properties().hot();
         let has_key = match self.kind {
             KeyKind::Key => hot.all_keys().any(|key| key == self.key),
+            KeyKind::UniqueKey => hot.unique_key == Some(&self.key),
             KeyKind::Tag => hot.tags == Some(&self.key),
         };
         has_key
@@ -49,19 +50,22 @@ impl KeyQuery {
 }
 
 impl Shared {
-    /// Returns the newest records that match a key query, in log order. May block on disk I/O.
+    /// Returns the newest records that match a key query and that `selects` accepts, in log order.
+    /// May block on disk I/O.
     pub(crate) fn messages_by_key(
         &self,
         query: &KeyQuery,
+        selects: &dyn Fn(&Record<'_>) -> bool,
         store_host: SocketAddrV4,
     ) -> Result<Vec<Bytes>, StoreError> {
-        // A search can miss a message that is delivered concurrently: the original is no longer
-        // pending, and the copy is newer than the search.
+        // A search can miss a message that is delivered or moved concurrently: the original is no
+        // longer pending or is deleted, and the copy is newer than the search.
         let (mut found, mut ended) = (Vec::new(), Vec::new());
         for _ in 0..SEARCHES_MAX {
             let ended_before = std::mem::take(&mut ended);
-            found = self.search(query, store_host, &mut ended)?;
-            if ended == ended_before {
+            let trimmed = self.read().metadata.trimmed;
+            found = self.search(query, selects, store_host, &mut ended)?;
+            if ended == ended_before && trimmed == self.read().metadata.trimmed {
                 break;
             }
         }
@@ -72,6 +76,7 @@ impl Shared {
     fn search(
         &self,
         query: &KeyQuery,
+        selects: &dyn Fn(&Record<'_>) -> bool,
         store_host: SocketAddrV4,
         ended: &mut Vec<PendingMessage>,
     ) -> Result<Vec<Bytes>, StoreError> {
@@ -112,7 +117,7 @@ impl Shared {
                     continue; // The message's topic was deleted.
                 };
                 let record = Record::stored(&message);
-                if !query.fits(&record) {
+                if !query.fits(&record) || !selects(&record) {
                     continue;
                 }
                 if let Some(pending) = PendingMessage::of(&record)

@@ -2,10 +2,11 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorumlog_chaos::wire::Message;
+use quorumlog_chaos::wire::{Message, SendOptions};
 
 use super::{TOPIC, keys_in, message, send, start, try_send};
 use crate::common::pair::until;
+use crate::common::requests::send_batch;
 
 fn timer(key: &str, due_ms: u128) -> Message {
     message(key).with_property("TIMER_DELIVER_MS", &due_ms.to_string())
@@ -66,6 +67,27 @@ async fn a_cancellation_removes_only_the_timers_with_its_topic_key_and_time() {
         assert_eq!(try_send(&to, invalid).await.code, 13);
     }
     assert_eq!(to.max_offset(TOPIC, 0).await, Ok(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cancellation_finds_its_timer_among_many_keys_and_spares_a_later_one() {
+    let (_cluster, to) = start(1, &[("mappedFileSizeCommitLog", "1048576")]).await;
+    let due_ms = now_ms() + 3_600_000;
+    send(&to, timer("timer", due_ms)).await;
+    send(&to, Message::new(TOPIC, 0, "large", vec![7; 1 << 20])).await;
+    let many = message("many").with_property("KEYS", &["key"; 16].join(" "));
+    for _ in 0..2 {
+        let sent = send_batch(&to, &vec![many.clone(); 550], &SendOptions::default()).await;
+        assert!(sent.stored().is_some(), "{sent:?}");
+    }
+    send(&to, cancellation("timer", due_ms)).await;
+    send(&to, cancellation("later", due_ms)).await;
+    send(&to, timer("later", due_ms)).await;
+    until("only the later timer is pending", async || {
+        to.runtime_info().await.unwrap()["timerCongestNum"] == "1"
+    })
+    .await;
+    assert_eq!(to.query_messages(TOPIC, "later").await.unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -46,6 +46,28 @@ async fn one_long_timer_does_not_stop_the_expiry_of_segments() {
     })
     .await;
     assert!(due().await.is_empty());
+    to.call(timer.recall(TOPIC)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recall_finds_its_timer_among_large_moved_timers_with_the_same_key() {
+    let keys = [
+        SEGMENTS,
+        ROUNDS,
+        ("fileReservedBytes", "4194304"),
+        ("recallMessageEnable", "true"),
+    ];
+    let (_cluster, to) = start(1, &keys).await;
+    let timer =
+        Message::new(TOPIC, 0, "same", vec![7; 600_000]).with_property("TIMER_DELAY_SEC", "600");
+    let first = send(&to, timer.clone()).await;
+    send(&to, timer).await;
+    displace(&to).await;
+    until("the first timer is recalled", async || {
+        to.call(first.recall(TOPIC)).await.is_ok()
+    })
+    .await;
+    assert_eq!(to.query_messages(TOPIC, "same").await.unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
