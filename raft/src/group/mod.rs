@@ -152,6 +152,11 @@ impl Group {
         self.inner.disk_space.free()
     }
 
+    /// Returns the bytes that can still be written to this node's disk before it refuses messages.
+    pub fn disk_available(&self) -> u64 {
+        self.inner.disk_space.available()
+    }
+
     /// Returns a random id that identifies this run of the node.
     pub fn incarnation(&self) -> u64 {
         self.inner.incarnation

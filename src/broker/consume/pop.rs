@@ -58,6 +58,9 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     .within(TIME_LIMIT),
 ];
 
+/// Interval at which a waiting orderly pop checks whether it repeats an attempt.
+const REPETITION_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// A pop, peek or notification request whose group, topic and queue are valid.
 struct Plan<'a> {
     node: &'a Node,
@@ -405,7 +408,11 @@ impl<'a> Plan<'a> {
             if let Ok(found) = check_available() {
                 return Some(found);
             }
-            let _first = wait_queue.lock().await;
+            let _first = tokio::select! {
+                biased;
+                first = wait_queue.lock() => first,
+                found = self.wait_for_repetition(&mut check_available) => return Some(found),
+            };
             while self.is_current() {
                 let [changed, retried] = poll.each_ref().map(LongPoll::grown);
                 let wait_ms = match check_available() {
@@ -421,6 +428,26 @@ impl<'a> Plan<'a> {
             None
         };
         self.during_long_poll(waiting).await?
+    }
+
+    /// Waits until an earlier orderly pop with the same attempt has taken messages. That pop's
+    /// client has given up, and no request ahead of this one in the wait queue can get them.
+    async fn wait_for_repetition<T>(
+        &self,
+        mut check_available: impl FnMut() -> Result<T, i64>,
+    ) -> T {
+        if !self.source.orderly || self.source.attempt.is_none() {
+            return std::future::pending().await;
+        }
+        loop {
+            sleep(REPETITION_POLL_INTERVAL).await;
+            if let [(_, Available::Again(_)), ..] = self.available()[..]
+                && self.is_current()
+                && let Ok(found) = check_available()
+            {
+                return found;
+            }
+        }
     }
 
     /// Runs `work` during the long poll. Returns `None` if the poll expires, or if this node stops

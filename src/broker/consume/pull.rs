@@ -55,11 +55,12 @@ async fn pull(node: &Node, request: &Request, pull: &PullRequest) -> Outcome {
     if !node.cluster.has_no_master() {
         node.ensure_group(&pull.group, request).await?;
     }
-    let plan = plan(node, pull, request).map_err(Refusal::not_here)?;
-    if node.store.is_popping(&pull.group, &pull.topic) && !node.cluster.has_no_leader() {
+    // This precedes the checks, because the retry topic may not exist before retries move there.
+    if node.store.is_switch_to_pull(&pull.group, &pull.topic) && !node.cluster.has_no_leader() {
         // The future is boxed to keep the future of an ordinary pull small.
         Box::pin(switch_to_pull(node, pull)).await;
     }
+    let plan = plan(node, pull, request).map_err(Refusal::not_here)?;
     if let Some(moved) = follow_reset(node, pull, &plan).await? {
         return Ok(moved);
     }

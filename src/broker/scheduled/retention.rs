@@ -18,10 +18,12 @@ use crate::broker::context::errors::unreadable;
 use crate::broker::context::node::Node;
 use crate::cluster::endpoint::Prepared;
 use crate::config::RetentionConfig;
-use crate::store::{Command, Store};
+use crate::store::{Command, Store, StoreError};
 
-const HELD_BACK: &str = "pending messages fill more than half of the oldest segments, so copying them would free too little space. \
+const HELD_BY_PENDING: &str = "pending messages fill more than half of the oldest segments, so copying them would free too little space. \
     Deletion resumes when they are delivered, or when more segments are due for deletion";
+const HELD_BY_POPPED: &str = "the disk has no room for copies of the POP messages in flight in the oldest segment. \
+    Acknowledge them, delete their groups with their offsets, or free disk space";
 /// A trim that deletes nothing.
 const NO_TRIM: Command = Command::Trim {
     position: 0,
@@ -53,17 +55,10 @@ pub(crate) async fn run(node: Arc<Node>) {
     let (mut planner, mut last_error) = (Planner::default(), None);
     loop {
         sleep(node.config.retention.interval).await;
-        let mut limit = capacity::disk_limit(log_bytes(&node), node.cluster.group.disk_free());
         if node.cluster.accepts(WriteKind::Reclaim) {
             let why = match round(&node, &mut planner).await {
                 Ok(Progress::Complete | Progress::Partial) => None,
-                Ok(Progress::HeldBack { is_forced }) => {
-                    // More pending messages would fill the disks and block all other sends.
-                    if is_forced {
-                        limit = limit.min(log_bytes(&node) / 2);
-                    }
-                    Some(HELD_BACK.to_string())
-                }
+                Ok(Progress::HeldBack(why)) => Some(why.to_string()),
                 Err(refusal) => Some(refusal.to_string()),
             };
             if let Some(why) = why.as_ref().filter(|_| why != last_error) {
@@ -71,6 +66,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             }
             last_error = why;
         }
+        let limit = capacity::disk_limit(log_bytes(&node), node.cluster.group.disk_available());
         node.pending_disk_limit.store(limit, Ordering::Relaxed);
     }
 }
@@ -82,11 +78,8 @@ enum Progress {
     Complete,
     /// The next round can delete more.
     Partial,
-    /// Pending messages hold back the oldest segment.
-    HeldBack {
-        /// Whether the size limit or disk usage demands the deletion of that segment.
-        is_forced: bool,
-    },
+    /// The oldest segment cannot be deleted, for the given reason.
+    HeldBack(&'static str),
 }
 
 /// Returns the size of the retained log in bytes.
@@ -154,16 +147,25 @@ async fn delete_up_to(
     forced: Position,
     wanted: Position,
 ) -> Result<Progress, Refusal> {
-    trim(node, wanted).await?;
+    // The disk reserve holds only one round of copies, so the previous round must free its space.
+    let lacks_space = || !node.cluster.accepts(WriteKind::Messages) && !is_purged(node);
+    let room = if lacks_space() {
+        Room::NONE
+    } else {
+        Room::of(node)
+    };
+    let previous = node.store.trimmed();
+    let is_held = trim(node, wanted, room).await?;
     let start = node.store.trimmed();
     if start >= wanted {
         return Ok(Progress::Complete);
     }
-    // The disk reserve holds only one round of copies, so the previous round must free its space.
-    let lacks_space = !node.cluster.accepts(WriteKind::Messages) && !is_purged(node);
     // A deferred trim waits for popped messages, not for pending messages.
-    if lacks_space || node.store.deferred_trim().is_some() {
+    if lacks_space() || node.store.deferred_trim().is_some() || (is_held && start > previous) {
         return Ok(Progress::Partial);
+    }
+    if is_held {
+        return Ok(Progress::HeldBack(HELD_BY_POPPED));
     }
     let mut ends = node.store.segment_ends().0;
     ends.retain(|end| *end <= wanted);
@@ -175,11 +177,11 @@ async fn delete_up_to(
         ends,
     };
     let Some(before) = planner.plan(node, candidates).await? else {
-        let is_forced = start < forced;
-        return Ok(Progress::HeldBack { is_forced });
+        return Ok(Progress::HeldBack(HELD_BY_PENDING));
     };
     copy_forward::copy_before(node, before).await?;
-    trim(node, wanted).await?;
+    // The measurement of free space does not include these copies yet.
+    trim(node, wanted, Room::NONE).await?;
     Ok(Progress::Partial)
 }
 
@@ -191,27 +193,86 @@ async fn expired(node: &Node) -> Result<Position, Refusal> {
     end.await?.map_err(unreadable)
 }
 
-/// Returns the command that deletes the segments up to position `wanted` that precede all pending
-/// messages, or `None` if there is no such segment.
-async fn trim_command(node: &Node, wanted: Position) -> Result<Option<Command>, Refusal> {
-    if wanted <= node.store.trimmed() {
-        return Ok(None);
+/// Returns the command that deletes the segments up to position `wanted`, as far as they precede
+/// all pending messages and their POP messages in flight fit into `room`. Also returns whether
+/// `room` holds back a segment.
+async fn trim_command(
+    node: &Node,
+    wanted: Position,
+    room: Room,
+) -> Result<(Option<Command>, bool), Refusal> {
+    let start = node.store.trimmed();
+    if wanted <= start {
+        return Ok((None, false));
     }
-    let command = node.blocking(move |store| store.trim_up_to(wanted));
-    command.await?.map_err(unreadable)
+    let planned = node.blocking(move |store| -> Result<_, StoreError> {
+        let Some(whole @ Command::Trim { position, .. }) = store.trim_up_to(wanted)? else {
+            return Ok((None, false));
+        };
+        let mut ends = store.segment_ends().0;
+        ends.retain(|end| (start + 1..=position).contains(end));
+        let count = room.segments(start, &ends, &store.evicted_bytes_by_segment(&ends)?);
+        if count == ends.len() {
+            return Ok((Some(whole), false));
+        }
+        let end = ends[..count].last().copied().unwrap_or(0);
+        Ok((store.trim_up_to(end)?, true))
+    });
+    planned.await?.map_err(unreadable)
 }
 
-async fn trim(node: &Node, wanted: Position) -> Result<(), Refusal> {
-    if let Some(command) = trim_command(node, wanted).await? {
-        delivery::deliver(node, vec![command.into()]).await?;
-    }
-    Ok(())
+/// Proposes the trim of [`trim_command`]. Returns whether `room` holds back a segment.
+async fn trim(node: &Node, wanted: Position, room: Room) -> Result<bool, Refusal> {
+    let (command, is_held) = trim_command(node, wanted, room).await?;
+    delivery::deliver(node, Vec::from_iter(command.map(Into::into))).await?;
+    Ok(is_held)
 }
 
-/// Prepares the deletion of the expired segments that precede all pending messages. The following
-/// rounds copy pending messages and delete the other expired segments.
+/// The disk space in bytes for the copies of the POP messages in flight that a trim evicts.
+///
+/// Each group needs its own copy, so the copies can be larger than the deleted segments. A trim
+/// whose copies do not fit could never finish, and would leave no space for acknowledgements.
+#[derive(Clone, Copy, Debug)]
+struct Room {
+    /// Space outside the disk reserve.
+    spare: u64,
+    /// Space in the disk reserve. A trim may use only as much of it as it frees.
+    reserved: u64,
+}
+
+impl Room {
+    const NONE: Room = Room {
+        spare: 0,
+        reserved: 0,
+    };
+
+    /// Takes only a part of the free space, because clients keep writing and popping.
+    fn of(node: &Node) -> Room {
+        let (group, reserve) = (&node.cluster.group, node.config.disk_reserve);
+        Room {
+            spare: group.disk_available() / 4,
+            reserved: group.disk_free().min(reserve).saturating_sub(reserve / 2) / 2,
+        }
+    }
+
+    /// Returns the largest number of leading segments whose copies fit. The segments lie between
+    /// `start` and `ends`, and `evicted` holds the size of the copies of each segment.
+    fn segments(self, start: Position, ends: &[Position], evicted: &[u64]) -> usize {
+        let (mut copied, mut count) = (0, 0);
+        for (at, (end, bytes)) in ends.iter().zip(evicted).enumerate() {
+            copied += bytes;
+            if copied <= self.spare + self.reserved.min(end - start) {
+                count = at + 1;
+            }
+        }
+        count
+    }
+}
+
+/// Prepares the deletion of the expired segments that need no copies. The following rounds copy
+/// pending and popped messages, and delete the other expired segments.
 pub(crate) async fn delete_expired(node: &Node) -> Result<Prepared, Refusal> {
-    let command = trim_command(node, expired(node).await?).await?;
+    let (command, _) = trim_command(node, expired(node).await?, Room::NONE).await?;
     node.expiry_requested.store(true, Ordering::Relaxed);
     Ok(command.unwrap_or(NO_TRIM).into())
 }
@@ -241,6 +302,22 @@ mod tests {
                 expected << 20,
                 "{text} at {disk_percent}"
             );
+        }
+    }
+
+    #[test]
+    fn a_trim_evicts_only_what_fits_and_uses_the_reserve_only_if_it_frees_as_much() {
+        // Columns: spare and reserved bytes, copies from segments of 100 bytes, deleted segments.
+        for (spare, reserved, evicted, expected) in [
+            (0, 0, [0, 0, 1], 2),
+            (0, 150, [100, 100, 0], 1),
+            (0, 150, [120, 0, 40], 2),
+            (0, 1_000, [400, 0, 0], 0),
+            (300, 150, [400, 0, 51], 2),
+            (1_000, 0, [400, 400, 200], 3),
+        ] {
+            let count = Room { spare, reserved }.segments(1_000, &[1_100, 1_200, 1_300], &evicted);
+            assert_eq!(count, expected, "{spare} {reserved} {evicted:?}");
         }
     }
 

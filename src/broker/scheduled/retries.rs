@@ -202,9 +202,16 @@ fn requeue(
     let record = Record::stored(message);
     let origin = names::pop_retry_origin(record.topic()).unwrap_or(record.topic());
     let retries = delivery.map_or(0, |delivery| delivery.next_retries());
-    let reconsume_times = record.reconsume_times().saturating_add(retries);
+    // The attempts that a dead letter has used up are not those of its reader.
+    let is_dead_letter = names::is_dlq_topic(record.topic());
+    let earlier = if is_dead_letter {
+        0
+    } else {
+        record.reconsume_times()
+    };
+    let reconsume_times = earlier.saturating_add(retries);
     let failures = delivery.filter(|it| !it.suspended).map(|_| reconsume_times);
-    let pops = node.store.is_popping(&group.name, origin);
+    let pops = !node.store.pulls_retries(&group.name, origin);
     let name = |target: &Target| match target {
         Target::PopRetry => names::pop_retry_topic(&group.name, origin),
         Target::PullRetry => names::retry_topic(&group.name),
@@ -215,7 +222,8 @@ fn requeue(
     let mut names = targets(failures, group.retry_max_times, pops)
         .iter()
         .map(name);
-    let topic = names.find(has_queue)?;
+    // A group that pops its own dead letters would otherwise multiply them.
+    let topic = names.find(|name| name != origin && has_queue(name))?;
     if delivery.is_none() && topic == record.topic() {
         return None;
     }

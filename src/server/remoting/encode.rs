@@ -295,8 +295,14 @@ fn pop(popped: PopResponse) -> Reply {
         for (record, retries) in of_queue {
             let offset = record.queue_offset();
             each.push(offset.to_string());
-            fewest = fewest.min(*retries);
-            if *retries > 0 {
+            // Clients replace the record's count with this one, so it includes the stored count.
+            let retries = if *retries > 0 {
+                record.reconsume_times()
+            } else {
+                0
+            };
+            fewest = fewest.min(retries);
+            if retries > 0 {
                 counts.push(format!("{flag} qo{queue}%{offset} {retries}"));
             }
         }

@@ -323,8 +323,8 @@ pub enum Command {
         /// Group wall time minus log time, in ms.
         wall_offset_ms: i64,
     },
-    /// Records that a group pulls a topic that it has popped. Its retries then go to its ordinary
-    /// retry topic, until it pops again.
+    /// Records that a group pulls a topic that it has popped, or its ordinary retry topic. After
+    /// both, its retries go to that retry topic, until it pops again.
     SwitchToPull {
         /// Consumer group.
         group: String,

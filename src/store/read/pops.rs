@@ -1,10 +1,10 @@
 //! Queries about POP consumption: available messages, and messages that must be requeued.
 
 use crate::protocol::names::pop_retry_topic;
-use crate::protocol::pop::Mode;
 use crate::store::Store;
 use crate::store::format::command::{Command, RequestMode};
 use crate::store::format::pop::{Pop, PopQueue};
+use crate::store::state::popped::groups::Consumption;
 use crate::store::state::popped::{Available, InFlight};
 
 /// The messages of one queue that the leader must requeue for a group.
@@ -36,7 +36,27 @@ impl Store {
 
     /// Returns whether a group has popped a topic, and has not switched to pull since.
     pub fn is_popping(&self, group: &str, topic: &str) -> bool {
-        self.shared.read().metadata.pop_groups.mode(group, topic) == Some(Mode::Pop)
+        self.shared
+            .read()
+            .metadata
+            .pop_groups
+            .consumption(group, topic)
+            == Some(Consumption::Pop)
+    }
+
+    /// Returns whether a group's retries of a popped topic go to its ordinary retry topic.
+    pub fn pulls_retries(&self, group: &str, topic: &str) -> bool {
+        let groups = &self.shared.read().metadata.pop_groups;
+        groups.consumption(group, topic) == Some(Consumption::PullWithRetries)
+    }
+
+    /// Returns whether a pull must be recorded with [`Command::SwitchToPull`].
+    pub fn is_switch_to_pull(&self, group: &str, topic: &str) -> bool {
+        self.shared
+            .read()
+            .metadata
+            .pop_groups
+            .is_changed_by_pull(group, topic)
     }
 
     /// Returns whether any group has a popped message in flight.
@@ -65,14 +85,11 @@ impl Store {
             let due = due.map(|(offset, delivery)| (offset, Some(delivery)));
             add(group, topic, queue, due.collect());
         }
-        for (group, topic) in state.metadata.pop_groups.pulling() {
+        for (group, topic) in state.metadata.pop_groups.pulling_retries() {
             let retry = pop_retry_topic(group, topic);
-            if let Some(queue) = state.queue(&retry, 0) {
-                let after = |offset: &i64| Some(queue.skip_gap(offset + 1));
-                let offsets = std::iter::successors(state.next_retry(group, &retry), after);
-                let offsets = offsets.take_while(|it| *it < queue.next()).take(limit);
-                add(group, &retry, 0, offsets.map(|it| (it, None)).collect());
-            }
+            let first = state.next_retry(group, &retry);
+            let offsets = state.offsets_from(&retry, 0, first).take(limit);
+            add(group, &retry, 0, offsets.map(|it| (it, None)).collect());
         }
         all
     }

@@ -10,9 +10,10 @@ use crate::protocol::names::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANSACTION_HALF_TOPIC
 use crate::store::format::command::{Command, CommandOutcome};
 use crate::store::format::pending::PendingMessage;
 use crate::store::index::index_file::{IndexFile, partition_point};
-use crate::store::index::queue_item::QueueKey;
+use crate::store::index::queue_item::{IndexEntry, QueueKey};
 use crate::store::persist::checkpoint;
 use crate::store::state::State;
+use crate::store::state::apply_pop::Evictable;
 use crate::store::state::pending::{PENDING_TOPICS, PendingBytes};
 use crate::store::{Store, StoreError, Wait};
 
@@ -29,20 +30,25 @@ pub struct PendingQueue {
     pub offsets: Vec<i64>,
 }
 
+/// Returns the index of the segment that contains `position`, given the segments' end positions.
+fn segment_of(ends: &[Position], position: Position) -> usize {
+    ends.partition_point(|end| *end <= position)
+}
+
 impl State {
     /// Returns up to `limit` offsets of the pending messages in a queue, starting at `from`.
     fn pending_offsets(&self, topic: &str, id: i32, from: i64, limit: usize) -> Vec<i64> {
-        match (topic, self.queue(topic, id)) {
-            (TIMER_TOPIC, _) => self.metadata.timers.iter_from(from).take(limit).collect(),
-            (TRANSACTION_HALF_TOPIC, _) => {
+        match topic {
+            TIMER_TOPIC => self.metadata.timers.iter_from(from).take(limit).collect(),
+            TRANSACTION_HALF_TOPIC => {
                 let halves = self.metadata.halves.by_offset().range(from..);
                 halves.take(limit).map(|(offset, _)| *offset).collect()
             }
-            (SCHEDULE_TOPIC, Some(queue)) => {
-                let first = queue.skip_gap(from.max(self.next_delivery(id as u32 + 1)));
-                let offsets = std::iter::successors(Some(first), |at| Some(queue.skip_gap(at + 1)));
-                let offsets = offsets.take_while(|offset| *offset < queue.next());
-                offsets.take(limit).collect()
+            SCHEDULE_TOPIC => {
+                let first = from.max(self.next_delivery(id as u32 + 1));
+                self.offsets_from(topic, id, Some(first))
+                    .take(limit)
+                    .collect()
             }
             _ => Vec::new(),
         }
@@ -182,30 +188,78 @@ impl Store {
         ends: &[Position],
         bytes: &mut [u64],
     ) -> Result<(), StoreError> {
-        let (topic, mut from) = (pending.topic, 0);
+        let (topic, queue, mut from) = (pending.topic, pending.queue, 0);
         loop {
-            let state = self.shared.read();
-            let offsets = state.pending_offsets(topic, pending.queue, from, OFFSETS_PER_STEP);
-            let key = state.keyed_queue(topic, pending.queue).map(|(key, _)| key);
-            drop(state);
-            let (Some(key), Some(&first)) = (key, offsets.first()) else {
-                return Ok(());
-            };
-            let Located::IndexRange(run) = self.shared.locate(topic, key, first, Wait::Yes)? else {
-                return Ok(());
-            };
-            from = first + 1;
-            for (offset, item) in run.from(first) {
-                let segment = ends.partition_point(|end| *end <= item.position);
-                let Some(total) = bytes.get_mut(segment) else {
-                    return Ok(());
-                };
-                if offsets.binary_search(&offset).is_ok() {
-                    *total += u64::from(item.length);
-                    from = offset + 1;
-                }
+            let offsets =
+                (self.shared.read()).pending_offsets(topic, queue, from, OFFSETS_PER_STEP);
+            let items = self.index_entries(topic, queue, &offsets, ends)?;
+            for item in &items {
+                bytes[segment_of(ends, item.position)] += u64::from(item.length);
+            }
+            match offsets.last() {
+                Some(last) if items.len() == offsets.len() => from = last + 1,
+                _ => return Ok(()),
             }
         }
+    }
+
+    /// Returns the total record length, in bytes, of the POP messages that the deletion of each of
+    /// the oldest segments would evict. A message counts once for each group. `ends` holds the end
+    /// positions of the segments. May block on disk I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an index can be neither read nor rebuilt.
+    pub fn evicted_bytes_by_segment(&self, ends: &[Position]) -> Result<Vec<u64>, StoreError> {
+        let (mut bytes, all) = (vec![0; ends.len()], self.shared.read().evictable());
+        for Evictable {
+            topic,
+            queue,
+            offsets,
+            is_whole,
+        } in all
+        {
+            let items = self.index_entries(&topic, queue, &offsets, ends)?;
+            if is_whole && let Some(first) = items.first() {
+                let whole = self.index_entries(&topic, queue, &offsets, &[Position::MAX])?;
+                let lengths = whole.iter().map(|item| u64::from(item.length));
+                bytes[segment_of(ends, first.position)] += lengths.sum::<u64>();
+                continue;
+            }
+            for item in items {
+                bytes[segment_of(ends, item.position)] += u64::from(item.length);
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Returns the index entries of those messages at the ascending `offsets` that precede the last
+    /// of the positions `ends`.
+    fn index_entries(
+        &self,
+        topic: &str,
+        queue: i32,
+        mut offsets: &[i64],
+        ends: &[Position],
+    ) -> Result<Vec<IndexEntry>, StoreError> {
+        let mut items = Vec::new();
+        let key = self.shared.read().keyed_queue(topic, queue).map(|it| it.0);
+        while let (Some(key), Some(&first)) = (key, offsets.first())
+            && let Located::IndexRange(run) = self.shared.locate(topic, key, first, Wait::Yes)?
+        {
+            let mut last = first;
+            for (offset, item) in run.from(first) {
+                if ends.last().is_none_or(|end| item.position >= *end) {
+                    return Ok(items);
+                }
+                if offsets.binary_search(&offset).is_ok() {
+                    items.push(*item);
+                }
+                last = offset;
+            }
+            offsets = &offsets[offsets.partition_point(|offset| *offset <= last)..];
+        }
+        Ok(items)
     }
 
     /// Returns a command that trims everything before the log's snapshot, or `None` without a

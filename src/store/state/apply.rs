@@ -171,8 +171,8 @@ impl State {
         let config = TopicConfig::plain(topic, 1, PERM_READ_WRITE);
         self.command(Command::EnsureTopic(config));
         let outcome = self.send(false, std::iter::once(Ok(copy)), context)?;
-        if matches!(outcome, WriteOutcome::Stored { .. }) {
-            self.end_requeue(from, is_retry_topic(topic).then_some(topic));
+        if let WriteOutcome::Stored { queue_offset, .. } = outcome {
+            self.end_requeue(from, is_retry_topic(topic).then_some((topic, queue_offset)));
         }
         Ok(outcome)
     }

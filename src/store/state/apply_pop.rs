@@ -12,11 +12,20 @@ use quorumlog_raft::sabotage::{self, Sabotage};
 
 use super::State;
 use super::popped::{Available, Popped};
-use crate::protocol::names::pop_retry_topic;
-use crate::protocol::pop::Mode;
+use crate::protocol::names::{pop_retry_origin, pop_retry_topic};
 use crate::store::format::command::CommandOutcome;
 use crate::store::format::pop::{Expected, Pop, PopQueue, PopSelection, Receipt, Requeue};
 use crate::store::index::queue_item::QueueKey;
+
+/// The messages that a group would have to copy if retention deleted one queue's messages.
+pub(crate) struct Evictable {
+    pub topic: String,
+    pub queue: i32,
+    /// Ascending.
+    pub offsets: Vec<i64>,
+    /// Whether the deletion of the first message evicts all of them, to keep their order.
+    pub is_whole: bool,
+}
 
 impl State {
     /// Returns the first offset that a pop may read in a queue, and the end of the queue.
@@ -45,6 +54,26 @@ impl State {
         let queue = self.queue(retry_topic, 0)?;
         let next = queue.skip_gap(self.pop_offset(group, retry_topic, 0)?);
         (next < queue.next()).then_some(next)
+    }
+
+    /// Iterates over the offsets of a queue's messages from `first` on.
+    pub(crate) fn offsets_from(
+        &self,
+        topic: &str,
+        queue: i32,
+        first: Option<i64>,
+    ) -> impl Iterator<Item = i64> {
+        self.queue(topic, queue).into_iter().flat_map(move |queue| {
+            let first = first.map(|first| queue.skip_gap(first));
+            let offsets = std::iter::successors(first, |it| Some(queue.skip_gap(it + 1)));
+            offsets.take_while(|it| *it < queue.next())
+        })
+    }
+
+    /// Returns whether a retry queue holds a message that the group has not consumed.
+    fn has_retries(&self, group: &str, retry_topic: &str) -> bool {
+        self.metadata.popped.get(group, retry_topic, 0).is_some()
+            || self.next_retry(group, retry_topic).is_some()
     }
 
     /// Returns the messages available to a pop in each queue in which its group has an offset. A
@@ -78,13 +107,15 @@ impl State {
     fn available_in(&self, pop: &Pop, queue: PopQueue) -> Option<Available> {
         let (table, (topic, id)) = (&self.metadata.popped, pop.locate(queue));
         let next = self.pop_offset(&pop.group, &topic, id)?;
-        if pop.orderly.is_some() && queue != PopQueue::Retry {
-            // A message in the retry queue precedes the remaining messages of its original queue.
-            let (retry, _) = pop.locate(PopQueue::Retry);
-            let in_flight = table.get(&pop.group, &retry, 0).is_some();
-            if in_flight || self.next_retry(&pop.group, &retry).is_some() {
-                return Some(Available::NotBefore(i64::MAX));
-            }
+        // A message in the retry queue precedes the remaining messages of its original queue.
+        if pop.orderly.is_some()
+            && self
+                .metadata
+                .pop_groups
+                .has_orderly_retries(&pop.group, &topic, id)
+            && self.has_retries(&pop.group, &pop.locate(PopQueue::Retry).0)
+        {
+            return Some(Available::NotBefore(i64::MAX));
         }
         let none = Popped::default();
         let popped = table.get(&pop.group, &topic, id).unwrap_or(&none);
@@ -119,7 +150,7 @@ impl State {
         let Some(queues) = self.topics.by_name(&topic).map(|topic| &topic.queues) else {
             return CommandOutcome::NoSuchTopic;
         };
-        self.metadata.pop_groups.set(&group, &topic, Mode::Pop);
+        self.metadata.pop_groups.pop(&group, &topic);
         let topics = self.metadata.offsets.entry(group).or_default();
         let known = topics.entry(topic).or_default();
         for (queue, offset) in offsets {
@@ -160,7 +191,7 @@ impl State {
         }
         // A pop starts at the group's offset, so it completes a pending reset.
         self.end_reset(&pop.group, &topic, id);
-        (self.metadata.pop_groups).set(&pop.group, &pop.topic, Mode::Pop);
+        self.metadata.pop_groups.pop(&pop.group, &pop.topic);
         self.change_popped(&pop.group, &topic, id, |popped, next| {
             *next = selection.scanned.as_ref().map_or(*next, |it| it.end);
             popped.take(pop, selection)
@@ -203,25 +234,38 @@ impl State {
         }
     }
 
-    /// Removes a requeued message from its queue's state. The group gets an offset in the queue of
-    /// the copy, `retry_topic`, so that the copy counts in its lag. A dead letter does not count.
-    pub(super) fn end_requeue(&mut self, from: &Requeue, retry_topic: Option<&str>) {
-        self.change_popped(&from.group, &from.topic, from.queue, |popped, next| {
+    /// Removes a requeued message from its queue's state. `copy` is the topic and the offset of its
+    /// copy, or `None` for a dead letter. The group gets an offset in that topic, so that the copy
+    /// counts in its lag.
+    pub(super) fn end_requeue(&mut self, from: &Requeue, copy: Option<(&str, i64)>) {
+        let (group, origin) = (&from.group, &from.topic);
+        let is_orderly = self.change_popped(group, origin, from.queue, |popped, next| {
             popped.remove(from.offset);
+            if copy.is_none() {
+                popped.restart_orderly_attempts();
+            }
             *next = from.offset.saturating_add(1).max(*next);
+            popped.is_orderly()
         });
-        if let Some(topic) = retry_topic {
-            let (min, _) = self.pop_bounds(topic, 0);
-            let topics = self.metadata.offsets.entry(from.group.clone()).or_default();
-            let offsets = topics.entry(topic.to_string()).or_default();
-            offsets.entry(0).or_insert(min);
+        let Some((topic, offset)) = copy else {
+            return;
+        };
+        let (min, _) = self.pop_bounds(topic, 0);
+        let topics = self.metadata.offsets.entry(group.clone()).or_default();
+        let offsets = topics.entry(topic.to_string()).or_default();
+        offsets.entry(0).or_insert(min);
+        if pop_retry_origin(topic) == Some(origin) {
+            let is_only = self.metadata.popped.get(group, topic, 0).is_none()
+                && self.next_retry(group, topic) == Some(offset);
+            let queue = (is_orderly == Some(true)).then_some(from.queue);
+            (self.metadata.pop_groups).add_retry(group, origin, queue, is_only);
         }
     }
 
-    /// Records that a group which popped a topic now pulls it.
+    /// Records that a group pulls a topic that it has popped, or its ordinary retry topic.
     pub(crate) fn switch_to_pull(&mut self, group: &str, topic: &str) -> CommandOutcome {
-        if self.metadata.pop_groups.mode(group, topic) == Some(Mode::Pop) {
-            self.metadata.pop_groups.set(group, topic, Mode::Pull);
+        if self.metadata.pop_groups.is_changed_by_pull(group, topic) {
+            self.metadata.pop_groups.pull(group, topic);
             let retry = pop_retry_topic(group, topic);
             self.metadata.popped.update_where(
                 |holder, stored| holder == group && (stored == topic || stored == retry),
@@ -238,6 +282,27 @@ impl State {
         self.metadata.pop_groups.remove_where(&selects)
     }
 
+    /// Returns the messages that wait in a retry queue behind an orderly batch, as far as the bound
+    /// on messages in flight permits. They are evicted with the batch, or they would overtake it.
+    fn orderly_tail(&self, group: &str, topic: &str, popped: &Popped) -> Vec<i64> {
+        if !popped.is_orderly() || pop_retry_origin(topic).is_none() {
+            return Vec::new();
+        }
+        let offsets = self.offsets_from(topic, 0, self.next_retry(group, topic));
+        offsets.take(self.metadata.popped.free()).collect()
+    }
+
+    /// Returns the messages that trims can evict, for each group and queue.
+    pub(crate) fn evictable(&self) -> Vec<Evictable> {
+        let of_queue = |(group, topic, queue, popped): (&str, &str, i32, &Popped)| Evictable {
+            topic: topic.to_string(),
+            queue,
+            offsets: [popped.offsets(), self.orderly_tail(group, topic, popped)].concat(),
+            is_whole: popped.is_orderly(),
+        };
+        self.metadata.popped.iter().map(of_queue).collect()
+    }
+
     /// Returns whether a trim must wait because it would delete messages in flight. Those messages
     /// are evicted, unless another trim is already waiting.
     pub(crate) fn defers_trim(&mut self, position: Position, mins: &[(QueueKey, i64)]) -> bool {
@@ -245,25 +310,36 @@ impl State {
             // Fault injection: the messages in flight are deleted, so they cannot be retried.
             return false;
         }
-        let (topics, metadata) = (&self.topics, &mut self.metadata);
-        let min = |topic: &str, queue: i32| {
-            let key = topics.by_name(topic).map(|it| (it.incarnation, queue));
-            key.and_then(|key| min_of(mins, key)).unwrap_or(i64::MIN)
-        };
-        let is_blocked = metadata.popped.iter().any(|(_, topic, queue, popped)| {
-            popped.first().is_some_and(|it| it < min(topic, queue))
-        });
-        if !is_blocked {
-            metadata.deferred_trim.take_if(|(at, _)| *at <= position);
-        } else if metadata.deferred_trim.is_none() {
-            let now_ms = metadata.clock.log_time_ms;
-            metadata.popped.update_where(
-                |_, _| true,
-                |topic, queue, popped| popped.evict_below(min(topic, queue), now_ms),
-            );
-            metadata.deferred_trim = Some((position, mins.to_vec()));
+        let needed = self
+            .metadata
+            .popped
+            .iter()
+            .filter_map(|(group, topic, queue, popped)| {
+                let min = min_of(mins, (self.topics.by_name(topic)?.incarnation, queue))?;
+                (popped.first()? < min).then(|| (group.to_string(), topic.to_string(), queue, min))
+            });
+        let needed = Vec::from_iter(needed);
+        if needed.is_empty() {
+            self.metadata
+                .deferred_trim
+                .take_if(|(at, _)| *at <= position);
+            return false;
         }
-        is_blocked
+        if self.metadata.deferred_trim.is_none() {
+            let now_ms = self.metadata.clock.log_time_ms;
+            for (group, topic, queue, min) in needed {
+                let popped = self.metadata.popped.get(&group, &topic, queue);
+                let tail = popped.map(|popped| self.orderly_tail(&group, &topic, popped));
+                self.metadata
+                    .popped
+                    .update(&group, &topic, queue, |popped| {
+                        popped.evict_below(min, now_ms);
+                        popped.evict_waiting(&tail.unwrap_or_default());
+                    });
+            }
+            self.metadata.deferred_trim = Some((position, mins.to_vec()));
+        }
+        true
     }
 }
 

@@ -5,7 +5,7 @@
 
 pub(super) mod apply;
 pub(super) mod apply_command;
-mod apply_pop;
+pub(crate) mod apply_pop;
 pub(super) mod changes;
 pub mod counts;
 pub(super) mod dedup;

@@ -6,8 +6,8 @@
 //!
 //! An orderly pop blocks its queue, and the group's offset stays at the first unacknowledged
 //! message. When all invisible times have ended, the next pop reads again from that offset, as
-//! RocketMQ's `ConsumerOrderInfoManager` arranges. An orderly message is requeued only if its
-//! attempts are used up, or if it cannot be delivered from its queue again.
+//! RocketMQ's `ConsumerOrderInfoManager` arranges. An orderly message is requeued only if it is the
+//! first one and its attempts are used up, or if it cannot be delivered from its queue again.
 
 mod encoding;
 pub(crate) mod groups;
@@ -132,6 +132,18 @@ impl Popped {
         self.len == 0
     }
 
+    pub(crate) fn is_orderly(&self) -> bool {
+        self.orderly.is_some()
+    }
+
+    /// Returns the offsets in flight, ascending.
+    pub(crate) fn offsets(&self) -> Vec<i64> {
+        let batches = self.batches.iter();
+        let mut offsets = Vec::from_iter(batches.flat_map(|(first, batch)| batch.offsets(*first)));
+        offsets.sort_unstable();
+        offsets
+    }
+
     /// Returns the lowest offset in flight.
     pub(crate) fn first(&self) -> Option<i64> {
         self.batches.keys().next().copied()
@@ -250,6 +262,8 @@ impl Popped {
         if !sabotage::on(Sabotage::InvisibleTimeKept) {
             (delivery.until_ms, delivery.suspended) = (until_ms, suspended);
         }
+        // The client has received the message, so a repeated attempt must not cut the time short.
+        delivery.attempt = delivery.attempt.filter(|_| self.is_orderly());
         self.put(offset, delivery);
         true
     }
@@ -257,16 +271,25 @@ impl Popped {
     /// Returns up to `limit` messages that must be requeued at log time `now_ms`, by ascending
     /// offset. `is_readable` states whether pops still read the queue.
     pub(crate) fn due(&self, now_ms: i64, is_readable: bool, limit: usize) -> Vec<(i64, InFlight)> {
-        let stays = |delivery: &InFlight| {
-            self.orderly.is_some_and(|orderly| {
-                let has_attempts = delivery.suspended || delivery.retries < orderly.retries_max;
-                is_readable && has_attempts && delivery.until_ms != EVICTED
-            })
-        };
+        if let Some((orderly, first)) = self.orderly.zip(self.first()) {
+            let has_ended = self.by_time.last().is_some_and(|(ms, _)| *ms < now_ms);
+            let head = self.batches[&first].delivery;
+            // A batch that cannot be read again leaves as a whole, which keeps its order.
+            if head.until_ms == EVICTED || (has_ended && !is_readable) {
+                let all = self.offsets().into_iter().take(limit);
+                return all
+                    .filter_map(|offset| Some((offset, self.get(offset)?)))
+                    .collect();
+            }
+            // The messages behind the first one may not have been tried.
+            let is_exhausted = !head.suspended && head.retries >= orderly.retries_max;
+            return Vec::from_iter(
+                (is_exhausted && head.until_ms < now_ms).then_some((first, head)),
+            );
+        }
         let ended = self.by_time.range(..(now_ms, i64::MIN));
         let messages = ended
             .map(|(_, first)| (*first, self.batches[first]))
-            .filter(|(_, batch)| !stays(&batch.delivery))
             .flat_map(|(first, batch)| batch.offsets(first).map(move |it| (it, batch.delivery)));
         let mut due: Vec<_> = messages.take(limit).collect();
         due.sort_unstable_by_key(|(offset, _)| *offset);
@@ -284,6 +307,32 @@ impl Popped {
             batch.delivery.suspended |= batch.delivery.until_ms >= now_ms;
             batch.delivery.until_ms = EVICTED;
             self.insert_batch(first, batch);
+        }
+    }
+
+    /// Adds the unread messages at the ascending `offsets` to an evicted orderly batch.
+    pub(crate) fn evict_waiting(&mut self, offsets: &[i64]) {
+        let delivery = InFlight {
+            pop_ms: 0,
+            until_ms: EVICTED,
+            retries: 0,
+            suspended: true,
+            attempt: None,
+        };
+        offsets
+            .iter()
+            .for_each(|offset| self.put(*offset, delivery));
+        if let Some((orderly, last)) = self.orderly.as_mut().zip(offsets.last()) {
+            orderly.next = last + 1;
+        }
+    }
+
+    /// Gives the rest of an orderly batch new attempts, after its first message was dead-lettered.
+    pub(crate) fn restart_orderly_attempts(&mut self) {
+        if self.is_orderly() {
+            for Batch { delivery, .. } in self.batches.values_mut() {
+                (delivery.retries, delivery.suspended) = (0, true);
+            }
         }
     }
 

@@ -132,9 +132,11 @@ fn a_switch_to_pull_moves_each_waiting_retry_once() {
     let mut node = expired();
     let found = due(&node);
     requeue(&mut node, &found, RETRY);
-    assert_eq!(due(&node), []);
-    let (group, topic) = ("g".into(), "t".into());
-    node.command(Command::SwitchToPull { group, topic });
+    for topic in ["%RETRY%g", "t", "%RETRY%g"] {
+        assert_eq!(due(&node), [], "before the pull of {topic}");
+        let (group, topic) = ("g".into(), topic.into());
+        node.command(Command::SwitchToPull { group, topic });
+    }
     let waiting = due(&node);
     assert_eq!(requeue(&mut node, &waiting, "%RETRY%g"), [true; 3]);
     assert_eq!(requeue(&mut node, &waiting, "%RETRY%g"), [false; 3]);
@@ -191,6 +193,63 @@ fn a_trim_waits_for_messages_in_flight_and_their_order_is_kept() {
     let (offset, count) = (min, (end - min) as usize);
     let expected = (PopQueue::Topic(0), Available::From { offset, count });
     assert_eq!(node.store.available(&orderly)[0], expected);
+}
+
+/// Evicts the messages in flight from all sealed segments, and completes the trim. Returns the
+/// offsets of the evicted messages.
+fn evict(node: &mut Node) -> Vec<i64> {
+    for _ in 0..50 {
+        node.send(&Message::new("t", 0, "m").batch(1));
+    }
+    let trim = node.store.trim_up_to(u64::MAX).unwrap().unwrap();
+    node.command(trim.clone());
+    let evicted = due(node);
+    assert!(requeue(node, &evicted, RETRY).iter().all(|it| *it));
+    node.command(trim);
+    assert_eq!(node.store.deferred_trim(), None);
+    evicted.iter().map(|from| from.offset).collect()
+}
+
+#[test]
+fn orderly_retries_keep_their_order_and_block_only_their_own_queue() {
+    let mut node = node(2_000, 3, 1);
+    node.command(Command::PutTopic(topic("t", 2)));
+    node.command(Command::EnsureOffsets {
+        group: "g".into(),
+        topic: "t".into(),
+        offsets: vec![(1, 0)],
+    });
+    let orderly = Pop {
+        orderly: Some(16),
+        queues: 0..2,
+        ..pop(&node, "g")
+    };
+    assert!(take(&mut node, &orderly, PopQueue::Topic(0), 0..3));
+    assert_eq!(evict(&mut node), [0, 1, 2]);
+    assert!(take(&mut node, &orderly, PopQueue::Retry, 0..1));
+    assert_eq!(evict(&mut node), [0, 1, 2], "the waiting retries move too");
+    assert!(take(&mut node, &orderly, PopQueue::Retry, 3..6));
+
+    for queue in 0..2 {
+        node.send(&Message::new("t", queue, "m").batch(1));
+    }
+    let (min, _) = node.store.queue_bounds("t", 0).unwrap();
+    assert!(!take(&mut node, &orderly, PopQueue::Topic(0), min..min + 1));
+    assert!(take(&mut node, &orderly, PopQueue::Topic(1), 0..1));
+}
+
+#[test]
+fn each_group_needs_its_own_copy_of_an_evicted_message() {
+    let mut node = node(2_000, 50, 1);
+    let ends = node.store.segment_ends().0;
+    let mut evicted = Vec::new();
+    for group in ["g", "h"] {
+        let pop = pop(&node, group);
+        assert!(take(&mut node, &pop, PopQueue::Topic(0), 0..32));
+        evicted.push(node.store.evicted_bytes_by_segment(&ends[..2]).unwrap());
+    }
+    assert!(evicted[0].iter().all(|bytes| (1..2_000).contains(bytes)));
+    assert_eq!(evicted[1], [2 * evicted[0][0], 2 * evicted[0][1]]);
 }
 
 #[test]

@@ -214,6 +214,11 @@ impl Cluster {
         done(self.processes[at].usage()).resident
     }
 
+    /// Returns the peak resident memory of a node in bytes.
+    pub fn peak_resident(&self, at: usize) -> u64 {
+        done(self.processes[at].usage()).peak
+    }
+
     /// Waits until a running node is the leader and all running nodes agree.
     pub async fn wait_serving(&mut self) {
         done(self.processes.wait_serving().await);

@@ -6,6 +6,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use quorumlog_chaos::wire::{Connection, Frame, Message, Popped, Pull, SendOptions, code};
 use serde_json::json;
+use tokio::time::sleep;
 
 use super::retention::{KEYS, displace};
 use crate::common::pair::until;
@@ -209,6 +210,42 @@ async fn a_repeated_attempt_gets_the_same_messages_from_any_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_attempt_gets_its_messages_while_it_waits_behind_other_pops() {
+    let (_cluster, to) = start(single(), 1).await;
+    // After this pop, a waiting pop needs no log write, so the pops wait in the order of arrival.
+    assert!(pop(&to, now()).await.is_empty());
+    let attempt = async |id, after_ms| {
+        sleep(Duration::from_millis(after_ms)).await;
+        pop(&to, waiting().with("order", true).with("attemptId", id)).await
+    };
+    let send = async {
+        sleep(Duration::from_millis(900)).await;
+        fill(&to, 0, 0..1).await;
+    };
+    let repeated = async { tokio::join!(attempt("a", 0), attempt("a", 600), send) };
+    let (first, again, ()) = tokio::select! {
+        both = repeated => both,
+        other = attempt("other", 300) => panic!("the other pop ended first: {other:?}"),
+    };
+    assert_eq!([keys(&first), keys(&again)], [[("0", 0)]; 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_popped_dead_letter_has_new_attempts_and_does_not_return_to_its_topic() {
+    let (_cluster, to) = start(single(), 1).await;
+    let group = json!({"groupName": GROUP, "retryMaxTimes": 0});
+    let update = Frame::request(UPDATE_GROUP).with_body(group.to_string());
+    to.call(update).await.unwrap();
+    fill(&to, 0, 0..1).await;
+    fail(&to, &pop(&to, now()).await[0]).await;
+    read_at_least(&to, Pull::new("reader", "%DLQ%g", 0, 0), 1, PATIENCE).await;
+    let dead = || waiting().with("topic", "%DLQ%g");
+    fail(&to, &pop(&to, dead()).await[0]).await;
+    assert_eq!(keys(&pop(&to, dead()).await), [("0", 1)]);
+    assert_eq!(to.max_offset("%DLQ%g", 0).await, Ok(1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_receipt_outlives_its_leader_and_its_queue() {
     let (mut cluster, to) = start(Setup::default(), 2).await;
     fill(&to, 1, 0..2).await;
@@ -289,19 +326,23 @@ async fn postponed_messages_do_not_block_their_queue() {
     postpone_and_flood(10_016, 0).await;
 }
 
-/// Set `POP_FULL_SIZE` to run this test with 100,000 postponed messages and a flood of a million.
+/// Set `POP_FULL_SIZE` to run this test with 100,000 postponed messages and a flood of a million,
+/// and to check the peak memory. That needs `--release`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run by .ci/run"]
 async fn a_group_that_never_acknowledges_is_limited_and_others_continue() {
-    let (postponed, flood) = match std::env::var_os("POP_FULL_SIZE") {
-        Some(_) => (100_000, 1_000_000),
-        None => (0, 125_000),
+    let is_full_size = std::env::var_os("POP_FULL_SIZE").is_some();
+    let (postponed, flood) = if is_full_size {
+        (100_000, 1_000_000)
+    } else {
+        (0, 125_000)
     };
     let (cluster, received) = postpone_and_flood(postponed, flood).await;
     let share = (180_000 - postponed) / 3 * 2;
     assert!(received.abs_diff(share) < 100, "{received} of {share}");
-    let resident = cluster.resident(0);
-    println!("{received} messages of the flood in flight, {resident} bytes resident");
+    let peak = cluster.peak_resident(0);
+    println!("{received} messages of the flood in flight, at most {peak} bytes resident");
+    assert!(!is_full_size || peak < 100 << 20, "{peak} bytes");
 
     // A checkpoint is written when a segment is full.
     let dir = cluster.store(0).join("checkpoint");

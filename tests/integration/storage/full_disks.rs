@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorumlog_chaos::wire::{Frame, Message, Pull, SendOptions, Topic, code};
+use quorumlog_chaos::wire::{Connection, Frame, Message, Pull, SendOptions, Topic, code};
 
 use super::lost_files::send_large;
 use crate::common::pair::{Pair, conf, send, until};
@@ -54,9 +54,9 @@ async fn a_full_slave_is_out_of_sync_and_recovers_when_the_master_has_deleted_en
     read_at_least(&pair.connect(1).await, pull, 10, Duration::from_secs(60)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root; run by .ci/run"]
-async fn retention_copies_and_deletes_on_a_disk_that_refuses_all_client_writes() {
+/// Starts a broker on a small disk. Its messages expire at once, but are deleted only on request, or
+/// if `forces_deletion` is set and a tenth of the disk is used.
+async fn start_on_small_disk(forces_deletion: bool) -> (Cluster, SmallDisk, Connection) {
     let other_hour = chrono::Local::now() + chrono::TimeDelta::hours(12);
     let setup = Setup {
         nodes: 1,
@@ -65,6 +65,9 @@ async fn retention_copies_and_deletes_on_a_disk_that_refuses_all_client_writes()
     .with("mappedFileSizeCommitLog", "1048576")
     .with("diskReserveBytes", "16777216")
     .with("fileReservedTime", "0")
+    .with("cleanResourceInterval", "100")
+    .with("diskSpaceCleanForciblyRatio", "10")
+    .with("cleanFileForciblyEnable", &forces_deletion.to_string())
     .with("diskMaxUsedSpaceRatio", "100")
     .with("deleteWhen", &other_hour.format("%H").to_string());
     let mut cluster = Cluster::prepare(setup).await;
@@ -72,6 +75,45 @@ async fn retention_copies_and_deletes_on_a_disk_that_refuses_all_client_writes()
     cluster.restart_dead().await;
     cluster.create_topic(TOPIC, 1).await;
     let to = cluster.connect_leader().await;
+    (cluster, disk, to)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root; run by .ci/run"]
+async fn popped_messages_whose_copies_do_not_fit_can_still_be_acknowledged() {
+    let (_cluster, disk, to) = start_on_small_disk(false).await;
+    send_large(&to, TOPIC, MESSAGES).await;
+    let mut popped = Vec::new();
+    for group in (0..12).map(|number| format!("group-{number}")) {
+        for _ in 0..8 {
+            let pop = Frame::pop(&group, TOPIC, 1, Duration::from_secs(3_600));
+            popped.extend(to.call(pop).await.unwrap().popped(&group).unwrap());
+        }
+    }
+    disk.fill_except(15 << 20);
+    let last = SendOptions::default().request(&Message::new(TOPIC, 0, "last", "body"));
+    until("sends are refused", async || {
+        to.call(last.clone()).await.is_err()
+    })
+    .await;
+    for _ in 0..20 {
+        to.call(Frame::request(329)).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    for message in popped {
+        to.call(message.acknowledge()).await.unwrap();
+    }
+    until("sends are accepted again", async || {
+        to.call(Frame::request(329)).await.unwrap();
+        to.call(last.clone()).await.is_ok()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root; run by .ci/run"]
+async fn retention_copies_and_deletes_on_a_disk_that_refuses_all_client_writes() {
+    let (_cluster, disk, to) = start_on_small_disk(false).await;
     let delayed = Message::new(TOPIC, 0, "delayed", vec![7; 700_000]).with_property("DELAY", "18");
     to.call(SendOptions::default().request(&delayed))
         .await
@@ -90,4 +132,22 @@ async fn retention_copies_and_deletes_on_a_disk_that_refuses_all_client_writes()
     })
     .await;
     assert_eq!(to.query_messages(TOPIC, "delayed").await.unwrap().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root; run by .ci/run"]
+async fn timers_that_hold_back_forced_deletion_do_not_block_other_pending_messages() {
+    let (_cluster, disk, to) = start_on_small_disk(true).await;
+    disk.fill_except(48 << 20);
+    let pending = |bytes, key, value| {
+        let message = Message::new(TOPIC, 0, "k", vec![7; bytes]).with_property(key, value);
+        to.call(SendOptions::default().request(&message))
+    };
+    for bytes in 600_000..600_004 {
+        pending(bytes, "TIMER_DELAY_SEC", "600").await.unwrap();
+    }
+    for bytes in 1..10 {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        pending(bytes, "DELAY", "18").await.unwrap();
+    }
 }

@@ -135,6 +135,12 @@ impl DiskSpace {
         self.disk.borrow().free
     }
 
+    /// Returns the part of the free space that messages may use.
+    pub fn available(&self) -> u64 {
+        let kept = self.config.disk_reserve.max(self.kept_free());
+        self.free().saturating_sub(kept)
+    }
+
     /// Returns the most demanding kind of write that this node has space for, if any.
     pub fn accepts(&self) -> Option<WriteKind> {
         // Without a next segment, the active one must keep space for entries that are in flight.

@@ -65,6 +65,11 @@ impl PopTable {
         })
     }
 
+    /// Returns the number of further messages that all groups together may have in flight.
+    pub(crate) fn free(&self) -> usize {
+        IN_FLIGHT_MAX.saturating_sub(self.weight)
+    }
+
     /// Returns whether `group` may have more messages in flight.
     pub(crate) fn has_room(&self, group: &str) -> bool {
         let held = self.groups.get(group).map_or(0, |holder| holder.weight);

@@ -130,7 +130,9 @@ fn an_orderly_batch_is_retried_in_place_until_its_attempts_are_used_up() {
     let mut popped = after(&orderly(0));
     assert!(popped.acknowledge(1, WALL) && popped.hide_until(2, WALL, 50, true));
     assert_eq!((popped.committed(3), due(&popped, 101)), (0, vec![]));
-    assert_eq!(popped.due(101, false, 9).len(), 2, "the queue was removed");
+    // A removed queue gives up its batch when the last invisible time has ended.
+    let of_removed = |now_ms| popped.due(now_ms, false, 9).len();
+    assert_eq!((of_removed(100), of_removed(101)), (0, 2));
     assert_eq!(popped.take(&orderly(101), &all(0..3)), [1, 0, 0]);
     assert_eq!(due(&popped, 202), [(0, 2)]);
     assert_eq!(
@@ -139,6 +141,24 @@ fn an_orderly_batch_is_retried_in_place_until_its_attempts_are_used_up() {
     );
     popped.remove(0);
     assert_eq!(popped.committed(3), 1);
+}
+
+#[test]
+fn only_the_first_message_of_an_orderly_batch_uses_up_its_attempts() {
+    let mut popped = after(&orderly(0));
+    assert_eq!(popped.take(&orderly(101), &all(0..3)), [1; 3]);
+    assert_eq!(due(&popped, 202), [(0, 2)]);
+    popped.remove(0);
+    popped.restart_orderly_attempts();
+    assert_eq!(due(&popped, 202), []);
+    assert_eq!(popped.take(&orderly(202), &all(1..3)), [0; 2]);
+}
+
+#[test]
+fn a_repeated_attempt_does_not_cancel_a_postponement() {
+    let mut popped = after(&pop(0));
+    assert!(popped.hide_until(0, WALL, 9_000, false));
+    assert_eq!(popped.repeated(&pop(0)), [1, 2]);
 }
 
 #[test]
