@@ -41,7 +41,7 @@ impl Clocks {
         self.median_ms() - before_ms
     }
 
-    /// Records that a node is down or cut off.
+    /// Records that a node is down or cut off, or that the leader has changed.
     ///
     /// A group that restarts with two clocks may take the later clock if the other clock is behind
     /// its last entry. That matters only if at least two clocks differ from group wall time.

@@ -224,6 +224,8 @@ impl World {
                     ledger.counts.add("leader_changes");
                 }
                 self.leader = (term, machine);
+                // A new leader observes the clocks for the full time before it steps.
+                ledger.clocks.during_fault(self.now_ms);
             }
         }
         if !self.cuts.is_empty() || self.nodes.iter().any(|node| node.store().is_none()) {
