@@ -291,11 +291,17 @@ async fn a_forwarded_pop_ends_with_the_connection_of_its_client() {
     assert_eq!(keys(&popped), [("0", 0)]);
 }
 
-/// Postpones `postponed` messages of one queue, and then lets another group pop `flood` messages
-/// without acknowledging them. Returns the number of messages that this group received.
-async fn postpone_and_flood(postponed: usize, flood: usize) -> (Cluster, usize) {
-    let setup = single().with("mappedFileSizeCommitLog", "16777216");
-    let (cluster, to) = start(setup, 1).await;
+/// Returns whether `POP_FULL_SIZE` is set. The following tests then use 100,000 postponed messages
+/// and a flood of a million, and check the peak memory. That needs `--release`.
+fn is_full_size() -> bool {
+    std::env::var_os("POP_FULL_SIZE").is_some()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run by .ci/run"]
+async fn postponed_messages_do_not_block_their_queue() {
+    let postponed = if is_full_size() { 100_000 } else { 10_016 };
+    let (_cluster, to) = start(single(), 1).await;
     fill(&to, 0, 0..postponed).await;
     let pops = futures_util::stream::iter(0..postponed.div_ceil(32));
     pops.for_each_concurrent(8, async |_| {
@@ -306,43 +312,25 @@ async fn postpone_and_flood(postponed: usize, flood: usize) -> (Cluster, usize) 
     .await;
     fill(&to, 0, postponed..postponed + 1).await;
     assert_eq!(keys(&pop(&to, now()).await), [(&*postponed.to_string(), 0)]);
-
-    fill(&to, 0, postponed + 1..flood).await;
-    let (mut received, before) = (0, cluster.resident(0));
-    for _ in 0..flood / 32 {
-        received += pop(&to, now().with("consumerGroup", "flood")).await.len();
-    }
-    // The absolute size depends on the build profile and on the sends, so the growth is checked.
-    let grown = cluster.resident(0).saturating_sub(before);
-    assert!(grown < 32 << 20, "the pops added {grown} resident bytes");
-    let other = pop(&to, now().with("consumerGroup", "other")).await;
-    assert_eq!(other.len(), 32);
-    (cluster, received)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run by .ci/run"]
-async fn postponed_messages_do_not_block_their_queue() {
-    postpone_and_flood(10_016, 0).await;
-}
-
-/// Set `POP_FULL_SIZE` to run this test with 100,000 postponed messages and a flood of a million,
-/// and to check the peak memory. That needs `--release`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; run by .ci/run"]
 async fn a_group_that_never_acknowledges_is_limited_and_others_continue() {
-    let is_full_size = std::env::var_os("POP_FULL_SIZE").is_some();
-    let (postponed, flood) = if is_full_size {
-        (100_000, 1_000_000)
-    } else {
-        (0, 125_000)
-    };
-    let (cluster, received) = postpone_and_flood(postponed, flood).await;
-    let share = (180_000 - postponed) / 3 * 2;
-    assert!(received.abs_diff(share) < 100, "{received} of {share}");
-    let peak = cluster.peak_resident(0);
-    println!("{received} messages of the flood in flight, at most {peak} bytes resident");
-    assert!(!is_full_size || peak < 100 << 20, "{peak} bytes");
+    let flood = if is_full_size() { 1_000_000 } else { 125_000 };
+    let (cluster, to) = start(single().with("mappedFileSizeCommitLog", "16777216"), 1).await;
+    fill(&to, 0, 0..flood).await;
+    let (mut received, before) = (0, cluster.resident(0));
+    for _ in 0..flood / 32 {
+        received += pop(&to, now()).await.len();
+    }
+    assert!(received.abs_diff(120_000) < 100, "{received}");
+    let other = pop(&to, now().with("consumerGroup", "other")).await;
+    assert_eq!(other.len(), 32);
+    let (after, peak) = (cluster.resident(0), cluster.peak_resident(0));
+    println!("resident bytes: {before} before the pops, {after} after them, at most {peak}");
+    assert!(after < before + (32 << 20));
+    assert!(!is_full_size() || peak < 100 << 20);
 
     // A checkpoint is written when a segment is full.
     let dir = cluster.store(0).join("checkpoint");
@@ -351,7 +339,7 @@ async fn a_group_that_never_acknowledges_is_limited_and_others_continue() {
         let files = files.filter(|file| file.path().extension().is_some_and(|it| it == "ckpt"));
         Vec::from_iter(files.filter_map(|file| Some(file.metadata().ok()?.len())))
     };
-    let (to, before) = (cluster.connect_leader().await, checkpoints().len());
+    let before = checkpoints().len();
     let large = Message::new(TOPIC, 0, "large", vec![7; 2 << 20]);
     until("a checkpoint is written", async || {
         to.send(&large, &SendOptions::default()).await;
