@@ -72,8 +72,14 @@ async fn deliver_due(node: &Node) -> Result<bool, Refusal> {
     }
     let count = due.len();
     let messages = delivery::read(node, TIMER_TOPIC, due).await?;
+    // Group wall time may have stepped backward during the reads.
+    let is_due = |message: &&Bytes| match TimerKind::of(&Record::stored(message)) {
+        (TimerKind::Message, due_ms) => due_ms < node.wall_time_ms(),
+        _ => true,
+    };
     let deliveries = messages
         .iter()
+        .filter(is_due)
         .map(|message| delivery::when_due(node, message));
     delivery::deliver(node, deliveries.collect()).await?;
     Ok(count >= limit || messages.len() < count)
