@@ -55,9 +55,11 @@ async fn a_deleted_segment_is_reported_and_repaired_from_a_peer() {
     fs::copy(&paths[(leader + 1) % 3], &backup).unwrap();
     paths.iter().try_for_each(fs::remove_file).unwrap();
     let name = paths[0].file_name().unwrap().to_string_lossy();
-    until("the status names the file and the cause", async || {
+    // Each node detects the loss separately. A node that has not detected it yet reports no damage.
+    until("the status names the file on each node", async || {
         let text = status(&cluster, leader).await;
-        let words = ["degraded", &name, "no other node can supply a copy"];
+        let damaged = "n0, n1 and n2 have damaged logs";
+        let words = [damaged, &name, "no other node can supply a copy"];
         words.iter().all(|word| text.contains(word))
     })
     .await;
