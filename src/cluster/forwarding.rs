@@ -4,6 +4,7 @@
 //! also holds the monotonic read index, which `router::reads` explains.
 
 mod cancel;
+pub(super) mod validate;
 pub(super) mod wire;
 
 use std::sync::Arc;

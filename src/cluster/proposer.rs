@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::acks::Acks;
 use super::write::Write;
-use crate::api::{AckStatus, Refusal};
+use crate::api::{AckStatus, Cause, Refusal};
 use crate::store::format::entry::decode_outcomes;
 use crate::store::{Command, CommandOutcome, EntryBuilder, SendId, WriteOutcome};
 
@@ -336,7 +336,7 @@ impl Proposer {
     ///
     /// # Errors
     ///
-    /// The future resolves to a refusal if the command was not proposed, or to
+    /// The future resolves to a refusal if the command was not proposed or apply rejected it, or to
     /// [`Refusal::Unknown`] if it was proposed but not applied by `deadline`.
     pub fn command(
         &self,
@@ -357,6 +357,9 @@ impl Proposer {
         );
         async move {
             match receiver.await {
+                Ok(Ok(WriteOutcome::Command(CommandOutcome::Rejected(why)))) => {
+                    Err(Cause::InvalidParameter.refusal(why))
+                }
                 Ok(Ok(WriteOutcome::Command(outcome))) => Ok(outcome),
                 Ok(Ok(other)) => Err(Refusal::Unknown(format!(
                     "a command had an unexpected outcome: {other:?}"

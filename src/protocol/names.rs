@@ -8,6 +8,8 @@ pub const RETRY_TOPIC_CHARS_MAX: usize = 255;
 /// Maximum length in characters of a group name. With the retry prefix, the name is still a valid
 /// topic name.
 pub const GROUP_CHARS_MAX: usize = 120;
+/// Maximum number of read or write queues of a topic.
+pub const QUEUES_MAX: i32 = 16 * 1024;
 
 /// The region that the broker reports in responses and message properties.
 pub const REGION: &str = "DefaultRegion";
@@ -236,7 +238,12 @@ pub fn forbidden_remark(topic: &str) -> String {
 /// Returns whether `topic` has a reserved name. This omits the system topics whose names depend on
 /// the configuration: those named after the cluster and the broker, and the reply topic.
 pub fn is_system_topic(topic: &str) -> bool {
-    topic.starts_with(SYSTEM_PREFIX) || SYSTEM.contains(&topic)
+    has_system_prefix(topic) || SYSTEM.contains(&topic)
+}
+
+/// Returns whether `topic` starts with `rmq_sys_`. Only the broker creates such topics.
+pub fn has_system_prefix(topic: &str) -> bool {
+    topic.starts_with(SYSTEM_PREFIX)
 }
 
 /// Returns RocketMQ's remark for an attempt to create or delete a system topic.

@@ -11,7 +11,7 @@ use super::topics::requested_page;
 use crate::api::{Refusal, RequestKind};
 use crate::broker::context::errors::truncate_for_remark;
 use crate::broker::context::node::Node;
-use crate::broker::context::topic_settings::QUEUES_MAX;
+
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
@@ -21,6 +21,7 @@ use crate::protocol::body::json;
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::names;
+use crate::protocol::names::QUEUES_MAX;
 use crate::protocol::pop::{RequestMode, SetRequestMode};
 use crate::store::{Command, SubscriptionGroupConfig};
 

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::api::{Cause, Refusal, RequestKind};
 use crate::broker::context::attributes;
 use crate::broker::context::node::Node;
-use crate::broker::context::topic_settings::{QUEUES_MAX, settings};
+use crate::broker::context::topic_settings::settings;
 use crate::broker::scheduled::retention::delete_expired;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement, Prepared, admin_read, done};
 use crate::cluster::request::Request;
@@ -17,6 +17,7 @@ use crate::protocol::body::{TopicSettings, from_json, json, topic_list, topic_ta
 use crate::protocol::codes::{request as code, response};
 use crate::protocol::frame::Reply;
 use crate::protocol::names;
+use crate::protocol::names::QUEUES_MAX;
 use crate::protocol::request::CreateTopic;
 use crate::store::{Command, TopicConfig};
 

@@ -8,9 +8,6 @@ use crate::protocol::names;
 use crate::protocol::permission::{PERM_INHERIT, PERM_READ_WRITE};
 use crate::store::TopicConfig;
 
-/// The maximum number of queues in one topic. Each queue uses memory on every node.
-pub(crate) const QUEUES_MAX: i32 = 16 * 1024;
-
 pub(crate) fn settings(topic: &TopicConfig) -> TopicSettings {
     let added = attributes::read(&topic.attributes).into_iter();
     TopicSettings {

@@ -9,9 +9,10 @@ use futures_util::future::select_ok;
 use tokio::time::timeout;
 
 use crate::broker::context::node::Node;
-use crate::broker::context::topic_settings::QUEUES_MAX;
+
 use crate::client::{Connector, TopicRoute};
 use crate::protocol::body::MessageQueue;
+use crate::protocol::names::QUEUES_MAX;
 use crate::protocol::permission::PERM_READ;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);

@@ -51,6 +51,10 @@ pub(crate) fn topic_to_create(
     group: Option<&SubscriptionGroupConfig>,
     auto_create: bool,
 ) -> Result<TopicConfig, Refusal> {
+    // No admin request could delete such a topic.
+    if names::has_system_prefix(&send.topic) {
+        return Err(Cause::InvalidParameter.refusal(names::system_topic_remark(&send.topic)));
+    }
     let (queues, perm) = if names::is_retry_topic(&send.topic) {
         (group.map_or(1, |group| group.retry_queues), PERM_READ_WRITE)
     } else {

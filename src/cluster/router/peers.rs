@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::Router;
 use crate::api::Refusal;
-use crate::cluster::forwarding::RESPONSE_MARGIN;
 use crate::cluster::forwarding::wire::{PeerAnswer, PeerRequest};
+use crate::cluster::forwarding::{RESPONSE_MARGIN, validate};
 use crate::cluster::request::{PeerReply, REPLY_WITHIN, ReplyTo, Request};
 use crate::store::Command;
 
@@ -23,9 +23,14 @@ impl<N: Send + Sync> Router<N> {
         call: Bytes,
     ) -> PeerAnswer {
         let wire_bytes = call.len();
-        let (body, forwarded) = match PeerRequest::decode(call) {
+        let decoded = PeerRequest::decode(call).map_err(|error| error.to_string());
+        let checked = decoded.and_then(|request| {
+            validate::check(&request, from)?;
+            Ok(request)
+        });
+        let (body, forwarded) = match checked {
             Ok(PeerRequest::Forward(body, forwarded)) => (body, forwarded),
-            Ok(PeerRequest::Write(command)) => return self.write_for_peer(from, command).await,
+            Ok(PeerRequest::Write(command)) => return self.write_for_peer(command).await,
             Ok(PeerRequest::Time) => return PeerAnswer::Time(self.cluster.clock.peer_time()),
             Ok(PeerRequest::Downtime) => {
                 return PeerAnswer::Downtime(self.cluster.downtime.export());
@@ -35,7 +40,7 @@ impl<N: Send + Sync> Router<N> {
                 return PeerAnswer::NotServed;
             }
             Err(error) => {
-                tracing::warn!(from = %NodeName(from), %error, "rejected a malformed request from a peer; check that all nodes run the same version");
+                tracing::warn!(from = %NodeName(from), %error, "rejected an invalid request from a peer; check that all nodes run the same version");
                 return PeerAnswer::NotServed;
             }
         };
@@ -78,13 +83,7 @@ impl<N: Send + Sync> Router<N> {
         PeerAnswer::Served { applied, outcome }
     }
 
-    async fn write_for_peer(&self, from: NodeId, command: Command) -> PeerAnswer {
-        if let Command::AnnounceNode(info) = &command
-            && info.node != from
-        {
-            tracing::warn!(from = %NodeName(from), announced = %NodeName(info.node), "rejected a peer's request to record the client addresses of a different node; a node may announce only its own addresses");
-            return PeerAnswer::NotServed;
-        }
+    async fn write_for_peer(&self, command: Command) -> PeerAnswer {
         if !self.cluster.accepts(WriteKind::State) {
             return PeerAnswer::NotServed;
         }

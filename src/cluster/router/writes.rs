@@ -21,13 +21,13 @@ use tokio::time::Instant;
 
 use super::decision::Decision;
 use super::{Forwarded, Pending, Router, begin};
-use crate::api::Refusal;
+use crate::api::{Cause, Refusal};
 use crate::cluster::endpoint::{Handler, Prepared};
 use crate::cluster::proposer::Written;
 use crate::cluster::request::PeerReply;
 use crate::cluster::wait_for_change;
 use crate::cluster::write::Write;
-use crate::store::WriteOutcome;
+use crate::store::{CommandOutcome, WriteOutcome};
 
 /// The interval at which held writes are retried if the Raft view does not change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -165,6 +165,9 @@ impl<N: Send + Sync> Pending<N> {
                     WriteOutcome::Settled => Err(Refusal::Unknown(
                         "the forwarding node's send session has ended".into(),
                     )),
+                    WriteOutcome::Command(CommandOutcome::Rejected(why)) => {
+                        Err(Cause::InvalidParameter.refusal(why))
+                    }
                     outcome => finish(&self.router.node, &self.request, write, outcome),
                 };
                 self.answer(reply.map(|response| response.with_status(acknowledged)));
@@ -174,8 +177,7 @@ impl<N: Send + Sync> Pending<N> {
                 self.detached().hold(refusal);
             }
             // This node stopped accepting writes after the handler ran. Nothing was proposed, so
-            // the
-            // request can wait like a new one.
+            // the request can wait like a new one.
             Err(refusal @ (Refusal::NotLeader { .. } | Refusal::NoQuorum(_))) => {
                 self.detached().hold(refusal);
             }

@@ -349,6 +349,8 @@ pub enum CommandOutcome {
     /// For each message selected by a pop: the number of its failed deliveries from that queue,
     /// or `None` if the message was no longer available.
     Popped(Vec<Option<i32>>),
+    /// The command violates a precondition and has changed nothing. Holds the reason.
+    Rejected(String),
 }
 
 /// Time in milliseconds after which a queue lock expires without renewal. Clients renew a lock

@@ -14,6 +14,7 @@ use super::dedup::{Key, KeyHasher, StoredAt};
 use super::keys::Keys;
 use super::pending::transactions::Half;
 use super::queue::Queue;
+use super::validate::TIME_MAX_MS;
 use super::{State, Topic};
 use crate::protocol::message::{Record, tags_code};
 use crate::protocol::names::{
@@ -59,7 +60,8 @@ impl State {
             // Fault injection: lets log time go backward, which revives expired locks.
             units.time_ms
         } else {
-            self.metadata.clock.log_time_ms.max(units.time_ms)
+            let time_ms = units.time_ms.min(TIME_MAX_MS);
+            self.metadata.clock.log_time_ms.max(time_ms)
         };
         self.window.advance(self.metadata.clock.log_time_ms);
         let mut outcomes = OutcomeWriter::with_units(units.len());

@@ -20,7 +20,18 @@ use crate::store::format::pending::PendingMessage;
 const LOCK_SWEEP_MS: i64 = 10_000;
 
 impl State {
+    /// Applies a command, or rejects it if it violates a precondition. Never panics.
     pub(crate) fn command(&mut self, command: Command) -> CommandOutcome {
+        match self.validate(&command) {
+            Ok(()) => self.valid_command(command),
+            Err(violation) => {
+                tracing::warn!("a command in the log has no effect: {violation}");
+                CommandOutcome::Rejected(violation.to_string())
+            }
+        }
+    }
+
+    fn valid_command(&mut self, command: Command) -> CommandOutcome {
         match command {
             Command::PutTopic(config) => self.put_topic(config),
             Command::EnsureTopic(config) => {

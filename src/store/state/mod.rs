@@ -17,6 +17,7 @@ pub(super) mod queue;
 pub(super) mod resets;
 pub(super) mod sessions;
 pub(super) mod settings;
+mod validate;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -13,4 +13,5 @@ mod route_cache;
 mod same_state;
 mod thread;
 mod trim;
+mod validate;
 mod world;

@@ -154,7 +154,7 @@ impl Session {
                 })?;
             }
             Kind::Append => {
-                let (request, _) = codec::decode_append(&payload, self.from)?;
+                let (request, _) = codec::decode_leader_append(&payload, self.from)?;
                 let append = self.inbound.append(request);
                 self.answer(id, Kind::AppendAnswer, async move {
                     Ok(codec::encode_append_answer(&append.await?))
@@ -203,7 +203,7 @@ impl Session {
                 })?;
             }
             Kind::StreamAppend => {
-                let (request, stream) = codec::decode_append(&payload, self.from)?;
+                let (request, stream) = codec::decode_leader_append(&payload, self.from)?;
                 self.feed(stream, id, request)?;
             }
             Kind::Call => self.call(id, payload.into())?,

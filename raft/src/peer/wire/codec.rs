@@ -37,6 +37,9 @@ const MAX_ENTRIES: usize = 4096;
 /// length 4.
 const ENTRY_HEADER_BYTES: usize = 21;
 
+/// Upper bound of terms and log indexes. It leaves space for all later increments.
+const COUNTER_MAX: u64 = 1 << 62;
+
 const BLANK: u8 = 0;
 const NORMAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
@@ -67,6 +70,8 @@ pub(crate) enum CodecError {
     EntryKind { id: EntryId, kind: u8 },
     #[error("membership of entry {id}: {what}")]
     Membership { id: EntryId, what: String },
+    #[error("{0} contradicts itself, or has a term or index that is out of range")]
+    Implausible(&'static str),
     #[error("the request carries the vote of node {}, but node {} sent it", NodeName(*.signed), NodeName(*.from))]
     NotTheSender { signed: NodeId, from: NodeId },
 }
@@ -199,6 +204,23 @@ fn signed_by(vote: &Vote, from: NodeId) -> Result<(), CodecError> {
     }
 }
 
+/// Checks a request that a leader (`committed`) or a candidate sends. A leader knows no entry of
+/// a later term than its own. openraft asserts these properties.
+fn check_plausible(
+    what: &'static str,
+    vote: VoteData,
+    committed: bool,
+    entries: &[Option<EntryId>],
+) -> Result<(), CodecError> {
+    let is_known = |id: &EntryId| id.term <= vote.term && id.index < COUNTER_MAX;
+    let is_plausible = vote.committed == committed
+        && vote.term < COUNTER_MAX
+        && entries.iter().flatten().all(is_known);
+    is_plausible
+        .then_some(())
+        .ok_or(CodecError::Implausible(what))
+}
+
 pub(crate) fn encode_vote(request: &VoteRequest<TypeConfig>) -> Vec<u8> {
     encode(&VoteRequestData {
         vote: (&request.vote).into(),
@@ -215,6 +237,7 @@ pub(crate) fn decode_vote(
     let data: VoteRequestData = decode("a vote request", payload)?;
     let vote = data.vote.into();
     signed_by(&vote, from)?;
+    check_plausible("a vote request", data.vote, false, &[])?;
     let mut request = VoteRequest::new(vote, data.last.map(raft_log_id));
     request.leadership_transfer = data.transfer;
     Ok(request)
@@ -335,6 +358,18 @@ pub(crate) fn decode_append(
     Ok((request, data.stream))
 }
 
+/// Like [`decode_append`], for a request that asks this node to follow its sender.
+pub(crate) fn decode_leader_append(
+    payload: &Checksummed,
+    from: NodeId,
+) -> Result<(AppendEntriesRequest<TypeConfig>, u64), CodecError> {
+    let (request, stream) = decode_append(payload, from)?;
+    let last = request.entries.last().map(|entry| entry.id);
+    let known = [request.prev_log_id, request.leader_commit, last].map(|id| ids(&id));
+    check_plausible("an append request", (&request.vote).into(), true, &known)?;
+    Ok((request, stream))
+}
+
 fn entry_header(bytes: &[u8]) -> (EntryId, u8, usize) {
     let u64_at = |at: usize| {
         let mut number = [0; 8];
@@ -407,6 +442,7 @@ pub(crate) fn decode_transfer(
     let data: TransferData = decode("a transfer request", payload)?;
     let vote = data.from.into();
     signed_by(&vote, from)?;
+    check_plausible("a transfer request", data.from, true, &[data.last])?;
     Ok(TransferLeaderRequest::new(
         vote,
         data.to,

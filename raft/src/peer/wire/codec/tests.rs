@@ -193,10 +193,27 @@ fn a_request_with_the_vote_of_another_node_is_rejected() {
 }
 
 #[test]
+fn a_request_that_no_leader_can_send_is_rejected() {
+    let accepts = |change: fn(&mut AppendRequest)| {
+        let mut request = append(7, &[3]);
+        change(&mut request);
+        decode_leader_append(&wire(&request, 0).into(), 1).is_ok()
+    };
+    assert!(accepts(|_| {}));
+    assert!(!accepts(|it| it.vote = vote(9, 1, false)));
+    assert!(!accepts(|it| it.vote = vote(u64::MAX, 1, true)));
+    assert!(!accepts(|it| it.vote = vote(2, 1, true)));
+    assert!(!accepts(|it| it.leader_commit = Some(log_id(10, 5))));
+    assert!(!accepts(|it| it.leader_commit = Some(log_id(2, u64::MAX))));
+    let committed = VoteRequest::new(vote(3, 1, true), None);
+    assert!(decode_vote(&encode_vote(&committed), 1).is_err());
+}
+
+#[test]
 fn votes_transfers_and_responses_round_trip() {
     for transfer in [false, true] {
         for last in [None, Some(log_id(2, 9))] {
-            let mut request = VoteRequest::new(vote(u64::MAX, 1, false), last);
+            let mut request = VoteRequest::new(vote(1 << 61, 1, false), last);
             request.leadership_transfer = transfer;
             assert_eq!(decode_vote(&encode_vote(&request), 1).unwrap(), request);
             let answer = VoteResponse::new(vote(7, 3, true), last, transfer);

@@ -1,0 +1,117 @@
+//! The preconditions of commands. Apply rejects a command that violates one, and changes nothing.
+//!
+//! A committed entry is applied on every replica and again at every restart, so a panic in apply
+//! would stop the whole group permanently. Handlers never propose a command that is rejected here.
+//! The checks read only replicated state, so every replica rejects the same commands.
+
+use quorumlog_raft::Position;
+
+use super::State;
+use crate::protocol::names::{QUEUES_MAX, is_pending_topic};
+use crate::store::format::command::{Command, TopicConfig};
+use crate::store::format::pop::{Pop, PopSelection};
+use crate::store::index::queue_item::QueueKey;
+
+/// The bound on the absolute value of a time or a duration, in ms. It is about 285,000 years, and
+/// a sum of a few such values cannot overflow.
+pub(super) const TIME_MAX_MS: i64 = 1 << 53;
+/// The longest name of a stored topic, in bytes. A POP retry topic has the names of a group and a
+/// topic.
+const TOPIC_BYTES_MAX: usize = 512;
+
+/// The precondition that a command violates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Violation {
+    #[error("an offset epoch must begin before any message of its segment")]
+    EpochAfterMessages,
+    #[error("a trim must list its queues in order, and cover only sealed segments")]
+    Trim,
+    #[error("a topic has an invalid name or too many queues")]
+    Topic,
+    #[error("the topic holds pending messages and cannot be deleted")]
+    PendingTopic,
+    #[error("a time is out of range")]
+    Time,
+    #[error("a queue offset is negative or out of order")]
+    Offset,
+}
+
+fn require(condition: bool, violation: Violation) -> Result<(), Violation> {
+    if condition { Ok(()) } else { Err(violation) }
+}
+
+fn check_time(ms: i64) -> Result<(), Violation> {
+    require((-TIME_MAX_MS..=TIME_MAX_MS).contains(&ms), Violation::Time)
+}
+
+fn check_topic(topic: &TopicConfig) -> Result<(), Violation> {
+    let has_name = (1..=TOPIC_BYTES_MAX).contains(&topic.name.len());
+    let queues = topic.read_queues.max(topic.write_queues);
+    require(has_name && queues <= QUEUES_MAX as u32, Violation::Topic)
+}
+
+fn check_pop(pop: &Pop, selections: &[PopSelection]) -> Result<(), Violation> {
+    [pop.pop_ms, pop.now_ms, pop.invisible_ms]
+        .into_iter()
+        .try_for_each(check_time)?;
+    let ascends = |it: &PopSelection| it.offsets.is_sorted_by(|a, b| a < b);
+    require(selections.iter().all(ascends), Violation::Offset)
+}
+
+impl State {
+    /// Checks that `command` can be applied to this state.
+    pub(super) fn validate(&self, command: &Command) -> Result<(), Violation> {
+        match command {
+            Command::PutTopic(topic) | Command::EnsureTopic(topic) => check_topic(topic),
+            Command::PutTopics(topics) => topics.iter().try_for_each(check_topic),
+            Command::DeleteTopic { name } => {
+                require(!is_pending_topic(name), Violation::PendingTopic)
+            }
+            Command::BeginEpoch { .. } => {
+                let mut queues = self.topics.iter().flat_map(|topic| topic.queues.values());
+                let is_first = queues.all(|queue| queue.active.is_empty());
+                require(is_first, Violation::EpochAfterMessages)
+            }
+            Command::Trim { position, mins } => {
+                require(self.is_sealed(*position, mins), Violation::Trim)
+            }
+            Command::ResumeClock { wall_offset_ms } | Command::StepClock { wall_offset_ms } => {
+                check_time(*wall_offset_ms)
+            }
+            Command::ChangeInvisibleTime { until_ms, .. } => check_time(*until_ms),
+            Command::Pop(pop, selections) => check_pop(pop, selections),
+            Command::CommitOffset { offset, .. } => require(*offset >= 0, Violation::Offset),
+            Command::EnsureOffsets { offsets, .. } | Command::ResetOffsets { offsets, .. } => {
+                require(offsets.iter().all(|(_, at)| *at >= 0), Violation::Offset)
+            }
+            Command::PutGroup(_)
+            | Command::EnsureGroup(_)
+            | Command::DeleteGroup { .. }
+            | Command::Lock { .. }
+            | Command::Unlock { .. }
+            | Command::AnnounceNode(_)
+            | Command::OpenSession { .. }
+            | Command::Recall(..)
+            | Command::RollBack(..)
+            | Command::CheckHalves { .. }
+            | Command::Acknowledge(_)
+            | Command::SetRequestMode { .. }
+            | Command::FollowReset { .. }
+            | Command::SetConfig { .. }
+            | Command::SetKeyValue { .. }
+            | Command::SwitchToPull { .. }
+            | Command::Noop => Ok(()),
+        }
+    }
+
+    /// Returns whether a trim deletes nothing from the active segment.
+    fn is_sealed(&self, position: Position, mins: &[(QueueKey, i64)]) -> bool {
+        let min_of = |key| mins.binary_search_by_key(&key, |(key, _)| *key).ok();
+        let keeps_active = self.topics.iter().all(|topic| {
+            topic.queues.iter().all(|(id, queue)| {
+                min_of((topic.incarnation, *id)).is_none_or(|at| mins[at].1 <= queue.active_first())
+            })
+        });
+        position <= self.segment && mins.is_sorted_by(|a, b| a.0 < b.0) && keeps_active
+    }
+}
