@@ -4,12 +4,13 @@
 //!
 //! ```text
 //! node        assembles and runs a node: startup, role, registration, shutdown
-//! server      transports and listeners: remoting, the web page, connection limits
+//! server      transports and listeners: remoting and the web page
 //! broker      request handlers and background tasks
 //! cluster     request routing, forwarding, proposing and the acknowledgement policy
 //! store       the replicated state machine: topics, groups, queues, offsets, checkpoints
 //! client      the remoting client that nodes and the CLI use
 //! config      configuration keys and their validation
+//! limits      bounds and fair shares of the resources that clients can grow
 //! api         transport-independent requests, responses and errors
 //! protocol    RocketMQ's wire formats, without I/O
 //! ```
@@ -23,6 +24,7 @@ pub mod broker;
 pub mod client;
 pub mod cluster;
 pub mod config;
+pub mod limits;
 pub mod node;
 pub mod protocol;
 pub mod server;

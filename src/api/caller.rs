@@ -1,6 +1,7 @@
 //! Identity of a request's sender.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,14 @@ impl Caller {
         },
     };
 
+    /// Returns the owner of the resources that the caller's requests use.
+    pub fn owner(&self) -> Owner {
+        match self.principal {
+            Principal::Node => Owner::Node,
+            _ => Owner::of_address(self.address.ip()),
+        }
+    }
+
     /// Returns the address as it is stored in messages. The record format holds IPv4 only, so an
     /// IPv6 client is stored as 0.0.0.0 with its port.
     pub fn born_host(&self) -> SocketAddrV4 {
@@ -39,6 +48,35 @@ impl Caller {
             IpAddr::V6(_) => Ipv4Addr::UNSPECIFIED,
         };
         SocketAddrV4::new(ip, self.address.port())
+    }
+}
+
+/// The unit among which limited resources are shared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Owner {
+    /// The nodes of the group, and state whose creator is unknown.
+    Node,
+    /// All clients with one IPv4 address, or in one IPv6 /64 network.
+    Address(IpAddr),
+}
+
+impl Owner {
+    /// Returns the owner of a client at `ip`.
+    pub fn of_address(ip: IpAddr) -> Owner {
+        Owner::Address(match ip.to_canonical() {
+            // One machine can use every address of its network.
+            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
+            ip => ip,
+        })
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Owner::Node => out.write_str("a node"),
+            Owner::Address(ip) => ip.fmt(out),
+        }
     }
 }
 

@@ -94,6 +94,33 @@ requests! {
     NodeReport(NodeReportRequest),
 }
 
+impl RequestKind {
+    /// Returns whether producers or consumers write to the log with requests of this kind.
+    pub fn is_write(self) -> bool {
+        use RequestKind::*;
+        matches!(
+            self,
+            Send | SendBack
+                | EndTransaction
+                | Recall
+                | Ack
+                | BatchAck
+                | ChangeInvisible
+                | CommitOffset
+                | Lock
+                | Unlock
+        )
+    }
+
+    /// Returns whether requests of this kind can wait for a message.
+    pub fn is_poll(self) -> bool {
+        matches!(
+            self,
+            RequestKind::Pull | RequestKind::Pop | RequestKind::Notification
+        )
+    }
+}
+
 impl Payload for Frame {
     fn of(request: &ClientRequest) -> Option<&Frame> {
         match request {

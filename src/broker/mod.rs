@@ -84,6 +84,7 @@ pub(crate) fn start(
     tokio::spawn(status::runtime_keys::run(node.clone()));
     tokio::spawn(scheduled::cancellation::run(node.clone()));
     tokio::spawn(scheduled::delay::run(node.clone()));
+    tokio::spawn(scheduled::recount::run(node.clone()));
     tokio::spawn(scheduled::retention::run(node.clone()));
     tokio::spawn(scheduled::retries::run(node.clone()));
     tokio::spawn(scheduled::timers::run(node.clone()));

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use tokio::runtime::Builder;
 
 use super::{CliError, CliResult, runtime, serve};
-use quorumlog::config;
+use quorumlog::config::NameServerConfig;
 use quorumlog::server::{listener, name_server};
 
 #[derive(clap::Args, Debug)]
@@ -19,21 +19,20 @@ pub(super) struct NamesrvArgs {
 
 pub(super) fn run(args: &NamesrvArgs) -> CliResult {
     super::logging::start(&Default::default(), false)?;
-    let mut warnings = Vec::new();
-    let read = config::name_server(args.config.as_deref(), &mut warnings);
-    let (address, access) = read.map_err(|error| CliError::new(error.to_string()))?;
-    for warning in &warnings {
+    let config = NameServerConfig::load(args.config.as_deref());
+    let config = config.map_err(|error| CliError::new(error.to_string()))?;
+    for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
     let runtime = runtime(&mut Builder::new_current_thread())?;
     runtime.block_on(async {
         let mut stop = serve::StopSignals::new(false)?;
-        let port = address.port();
-        let bound = listener::bind(address, "listenPort").map_err(CliError::new)?;
+        let port = config.address.port();
+        let bound = listener::bind(config.address, "listenPort").map_err(CliError::new)?;
         let socket = bound.listen().map_err(CliError::new)?;
         serve::print_line(std::io::stdout(), &format!("name server listening on port {port}"));
         tokio::select! {
-            () = name_server::serve(socket, port, access) => Err(CliError::new("the name server can no longer accept connections. Restart it")),
+            () = name_server::serve(socket, &config) => Err(CliError::new("the name server can no longer accept connections. Restart it")),
             reason = stop.recv() => {
                 tracing::info!("the name server was asked to stop, and is exiting: {reason}");
                 Ok(ExitCode::SUCCESS)

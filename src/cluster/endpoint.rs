@@ -154,6 +154,9 @@ pub(crate) struct Endpoint<N> {
     pub audience: Audience,
     /// The time until the response is due, not counting a long poll.
     pub time_limit: Duration,
+    /// Whether the handler's time grows with the size of the state, so that it must run outside the
+    /// runtime.
+    pub is_expensive: bool,
     /// The functions that serve the request.
     pub handler: Handler<N>,
     /// The function that decides what the client receives for a refusal.
@@ -172,6 +175,7 @@ impl<N> Endpoint<N> {
             placement,
             audience,
             time_limit: REPLY_WITHIN,
+            is_expensive: false,
             handler: Handler::Read(read),
             refuse: |_, _, refusal| Some(Err(refusal.for_read())),
         }
@@ -209,6 +213,7 @@ impl<N> Endpoint<N> {
             placement: Placement::Write(write_kind),
             audience,
             time_limit: REPLY_WITHIN,
+            is_expensive: false,
             handler,
             refuse: |_, _, refusal| Some(Err(refusal)),
         }
@@ -216,6 +221,13 @@ impl<N> Endpoint<N> {
 
     pub(crate) const fn within(self, time_limit: Duration) -> Endpoint<N> {
         Endpoint { time_limit, ..self }
+    }
+
+    pub(crate) const fn expensive(self) -> Endpoint<N> {
+        Endpoint {
+            is_expensive: true,
+            ..self
+        }
     }
 
     pub(crate) const fn refusing(self, refuse: Refuse<N>) -> Endpoint<N> {

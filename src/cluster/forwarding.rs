@@ -1,20 +1,20 @@
 //! Calls to other nodes: forwarded client requests, commands for the leader, and time queries.
 //!
-//! This module bounds the number and size of requests that are forwarded or wait for a leader. It
-//! also holds the monotonic read index, which `router::reads` explains.
+//! This module shares the calls of a peer link between writes, reads and long polls. It also
+//! holds the monotonic read index, which `router::reads` explains.
 
 mod cancel;
 pub(super) mod validate;
 pub(super) mod wire;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorumlog_raft::{CALL_BYTES_MAX, CALLS_PER_LINK, CallError, Group, NodeId, NodeName, View};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use self::cancel::{CancelOnDrop, Cancellations};
 use self::wire::{Forwarded, PeerAnswer, PeerRequest};
@@ -22,12 +22,14 @@ use super::clock::PeerTime;
 use super::request::Request;
 use super::stats::downtime::Ledger;
 use crate::api::{Cause, Outcome, Principal, Refusal};
+use crate::limits::{Limits, Permit};
 use crate::store::Command;
 
-/// The maximum number of requests that are forwarded or wait for a leader.
-const FORWARDED_MAX: usize = 10_000;
-/// The maximum total size in bytes of the requests that are forwarded or wait for a leader.
-const FORWARDED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// A waiting write counts as at least this many bytes, and a waiting read counts once more for each
+/// multiple.
+const REQUEST_BYTES: usize = 4 * 1024;
+/// The maximum number of concurrent calls for other reads. Further reads wait at this node.
+const READS_MAX: usize = CALLS_PER_LINK / 4;
 /// The maximum number of forwarded long polls, and the maximum size of each in bytes. Together the
 /// long polls use at most half of a peer link's calls and a quarter of its bytes, which leaves
 /// capacity for writes.
@@ -42,8 +44,8 @@ pub(super) const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
 pub(super) struct Forwarding {
     group: Group,
-    requests: AtomicUsize,
-    bytes: AtomicUsize,
+    limits: Arc<Limits>,
+    reads: Semaphore,
     long_polls: Arc<Semaphore>,
     pub cancellations: Cancellations,
     /// The highest applied index that a peer reported with a read response for a client of this
@@ -51,49 +53,27 @@ pub(super) struct Forwarding {
     monotonic_read_index: AtomicU64,
 }
 
-/// One request's share of the forwarding limits. Dropping the permit releases the share.
-pub(super) struct Permit {
-    forwarding: Arc<Forwarding>,
-    bytes: usize,
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.forwarding.requests.fetch_sub(1, Ordering::Relaxed);
-        self.forwarding
-            .bytes
-            .fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
 impl Forwarding {
-    pub fn new(group: Group) -> Forwarding {
+    pub fn new(group: Group, limits: Arc<Limits>) -> Forwarding {
         Forwarding {
             group,
-            requests: AtomicUsize::new(0),
-            bytes: AtomicUsize::new(0),
+            limits,
+            reads: Semaphore::new(READS_MAX),
             long_polls: Arc::new(Semaphore::new(LONG_POLLS_MAX)),
             cancellations: Cancellations::default(),
             monotonic_read_index: AtomicU64::new(0),
         }
     }
 
-    /// Counts a request against the forwarding limits, or returns [`Refusal::Busy`] if they are
-    /// reached.
-    pub fn admit(self: &Arc<Self>, request: &Request) -> Result<Permit, Refusal> {
+    /// Counts a request that is forwarded or waits for a leader against its owner's share.
+    pub fn admit(&self, request: &Request) -> Result<Permit, Refusal> {
         let bytes = request.memory_bytes();
-        let requests = self.requests.fetch_add(1, Ordering::Relaxed);
-        let waiting = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        // Create the permit first, so that a refusal drops it and undoes the counting.
-        let permit = Permit {
-            forwarding: self.clone(),
-            bytes,
+        let (quota, amount) = if request.body.kind().is_write() {
+            (&self.limits.write_queue, bytes.max(REQUEST_BYTES))
+        } else {
+            (&self.limits.queued_reads, 1 + bytes / REQUEST_BYTES)
         };
-        if requests < FORWARDED_MAX && waiting < FORWARDED_BYTES_MAX {
-            return Ok(permit);
-        }
-        let why = "too many requests are waiting for the leader";
-        Err(Refusal::Busy(why.to_string()))
+        Ok(quota.acquire(request.caller.owner(), amount as u64)?)
     }
 
     /// Returns a permit for a long poll at the leader, unless the request is too large or the limit
@@ -118,13 +98,21 @@ impl Forwarding {
         request: &Request,
         give_up: Instant,
     ) -> Result<Option<(Outcome, u64)>, CallError> {
+        let has_own_share = request.body.kind().is_write()
+            || give_up > request.deadline
+            || request.caller.principal == Principal::Node;
+        let _turn = if has_own_share {
+            None
+        } else {
+            timeout_at(give_up, self.reads.acquire()).await.ok()
+        };
         let left = give_up.saturating_duration_since(Instant::now());
         if left <= RESPONSE_MARGIN {
             return Err(CallError::NotSent(
                 "the request timed out before it was forwarded".to_string(),
             ));
         }
-        let is_long_poll = !request.body.long_poll().is_zero();
+        let is_long_poll = !request.long_poll().is_zero();
         let long_poll = is_long_poll.then(|| self.cancellations.next_number());
         let forwarded = Forwarded {
             long_poll,
@@ -187,7 +175,7 @@ impl Forwarding {
 
     /// Sends a request to all reachable peers in parallel, and returns the outcomes that arrive
     /// before `give_up`.
-    pub async fn ask_others(self: &Arc<Self>, request: &Request, give_up: Instant) -> Vec<Outcome> {
+    pub async fn ask_others(&self, request: &Request, give_up: Instant) -> Vec<Outcome> {
         // The node's own requests bypass the limits, so client overload cannot make peers look
         // down.
         let permit = (request.caller.principal != Principal::Node).then(|| self.admit(request));
@@ -205,10 +193,7 @@ impl Forwarding {
 
     /// Offers a request to one reachable peer at a time, so that it is executed at most once.
     /// Returns the outcome from the first peer that serves it.
-    pub async fn ask_sequentially(
-        self: &Arc<Self>,
-        request: &Request,
-    ) -> Result<Option<Outcome>, Refusal> {
+    pub async fn ask_sequentially(&self, request: &Request) -> Result<Option<Outcome>, Refusal> {
         let _permit = self.admit(request)?;
         let unreachable = self.group.unreachable_peers(UNREACHABLE_AFTER);
         for node in self

@@ -44,6 +44,7 @@ use self::stats::Stats;
 use self::stats::downtime::Downtime;
 use crate::api::{Caller, ClientRequest, ClientResponse, Refusal};
 use crate::config::Config;
+use crate::limits::{Backlog, Limits};
 use crate::store::{Command, Store};
 
 /// The interval at which this node checks whether its state is current.
@@ -76,6 +77,10 @@ pub struct Cluster {
     /// The names under which operators know the nodes.
     pub(crate) names: NodeNames,
     forwarding: Arc<Forwarding>,
+    /// The limits on the resources that clients can grow.
+    pub(crate) limits: Arc<Limits>,
+    /// The responses to forwarded reads that have not been sent yet.
+    pub(crate) peer_backlog: Arc<Backlog>,
     /// The replicated state.
     pub store: Store,
     pub(crate) clock: Arc<Clock>,
@@ -120,6 +125,7 @@ impl Cluster {
         tokio::spawn(acks.clone().watch());
         let policy = config.acks.is_enabled.then(|| acks.clone());
         let now_ms = Box::new(move || time.log_time_ms());
+        let limits = Arc::new(Limits::new(&config.limits));
         let cluster = Cluster {
             proposer: Proposer::new(group.clone(), now_ms, policy),
             acks,
@@ -128,7 +134,9 @@ impl Cluster {
             names,
             clock,
             session: Arc::default(),
-            forwarding: Arc::new(Forwarding::new(group.clone())),
+            forwarding: Arc::new(Forwarding::new(group.clone(), limits.clone())),
+            limits,
+            peer_backlog: Arc::default(),
             slave_read: config.slave_read,
             master_timeout: config
                 .is_master_slave()

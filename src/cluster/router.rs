@@ -22,14 +22,22 @@ use tokio::time::sleep;
 use self::decision::{Access, Decision, decide};
 use super::Cluster;
 use super::endpoint::{Endpoint, Endpoints, Handler, Placement};
-use super::forwarding::Permit;
+
 use super::request::{PeerReply, ReplyTo, Request};
 use super::session::OpenSequenceNumber;
 use super::stats::Stats;
-use crate::api::{ClientResponse, Outcome, Refusal, RequestKind};
+use crate::api::{Cause, ClientResponse, Outcome, Refusal, RequestKind};
+use crate::limits::{Exceeded, Permit};
 
 /// The delay of an empty response to a forwarded poll that was not allowed to wait at the leader.
 const POLL_PAUSE: Duration = Duration::from_secs(1);
+
+/// The memory of a long poll with a typical request, in bytes.
+const POLL_BYTES: usize = 3 * 1024;
+/// The size of a typical poll request in bytes. Any further bytes may be a filter expression.
+const POLL_REQUEST_BYTES: usize = 1024;
+/// The memory of a filter expression with its compiled form, per byte of the expression.
+const FILTER_BYTES_PER_BYTE: usize = 8;
 
 /// The entry point for all requests to one node.
 pub struct Router<N: 'static> {
@@ -55,9 +63,10 @@ struct Pending<N: 'static> {
     endpoint: &'static Endpoint<N>,
     request: Request,
     reply_to: ReplyTo,
-    /// The request's share of the limits on forwarded requests and bytes, once it waits or is
-    /// forwarded.
+    /// The request's share of the write queue or of the queued reads, once it waits.
     permit: Option<Permit>,
+    /// For a long poll, its share of `maxLongPollBytes`, or the reason why it may not wait.
+    poll_permit: Option<Result<Permit, Exceeded>>,
     /// Keeps the sequence number of a local client's send open until the request ends.
     _sequence_number: Option<OpenSequenceNumber>,
 }
@@ -122,7 +131,9 @@ impl<N: Send + Sync> Router<N> {
         if request.forwarded_by.is_none() {
             request.deadline = request.arrived + endpoint.time_limit;
         }
+        let poll_permit = self.admit_poll(&mut request);
         let mut pending = Box::new(Pending {
+            poll_permit,
             _sequence_number: None,
             router: self.clone(),
             endpoint,
@@ -143,7 +154,40 @@ impl<N: Send + Sync> Router<N> {
                 pending.propose(prepared);
             }
             (_, Placement::Write(_)) => begin(pending.detached().serve_write()),
-            _ => begin(pending.detached().serve_read()),
+            _ => self.begin_read(pending.detached()),
+        }
+    }
+
+    /// Counts a long poll against its owner's share. A poll beyond that share is served without a
+    /// wait, so its consumer still receives messages.
+    fn admit_poll(&self, request: &mut Request) -> Option<Result<Permit, Exceeded>> {
+        if request.long_poll().is_zero() {
+            return None;
+        }
+        let filter_bytes = request.wire_bytes.saturating_sub(POLL_REQUEST_BYTES);
+        let bytes = POLL_BYTES + FILTER_BYTES_PER_BYTE * filter_bytes;
+        let polls = &self.cluster.limits.long_polls;
+        let permit = polls.acquire(request.caller.owner(), bytes as u64);
+        if permit.is_err() {
+            request.long_poll_max = Duration::ZERO;
+        }
+        Some(permit)
+    }
+
+    /// Starts a read within the budget of the pacer. The transport has already waited for the first
+    /// turn of a local client's read.
+    fn begin_read(&self, read: Box<Pending<N>>) {
+        let is_local = read.request.forwarded_by.is_none();
+        let mut work = Box::pin(read.serve_read());
+        if is_local && poll_once(&mut work).is_ready() {
+            return;
+        }
+        let pacer = self.cluster.limits.pacer.clone();
+        let paced = async move { pacer.paced(work).await };
+        if is_local {
+            tokio::spawn(paced);
+        } else {
+            begin(paced);
         }
     }
 
@@ -262,7 +306,7 @@ impl<N: Send + Sync> Pending<N> {
         self.admit()?;
         let forwarding = &self.router.cluster.forwarding;
         let is_write = matches!(self.endpoint.placement, Placement::Write(_));
-        let wanted = self.request.body.long_poll();
+        let wanted = self.request.long_poll();
         let poll_permit = if wanted.is_zero() {
             None
         } else {
@@ -309,13 +353,31 @@ impl<N: Send + Sync> Pending<N> {
     fn end(self: Box<Self>, served: Served) {
         match served {
             Served::Here(reply) => self.answer(reply),
-            Served::Elsewhere(outcome) => self.reply_to.send(outcome),
+            Served::Elsewhere(outcome) => {
+                let outcome = self.unless_poll_was_cut(outcome);
+                self.reply_to.send(outcome);
+            }
             Served::ReturnedToPeer => self.reply_to.reject_forwarded(if self.request.is_retry {
                 PeerReply::Lost
             } else {
                 PeerReply::NotServed
             }),
             Served::ClientGone => {}
+        }
+    }
+
+    /// Replaces the empty response to a long poll that could not wait. The error makes the client
+    /// pause, instead of polling in a tight loop.
+    fn unless_poll_was_cut(&self, outcome: Outcome) -> Outcome {
+        match (&self.poll_permit, outcome) {
+            (Some(Err(_)), Ok(ClientResponse::Notification(mut response))) => {
+                response.polling_full = true;
+                Ok(ClientResponse::Notification(response))
+            }
+            (Some(Err(exceeded)), Ok(response)) if response.is_empty() => {
+                Err(Cause::TooManyPolls.refusal(exceeded.to_string()))
+            }
+            (_, outcome) => outcome,
         }
     }
 
@@ -328,7 +390,7 @@ impl<N: Send + Sync> Pending<N> {
             Err(refusal) if request.is_retry && refusal.is_definite() => {
                 Err(Refusal::Unknown(refusal.to_string()))
             }
-            outcome => outcome,
+            outcome => self.unless_poll_was_cut(outcome),
         };
         if self.endpoint.kind == RequestKind::Send {
             self.router

@@ -18,12 +18,15 @@ pub(crate) struct Write {
     pub first: Vec<Command>,
     /// The change to the replicated state.
     pub change: Change,
-    /// A value whose destructor runs when the outcome of the write is known.
-    #[expect(dead_code, reason = "held only for its destructor")]
-    pub guard: Option<Box<dyn Send>>,
+    /// Values whose destructors run when the outcome of the write is known.
+    #[expect(dead_code, reason = "held only for their destructors")]
+    pub guards: Vec<Guard>,
     /// The transaction that the write ends. Metrics count it once the write is applied.
     pub ends: Option<Box<TransactionEnd>>,
 }
+
+/// A value that a write holds until its outcome is known, such as its share of a limit.
+pub(crate) type Guard = Box<dyn Send>;
 
 /// The labels of the metrics for a committed or rolled back transaction.
 pub(crate) struct TransactionEnd {
@@ -80,7 +83,7 @@ impl From<Change> for Write {
         Write {
             first: Vec::new(),
             change,
-            guard: None,
+            guards: Vec::new(),
             ends: None,
         }
     }
@@ -104,6 +107,16 @@ impl Change {
             Change::Command(Command::Trim { .. }) => WriteKind::Reclaim,
             Change::Messages(_) | Change::Delivery(..) | Change::Requeue(..) => WriteKind::Messages,
             Change::Command(_) => WriteKind::State,
+        }
+    }
+
+    /// Returns the size of the bodies and properties of the change's messages, in bytes.
+    pub fn body_bytes(&self) -> usize {
+        match self {
+            Change::Messages(messages)
+            | Change::Delivery(.., messages)
+            | Change::Requeue(_, messages) => messages.body_bytes(),
+            Change::Command(_) => 0,
         }
     }
 
@@ -166,6 +179,12 @@ impl Messages {
             queue,
             transaction_id: None,
         }
+    }
+
+    /// Returns the size of all bodies and properties, in bytes.
+    pub fn body_bytes(&self) -> usize {
+        let each = self.each.iter();
+        each.map(|it| it.body.len() + it.properties.len()).sum()
     }
 
     pub fn records(&self) -> impl ExactSizeIterator<Item = NewRecord<'_>> {

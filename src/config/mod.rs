@@ -26,7 +26,7 @@ pub use controller::{CONTROLLERS_FILE, OwnerOf, assign_voters, voters as control
 pub use group::{MembershipConfig, check_address, node_id};
 pub use kinds::{TimerConfig, TransactionConfig};
 pub use network::Access;
-pub use node::{Config, name_server};
+pub use node::{Config, NameServerConfig};
 pub use operations::{LoggingConfig, WebConfig, without_secrets};
 pub use pair::BrokerRole;
 pub use properties::promoted;

@@ -15,6 +15,7 @@ use super::operations::{self, LoggingConfig, WebConfig};
 use super::pair::{self, BrokerRole};
 use super::read::{ConfigError, ConfigErrors, Source};
 use super::retention::{self, RetentionConfig};
+use crate::limits::LimitValues;
 use crate::protocol::pop::RequestMode;
 
 /// The validated configuration of one node.
@@ -120,6 +121,8 @@ pub struct Config {
     /// The default pull or POP mode of consumers (`defaultMessageRequestMode`,
     /// `defaultPopShareQueueNum`).
     pub request_mode: RequestMode,
+    /// The limits on the resources that clients can grow.
+    pub limits: LimitValues,
     /// The audited keys that affect durability, with their values in the file, or `-` if not set.
     pub durability_settings: Vec<(String, String)>,
     /// The path and the owner of the configuration file, for audit records.
@@ -272,6 +275,7 @@ impl Config {
             timers: kinds::timers(&source)?,
             retention: retention::read(&source)?,
             request_mode: kinds::request_mode(&source)?,
+            limits: network::limits(&source)?,
             durability_settings: durability_settings::values(&source),
             file_and_owner: "the configuration".to_string(),
             change_note: durability_settings::change_note(&source),
@@ -395,40 +399,66 @@ fn all_errors(
     errors
 }
 
-/// Reads the listen address and the access lists from RocketMQ's `namesrv.conf`. Returns the
-/// defaults if there is no file.
-///
-/// # Errors
-///
-/// Fails if the file cannot be read or contains an invalid value.
-pub fn name_server(
-    path: Option<&Path>,
-    warnings: &mut Vec<String>,
-) -> Result<(SocketAddr, Access), ConfigError> {
-    const DEFAULT: u16 = 9876;
-    const READ: &[&str] = &[
-        "listenPort",
-        "bindAddress",
-        "adminWhitelist",
-        "proxyProtocolFrom",
-    ];
-    let Some(path) = path else {
-        return Ok(((Ipv4Addr::UNSPECIFIED, DEFAULT).into(), Access::default()));
-    };
-    let file = path.display().to_string();
-    let text = read_file(path)?;
-    let source = Source::parse(&text, &file, warnings)?;
-    for property in source.properties() {
-        if !READ.contains(&property.key.as_str()) {
-            warnings.push(source.warn(&property.key, "has no effect on a standalone name server"));
+/// The configuration of a standalone name server.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NameServerConfig {
+    /// The listen address (`bindAddress`, `listenPort`).
+    pub address: SocketAddr,
+    /// The source addresses that have admin, peer or proxy rights.
+    pub access: Access,
+    /// The limits on connections and their buffers.
+    pub limits: LimitValues,
+    /// Startup warnings for the operator.
+    pub warnings: Vec<String>,
+}
+
+impl NameServerConfig {
+    /// Reads RocketMQ's `namesrv.conf`. Returns the defaults if there is no file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read or contains an invalid value.
+    pub fn load(path: Option<&Path>) -> Result<NameServerConfig, ConfigError> {
+        match path {
+            Some(path) => Self::parse(&read_file(path)?, &path.display().to_string()),
+            None => Self::parse("", ""),
         }
     }
-    let port = match source.value("listenPort") {
-        Some(_) => source.number("listenPort")?,
-        None => DEFAULT,
-    };
-    let address = SocketAddr::new(network::bind_address(&source)?, port);
-    Ok((address, network::access(&source)?))
+
+    /// Validates a configuration text. `file` is the name that errors and warnings use.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first error in the text.
+    pub fn parse(text: &str, file: &str) -> Result<NameServerConfig, ConfigError> {
+        const DEFAULT_PORT: u16 = 9876;
+        const READ: &[&str] = &[
+            "listenPort",
+            "bindAddress",
+            "adminWhitelist",
+            "peerWhitelist",
+            "proxyProtocolFrom",
+            "maxClientConnections",
+            "maxClientBufferBytes",
+        ];
+        let mut warnings = Vec::new();
+        let source = Source::parse(text, file, &mut warnings)?;
+        for key in source.properties().map(|property| property.key.as_str()) {
+            if !READ.contains(&key) {
+                warnings.push(source.warn(key, "has no effect on a standalone name server"));
+            }
+        }
+        let port = match source.value("listenPort") {
+            Some(_) => source.number("listenPort")?,
+            None => DEFAULT_PORT,
+        };
+        Ok(NameServerConfig {
+            address: SocketAddr::new(network::bind_address(&source)?, port),
+            access: network::access(&source)?,
+            limits: network::limits(&source)?,
+            warnings,
+        })
+    }
 }
 
 fn read_file(path: &Path) -> Result<String, ConfigError> {

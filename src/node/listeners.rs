@@ -13,6 +13,7 @@ use crate::api::Listener;
 use crate::broker::context::node::Node;
 use crate::cluster::router::Router;
 use crate::config::Config;
+use crate::server::gateway::Gateway;
 use crate::server::listener::{self, BoundPort};
 use crate::server::web::{self, Site};
 
@@ -65,9 +66,12 @@ impl BoundPorts {
         if let Some(site) = self.site {
             site.attach(&router.node);
         }
+        let (node, limits) = (&router.node, router.node.cluster.limits.clone());
+        let gateway = Arc::new(Gateway::new(node.config.access.clone(), limits));
+        let serve = |socket, kind| listener::serve(socket, kind, router.clone(), gateway.clone());
         for (port, kind) in self.clients {
             let socket = port.listen().map_err(StartError::Listen)?;
-            loops.spawn(listener::serve(socket, kind, router.clone()));
+            loops.spawn(serve(socket, kind));
         }
         // RocketMQ's VIP channel is the port two below a broker port. Few clients use it, so the
         // node runs without it if that port is taken.
@@ -78,7 +82,7 @@ impl BoundPorts {
                 continue;
             };
             match bind(config, port, key).and_then(BoundPort::listen) {
-                Ok(socket) => drop(loops.spawn(listener::serve(socket, kind, router.clone()))),
+                Ok(socket) => drop(loops.spawn(serve(socket, kind))),
                 Err(why) => tracing::warn!(
                     "the VIP channel ({key} - 2) is unavailable: {why}, or set \
                      vipChannelEnabled=false"

@@ -13,9 +13,10 @@ use tokio::time::{Instant, sleep};
 use super::lookup::version_request;
 use crate::broker::context::node::Node;
 use crate::broker::naming::{
-    ALL_TOPICS, BrokerName, LOST_MAJORITY, Registration, WANTS_HEARTBEATS, registration,
+    ALL_TOPICS, BrokerName, LOST_MAJORITY, Registration, TOPICS_BEFORE, TOPICS_FROM,
+    WANTS_HEARTBEATS, registration,
 };
-use crate::client::{ClientError, Connector, Request};
+use crate::client::{ClientError, Connection, Connector, Request};
 use crate::cluster::wait_for_change;
 use crate::protocol::codes::request as code;
 
@@ -39,11 +40,15 @@ pub(super) async fn run(node: Arc<Node>, server: String, name: BrokerName) {
     let mut logged = None;
     while group.view().borrow().role != Role::Stopped {
         let Err(error) = stay_registered(&node, &connector, &server, name, &mut logged).await;
-        if logged.as_ref() != Some(&error) {
-            tracing::warn!(%server, reason = %error, "this broker is not registered with the name server (namesrvAddr); retrying");
-            logged = Some(error);
-        }
+        warn_once(&server, error, &mut logged);
         sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn warn_once(server: &str, error: ClientError, logged: &mut Option<ClientError>) {
+    if logged.as_ref() != Some(&error) {
+        tracing::warn!(%server, reason = %error, "this broker is not registered with the name server (namesrvAddr); retrying");
+        *logged = Some(error);
     }
 }
 
@@ -58,7 +63,7 @@ async fn stay_registered(
 ) -> Result<Infallible, ClientError> {
     let mut view = node.cluster.group.view();
     // RocketMQ's name server closes idle connections, so connect only with something to register.
-    while registration(node, name, false).is_none() {
+    while registration(node, name, None).is_none() {
         wait_for_change(&mut view, POLL_INTERVAL).await;
     }
     let mut connection = connector.connect(server).await?;
@@ -72,15 +77,22 @@ async fn stay_registered(
             let last = last.as_ref();
             last.is_some_and(|(last, at)| last == current && at.elapsed() < REFRESH_INTERVAL)
         };
-        let current = registration(node, name, last.is_some());
+        let current = registration(node, name, last.as_ref().map(|(last, _)| last));
         if let Some(current) = current.filter(|current| !is_registered(current)) {
-            let response = connection.call(&register_request(node, &current)).await?;
-            wants_heartbeats = response.ext.text(WANTS_HEARTBEATS).is_some();
-            if last.is_none() {
-                tracing::info!(broker = %current.broker, "registered with the name server");
-                *logged = None;
+            match register(node, &connection, &current).await {
+                Ok(wants) => {
+                    wants_heartbeats = wants;
+                    if logged.take().is_some() || last.is_none() {
+                        tracing::info!(broker = %current.broker, "registered with the name server");
+                    }
+                    last = Some((current, Instant::now()));
+                }
+                // The name server drops the previous routes if their connection closes.
+                Err(error @ ClientError::Code { .. }) if last.is_some() => {
+                    warn_once(server, error, logged);
+                }
+                Err(error) => return Err(error),
             }
-            last = Some((current, Instant::now()));
         }
         if let Some((registered, _)) = &last
             && wants_heartbeats
@@ -116,15 +128,32 @@ fn broker_request(code: i32, node: &Node, registration: &Registration) -> Reques
         .with("clusterName", &node.config.cluster)
 }
 
-fn register_request(node: &Node, registration: &Registration) -> Request {
-    broker_request(code::REGISTER_BROKER, node, registration)
-        .with("haServerAddr", &registration.address)
-        .with("brokerId", registration.id)
-        .with("enableActingMaster", false)
-        .with("compressed", false)
-        .with(ALL_TOPICS, true)
-        .with(LOST_MAJORITY, registration.lost_majority)
-        // A body checksum of 0 makes the name server skip its verification.
-        .with("bodyCrc32", 0)
-        .with_body(registration.body(node.store.applied_index(), node.system_time_ms()))
+/// Sends all parts of a registration, and returns whether the name server wants heartbeats.
+async fn register(
+    node: &Node,
+    connection: &Connection,
+    registration: &Registration,
+) -> Result<bool, ClientError> {
+    let mut wants_heartbeats = false;
+    // RocketMQ's name server skips a part whose data version equals that of the previous part.
+    for (time_ms, (range, topics)) in (node.system_time_ms()..).zip(registration.parts()) {
+        let mut request = broker_request(code::REGISTER_BROKER, node, registration)
+            .with("haServerAddr", &registration.address)
+            .with("brokerId", registration.id)
+            .with("enableActingMaster", false)
+            .with("compressed", false)
+            .with(ALL_TOPICS, true)
+            .with(LOST_MAJORITY, registration.lost_majority)
+            // A body checksum of 0 makes the name server skip its verification.
+            .with("bodyCrc32", 0)
+            .with_body(registration.body(topics, node.store.applied_index(), time_ms));
+        for (field, name) in [(TOPICS_FROM, range.from), (TOPICS_BEFORE, range.before)] {
+            if let Some(name) = name {
+                request = request.with(field, name);
+            }
+        }
+        let response = connection.call(&request).await?;
+        wants_heartbeats = response.ext.text(WANTS_HEARTBEATS).is_some();
+    }
+    Ok(wants_heartbeats)
 }

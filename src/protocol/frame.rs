@@ -141,6 +141,12 @@ impl Frame {
         }
     }
 
+    /// Returns the length in bytes that the frame at the start of `buffer` announces, or 0 if its
+    /// prefix is incomplete or invalid.
+    pub fn announced_bytes(buffer: &[u8]) -> usize {
+        prefix(buffer).ok().flatten().map_or(0, |it| it.frame_bytes)
+    }
+
     /// Decodes a buffer that contains exactly one frame.
     ///
     /// # Errors

@@ -4,48 +4,28 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorumlog_raft::env::real::bound_socket;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpSocket};
-use tokio::sync::Semaphore;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::log_rate_limit::LogRateLimit;
+use super::gateway::Gateway;
 use super::remoting::client::{Client, ReplySlot};
 use super::remoting::connection::run_connection;
 use super::remoting::dispatch;
-use super::remoting::partial_frames::{PartialFrames, PartialFramesShare};
+
 use super::remoting::read::Handler;
-use crate::api::Listener;
+use crate::api::{Listener, Owner};
 use crate::broker::connection_closed;
 use crate::broker::context::node::Node;
 use crate::cluster::router::Router;
-use crate::config::Access;
-use crate::protocol::frame::{FRAME_BYTES_MAX, Frame};
-
-/// The resource limits of one listener.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
-    /// The maximum number of open connections. Further connections are closed immediately.
-    pub connections_max: usize,
-    /// The idle timeout of a connection. It also limits the time to receive one frame, so a trickle
-    /// of bytes cannot keep a connection open.
-    pub idle_max: Duration,
-    /// The maximum total size of the incomplete frames of all connections, in bytes. A connection
-    /// that would exceed the limit is closed.
-    pub partial_bytes_max: usize,
-}
-
-/// The production limits. The idle timeout is RocketMQ's `serverChannelMaxIdleTimeSeconds`.
-pub(super) const LIMITS: Limits = Limits {
-    connections_max: 10_000,
-    idle_max: Duration::from_secs(120),
-    partial_bytes_max: 16 * FRAME_BYTES_MAX,
-};
+use crate::limits::LogRateLimit;
+use crate::protocol::frame::Frame;
 
 const BACKLOG: u32 = 1024;
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -73,18 +53,19 @@ impl Handler for Routed {
         connection_closed(&self.router.node, client.id);
     }
 
-    fn access(&self) -> &Access {
-        &self.router.node.config.access
-    }
-
     fn stopping(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.router.node.stopping())
     }
 }
 
 /// Serves a listener until the node stops or the socket fails permanently.
-pub(crate) async fn serve(socket: TcpListener, listener: Listener, router: Arc<Router<Node>>) {
-    serve_with(socket, Arc::new(Routed { listener, router }), LIMITS).await;
+pub(crate) async fn serve(
+    socket: TcpListener,
+    listener: Listener,
+    router: Arc<Router<Node>>,
+    gateway: Arc<Gateway>,
+) {
+    serve_with(socket, Arc::new(Routed { listener, router }), gateway).await;
 }
 
 /// A port that is bound but not yet listening. Connections are refused until the node is ready, so
@@ -135,12 +116,13 @@ fn cannot_listen(address: SocketAddr, key: &str, error: &io::Error) -> String {
 }
 
 /// Accepts connections until the node stops, and then waits for all connections to close.
-pub(super) async fn serve_with(listener: TcpListener, handler: Arc<dyn Handler>, limits: Limits) {
-    let permits = Arc::new(Semaphore::new(limits.connections_max));
-    let partial = Arc::new(PartialFrames {
-        bytes: AtomicUsize::new(0),
-        max: limits.partial_bytes_max,
-    });
+pub(super) async fn serve_with(
+    listener: TcpListener,
+    handler: Arc<dyn Handler>,
+    gateway: Arc<Gateway>,
+) {
+    // Each connection holds a sender, so the channel closes with the last connection.
+    let (open, mut all_closed) = mpsc::channel::<()>(1);
     let mut stopping = handler.stopping();
     loop {
         let accepted = tokio::select! {
@@ -169,30 +151,22 @@ pub(super) async fn serve_with(listener: TcpListener, handler: Arc<dyn Handler>,
             }
             continue;
         }
-        let Ok(permit) = permits.clone().try_acquire_owned() else {
-            if let Some(suppressed) = ACCEPT_LINES.allow() {
-                let open = limits.connections_max;
-                tracing::warn!(%peer, open, suppressed, "rejecting connection: the limit of open connections is reached");
-            }
+        let owner = Owner::of_address(peer.ip());
+        let Ok(permit) = gateway.limits.connections.acquire(owner, 1) else {
             continue;
         };
         // Replies are written in one piece, so Nagle's algorithm would only delay them.
         if stream.set_nodelay(true).is_err() {
             continue;
         }
-        let handler = handler.clone();
-        let part = PartialFramesShare {
-            of: partial.clone(),
-            bytes: 0,
-        };
+        let (handler, gateway, open) = (handler.clone(), gateway.clone(), open.clone());
         tokio::spawn(async move {
-            run_connection(stream, peer, handler, limits.idle_max, part).await;
-            drop(permit);
+            run_connection(stream, peer, handler, &gateway, permit).await;
+            drop(open);
         });
     }
-    drop(listener);
-    let all = u32::try_from(limits.connections_max).unwrap_or(u32::MAX);
-    let _ = permits.acquire_many(all).await;
+    drop((listener, open));
+    all_closed.recv().await;
 }
 
 /// Returns whether keeping this connection leaves the node its reserved file descriptors.

@@ -2,11 +2,12 @@
 //!
 //! The resources of every connection are bounded. Reading pauses while a connection has a backlog
 //! of replies. A connection is closed if it is idle for 120 s or does not complete a frame in that
-//! time. It is also closed, with a log message, if it sends an invalid frame, exceeds the limit on
-//! unwritten replies, or would use a reserved file descriptor.
+//! time. It is also closed, with a log message, if it sends an invalid frame, holds too much
+//! memory, or would use a reserved file descriptor.
 
+pub mod gateway;
 pub mod listener;
-mod log_rate_limit;
+
 pub mod name_server;
 mod proxy;
 pub mod remoting;

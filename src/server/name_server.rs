@@ -12,7 +12,8 @@ use futures_util::FutureExt;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use super::listener::{LIMITS, serve_with};
+use super::gateway::Gateway;
+use super::listener::serve_with;
 use super::remoting::client::{Client, ReplySlot};
 use super::remoting::connection::identified;
 use super::remoting::read;
@@ -21,7 +22,8 @@ use crate::api::{Listener, Outcome};
 use crate::broker::naming::{NameServer, Standalone, common_endpoints, registration_endpoints};
 use crate::cluster::endpoint::{Endpoints, Handler, Prepared};
 use crate::cluster::request::Request;
-use crate::config::Access;
+use crate::config::NameServerConfig;
+use crate::limits::Limits;
 use crate::protocol::frame::{Frame, Reply};
 
 /// Interval between checks for brokers that have stopped registering or sending heartbeats.
@@ -32,26 +34,27 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 pub struct Service {
     server: Standalone,
     endpoints: Endpoints<Standalone>,
-    access: Access,
+    gateway: Arc<Gateway>,
 }
 
 /// Serves name-server requests on `socket`. Returns only if the socket fails permanently.
-pub async fn serve(socket: TcpListener, port: u16, access: Access) {
-    let service = Arc::new(Service::new(port, access));
+pub async fn serve(socket: TcpListener, config: &NameServerConfig) {
+    let service = Arc::new(Service::new(config));
     tokio::select! {
-        () = serve_with(socket, service.clone(), LIMITS) => {}
+        () = serve_with(socket, service.clone(), service.gateway.clone()) => {}
         never = service.expire_brokers() => match never {},
     }
 }
 
 impl Service {
-    /// Creates a name server that has no registered brokers and reports `port` as its port.
-    pub fn new(port: u16, access: Access) -> Service {
-        let registry = Default::default();
+    /// Creates a name server that has no registered brokers.
+    pub fn new(config: &NameServerConfig) -> Service {
+        let (port, registry) = (config.address.port(), Default::default());
+        let limits = Arc::new(Limits::new(&config.limits));
         Service {
             server: Standalone { port, registry },
             endpoints: Endpoints::new(&[], &[common_endpoints(), registration_endpoints()]),
-            access,
+            gateway: Arc::new(Gateway::new(config.access.clone(), limits)),
         }
     }
 
@@ -67,7 +70,7 @@ impl Service {
     /// Returns the reply to a request from `peer`. `connection` is a number that identifies the
     /// connection in [`Service::connection_closed`].
     pub fn answer_on(&self, connection: u64, peer: SocketAddr, frame: Frame) -> Reply {
-        let client = Arc::new(identified(connection, peer, None, &self.access));
+        let client = Arc::new(identified(connection, peer, None, &self.gateway));
         self.answer(client.origin(Listener::NameServer), frame, Instant::now())
     }
 
@@ -102,10 +105,6 @@ impl Service {
 impl read::Handler for Service {
     fn request(&self, client: &Arc<Client>, frame: Frame, arrived: Instant, slot: ReplySlot) {
         slot.send(self.answer(client.origin(Listener::NameServer), frame, arrived));
-    }
-
-    fn access(&self) -> &Access {
-        &self.access
     }
 
     fn closed(&self, client: &Arc<Client>) {

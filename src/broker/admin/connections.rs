@@ -40,6 +40,7 @@ const fn route(code: i32, read: Read<Node>) -> Endpoint<Node> {
         Audience::Observer,
         read,
     )
+    .expensive()
 }
 
 fn reply(body: Value) -> Reply {

@@ -65,6 +65,7 @@ const fn route(code: i32, read: Read<Node>) -> Endpoint<Node> {
         read,
     )
     .within(TIME_LIMIT)
+    .expensive()
 }
 
 fn named(node: &Node, queue: &QueueLag) -> MessageQueue {

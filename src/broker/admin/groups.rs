@@ -56,13 +56,15 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
         Placement::StaleRead,
         Audience::Observer,
         |node, request| admin_read(async { all_groups(node, request) }),
-    ),
+    )
+    .expensive(),
     Endpoint::read(
         RequestKind::Admin(code::GET_ALL_MESSAGE_REQUEST_MODE),
         Placement::FreshOrLastKnown,
         Audience::Observer,
         |node, _| admin_read(async { Ok(all_request_modes(node)) }),
-    ),
+    )
+    .expensive(),
     Endpoint::read(
         RequestKind::Admin(code::GET_SUBSCRIPTIONGROUP_CONFIG),
         Placement::FreshRead,
@@ -84,7 +86,7 @@ fn update(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let attributes = before.map(|group| group.attributes).unwrap_or_default();
     let group =
         requested_group(asked, attributes).map_err(|why| (response::INVALID_PARAMETER, why))?;
-    Ok(Command::PutGroup(group).into())
+    node.creation(request, Command::PutGroup(group))
 }
 
 fn delete(_: &Node, request: &Request) -> Result<Prepared, Refusal> {
@@ -236,8 +238,10 @@ fn set_request_mode(node: &Node, request: &Request) -> Result<Prepared, Refusal>
         )
             .into());
     }
+    let first = vec![Command::EnsureGroup(node.group_or_new(&group)?)];
     Ok(Prepared::Write(Write {
-        first: vec![Command::EnsureGroup(node.group_or_new(&group)?)],
+        guards: vec![Box::new(node.charge_creations(request, &first)?)],
+        first,
         ..Command::SetRequestMode { group, topic, mode }.into()
     }))
 }

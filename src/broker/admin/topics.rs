@@ -67,13 +67,15 @@ pub const ENDPOINTS: &[Endpoint<Node>] = &[
         Placement::StaleRead,
         Audience::Observer,
         |node, _| admin_read(async { Ok(system_topics(node)) }),
-    ),
+    )
+    .expensive(),
     Endpoint::read(
         RequestKind::Admin(code::GET_ALL_TOPIC_CONFIG),
         Placement::StaleRead,
         Audience::Observer,
         |node, request| admin_read(async { all_topics(node, request) }),
-    ),
+    )
+    .expensive(),
     Endpoint::read(
         RequestKind::Admin(code::GET_TOPIC_CONFIG),
         Placement::FreshOrLastKnown,
@@ -86,7 +88,7 @@ fn create(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
     let asked = CreateTopic::read(&request.frame().header.ext)
         .map_err(|error| (response::SYSTEM_ERROR, error.to_string()))?;
     let topic = requested_topic(&asked, node.store.topic(asked.topic), &node.config)?;
-    Ok(Command::PutTopic(topic).into())
+    node.creation(request, Command::PutTopic(topic))
 }
 
 /// Creates or updates all topics of a list atomically.
@@ -117,7 +119,10 @@ fn create_all(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         };
         requested_topic(&asked, node.store.topic(asked.topic), &node.config)
     });
-    Ok(Command::PutTopics(topics.collect::<Result<_, _>>()?).into())
+    node.creation(
+        request,
+        Command::PutTopics(topics.collect::<Result<_, _>>()?),
+    )
 }
 
 fn system_topics(node: &Node) -> Reply {

@@ -188,7 +188,7 @@ async fn resume(node: &Node, request: &Request) -> Result<Prepared, Refusal> {
         )
     };
     Ok(Prepared::Write(Write {
-        guard: capacity::admit(node, &half)?,
+        guards: capacity::admit(node, request, &half)?,
         ..Change::Messages(half).into()
     }))
 }

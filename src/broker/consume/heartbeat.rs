@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use crate::api::{
-    Cause, ClientChannel, ClientResponse, HeartbeatResponse, Language, Outcome, Refusal,
-    RequestKind, Sdk, ServerCommand, UnregisterRequest,
+    Cause, ClientChannel, ClientResponse, HeartbeatResponse, Language, Outcome, RequestKind, Sdk,
+    ServerCommand, UnregisterRequest,
 };
 use crate::broker::context::clients::ClientsError;
 use crate::broker::context::node::Node;
@@ -46,6 +46,9 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay of the second rebalance notification to a new C++ consumer. See [`notify_again`].
 const NOTIFY_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
+/// The maximum number of queues in one command that releases the locks of a consumer.
+const UNLOCKS_PER_COMMAND: usize = 1_000;
+
 /// Registers the client, notifies the consumer groups that changed, and creates missing groups.
 async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Outcome {
     let needs_subscriptions = node.clients.needs_subscriptions(heartbeat);
@@ -57,9 +60,9 @@ async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Out
         && !heartbeat.client_id.is_empty()
     {
         let version = request.caller.sdk;
-        let registered = node.clients.heartbeat(client, version, &heartbeat);
+        let registered = node.clients.heartbeat(client, &request.caller, &heartbeat);
         let changed = registered.map_err(|error| match error {
-            ClientsError::Full => Refusal::Busy(error.to_string()),
+            ClientsError::Full(exceeded) => exceeded.into(),
             _ => Cause::Malformed.refusal(error.to_string()),
         })?;
         // RocketMQ also notifies the members before it responds to the heartbeat.
@@ -68,7 +71,7 @@ async fn heartbeat(node: &Node, request: &Request, heartbeat: &Heartbeat) -> Out
     }
     let groups = heartbeat.consumers.into_iter().map(|data| data.group);
     let missing: Vec<String> = groups.filter(|group| is_incomplete(node, group)).collect();
-    if let Err(error) = node.create_groups(&missing, request.deadline).await {
+    if let Err(error) = node.create_groups(&missing, request).await {
         // The client is registered anyway. Its next heartbeat retries the creation.
         tracing::debug!(%error, ?missing, "cannot create consumer groups; the next heartbeat will retry");
     }
@@ -156,7 +159,7 @@ fn unregister(node: &Node, request: &Request, leaving: &UnregisterRequest) -> Ou
         leave(group, false);
     }
     if let Some(group) = &leaving.consumer_group {
-        unlock_all(node, group, &leaving.client_id);
+        unlock_all(node, request, group, &leaving.client_id);
         if leave(group, true) {
             notify_members_changed(node, std::slice::from_ref(group));
         }
@@ -166,21 +169,32 @@ fn unregister(node: &Node, request: &Request, leaving: &UnregisterRequest) -> Ou
 
 /// Releases the queue locks of a consumer that unregistered, so other members need not wait for the
 /// locks to expire. The write runs in the background.
-fn unlock_all(node: &Node, group: &str, client: &str) {
+fn unlock_all(node: &Node, request: &Request, group: &str, client: &str) {
     let queues = node.store.locked_by(group, client);
     if queues.is_empty() {
         return;
     }
-    let command = Command::Unlock {
-        group: group.to_string(),
-        client: client.to_string(),
-        queues,
+    let bytes: usize = queues
+        .iter()
+        .map(|it| size_of_val(it) + it.topic.len())
+        .sum();
+    let write_queue = &node.cluster.limits.write_queue;
+    let Ok(permit) = write_queue.acquire(request.caller.owner(), bytes as u64) else {
+        return;
     };
+    let (group, client) = (group.to_string(), client.to_string());
     let cluster = node.cluster.clone();
     tokio::spawn(async move {
-        let deadline = Instant::now() + REPLY_WITHIN;
-        if let Err(error) = cluster.write(&command, deadline).await {
-            tracing::debug!(%error, "cannot release the queue locks of an unregistered consumer; they will expire");
+        let _counted = permit;
+        for queues in queues.chunks(UNLOCKS_PER_COMMAND) {
+            let command = Command::Unlock {
+                group: group.clone(),
+                client: client.clone(),
+                queues: queues.to_vec(),
+            };
+            if let Err(error) = cluster.write(&command, Instant::now() + REPLY_WITHIN).await {
+                return tracing::debug!(%error, "cannot release the queue locks of an unregistered consumer; they will expire");
+            }
         }
     });
 }

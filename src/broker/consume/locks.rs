@@ -12,16 +12,17 @@ use crate::broker::context::node::Node;
 use crate::cluster::endpoint::{Audience, Endpoint, Prepared, done};
 use crate::cluster::request::Request;
 use crate::cluster::write::Write;
+use crate::limits::Resource;
 use crate::protocol::body::{LockBatch, MessageQueue};
 use crate::store::format::command::QueueId;
-use crate::store::{Command, CommandOutcome, WriteOutcome};
+use crate::store::{Command, CommandOutcome, Store, WriteOutcome};
 
 pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     Endpoint::write(
         RequestKind::Lock,
         WriteKind::State,
         Audience::Client,
-        |node, request| lock(node, request.payload()),
+        |node, request| lock(node, request, request.payload()),
         locked,
     ),
     Endpoint::write(
@@ -33,18 +34,37 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
     ),
 ];
 
-fn lock(node: &Node, LockRequest(batch): &LockRequest) -> Result<Prepared, Refusal> {
+fn lock(
+    node: &Node,
+    request: &Request,
+    LockRequest(batch): &LockRequest,
+) -> Result<Prepared, Refusal> {
     check_client_id(batch)?;
-    let queues = lockable(node, batch);
+    let (group, client) = (&batch.consumer_group, &batch.client_id);
+    let mut queues = lockable(node, batch);
     if queues.is_empty() {
         return Ok(ClientResponse::Locked(Vec::new()).into());
     }
+    let is_locked = |queue: &QueueId| node.store.is_locked(group, queue, node.log_time_ms());
+    let new = queues.iter().filter(|queue| !is_locked(queue)).count() as u64;
+    let weight = new * Store::lock_weight(client);
+    let counted = node.charge(Resource::QueueLocks, request, group, weight);
+    // A consumer at the limit still renews the locks that it has.
+    if let Err(exceeded) = &counted {
+        queues.retain(is_locked);
+        if queues.is_empty() {
+            return Err(exceeded.clone());
+        }
+    }
     let command = Command::Lock {
-        group: batch.consumer_group.clone(),
-        client: batch.client_id.clone(),
+        group: group.clone(),
+        client: client.clone(),
         queues: queues.into_iter().collect(),
     };
-    Ok(command.into())
+    Ok(Prepared::Write(Write {
+        guards: vec![Box::new(counted)],
+        ..command.into()
+    }))
 }
 
 fn locked(_: &Node, request: &Request, _: &Write, outcome: WriteOutcome) -> Outcome {

@@ -29,7 +29,7 @@ pub(crate) const ENDPOINTS: &[Endpoint<Node>] = &[
         RequestKind::CommitOffset,
         WriteKind::State,
         Audience::Client,
-        |node, request| commit(node, request.payload()),
+        |node, request| commit(node, request, request.payload()),
         committed,
     ),
     Endpoint::read(
@@ -194,7 +194,7 @@ fn offset_response(offset: i64, confirmed: bool) -> ClientResponse {
     ClientResponse::Offset(OffsetResponse { offset, confirmed })
 }
 
-fn commit(node: &Node, args: &CommitOffsetRequest) -> Result<Prepared, Refusal> {
+fn commit(node: &Node, request: &Request, args: &CommitOffsetRequest) -> Result<Prepared, Refusal> {
     let (key, offset) = commit_of(node, args)?;
     // Fault injection: breaks the invariant that a committed offset survives a node failure.
     #[cfg(feature = "sabotage")]
@@ -202,6 +202,7 @@ fn commit(node: &Node, args: &CommitOffsetRequest) -> Result<Prepared, Refusal> 
         node.store.apply_locally(key.command(offset));
         return Ok(ClientResponse::Done.into());
     }
+    let counted = node.charge_offsets(request, &key.group, &key.topic, &[key.queue])?;
     // The Go client commits -1 for queues that it never consumed.
     let begun = (offset >= 0)
         .then(|| node.offset_commits.begin(&key, offset))
@@ -210,7 +211,7 @@ fn commit(node: &Node, args: &CommitOffsetRequest) -> Result<Prepared, Refusal> 
         return Ok(ClientResponse::Done.into());
     };
     Ok(Prepared::Write(Write {
-        guard: Some(Box::new(in_flight)),
+        guards: vec![Box::new((in_flight, counted))],
         ..key.command(offset).into()
     }))
 }

@@ -16,11 +16,11 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::pop_rules::{self as rules, PoppedMessage};
-use super::pull::{LONG_POLL_REQUEST_BYTES_MAX, TIME_LIMIT};
+use super::pull::TIME_LIMIT;
 use super::pull_rules::{check_access, check_queue};
 use crate::api::{
-    Cause, ClientRequest, ClientResponse, NotificationRequest, NotificationResponse, Outcome,
-    PeekRequest, PeekResponse, PopRequest, PopSource, Refusal, RequestKind,
+    ClientRequest, ClientResponse, NotificationRequest, NotificationResponse, Outcome, PeekRequest,
+    PeekResponse, PopRequest, PopSource, Refusal, RequestKind,
 };
 use crate::broker::context::errors::unreadable;
 use crate::broker::context::long_poll::{ANY_QUEUE, LongPoll};
@@ -29,6 +29,7 @@ use crate::broker::context::pop_claims::{Claim, WaitQueue};
 use crate::broker::context::subscription::compile;
 use crate::cluster::endpoint::{Audience, Endpoint, Placement};
 use crate::cluster::request::{REPLY_WITHIN, Request};
+use crate::limits::Resource;
 use crate::protocol::filter::Filter;
 use crate::protocol::message::split_records;
 use crate::store::format::pop::{Pop, PopQueue, PopSelection};
@@ -83,9 +84,7 @@ async fn pop(node: &Node, request: &Request, args: &PopRequest) -> Outcome {
     let invisible_ms = rules::invisible_ms(args.invisible_ms)?;
     let filter = filter_of(node, args)?;
     plan.ensure_offsets(args.start_at_first).await?;
-    let Some(poll) = plan.register_long_poll() else {
-        return Err(Cause::TooManyPolls.refusal("this node has reached its limit of long polls"));
-    };
+    let poll = plan.register_long_poll();
     let mut claim = node.pop_claims.enter(&node.long_polls, plan.source);
     while let Some(claims) = plan.claim(&mut claim, &poll, limits.messages_max).await {
         // The read has a timeout because other pops wait for the claimed queues.
@@ -94,6 +93,8 @@ async fn pop(node: &Node, request: &Request, args: &PopRequest) -> Outcome {
         };
         let (selections, messages) = read?;
         let pop = plan.pop_now(invisible_ms);
+        let count = messages.len() as u64;
+        let _counted = node.charge(Resource::PopInFlight, request, &pop.group, count)?;
         let popped = match propose_pop(node, &pop, selections, messages).await {
             Ok(popped) => popped,
             // Return an empty response, because an error pauses the client for 3 s. If the command
@@ -202,16 +203,10 @@ async fn notification(node: &Node, request: &Request, args: &NotificationRequest
     };
     let claim = node.pop_claims.enter(&node.long_polls, plan.source);
     let poll = plan.register_long_poll();
-    let has_message = match &poll {
-        Some(poll) => plan
-            .wait_for(&claim.wait_queue, poll, check_available)
-            .await
-            .is_some(),
-        None => check_available().is_ok(),
-    };
+    let found = plan.wait_for(&claim.wait_queue, &poll, check_available);
     Ok(ClientResponse::Notification(NotificationResponse {
-        has_message,
-        polling_full: poll.is_none(),
+        has_message: found.await.is_some(),
+        polling_full: false,
     }))
 }
 
@@ -245,11 +240,6 @@ impl<'a> Plan<'a> {
     ) -> Result<Plan<'a>, Refusal> {
         node.ensure_group(&source.group, request).await?;
         let (queues, retries_max) = queues_of(node, request, source)?;
-        let wait = if request.wire_bytes <= LONG_POLL_REQUEST_BYTES_MAX {
-            request.long_poll()
-        } else {
-            Duration::ZERO
-        };
         Ok(Plan {
             node,
             request,
@@ -257,16 +247,16 @@ impl<'a> Plan<'a> {
             queues,
             retry_topic: rules::retry_topic(&source.group, &source.topic)?,
             retries_max,
-            until: request.arrived + wait,
+            until: request.arrived + request.long_poll(),
         })
     }
 
-    fn register_long_poll(&self) -> Option<LongPolls> {
+    fn register_long_poll(&self) -> LongPolls {
         let register = |topic: &str, queue| self.node.long_polls.register(&topic.into(), queue);
-        Some([
-            register(&self.source.topic, self.source.queue.max(ANY_QUEUE))?,
-            register(&self.retry_topic, 0)?,
-        ])
+        [
+            register(&self.source.topic, self.source.queue.max(ANY_QUEUE)),
+            register(&self.retry_topic, 0),
+        ]
     }
 
     fn pop_now(&self, invisible_ms: i64) -> Pop {
@@ -344,6 +334,8 @@ impl<'a> Plan<'a> {
         };
         let offsets: Vec<_> = new.map(first_offset).collect();
         if !offsets.is_empty() || !store.is_popping(group, topic) {
+            let queues = Vec::from_iter(offsets.iter().map(|(queue, _)| *queue));
+            let _counted = (self.node).charge_offsets(self.request, group, topic, &queues)?;
             let command = Command::EnsureOffsets {
                 group: group.to_string(),
                 topic: topic.to_string(),

@@ -27,8 +27,6 @@ use crate::store::{Command, ReadLimits, ReadOutcome, SubscriptionGroupConfig};
 
 /// The time limit of a pull, not counting its long poll.
 pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(5);
-/// The size of the largest request that may long-poll, in bytes. A waiting request stays in memory.
-pub(crate) const LONG_POLL_REQUEST_BYTES_MAX: usize = 128 * 1024;
 /// The extra time that an empty pull waits for the node's state to become current. A lapsed lease
 /// is usually renewed within this time.
 const FRESHNESS_WAIT: Duration = Duration::from_millis(300);
@@ -150,7 +148,10 @@ fn plan(node: &Node, pull: &PullRequest, request: &Request) -> Result<Plan, Refu
             topic: pull.topic.to_string(),
             queue: pull.queue,
         };
-        node.offset_commits.commit_by_pull(&key, offset);
+        // A commit beyond the limit is dropped. The consumer's own commit reports the error.
+        if let Ok(_counted) = node.charge_offsets(request, &key.group, &key.topic, &[key.queue]) {
+            node.offset_commits.commit_by_pull(&key, offset);
+        }
     }
     Ok(Plan {
         group,
@@ -241,15 +242,10 @@ async fn long_poll(
     mut from: i64,
 ) -> Outcome {
     let until = request.arrived + request.long_poll();
-    let poll = if Instant::now() < until && request.wire_bytes <= LONG_POLL_REQUEST_BYTES_MAX {
-        node.long_polls.register(&plan.topic, plan.queue)
-    } else {
-        None
-    };
-    let Some(poll) = poll else {
+    if Instant::now() >= until {
         return final_read(node, request, plan, from).await;
-    };
-
+    }
+    let poll = node.long_polls.register(&plan.topic, plan.queue);
     // A pull that arrives during shutdown waits until its connection closes. An immediate empty
     // response would make the client poll in a tight loop.
     let stopping = node.stopping().now_or_never().is_some();

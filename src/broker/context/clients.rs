@@ -20,7 +20,8 @@ use self::bounds::{GROUPS_PER_CLIENT_MAX, check_bounds};
 use self::group::{Channel, Member, MemberConnection};
 use self::state::{Kind, Registration, State, registrations_of};
 use super::subscription::{Registered, is_by_tag};
-use crate::api::{ClientChannel, Outcome, Sdk, ServerCommand};
+use crate::api::{Caller, ClientChannel, Outcome, Sdk, ServerCommand};
+use crate::limits::Quota;
 use crate::protocol::body::{ConsumerData, Heartbeat, MessageModel, Subscription};
 
 /// The time without a heartbeat after which a registration is removed (RocketMQ's
@@ -51,17 +52,20 @@ fn connected<C: Channel>(members: Option<&BTreeMap<String, Member<C>>>) -> Vec<C
 /// The connected clients of this node.
 pub(crate) struct Clients<C = Arc<dyn ClientChannel>> {
     state: RwLock<State<C>>,
+    quota: Arc<Quota>,
 }
 
-impl<C> Default for Clients<C> {
-    fn default() -> Self {
+impl<C> Clients<C> {
+    /// Creates an empty registry whose memory counts against `quota`.
+    pub fn new(quota: Arc<Quota>) -> Self {
         Clients {
+            quota,
             state: RwLock::new(State {
                 consumers: BTreeMap::new(),
                 producers: BTreeMap::new(),
                 producer_groups: BTreeMap::new(),
                 registrations: BTreeMap::new(),
-                registrations_count: 0,
+                permits: BTreeMap::new(),
             }),
         }
     }
@@ -83,7 +87,7 @@ impl<C: Channel> Clients<C> {
     pub fn heartbeat(
         &self,
         channel: &C,
-        version: Sdk,
+        caller: &Caller,
         heartbeat: &Heartbeat,
     ) -> Result<Vec<String>, ClientsError> {
         check_bounds(heartbeat)?;
@@ -96,10 +100,12 @@ impl<C: Channel> Clients<C> {
                 *cost = state.cost(registration).unwrap_or(*cost);
             }
         }
-        state.register(channel.id(), wanted)?;
+        state.register(channel.id(), wanted, |bytes| {
+            self.quota.acquire(caller.owner(), bytes)
+        })?;
         let connection = || MemberConnection {
             channel: channel.clone(),
-            version,
+            version: caller.sdk,
             renewed: now,
         };
         for group in &heartbeat.producer_groups {

@@ -5,39 +5,36 @@
 //! connection wait until the client has read its earlier responses.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
-use quorumlog_raft::NodeId;
+
 use quorumlog_raft::env::WriterMode;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 
 use crate::api::Refusal;
 use crate::cluster::request::Request;
+use crate::limits::Quota;
 
 /// The maximum number of concurrent disk reads on this node. Requesters are served first come,
 /// first served.
 const RUNNING_MAX: usize = 8;
 /// The maximum number of concurrent disk reads for one requester.
 const RUNNING_PER_REQUESTER_MAX: usize = 2;
-/// The maximum number of reads that wait for a thread. Further reads are refused as busy.
-const WAITING_MAX: usize = 10_000;
-
-/// The unit of fairness: a client connection or a peer.
+/// The unit of fairness: a client connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Requester {
     Client(u64),
-    /// A peer. All requests that the peer forwards count as one requester for the limit on
-    /// concurrent disk reads.
-    Node(NodeId),
+    /// A client's connection to a peer, by the client's address.
+    Forwarded(SocketAddr),
 }
 
 /// The scheduler of blocking disk reads.
 pub(crate) struct DiskReads {
     mode: WriterMode,
     running: Arc<Semaphore>,
-    waiting: AtomicUsize,
+    waiting: Arc<Quota>,
     shares: Mutex<BTreeMap<Requester, Arc<Semaphore>>>,
 }
 
@@ -49,11 +46,11 @@ struct Share<'a> {
 }
 
 impl DiskReads {
-    pub fn new(mode: WriterMode) -> DiskReads {
+    pub fn new(mode: WriterMode, waiting: Arc<Quota>) -> DiskReads {
         DiskReads {
             mode,
             running: Arc::new(Semaphore::new(RUNNING_MAX)),
-            waiting: AtomicUsize::new(0),
+            waiting,
             shares: Mutex::default(),
         }
     }
@@ -69,11 +66,12 @@ impl DiskReads {
         request: &Request,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Refusal> {
+        let _waits = self.waiting.acquire(request.caller.owner(), 1)?;
         let share = self.share_of(request);
         let permit = share.permits.clone().acquire_owned().await;
         // Check for a backlog only now, after the requester's earlier responses have been queued.
         request.wait_drained().await;
-        let running = self.wait_for_thread().await?;
+        let running = self.running.clone().acquire_owned().await;
         if request
             .channel
             .as_ref()
@@ -91,22 +89,10 @@ impl DiskReads {
         done.map_err(|error| Refusal::Busy(error.to_string()))
     }
 
-    async fn wait_for_thread(&self) -> Result<Option<OwnedSemaphorePermit>, Refusal> {
-        if self.waiting.fetch_add(1, Ordering::Relaxed) >= WAITING_MAX {
-            self.waiting.fetch_sub(1, Ordering::Relaxed);
-            let why = format!("{WAITING_MAX} reads are already waiting for the disk");
-            return Err(Refusal::Busy(why));
-        }
-        let waits = WaitingGuard(&self.waiting);
-        let running = self.running.clone().acquire_owned().await.ok();
-        drop(waits);
-        Ok(running)
-    }
-
     fn share_of(&self, request: &Request) -> Share<'_> {
         let requester = match &request.channel {
             Some(client) => Requester::Client(client.id()),
-            None => Requester::Node(request.forwarded_by.unwrap_or_default()),
+            None => Requester::Forwarded(request.caller.address),
         };
         let mut shares = self.lock();
         let permits = shares.entry(requester);
@@ -124,15 +110,6 @@ impl DiskReads {
     }
 }
 
-/// Decrements the number of waiting reads when it is dropped.
-struct WaitingGuard<'a>(&'a AtomicUsize);
-
-impl Drop for WaitingGuard<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 impl Drop for Share<'_> {
     fn drop(&mut self) {
         let mut shares = self.reads.lock();
@@ -146,15 +123,17 @@ impl Drop for Share<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
     use std::sync::mpsc;
     use std::time::Duration;
 
     use bytes::Bytes;
 
     use super::*;
-    use crate::api::{Caller, ClientChannel, ClientRequest, Principal, PullRequest};
+    use crate::api::{Caller, ClientChannel, ClientRequest, PullRequest};
+    use crate::limits::Limits;
     use crate::protocol::frame::Reply;
-    use crate::server::remoting::client::{Client, Outgoing, ReplySlot};
+    use crate::server::remoting::client::{Client, Cost, Outgoing, ReplySlot};
 
     fn request(client: &Arc<Client>) -> Request {
         let pull = ClientRequest::Pull(PullRequest::default());
@@ -165,18 +144,15 @@ mod tests {
         }
     }
 
-    fn client(id: u64) -> Arc<Client> {
-        Arc::new(Client::new(
-            id,
-            "127.0.0.1:4000".parse().unwrap(),
-            Principal::Admin,
-        ))
+    fn disk_reads() -> Arc<DiskReads> {
+        let limits = Limits::new(&Default::default());
+        Arc::new(DiskReads::new(WriterMode::Thread, limits.queued_reads))
     }
 
     #[tokio::test]
     async fn one_client_with_many_reads_does_not_starve_others() {
-        let reads = Arc::new(DiskReads::new(WriterMode::Thread));
-        let (hog, other) = (client(1), client(2));
+        let reads = disk_reads();
+        let (hog, other) = (Client::local(1), Client::local(2));
         let mut gates = Vec::new();
         for _ in 0..2 * RUNNING_MAX {
             let (gate, opened) = mpsc::channel::<()>();
@@ -195,8 +171,8 @@ mod tests {
     /// Cancels reads as the router does: it polls the read first and the closed connection second.
     #[tokio::test]
     async fn queued_reads_of_a_disconnected_client_are_cancelled() {
-        let reads = Arc::new(DiskReads::new(WriterMode::Thread));
-        let client = client(1);
+        let reads = disk_reads();
+        let client = Client::local(1);
         let done = Arc::new(AtomicUsize::new(0));
         let (gate, opened) = mpsc::channel::<()>();
         let opened = Arc::new(Mutex::new(opened));
@@ -230,11 +206,15 @@ mod tests {
     #[tokio::test]
     async fn a_slow_client_keeps_its_connection_and_receives_all_replies() {
         const READS: usize = 100;
-        let reads = Arc::new(DiskReads::new(WriterMode::Thread));
-        let client = client(1);
+        let reads = disk_reads();
+        let client = Client::local(1);
         let body = Bytes::from(vec![0_u8; 1024 * 1024]);
         for _ in 0..READS {
-            let (reads, to, body) = (reads.clone(), ReplySlot::new(&client, false), body.clone());
+            let (reads, to, body) = (
+                reads.clone(),
+                ReplySlot::new(&client, false, Cost::default()),
+                body.clone(),
+            );
             let request = request(&client);
             tokio::spawn(async move {
                 let body = reads.run(&request, move || body).await.unwrap();

@@ -11,8 +11,6 @@ use tokio::sync::futures::Notified;
 
 use crate::store::MessageArrivingListener;
 
-/// The maximum number of long polls on one node. Further requests do not wait for messages.
-pub(crate) const LONG_POLLS_MAX: usize = 100_000;
 /// The queue id that denotes all queues of a topic.
 pub(crate) const ANY_QUEUE: i32 = -1;
 
@@ -95,27 +93,24 @@ impl LongPolls {
         self.len() == 0
     }
 
-    /// Registers a long poll. Returns `None` if [`LONG_POLLS_MAX`] polls are already registered.
-    pub fn register(self: &Arc<Self>, topic: &Arc<str>, queue: i32) -> Option<LongPoll> {
+    /// Registers a long poll. The router has counted it against `maxLongPollBytes`.
+    pub fn register(self: &Arc<Self>, topic: &Arc<str>, queue: i32) -> LongPoll {
         let key = QueueKey {
             topic: topic.clone(),
             queue,
         };
         let mut state = self.lock();
-        if state.registered >= LONG_POLLS_MAX {
-            return None;
-        }
         state.registered += 1;
         let waiters = state.queues.entry(key.clone()).or_insert_with(|| Waiters {
             grown: Arc::default(),
             count: 0,
         });
         waiters.count += 1;
-        Some(LongPoll {
+        LongPoll {
             polls: self.clone(),
             grown: waiters.grown.clone(),
             key,
-        })
+        }
     }
 }
 
@@ -150,7 +145,7 @@ mod tests {
     fn long_polls_are_woken_when_their_queue_grows() {
         let polls = Arc::new(LongPolls::default());
         let topic: Arc<str> = Arc::from("t");
-        let registered = [0, 0, 1].map(|queue| polls.register(&topic, queue).unwrap());
+        let registered = [0, 0, 1].map(|queue| polls.register(&topic, queue));
         let mut waiting: Vec<_> = registered
             .iter()
             .map(|registered| Box::pin(registered.grown()))
@@ -165,15 +160,12 @@ mod tests {
     }
 
     #[test]
-    fn long_polls_are_bounded_and_unregistered_on_drop() {
+    fn long_polls_are_unregistered_on_drop() {
         let polls = Arc::new(LongPolls::default());
         let topic: Arc<str> = Arc::from("t");
-        let registered: Vec<_> = (0..LONG_POLLS_MAX as i32)
-            .map(|queue| polls.register(&topic, queue % 8).expect("below the limit"))
-            .collect();
-        assert!(polls.register(&topic, 0).is_none());
+        let registered = [0, 0, 1].map(|queue| polls.register(&topic, queue));
+        assert_eq!(polls.len(), 3);
         drop(registered);
         assert!(polls.is_empty() && polls.lock().queues.is_empty());
-        assert!(polls.register(&topic, 0).is_some());
     }
 }

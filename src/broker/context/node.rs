@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use parking_lot::RwLock;
 use quorumlog_raft::{NodeId, Role};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::clients::Clients;
@@ -20,9 +20,12 @@ use super::pop_claims::PopClaims;
 use super::traffic::Traffic;
 use crate::api::{Cause, Refusal};
 use crate::cluster::Cluster;
+use crate::cluster::endpoint::Prepared;
 use crate::cluster::request::{REPLY_WITHIN, Request};
+use crate::cluster::write::Write;
 use crate::config::Config;
 use crate::config::live::Values;
+use crate::limits::{Charge, Resource};
 use crate::protocol::names;
 use crate::protocol::permission::PERM_READ_WRITE;
 use crate::store::{
@@ -36,6 +39,9 @@ const CLIENTS_KNOWN_AFTER: Duration = Duration::from_secs(65);
 const ROUTES_KNOWN_AFTER: Duration = Duration::from_secs(35);
 /// The maximum number of commands that one request proposes concurrently.
 const CONCURRENT_COMMANDS_MAX: usize = 64;
+
+/// The maximum number of concurrent calls of [`Node::blocking`]. Each may hold a large message.
+const BLOCKING_THREADS_MAX: usize = 8;
 
 /// The state of one broker node, shared by all handlers and background tasks.
 pub struct Node {
@@ -53,6 +59,7 @@ pub struct Node {
     pub(crate) disk_reads: DiskReads,
     pub(crate) offset_commits: Arc<OffsetCommits>,
     pub(crate) traffic: Arc<Traffic>,
+    blocking_threads: Semaphore,
     /// Locked while a runtime info request reads message ages, so a hung disk blocks at most one
     /// thread.
     pub(crate) age_read_lock: Arc<tokio::sync::Mutex<()>>,
@@ -76,8 +83,12 @@ impl Node {
         let boot_ms = cluster.group.env().clock.wall_ms();
         Node {
             live: RwLock::new((Values::new(), Arc::new(config.clone()))),
-            clients: Arc::default(),
-            disk_reads: DiskReads::new(cluster.group.env().writer),
+            clients: Arc::new(Clients::new(cluster.limits.registrations.clone())),
+            blocking_threads: Semaphore::new(BLOCKING_THREADS_MAX),
+            disk_reads: DiskReads::new(
+                cluster.group.env().writer,
+                cluster.limits.queued_reads.clone(),
+            ),
             offset_commits: OffsetCommits::new(cluster.clone()),
             pop_claims: PopClaims::default(),
             traffic: Arc::default(),
@@ -184,6 +195,7 @@ impl Node {
         &self,
         work: impl FnOnce(&Store) -> T + Send + 'static,
     ) -> Result<T, Refusal> {
+        let _thread = self.blocking_threads.acquire().await;
         let store = self.store.clone();
         let mode = self.cluster.group.env().writer;
         let done = mode.spawn_blocking(move || work(&store)).await;
@@ -196,6 +208,90 @@ impl Node {
         let group = &self.cluster.group;
         let leads = group.view().borrow().role == Role::Leader;
         (leads && self.config.group.peers.len() == 1) || !group.changed_within(CLIENTS_KNOWN_AFTER)
+    }
+
+    /// Admits a write of `request` that grows the usage of `name` by `amount`. The write must hold
+    /// the result until its outcome is known.
+    pub(crate) fn charge(
+        &self,
+        resource: Resource,
+        request: &Request,
+        name: &str,
+        amount: u64,
+    ) -> Result<Option<Charge>, Refusal> {
+        let quota = self.cluster.limits.stored(resource);
+        let charge = (amount > 0).then(|| quota.charge(request.caller.owner(), name, amount));
+        Ok(charge.transpose()?)
+    }
+
+    /// Like [`Node::charge`], for a write that stores a group's offsets in `queues`.
+    pub(crate) fn charge_offsets(
+        &self,
+        request: &Request,
+        group: &str,
+        topic: &str,
+        queues: &[i32],
+    ) -> Result<Option<Charge>, Refusal> {
+        let weight = self.store.new_offset_weight(group, topic, queues);
+        self.charge(Resource::ConsumerOffsets, request, group, weight)
+    }
+
+    /// Like [`Node::charge`], for the topics and groups that `commands` create. The retry and
+    /// dead-letter topics of a group are free, because each group has few.
+    pub(crate) fn charge_creations(
+        &self,
+        request: &Request,
+        commands: &[Command],
+    ) -> Result<Vec<Charge>, Refusal> {
+        let mut charges = Vec::new();
+        let mut charge = |resource, name: &str, exists: bool| {
+            charges.extend(self.charge(resource, request, name, (!exists).into())?);
+            Ok::<_, Refusal>(())
+        };
+        let is_known = |topic: &str| {
+            let belongs = names::group_of(topic).is_some_and(|it| self.store.has_group(it));
+            belongs || names::is_pending_topic(topic) || self.store.has_topic(topic)
+        };
+        let creates_group = commands
+            .iter()
+            .any(|it| matches!(it, Command::EnsureGroup(_)));
+        for command in commands {
+            match command {
+                Command::EnsureTopic(TopicConfig { name, .. }) if !creates_group => {
+                    charge(Resource::AutoCreatedTopics, name, is_known(name))?;
+                }
+                Command::PutTopic(TopicConfig { name, .. }) => {
+                    charge(Resource::Topics, name, is_known(name))?;
+                }
+                Command::PutTopics(topics) => {
+                    for TopicConfig { name, .. } in topics {
+                        charge(Resource::Topics, name, is_known(name))?;
+                    }
+                }
+                Command::EnsureGroup(SubscriptionGroupConfig { name, .. }) => {
+                    let is_free = names::is_system_group(name) || self.store.has_group(name);
+                    charge(Resource::AutoCreatedGroups, name, is_free)?;
+                }
+                Command::PutGroup(SubscriptionGroupConfig { name, .. }) => {
+                    charge(Resource::Groups, name, self.store.has_group(name))?;
+                }
+                _ => {}
+            }
+        }
+        Ok(charges)
+    }
+
+    /// Returns the write of an admin request that may create topics or groups.
+    pub(crate) fn creation(
+        &self,
+        request: &Request,
+        command: Command,
+    ) -> Result<Prepared, Refusal> {
+        let charges = self.charge_creations(request, std::slice::from_ref(&command))?;
+        Ok(Prepared::Write(Write {
+            guards: vec![Box::new(charges)],
+            ..command.into()
+        }))
     }
 
     /// Returns a consumer group's settings, or the defaults if the group may be created
@@ -224,9 +320,7 @@ impl Node {
         if self.store.group(group).is_some() || !self.may_create_group(group) {
             return Ok(());
         }
-        let created = self
-            .create_groups(&[group.to_string()], request.arrived + REPLY_WITHIN)
-            .await;
+        let created = self.create_groups(&[group.to_string()], request).await;
         created.map_err(|refusal| Refusal::Busy(refusal.to_string()))
     }
 
@@ -235,7 +329,7 @@ impl Node {
     pub(crate) async fn create_groups(
         &self,
         groups: &[String],
-        deadline: Instant,
+        request: &Request,
     ) -> Result<(), Refusal> {
         let mut commands = Vec::new();
         for group in groups {
@@ -254,6 +348,8 @@ impl Node {
             let why = "a consumer group cannot be created without a leader";
             return Err(Refusal::NoQuorum(why.to_string()));
         }
+        let _counted = self.charge_creations(request, &commands)?;
+        let deadline = request.deadline.min(request.arrived + REPLY_WITHIN);
         for some in commands.chunks(CONCURRENT_COMMANDS_MAX) {
             let written = some.iter();
             try_join_all(written.map(|command| self.cluster.write(command, deadline))).await?;
@@ -275,7 +371,12 @@ pub(crate) async fn read_queue(
     request: &Request,
     read: impl Fn(Wait) -> Result<ReadOutcome, StoreError> + Send + 'static,
 ) -> Result<ReadOutcome, Refusal> {
-    let outcome = match read(Wait::No) {
+    // A forwarded read has no connection whose backlog would delay it.
+    let backlog = request.forwarded_by.map(|_| &node.cluster.peer_backlog);
+    if let Some(backlog) = backlog {
+        backlog.drained().await;
+    }
+    let mut outcome = match read(Wait::No) {
         Ok(ReadOutcome::WouldBlock) => {
             let read = move || read(Wait::Yes);
             let begun = Instant::now();
@@ -285,5 +386,8 @@ pub(crate) async fn read_queue(
         }
         outcome => outcome,
     };
+    if let (Some(backlog), Ok(ReadOutcome::Found { records, .. })) = (backlog, &mut outcome) {
+        *records = backlog.count(std::mem::take(records));
+    }
     outcome.map_err(unreadable)
 }

@@ -6,7 +6,7 @@ use quorumlog_raft::WriteKind;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::registry::Registrant;
+use super::registry::{Registrant, TopicRange};
 use super::server::NameServer;
 use super::{key_values, local_group};
 use crate::api::{Cause, ClientResponse, Listener, Outcome, Refusal, RequestKind, RouteRequest};
@@ -24,6 +24,9 @@ use crate::store::Command;
 
 /// Extension field of a registration that sets [`Registrant::lists_all_topics`].
 pub(crate) const ALL_TOPICS: &str = "allTopics";
+/// Extension fields of a registration that set [`Registrant::range`].
+pub(crate) const TOPICS_FROM: &str = "topicsFrom";
+pub(crate) const TOPICS_BEFORE: &str = "topicsBefore";
 /// Extension field of a registration that sets [`Registrant::lost_majority`].
 pub(crate) const LOST_MAJORITY: &str = "lostMajority";
 /// Extension field of the reply to a registration. It asks the broker to send heartbeats.
@@ -64,7 +67,7 @@ pub(crate) fn common_endpoints<N: NameServer>() -> &'static [Endpoint<N>] {
         .refusing(fail_over),
         read!(GET_BROKER_CLUSTER_INFO, ThisNode, Client, cluster_table).refusing(fail_over),
         read!(GET_ALL_TOPIC_LIST_FROM_NAMESERVER, FreshOrLastKnown, Observer, all_topics)
-            .refusing(fail_over),
+            .expensive().refusing(fail_over),
         read!(GET_NAMESRV_CONFIG, ThisNode, Observer, config),
         read!(DELETE_TOPIC_IN_NAMESRV, ThisNode, Admin, delete_topic),
         change!(WIPE_WRITE_PERM_OF_BROKER, set_permission, local_permission_set),
@@ -86,7 +89,8 @@ pub(crate) fn registration_endpoints<N: NameServer>() -> &'static [Endpoint<N>] 
 /// The requests that only a host with a local group answers.
 #[rustfmt::skip]
 pub(crate) const LOCAL_GROUP_ENDPOINTS: &[Endpoint<Node>] = &[
-    read!(GET_TOPICS_BY_CLUSTER, ThisNode, Observer, topics_of_cluster).refusing(fail_over),
+    read!(GET_TOPICS_BY_CLUSTER, ThisNode, Observer, topics_of_cluster)
+        .expensive().refusing(fail_over),
     read!(GET_SYSTEM_TOPIC_LIST_FROM_NS, ThisNode, Observer, system_topics),
     read!(GET_KV_CONFIG, FreshRead, Observer, key_values::get),
     read!(GET_KVLIST_BY_NAMESPACE, FreshRead, Observer, key_values::list),
@@ -228,6 +232,10 @@ fn register(server: &impl NameServer, request: &Request) -> Result<Reply, Refusa
         address: text("brokerAddr")?,
         ha_address: text("haServerAddr").unwrap_or_default(),
         lists_all_topics: ext.bool(ALL_TOPICS)?.unwrap_or(false),
+        range: TopicRange {
+            from: text(TOPICS_FROM).ok(),
+            before: text(TOPICS_BEFORE).ok(),
+        },
         lost_majority: ext.bool(LOST_MAJORITY)?.unwrap_or(false),
     };
     if let Ok(Some(true)) = ext.bool("compressed") {

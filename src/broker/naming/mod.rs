@@ -23,8 +23,8 @@ mod server;
 pub(super) mod system_topics;
 
 pub(crate) use self::endpoints::{
-    ALL_TOPICS, LOCAL_GROUP_ENDPOINTS, LOST_MAJORITY, WANTS_HEARTBEATS, common_endpoints,
-    registration_endpoints,
+    ALL_TOPICS, LOCAL_GROUP_ENDPOINTS, LOST_MAJORITY, TOPICS_BEFORE, TOPICS_FROM, WANTS_HEARTBEATS,
+    common_endpoints, registration_endpoints,
 };
 pub(crate) use self::queues::read_queues;
 pub use self::registration::BrokerName;

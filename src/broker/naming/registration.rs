@@ -2,15 +2,22 @@
 //!
 //! A node registers two broker names: the group's name at its own address, and its write front.
 
+use std::sync::Arc;
+
 use super::local_group::ClusterSnapshot;
 use crate::broker::context::node::Node;
 use crate::broker::context::topic_settings::settings;
 
+use super::registry::TopicRange;
+use crate::limits::Pacer;
 use crate::protocol::body::{self, TopicSettings};
 use crate::protocol::permission::PERM_WRITE;
 use crate::store::TopicConfig;
 
-/// The content of one `REGISTER_BROKER` request.
+/// The maximum number of topics in one request, which keeps its body far below 4 MiB.
+const PART_TOPICS_MAX: usize = 2_000;
+
+/// The content of a registration, which takes one or more `REGISTER_BROKER` requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Registration {
     pub broker: String,
@@ -20,13 +27,32 @@ pub(crate) struct Registration {
     /// Whether the node was the last leader, and has given up broker 0 for lack of a majority.
     pub lost_majority: bool,
     term: u64,
-    topics: Vec<TopicSettings>,
+    /// The topics, sorted by name.
+    topics: Arc<[TopicSettings]>,
+    /// The version of the store's topics and the broker permission that `topics` was built from.
+    source: (u64, u32),
 }
 
 impl Registration {
-    /// Encodes the request body. `version` must change whenever a topic changes.
-    pub fn body(&self, version: u64, now_ms: i64) -> Vec<u8> {
-        body::registration(&self.topics, version, self.term, now_ms)
+    /// Splits the topics into parts that each fit one request. There is always a first part.
+    pub fn parts(&self) -> impl Iterator<Item = (TopicRange, &[TopicSettings])> {
+        // Parts of equal size avoid a last part with one topic, which has a special meaning.
+        let count = self.topics.len().div_ceil(PART_TOPICS_MAX).max(1);
+        let start = move |part: usize| part * self.topics.len() / count;
+        let name = move |part: usize| {
+            let topic = self.topics.get(start(part)).filter(|_| part > 0)?;
+            Some(topic.topic_name.clone())
+        };
+        (0..count).map(move |part| {
+            let (from, before) = (name(part), name(part + 1));
+            let topics = &self.topics[start(part)..start(part + 1)];
+            (TopicRange { from, before }, topics)
+        })
+    }
+
+    /// Encodes the request body of one part. `version` must change whenever a topic changes.
+    pub fn body(&self, topics: &[TopicSettings], version: u64, now_ms: i64) -> Vec<u8> {
+        body::registration(topics, version, self.term, now_ms)
     }
 }
 
@@ -42,12 +68,12 @@ pub enum BrokerName {
 /// Returns the registration to send now, or `None` if none should be sent.
 ///
 /// Nothing is sent before this node knows its topics, because a name server would remove the
-/// missing topics from its routes. A write front without topics is sent only if it `is_registered`
-/// already, so that its old topics are removed.
+/// missing topics from its routes. A write front without topics is sent only if it has a `previous`
+/// registration, so that its old topics are removed.
 pub(crate) fn registration(
     node: &Node,
     name: BrokerName,
-    is_registered: bool,
+    previous: Option<&Registration>,
 ) -> Option<Registration> {
     let snapshot = ClusterSnapshot::of(node);
     let view = &snapshot.view;
@@ -59,7 +85,13 @@ pub(crate) fn registration(
     if !view.replayed && !is_replica {
         return None;
     }
-    let topics = node.store.topics();
+    let source = (node.store.topics_version(), node.live().permission);
+    // Listing 100,000 topics takes too long to repeat it, or to do it on the runtime.
+    let list = |build: &dyn Fn(&[TopicConfig]) -> Vec<TopicSettings>| match previous {
+        Some(previous) if previous.source == source => previous.topics.clone(),
+        _ => Pacer::unblocking(|| build(&node.store.topics()).into()),
+    };
+
     let term = view.term;
     let inputs = snapshot.route_inputs();
     let settings = |topic: &TopicConfig| TopicSettings {
@@ -85,10 +117,11 @@ pub(crate) fn registration(
             address: own.address.clone(),
             lost_majority: led && !has_majority,
             term,
-            topics: topics.iter().map(settings).collect(),
+            topics: list(&|topics| topics.iter().map(settings).collect()),
+            source,
         });
     }
-    let written = topics.iter().filter(|topic| inputs.has_fronts(topic));
+
     let broker = inputs.front_name(own.node);
     // RocketMQ's proxy finds the front through a topic with the front's name. This topic also
     // ensures that there are two topics: a name server rejects a new broker that has only one.
@@ -101,8 +134,14 @@ pub(crate) fn registration(
             ..topic.clone()
         })
     };
-    let topics: Vec<_> = written.chain([&namesake]).map(of_front).collect();
-    (topics.len() > 1 || is_registered).then(|| Registration {
+    let topics = list(&|topics| {
+        let written = topics.iter().filter(|topic| inputs.has_fronts(topic));
+        let mut topics: Vec<_> = written.chain([&namesake]).map(of_front).collect();
+        topics.sort_by(|a, b| a.topic_name.cmp(&b.topic_name));
+        topics
+    });
+    (topics.len() > 1 || previous.is_some()).then(|| Registration {
+        source,
         broker,
         id: 0,
         address: own.front_address.clone(),

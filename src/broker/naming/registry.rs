@@ -4,6 +4,7 @@
 //! live front, all of its fronts stay in the routes, so that queue selectors keep their mapping.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -20,7 +21,16 @@ const EXPIRES_AFTER: Duration = Duration::from_secs(120);
 const SILENT_AFTER: Duration = Duration::from_secs(10);
 const MASTER: u64 = 0;
 /// Maximum number of topics over all brokers.
-const TOPICS_MAX: usize = 200_000;
+const TOPICS_MAX: usize = 500_000;
+
+/// The topic names that one part of a registration covers. The default covers all names.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TopicRange {
+    /// The first name in the range.
+    pub from: Option<String>,
+    /// The first name after the range.
+    pub before: Option<String>,
+}
 
 /// The identity that a broker sends with its registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,9 +40,10 @@ pub(crate) struct Registrant {
     pub id: u64,
     pub address: String,
     pub ha_address: String,
-    /// True if the registration lists every topic of the broker, so that unlisted topics are
-    /// removed. RocketMQ's brokers may list only some of their topics.
+    /// True if the registration lists every topic of the broker in `range`, so that unlisted topics
+    /// are removed. RocketMQ's brokers may list only some of their topics.
     pub lists_all_topics: bool,
+    pub range: TopicRange,
     /// True for a leader that has given up broker 0 for lack of a majority. Until there is a new
     /// leader, routes still send producers to it, so that they receive a definite refusal.
     pub lost_majority: bool,
@@ -63,6 +74,8 @@ struct Broker {
     members: BTreeMap<u64, Member>,
     /// Whether routes omit the broker's write permission. Set by `mqadmin wipeWritePerm`.
     read_only: bool,
+    /// The connection of the broker's first registration, until its last part has arrived.
+    first_connection: Option<u64>,
 }
 
 /// Topic settings, keyed by topic name and then by broker name.
@@ -96,7 +109,9 @@ impl Registry {
         if !is_known && topics.topics.len() == 1 {
             return Err("the first registration of a broker must list all its topics".to_string());
         }
-        if self.topics.len() + topics.topics.len() > TOPICS_MAX {
+        let listed = topics.topics.iter();
+        let new = listed.filter(|topic| !self.topics.contains_key(&topic.name));
+        if self.topics.len() + new.count() > TOPICS_MAX {
             return Err(format!(
                 "the name server's limit of {TOPICS_MAX} topics would be exceeded"
             ));
@@ -130,11 +145,19 @@ impl Registry {
         };
         broker.members.insert(registrant.id, member);
         let first = broker.members.keys().next();
+        if !is_known {
+            broker.first_connection = Some(connection);
+        }
+        let is_first_list = broker.first_connection == Some(connection);
+        if registrant.range.before.is_none() {
+            broker.first_connection = None;
+        }
         // A slave may not have applied a topic deletion yet.
-        let may_be_behind = registrant.lists_all_topics && registrant.id != MASTER && is_known;
+        let may_be_behind =
+            registrant.lists_all_topics && registrant.id != MASTER && !is_first_list;
         if first == Some(&registrant.id) && !may_be_behind {
             if registrant.lists_all_topics {
-                remove_topics_of(&registrant.name, &mut self.topics);
+                remove_topics_of(&registrant.name, &registrant.range, &mut self.topics);
             }
             for topic in topics.topics {
                 let brokers = self.topics.entry(topic.name.clone()).or_default();
@@ -203,7 +226,7 @@ impl Registry {
             .filter(|name| self.serving(name).is_none());
         for name in Vec::from_iter(gone.cloned()) {
             self.brokers.remove(&name);
-            remove_topics_of(&name, &mut self.topics);
+            remove_topics_of(&name, &TopicRange::default(), &mut self.topics);
         }
     }
 
@@ -336,11 +359,15 @@ impl Registry {
     }
 }
 
-fn remove_topics_of(broker: &str, topics: &mut Topics) {
-    topics.retain(|_, brokers| {
+fn remove_topics_of(broker: &str, range: &TopicRange, topics: &mut Topics) {
+    let from = range.from.clone().unwrap_or_default();
+    let before = range.before.clone().map(|name| name.max(from.clone()));
+    let range = (Included(from), before.map_or(Unbounded, Excluded));
+    let emptied = topics.extract_if(range, |_, brokers| {
         brokers.remove(broker);
-        !brokers.is_empty()
+        brokers.is_empty()
     });
+    emptied.for_each(drop);
 }
 
 /// Returns the group's broker name for the name of a write front, and any other name unchanged.
@@ -360,6 +387,7 @@ mod tests {
             address: format!("h:{port}"),
             ha_address: format!("h:{}", port + 1),
             lists_all_topics: false,
+            range: TopicRange::default(),
             lost_majority: false,
         }
     }

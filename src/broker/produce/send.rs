@@ -54,7 +54,7 @@ struct Target<'a> {
 
 /// Adds a command that creates the system topic for delayed, timer or half messages if `messages`
 /// needs that topic and it is missing.
-pub(crate) fn ensure_pending_topic(node: &Node, messages: &Messages, ensure: &mut Vec<Command>) {
+fn ensure_pending_topic(node: &Node, messages: &Messages, ensure: &mut Vec<Command>) {
     if names::is_pending_topic(&messages.topic) && node.store.topic(&messages.topic).is_none() {
         ensure.push(Command::EnsureTopic(match messages.topic.as_str() {
             names::SCHEDULE_TOPIC => delay_topic(&node.config),
@@ -63,32 +63,40 @@ pub(crate) fn ensure_pending_topic(node: &Node, messages: &Messages, ensure: &mu
     }
 }
 
-/// Checks `messages` against the limits on pending messages, and returns the guard of their write.
+/// Checks `messages` and the topics and groups that `ensure` creates against the limits, and returns
+/// their write.
 pub(crate) fn admit(
     node: &Node,
     request: &Request,
-    messages: &Messages,
-) -> Result<Option<Box<dyn Send>>, Refusal> {
+    mut ensure: Vec<Command>,
+    messages: Messages,
+) -> Result<Prepared, Refusal> {
+    ensure_pending_topic(node, &messages, &mut ensure);
+    let mut guards = Vec::new();
     // The first attempt of a retry may be committed, and apply deduplicates by `SendId`.
-    if request.is_retry {
-        return Ok(None);
+    if !request.is_retry {
+        let rate = &node.cluster.limits.send_rate;
+        rate.admit(request.caller.owner(), || messages.body_bytes())?;
+        guards = capacity::admit(node, request, &messages)?;
+        if !ensure.is_empty() {
+            guards.push(Box::new(node.charge_creations(request, &ensure)?));
+        }
     }
-    capacity::admit(node, messages)
+    Ok(Prepared::Write(Write {
+        first: ensure,
+        guards,
+        ..Change::Messages(messages).into()
+    }))
 }
 
 fn prepare(node: &Node, request: &Request, send: &SendRequest) -> Result<Prepared, Refusal> {
-    let mut target = target(node, send, request)?;
+    let target = target(node, send, request)?;
     let messages = if send.batch {
         batch(node, send, request, &target)?
     } else {
         single(node, send, request, &target)?
     };
-    ensure_pending_topic(node, &messages, &mut target.ensure);
-    Ok(Prepared::Write(Write {
-        first: target.ensure,
-        guard: admit(node, request, &messages)?,
-        ..Change::Messages(messages).into()
-    }))
+    admit(node, request, target.ensure, messages)
 }
 
 /// Resolves the topic and the queue of a send, in RocketMQ's order of checks.

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorumlog_raft::WriteKind;
 
-use super::send::{admit, ensure_dlq, ensure_pending_topic};
+use super::send::{admit, ensure_dlq};
 use super::send_rules::{self as rules, Destination, Hold};
 use crate::api::{Cause, ClientResponse, Outcome, Refusal, RequestKind, SendBackRequest};
 use crate::broker::context::node::Node;
@@ -70,7 +70,7 @@ async fn prepare(
         // The group has no retry queues, so the message counts as consumed.
         return Ok(ClientResponse::Done.into());
     }
-    let message = look_up(node, back.position).await?;
+    let message = look_up(node, request, back.position).await?;
     let record =
         Record::parse(&message).map_err(|error| Cause::Failed.refusal(error.to_string()))?;
     let ids = [property::UNIQ_KEY, property::ORIGIN_MESSAGE_ID];
@@ -105,17 +105,12 @@ async fn prepare(
     );
     messages.common.reconsume_times = record.reconsume_times().saturating_add(1);
     messages.common.prepared_transaction_offset = 0;
-    ensure_pending_topic(node, &messages, &mut ensure);
-    Ok(Prepared::Write(Write {
-        first: ensure,
-        guard: admit(node, request, &messages)?,
-        ..Change::Messages(messages).into()
-    }))
+    admit(node, request, ensure, messages)
 }
 
-async fn look_up(node: &Node, offset: i64) -> Result<Bytes, Refusal> {
-    let host = node.address();
-    let read = node.blocking(move |store| {
+async fn look_up(node: &Node, request: &Request, offset: i64) -> Result<Bytes, Refusal> {
+    let (store, host) = (node.store.clone(), node.address());
+    let read = node.disk_reads.run(request, move || {
         let position = u64::try_from(offset).ok()?;
         store.message_at(position, host).transpose()
     });

@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::api::Refusal;
 use crate::broker::context::node::Node;
-use crate::cluster::write::Messages;
+use crate::cluster::request::Request;
+use crate::cluster::write::{Guard, Messages};
+use crate::limits::Resource;
 use crate::protocol::message::{Properties, property};
 use crate::protocol::names::{TRANSACTION_HALF_TOPIC, is_pending_topic};
 use crate::store::TransactionScope;
@@ -39,20 +41,25 @@ impl Drop for InFlight {
     }
 }
 
-/// Admits `messages` if they are not pending or the limits permit it. Returns the guard that their
+/// Admits `messages` if they are not pending or the limits permit it. Returns the guards that their
 /// write must hold.
 ///
 /// # Errors
 ///
 /// Returns [`Refusal::Busy`] if a limit is reached.
-pub(crate) fn admit(node: &Node, messages: &Messages) -> Result<Option<Box<dyn Send>>, Refusal> {
+pub(crate) fn admit(
+    node: &Node,
+    request: &Request,
+    messages: &Messages,
+) -> Result<Vec<Guard>, Refusal> {
     if !is_pending_topic(&messages.topic) {
-        return Ok(None);
+        return Ok(Vec::new());
     }
     let Some(record) = messages.records().next() else {
-        return Ok(None);
+        return Ok(Vec::new());
     };
     let properties = Properties(record.properties);
+    let mut counted = None;
     if messages.topic == TRANSACTION_HALF_TOPIC {
         let group = properties.value(property::PGROUP).unwrap_or_default();
         let count = |scope| node.store.open_transactions(scope);
@@ -60,6 +67,7 @@ pub(crate) fn admit(node: &Node, messages: &Messages) -> Result<Option<Box<dyn S
             count(TransactionScope::Group(group)),
             count(TransactionScope::All),
         )?;
+        counted = node.charge(Resource::OpenTransactions, request, group, 1)?;
     }
     let (total, bytes) = (node.pending_in_flight.clone(), record.encoded_len() as u64);
     let in_flight = total.fetch_add(bytes, Relaxed);
@@ -77,7 +85,7 @@ pub(crate) fn admit(node: &Node, messages: &Messages) -> Result<Option<Box<dyn S
         None => stored.of(&messages.topic) + in_flight,
     };
     check_bytes(of_kind, stored.total() + in_flight, limit)?;
-    Ok(Some(Box::new(guard)))
+    Ok(vec![Box::new((guard, counted))])
 }
 
 /// Returns the limit that the disk sets for the size of pending messages: a third of the space that

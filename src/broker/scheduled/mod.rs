@@ -6,6 +6,7 @@ pub(super) mod capacity;
 mod copy_forward;
 pub(super) mod delay;
 pub(super) mod delivery;
+pub(super) mod recount;
 pub(super) mod retention;
 pub(super) mod retries;
 pub(super) mod timers;

@@ -116,6 +116,12 @@ impl PeerRequest<&ClientRequest, &Command> {
 }
 
 impl PeerRequest {
+    /// Returns the length that an encoded request announces for its fields, without a message body.
+    pub fn header_bytes(bytes: &[u8]) -> usize {
+        let length = bytes.get(1..).and_then(<[u8]>::first_chunk);
+        length.map_or(0, |length| u64::from_be_bytes(*length) as usize)
+    }
+
     pub fn decode(bytes: Bytes) -> Result<PeerRequest, WireError> {
         let (mut decoded, payload) = decode(bytes)?;
         if let PeerRequest::<ClientRequest>::Forward(request, _) = &mut decoded

@@ -35,11 +35,11 @@ impl<N: Send + Sync> PeerService for PeerSlot<N> {
     fn call(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Bytes> {
         let router = self.0.get().and_then(Weak::upgrade);
         Box::pin(async move {
-            let answer = match router {
-                Some(router) => router.serve_peer(from, request).await,
-                None => PeerAnswer::NotServed,
+            let Some(router) = router else {
+                return PeerAnswer::NotServed.encode();
             };
-            answer.encode()
+            let answer = router.serve_peer(from, request).await;
+            router.cluster.peer_backlog.count(answer.encode())
         })
     }
 }

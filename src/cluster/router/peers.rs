@@ -13,17 +13,23 @@ use crate::api::Refusal;
 use crate::cluster::forwarding::wire::{PeerAnswer, PeerRequest};
 use crate::cluster::forwarding::{RESPONSE_MARGIN, validate};
 use crate::cluster::request::{PeerReply, REPLY_WITHIN, ReplyTo, Request};
+use crate::limits::Pacer;
 use crate::store::Command;
+
+const INLINE_BYTES_MAX: usize = 64 * 1024;
 
 impl<N: Send + Sync> Router<N> {
     /// Decodes and serves one call of the peer `from`.
     pub(in crate::cluster) async fn serve_peer(
-        self: Arc<Self>,
+        self: &Arc<Self>,
         from: NodeId,
         call: Bytes,
     ) -> PeerAnswer {
         let wire_bytes = call.len();
-        let decoded = PeerRequest::decode(call).map_err(|error| error.to_string());
+        let decoded = sized(PeerRequest::header_bytes(&call), || {
+            PeerRequest::decode(call)
+        });
+        let decoded = decoded.map_err(|error| error.to_string());
         let checked = decoded.and_then(|request| {
             validate::check(&request, from)?;
             Ok(request)
@@ -59,7 +65,8 @@ impl<N: Send + Sync> Router<N> {
             ..Request::new(body, forwarded.caller, arrived)
         };
         let (peer, replied) = oneshot::channel();
-        self.handle(request, ReplyTo::Peer(peer));
+        let parsed_bytes = wire_bytes - request.body.body().len();
+        sized(parsed_bytes, || self.handle(request, ReplyTo::Peer(peer)));
         // Dropping `replied` ends a read. That also happens when the peer's connection closes.
         let cancellations = &self.cluster.forwarding.cancellations;
         let replied = match forwarded.long_poll {
@@ -95,5 +102,15 @@ impl<N: Send + Sync> Router<N> {
             },
             Err(_) => PeerAnswer::NotServed,
         }
+    }
+}
+
+/// Runs work on a request with `bytes` bytes of fields. A large request leaves the runtime, which
+/// keeps its place in the order of the peer's requests.
+fn sized<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+    if bytes > INLINE_BYTES_MAX {
+        Pacer::unblocking(work)
+    } else {
+        work()
     }
 }

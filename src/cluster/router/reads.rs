@@ -32,9 +32,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::decision::Decision;
-use super::{Forwarded, Pending, Served};
+use super::{Forwarded, Pending, Router, Served};
 use crate::api::{ClientChannel, ClientResponse, Outcome, Refusal};
-use crate::cluster::endpoint::{Handler, Merge, Placement};
+use crate::cluster::endpoint::{Endpoint, Handler, Merge, Placement, Read};
 use crate::cluster::request::{ReplyTo, Request};
 use crate::cluster::{PEER_QUERY_TIMEOUT, wait_for_change};
 
@@ -64,7 +64,7 @@ impl<N: Send + Sync> Pending<N> {
             if !served_here {
                 match self.try_forward().await {
                     Some(Served::Here(Err(refusal))) if self.may_return_last_known(&refusal) => {
-                        let known = read(&router.node, &self.request).await.ok();
+                        let known = run(&router, self.endpoint, read, &self.request).await.ok();
                         return Served::Here(
                             known.and_then(ClientResponse::unconfirmed).ok_or(refusal),
                         );
@@ -78,7 +78,7 @@ impl<N: Send + Sync> Pending<N> {
             }
             let reply = tokio::select! {
                 biased;
-                reply = read(&router.node, &self.request) => reply,
+                reply = run(&router, self.endpoint, read, &self.request) => reply,
                 () = caller_gone(&self.request, &mut self.reply_to) => return Served::ClientGone,
             };
             // Check the lease again: a new leader may have acknowledged writes while the read
@@ -241,6 +241,22 @@ impl<N: Send + Sync> Pending<N> {
             self.request.was_delayed = true;
         }
     }
+}
+
+/// Runs the handler of a read.
+async fn run<N>(
+    router: &Router<N>,
+    endpoint: &Endpoint<N>,
+    read: Read<N>,
+    request: &Request,
+) -> Outcome {
+    let handler = read(&router.node, request);
+    if !endpoint.is_expensive {
+        return handler.await;
+    }
+    let cluster = &router.cluster;
+    let _waits = (cluster.limits.queued_reads).acquire(request.caller.owner(), 1)?;
+    Box::pin(cluster.limits.pacer.large_response(handler)).await
 }
 
 /// Resolves when the client has disconnected, or when the forwarding peer has stopped waiting.

@@ -32,6 +32,10 @@ use crate::store::{CommandOutcome, WriteOutcome};
 /// The interval at which held writes are retried if the Raft view does not change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The largest write that is proposed whatever its owner has queued, in bytes. The connections' flow
+/// control bounds the number of such writes.
+const SMALL_WRITE_BYTES: usize = 16 * 1024;
+
 impl<N: Send + Sync> Router<N> {
     /// Retries the held writes in arrival order until none is left.
     async fn drain_held_writes(self: Arc<Self>) {
@@ -118,12 +122,15 @@ impl<N: Send + Sync> Pending<N> {
 
     /// Submits a prepared write to the proposer, or responds immediately if there is nothing to
     /// write.
-    pub(super) fn propose(self: Box<Self>, prepared: Result<Prepared, Refusal>) {
+    pub(super) fn propose(mut self: Box<Self>, prepared: Result<Prepared, Refusal>) {
         let write = match prepared {
             Ok(Prepared::Write(write)) => write,
             Ok(Prepared::Response(response)) => return self.answer(Ok(*response)),
             Err(refusal) => return self.answer(Err(refusal)),
         };
+        if let Err(refusal) = self.admit_large(&write) {
+            return self.answer(Err(refusal));
+        }
         let cluster = &self.router.cluster;
         // Skip this check on a retry: the first attempt may be committed, and apply deduplicates by
         // `SendId`.
@@ -142,6 +149,18 @@ impl<N: Send + Sync> Pending<N> {
         proposer.submit(write, self.request.id, deadline, move |write, written| {
             self.written(&write, written);
         });
+    }
+
+    /// Counts a large write against its owner's share of the write queue. A small request can cause
+    /// such a write, by naming a stored message.
+    fn admit_large(&mut self, write: &Write) -> Result<(), Refusal> {
+        let bytes = write.change.body_bytes();
+        if bytes > SMALL_WRITE_BYTES {
+            self.permit = None;
+            let queue = &self.router.cluster.limits.write_queue;
+            self.permit = Some(queue.acquire(self.request.caller.owner(), bytes as u64)?);
+        }
+        Ok(())
     }
 
     fn written(mut self: Box<Self>, write: &Write, written: Result<Written, Refusal>) {

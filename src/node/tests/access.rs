@@ -113,6 +113,7 @@ async fn an_untrusted_client_in_another_network_namespace_has_no_admin_rights() 
                 TcpListener::from_std(socket).unwrap(),
                 listener,
                 server.router.clone(),
+                gateway(&server.router),
             ));
             let mut stream = TcpStream::from_std(stream).unwrap();
             stream.write_all(spoofed.as_bytes()).await.unwrap();

@@ -26,6 +26,7 @@ use crate::protocol::codes::request as code;
 use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::SentExt;
 use crate::protocol::message::records;
+use crate::server::gateway::Gateway;
 use crate::server::listener::serve;
 use crate::server::remoting::{Encoder, Origin, kind_of};
 
@@ -135,10 +136,15 @@ impl Server {
     }
 }
 
+fn gateway(router: &Router<Node>) -> Arc<Gateway> {
+    let (access, limits) = (&router.node.config.access, &router.node.cluster.limits);
+    Arc::new(Gateway::new(access.clone(), limits.clone()))
+}
+
 async fn open_port(router: &Arc<Router<Node>>, listener: Listener) -> SocketAddr {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
-    tokio::spawn(serve(socket, listener, router.clone()));
+    tokio::spawn(serve(socket, listener, router.clone(), gateway(router)));
     address
 }
 

@@ -12,6 +12,10 @@ use super::{
     Subscription,
 };
 
+/// Maximum number of objects and lists in a body. An empty object has two bytes, but its parsed form
+/// has about a hundred.
+const OBJECTS_MAX: usize = 50_000;
+
 pub(super) const CONSUME_TYPES: [&str; 3] =
     ["CONSUME_ACTIVELY", "CONSUME_PASSIVELY", "CONSUME_POP"];
 pub(super) const MESSAGE_MODELS: [&str; 2] = ["BROADCASTING", "CLUSTERING"];
@@ -119,13 +123,22 @@ struct WireTopic {
 ///
 /// # Errors
 ///
-/// Fails if the body exceeds [`JSON_BYTES_MAX`], or is not a JSON object of type `T`.
+/// Fails if the body exceeds [`JSON_BYTES_MAX`], has more than 50,000 objects, or is not a JSON
+/// object of type `T`.
 pub fn json<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, BodyError> {
     let error = |why: String| BodyError { what, why };
     if body.len() > JSON_BYTES_MAX {
         let len = body.len();
         return Err(error(format!(
             "{len} bytes exceed the limit of {JSON_BYTES_MAX}"
+        )));
+    }
+    if memchr::memchr2_iter(b'{', b'[', body)
+        .nth(OBJECTS_MAX)
+        .is_some()
+    {
+        return Err(error(format!(
+            "it has more than {OBJECTS_MAX} objects and lists"
         )));
     }
     // A derived deserializer would accept a list in place of an object.

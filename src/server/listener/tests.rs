@@ -1,3 +1,4 @@
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
@@ -8,24 +9,20 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
 use super::*;
+use crate::limits::{Limits, Resource};
 use crate::protocol::frame::{Reply, encode_request};
 use crate::protocol::header::SentExt;
 
-/// Echoes the body of each request. The reply to code 777 waits for the next request, and code 778
-/// gets a 4 MiB reply.
+/// Echoes the body of each request. The reply to code 777 waits for the next request. Code 778
+/// gets a 4 MiB reply, and code 779 an empty reply.
 #[derive(Default)]
 struct Echo {
-    access: Access,
     seen: AtomicUsize,
     closed: AtomicUsize,
     kept: Mutex<Vec<(i32, ReplySlot)>>,
 }
 
 impl Handler for Echo {
-    fn access(&self) -> &Access {
-        &self.access
-    }
-
     fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplySlot) {
         self.seen.fetch_add(1, Ordering::SeqCst);
         let mut kept = self.kept.lock();
@@ -34,6 +31,7 @@ impl Handler for Echo {
         }
         let body = match frame.header.code {
             778 => Bytes::from(vec![7; 4 * 1024 * 1024]),
+            779 => Bytes::new(),
             _ => frame.body,
         };
         reply.send(Reply::new(0).answering(frame.header.opaque).with_body(body));
@@ -47,12 +45,17 @@ impl Handler for Echo {
     }
 }
 
-async fn open_port(limits: Limits) -> (SocketAddr, Arc<Echo>) {
+fn gateway(limits: &[(Resource, u64)]) -> Gateway {
+    let limits = Limits::new(&limits.iter().copied().collect());
+    Gateway::new(Default::default(), Arc::new(limits))
+}
+
+async fn open_port(gateway: Gateway) -> (SocketAddr, Arc<Echo>) {
     let bound = bind("127.0.0.1:0".parse().unwrap(), "listenPort").unwrap();
     let listener = bound.listen().unwrap();
     let address = listener.local_addr().unwrap();
     let echo = Arc::new(Echo::default());
-    tokio::spawn(serve_with(listener, echo.clone(), limits));
+    tokio::spawn(serve_with(listener, echo.clone(), Arc::new(gateway)));
     (address, echo)
 }
 
@@ -95,7 +98,7 @@ async fn assert_closed(stream: &mut TcpStream) {
 
 #[tokio::test]
 async fn pipelined_requests_are_answered_however_the_stream_is_split() {
-    let (address, _) = open_port(LIMITS).await;
+    let (address, _) = open_port(gateway(&[])).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     let big = vec![9_u8; 300_000];
     let mut bytes = request(10, 1, 0, b"one");
@@ -127,7 +130,7 @@ async fn pipelined_requests_are_answered_however_the_stream_is_split() {
 
 #[tokio::test]
 async fn a_request_that_waits_does_not_hold_up_the_next_one() {
-    let (address, _) = open_port(LIMITS).await;
+    let (address, _) = open_port(gateway(&[])).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(&request(777, 1, 0, b"")).await.unwrap();
     stream.write_all(&request(10, 2, 0, b"")).await.unwrap();
@@ -142,7 +145,7 @@ async fn a_request_that_waits_does_not_hold_up_the_next_one() {
 #[tokio::test]
 async fn a_slow_reader_receives_all_large_replies() {
     const REQUESTS: i32 = 40;
-    let (address, echo) = open_port(LIMITS).await;
+    let (address, echo) = open_port(gateway(&[])).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     let requests: Vec<u8> = (0..REQUESTS)
         .flat_map(|opaque| request(778, opaque, 0, b""))
@@ -157,7 +160,7 @@ async fn a_slow_reader_receives_all_large_replies() {
 
 #[tokio::test]
 async fn one_way_requests_and_stray_responses_get_no_reply() {
-    let (address, echo) = open_port(LIMITS).await;
+    let (address, echo) = open_port(gateway(&[])).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream
         .write_all(&request(10, 1, 2, b"one-way"))
@@ -178,7 +181,7 @@ async fn one_way_requests_and_stray_responses_get_no_reply() {
 
 #[tokio::test]
 async fn an_invalid_frame_closes_only_its_own_connection() {
-    let (address, echo) = open_port(LIMITS).await;
+    let (address, echo) = open_port(gateway(&[])).await;
     let mut good = TcpStream::connect(address).await.unwrap();
     let noise: Vec<u8> = (0..1_000_000_u32)
         .map(|n| (n * 31 % 251) as u8 | 0x80)
@@ -206,11 +209,7 @@ async fn an_invalid_frame_closes_only_its_own_connection() {
 
 #[tokio::test]
 async fn a_listener_enforces_its_connection_limit() {
-    let (address, echo) = open_port(Limits {
-        connections_max: 1,
-        ..LIMITS
-    })
-    .await;
+    let (address, echo) = open_port(gateway(&[(Resource::Connections, 2)])).await;
     let mut first = TcpStream::connect(address).await.unwrap();
     first.write_all(&request(10, 1, 0, b"")).await.unwrap();
     replies(&mut first, 1).await;
@@ -230,9 +229,9 @@ async fn a_listener_enforces_its_connection_limit() {
 
 #[tokio::test]
 async fn an_idle_connection_is_closed_also_in_the_middle_of_a_frame() {
-    let (address, echo) = open_port(Limits {
+    let (address, echo) = open_port(Gateway {
         idle_max: Duration::from_millis(100),
-        ..LIMITS
+        ..gateway(&[])
     })
     .await;
     let mut idle = TcpStream::connect(address).await.unwrap();
@@ -249,7 +248,11 @@ async fn an_idle_connection_is_closed_also_in_the_middle_of_a_frame() {
 #[tokio::test]
 async fn a_frame_that_trickles_in_times_out() {
     let idle_max = Duration::from_millis(400);
-    let (address, echo) = open_port(Limits { idle_max, ..LIMITS }).await;
+    let (address, echo) = open_port(Gateway {
+        idle_max,
+        ..gateway(&[])
+    })
+    .await;
     let stream = TcpStream::connect(address).await.unwrap();
     let (mut read, mut write) = stream.into_split();
     // Two complete frames come first. Each frame has its own timeout.
@@ -296,29 +299,25 @@ fn file_descriptors_are_reserved_for_the_node() {
 
 #[tokio::test]
 async fn incomplete_frames_are_limited_in_total_size() {
-    let (address, _) = open_port(Limits {
-        partial_bytes_max: 100_000,
-        ..LIMITS
-    })
-    .await;
-    let bytes = request(10, 1, 0, &vec![0; 70_000]);
+    let (address, _) = open_port(gateway(&[(Resource::Buffers, 100_000)])).await;
+    let bytes = request(779, 1, 0, &vec![0; 70_000]);
     let half = &bytes[..60_000];
     let mut first = TcpStream::connect(address).await.unwrap();
     first.write_all(half).await.unwrap();
     let mut second = TcpStream::connect(address).await.unwrap();
     second.write_all(half).await.unwrap();
-    // The connection that is read second is closed, and the other can finish its frame.
+    // One connection is closed, and the other can finish its frame.
     let (mut lives, _) = tokio::select! {
         () = assert_closed(&mut first) => (second, first),
         () = assert_closed(&mut second) => (first, second),
     };
     lives.write_all(&bytes[60_000..]).await.unwrap();
-    assert_eq!(replies(&mut lives, 1).await[0].body.len(), 70_000);
+    assert_eq!(replies(&mut lives, 1).await.len(), 1);
 }
 
 #[tokio::test]
 async fn a_client_that_does_not_read_stops_being_read() {
-    let (address, echo) = open_port(LIMITS).await;
+    let (address, echo) = open_port(gateway(&[])).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     let body = vec![1_u8; 64 * 1024];
     let mut written = 0;
@@ -376,15 +375,6 @@ async fn a_bound_port_refuses_connections_until_it_listens() {
 struct Costly(AtomicUsize);
 
 impl Handler for Costly {
-    fn access(&self) -> &Access {
-        const NONE: &Access = &Access {
-            peers: Vec::new(),
-            admins: Vec::new(),
-            proxies: Vec::new(),
-        };
-        NONE
-    }
-
     fn request(&self, _: &Arc<Client>, frame: Frame, _: Instant, reply: ReplySlot) {
         std::thread::sleep(Duration::from_millis(2));
         self.0.fetch_add(1, Ordering::SeqCst);
@@ -401,7 +391,7 @@ async fn expensive_requests_do_not_starve_other_tasks() {
     let listener = bind(address, "listenPort").unwrap().listen().unwrap();
     let address = listener.local_addr().unwrap();
     let costly = Arc::new(Costly(AtomicUsize::new(0)));
-    tokio::spawn(serve_with(listener, costly.clone(), LIMITS));
+    tokio::spawn(serve_with(listener, costly.clone(), Arc::new(gateway(&[]))));
     let mut stream = TcpStream::connect(address).await.unwrap();
     let all: Vec<u8> = (0..REQUESTS)
         .flat_map(|opaque| request(10, opaque as i32, 0, b""))

@@ -16,8 +16,10 @@ use tokio::sync::{Notify, oneshot};
 use super::dispatch::Origin;
 use super::encode;
 use crate::api::{
-    Cause, ClientChannel, ClientResponse, Listener, Outcome, Principal, ServerCommand,
+    Cause, ClientChannel, ClientResponse, Listener, Outcome, Owner, Principal, RequestKind,
+    ServerCommand,
 };
+use crate::limits::{Account, Buffers};
 use crate::protocol::codes::response;
 use crate::protocol::frame::{Frame, Reply, encode_request};
 use crate::protocol::header::FLAG_ONEWAY;
@@ -30,6 +32,10 @@ pub(crate) const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Reading from a client's connection pauses while this many requests are waiting for their
 /// replies.
 pub(crate) const IN_FLIGHT_MAX: usize = 4096;
+/// The memory of a request in progress beyond its frame, in bytes.
+const REQUEST_BYTES: usize = 1024;
+/// A write counts as at least this many bytes, which bounds the number of writes in progress.
+const WRITE_BYTES_MIN: usize = 4 * 1024;
 /// Bodies of up to this many bytes are copied into the send buffer. Larger bodies are written
 /// without a copy.
 const COPIED_BODY_BYTES_MAX: usize = 8 * 1024;
@@ -45,6 +51,8 @@ pub(crate) struct Client {
     pub id: u64,
     pub peer: SocketAddr,
     pub principal: Principal,
+    /// The connection's share of `maxClientBufferBytes`.
+    pub account: Account,
     buffer: Mutex<SendBuffer>,
     closed: AtomicBool,
     /// Wakes the writer task when data is queued or the connection closes.
@@ -81,8 +89,19 @@ struct SendBuffer {
     /// The number of unwritten bytes, including the bytes that the writer has taken.
     bytes: usize,
     in_flight: usize,
+    /// The size of the receive buffer, in bytes.
+    input_bytes: usize,
+    /// The memory of the requests in progress, and of the writes among them, in bytes.
+    request_bytes: usize,
+    write_bytes: usize,
     writer_waits: bool,
     reader_waits: bool,
+}
+
+impl SendBuffer {
+    fn is_full(&self) -> bool {
+        self.bytes > QUEUED_BYTES_PAUSE || self.in_flight >= IN_FLIGHT_MAX
+    }
 }
 
 /// The result of polling the send buffer.
@@ -93,11 +112,17 @@ pub(crate) enum Outgoing {
 }
 
 impl Client {
-    pub(crate) fn new(id: u64, peer: SocketAddr, principal: Principal) -> Client {
+    pub(crate) fn new(
+        id: u64,
+        peer: SocketAddr,
+        principal: Principal,
+        buffers: &Arc<Buffers>,
+    ) -> Client {
         Client {
             id,
             peer,
             principal,
+            account: buffers.open(id, Owner::of_address(peer.ip())),
             buffer: Mutex::new(SendBuffer::default()),
             closed: AtomicBool::new(false),
             writer: Notify::new(),
@@ -105,6 +130,26 @@ impl Client {
             drained: Notify::new(),
             calls: Calls::default(),
         }
+    }
+
+    /// Returns a connection of an admin on loopback, without limits.
+    #[cfg(test)]
+    pub(crate) fn local(id: u64) -> Arc<Client> {
+        let limits = crate::limits::Limits::new(&Default::default());
+        let peer = ([127, 0, 0, 1], 4000).into();
+        Arc::new(Client::new(id, peer, Principal::Admin, &limits.buffers))
+    }
+
+    /// Records the size of the receive buffer.
+    pub(crate) fn set_input_bytes(&self, bytes: usize) {
+        let mut buffer = self.lock();
+        buffer.input_bytes = bytes;
+        self.update_account(&buffer);
+    }
+
+    fn update_account(&self, buffer: &SendBuffer) {
+        let held = buffer.input_bytes + buffer.request_bytes + buffer.bytes;
+        self.account.set(held, buffer.write_bytes);
     }
 
     /// Delivers the client's response to the call that waits for it. Other responses are dropped.
@@ -121,7 +166,7 @@ impl Client {
     }
 
     /// Queues a reply without blocking. Closes the connection if the send buffer exceeds its limit.
-    fn send(&self, reply: Reply) {
+    fn send(&self, reply: Reply, cost: Cost) {
         let mut buffer = self.lock();
         if buffer.tail.is_empty() {
             let replies = buffer.in_flight.clamp(1, PREALLOCATED_REPLIES_MAX);
@@ -131,7 +176,7 @@ impl Client {
         reply.encode_head(&mut buffer.tail);
         buffer.bytes += buffer.tail.len() - before;
         push(&mut buffer, reply.body);
-        request_ended(&mut buffer);
+        request_ended(&mut buffer, cost);
         self.queued(buffer);
     }
 
@@ -164,7 +209,7 @@ impl Client {
         loop {
             {
                 let mut buffer = self.lock();
-                let paused = buffer.bytes > QUEUED_BYTES_PAUSE || buffer.in_flight >= IN_FLIGHT_MAX;
+                let paused = buffer.is_full();
                 buffer.reader_waits = paused;
                 if !paused || self.is_closed() {
                     return;
@@ -172,6 +217,11 @@ impl Client {
             }
             self.reader.notified().await;
         }
+    }
+
+    /// Returns whether [`Client::may_read`] would wait.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.lock().is_full()
     }
 
     /// Returns whether flow control has paused the reader task.
@@ -214,6 +264,7 @@ impl Client {
         let mut buffer = self.lock();
         let was_backlogged = buffer.bytes > QUEUED_BYTES_PAUSE;
         buffer.bytes = buffer.bytes.saturating_sub(bytes);
+        self.update_account(&buffer);
         self.wake_reader(&mut buffer);
         if was_backlogged && buffer.bytes <= QUEUED_BYTES_PAUSE {
             self.drained.notify_waiters();
@@ -221,11 +272,11 @@ impl Client {
     }
 
     fn queued(&self, mut buffer: MutexGuard<'_, SendBuffer>) {
-        if self.is_closed() {
-            buffer.chunks.clear();
-            buffer.tail = BytesMut::new();
-            return;
+        if self.is_closed() || self.account.is_evicted() {
+            drop(buffer);
+            return self.close();
         }
+        self.update_account(&buffer);
         if buffer.bytes > QUEUED_BYTES_MAX {
             let bytes = buffer.bytes;
             drop(buffer);
@@ -263,10 +314,7 @@ impl Client {
     }
 
     fn wake_reader(&self, buffer: &mut SendBuffer) {
-        if buffer.reader_waits
-            && buffer.bytes <= QUEUED_BYTES_PAUSE
-            && buffer.in_flight < IN_FLIGHT_MAX
-        {
+        if buffer.reader_waits && !buffer.is_full() {
             buffer.reader_waits = false;
             self.reader.notify_one();
         }
@@ -296,6 +344,8 @@ impl ClientChannel for Client {
             let mut buffer = self.lock();
             buffer.chunks.clear();
             buffer.tail = BytesMut::new();
+            (buffer.bytes, buffer.input_bytes) = (0, 0);
+            self.update_account(&buffer);
         }
         self.writer.notify_one();
         self.reader.notify_one();
@@ -339,25 +389,55 @@ impl ClientChannel for Client {
     }
 }
 
+/// The memory that a request in progress counts for, in bytes.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Cost {
+    bytes: usize,
+    /// The amount that counts as a write in progress. It is 0 for a read.
+    pub write_bytes: usize,
+}
+
+impl Cost {
+    pub fn of(kind: RequestKind, frame_bytes: usize) -> Cost {
+        // A poll does not keep its frame, and has limits of its own for each kind of wait.
+        if kind.is_poll() {
+            return Cost::default();
+        }
+        let bytes = frame_bytes + REQUEST_BYTES;
+        let write_bytes = usize::from(kind.is_write()) * bytes.max(WRITE_BYTES_MIN);
+        Cost { bytes, write_bytes }
+    }
+}
+
 /// A request in flight on a connection. It counts against [`IN_FLIGHT_MAX`] until it is answered or
 /// dropped. One-way requests count too, so they cannot bypass flow control.
 pub(crate) struct ReplySlot {
     /// The connection that awaits the reply, or `None` once the reply is queued.
     client: Option<Arc<Client>>,
     one_way: bool,
+    cost: Cost,
 }
 
 impl ReplySlot {
-    pub fn new(client: &Arc<Client>, one_way: bool) -> ReplySlot {
-        client.lock().in_flight += 1;
-        let client = Some(client.clone());
-        ReplySlot { client, one_way }
+    /// Starts a request. Its frame has just left the receive buffer.
+    pub fn new(client: &Arc<Client>, one_way: bool, cost: Cost) -> ReplySlot {
+        let mut buffer = client.lock();
+        buffer.in_flight += 1;
+        buffer.request_bytes += cost.bytes;
+        buffer.write_bytes += cost.write_bytes;
+        buffer.input_bytes = buffer.input_bytes.saturating_sub(cost.bytes);
+        client.update_account(&buffer);
+        ReplySlot {
+            client: Some(client.clone()),
+            one_way,
+            cost,
+        }
     }
 
     /// Queues the reply, or discards it if the request is one-way.
     pub fn send(mut self, reply: Reply) {
         if let Some(client) = self.client.take_if(|_| !self.one_way) {
-            client.send(reply);
+            client.send(reply, self.cost);
         }
     }
 }
@@ -366,7 +446,8 @@ impl Drop for ReplySlot {
     fn drop(&mut self) {
         if let Some(client) = &self.client {
             let mut buffer = client.lock();
-            request_ended(&mut buffer);
+            request_ended(&mut buffer, self.cost);
+            client.update_account(&buffer);
             client.wake_reader(&mut buffer);
         }
     }
@@ -385,7 +466,9 @@ fn push(buffer: &mut SendBuffer, bytes: Bytes) {
     buffer.chunks.push_back(bytes);
 }
 
-fn request_ended(buffer: &mut SendBuffer) {
+fn request_ended(buffer: &mut SendBuffer, cost: Cost) {
+    buffer.request_bytes -= cost.bytes;
+    buffer.write_bytes -= cost.write_bytes;
     // Only a bug in the broker can cause a reply without a request. No client input can.
     debug_assert!(buffer.in_flight > 0, "a reply without a request");
     buffer.in_flight = buffer.in_flight.saturating_sub(1);

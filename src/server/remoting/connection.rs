@@ -4,19 +4,18 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::activity::Activity;
 use super::client::Client;
-use super::partial_frames::PartialFramesShare;
+
 use super::read::{Handler, read_requests};
 use super::write::write_replies;
-use crate::api::{ClientChannel, Principal};
-use crate::config::Access;
-use crate::server::log_rate_limit::LogRateLimit;
+use crate::api::{ClientChannel, Owner, Principal};
+use crate::limits::{LogRateLimit, Permit};
+use crate::server::gateway::Gateway;
 use crate::server::proxy::read_header;
 
 /// Serves one connection until it closes. This task reads requests, and a second task writes
@@ -25,48 +24,67 @@ pub(in crate::server) async fn run_connection(
     mut stream: TcpStream,
     peer: SocketAddr,
     handler: Arc<dyn Handler>,
-    idle_max: Duration,
-    part: PartialFramesShare,
+    gateway: &Gateway,
+    mut permit: Permit,
 ) {
     let client = tokio::select! {
-    biased;
-    client = timeout(idle_max, identify(&mut stream, peer, handler.access())) => client,
-    () = handler.stopping() => return,
+        biased;
+        client = timeout(gateway.idle_max, identify(&mut stream, peer, gateway)) => client,
+        () = handler.stopping() => return,
     };
     let Ok(Some(client)) = client else { return };
+    // Behind a load balancer, the connection counts for the client and not for the balancer.
+    if client.peer.ip() != peer.ip().to_canonical() {
+        permit.release(1);
+        let owner = Owner::of_address(client.peer.ip());
+        let Ok(own) = gateway.limits.connections.acquire(owner, 1) else {
+            return;
+        };
+        permit = own;
+    }
     let connection = Arc::new(client);
-    let activity = Arc::new(Activity::new(idle_max));
+    let activity = Arc::new(Activity::new(gateway.idle_max));
     let (read, write) = stream.into_split();
     let writer = tokio::spawn(write_replies(write, connection.clone(), activity.clone()));
-    read_requests(read, &connection, handler.as_ref(), &activity, part).await;
+    let pacer = &gateway.limits.pacer;
+    tokio::select! {
+        biased;
+        () = read_requests(read, &connection, handler.as_ref(), &activity, pacer) => {}
+        () = connection.account.evicted() => {}
+    }
     connection.close();
     // Unregister first, so a client that sees the socket close has already left its groups.
     handler.closed(&connection);
-    // Wait for the writer to drop its half of the socket before the connection permit is released.
+    // The writer may wait for a client that does not read, and holds half of the socket.
+    writer.abort();
     let _ = writer.await;
+    drop(permit);
 }
 
 /// Waits for the first bytes and identifies the client. Returns `None` if reading the PROXY header
 /// fails.
-async fn identify(stream: &mut TcpStream, peer: SocketAddr, access: &Access) -> Option<Client> {
+async fn identify(stream: &mut TcpStream, peer: SocketAddr, gateway: &Gateway) -> Option<Client> {
     static NEXT_ID: AtomicU64 = AtomicU64::new(1);
     static LINES: LogRateLimit = LogRateLimit::new();
-    let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+    let (id, access) = (NEXT_ID.fetch_add(1, Ordering::Relaxed), &gateway.access);
     // An IPv6 socket reports IPv4 peers with IPv4-mapped addresses.
     let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
     match read_header(stream).await {
         // Without a PROXY header, the unknown client must not inherit the load balancer's rights.
-        Ok(None) if access.is_proxy(peer.ip()) && !peer.ip().is_loopback() => {
-            Some(identified(id, peer, Some(([0, 0, 0, 0], 0).into()), access))
-        }
-        Ok(None) => Some(identified(id, peer, None, access)),
+        Ok(None) if access.is_proxy(peer.ip()) && !peer.ip().is_loopback() => Some(identified(
+            id,
+            peer,
+            Some(([0, 0, 0, 0], 0).into()),
+            gateway,
+        )),
+        Ok(None) => Some(identified(id, peer, None, gateway)),
         Ok(Some(claimed)) => {
             if !access.is_proxy(peer.ip())
                 && let Some(suppressed) = LINES.allow()
             {
                 tracing::warn!(%peer, %claimed, suppressed, "ignoring the client address in a PROXY header: the sender is not in proxyProtocolFrom");
             }
-            Some(identified(id, peer, Some(claimed), access))
+            Some(identified(id, peer, Some(claimed), gateway))
         }
         Err(error) => {
             if error.kind() == ErrorKind::InvalidData
@@ -87,8 +105,9 @@ pub(crate) fn identified(
     id: u64,
     socket: SocketAddr,
     claimed: Option<SocketAddr>,
-    access: &Access,
+    gateway: &Gateway,
 ) -> Client {
+    let access = &gateway.access;
     let trusted = claimed.filter(|it| access.is_proxy(socket.ip()) && !it.ip().is_unspecified());
     let address = trusted.unwrap_or(socket);
     let other = if trusted.is_some() {
@@ -102,6 +121,7 @@ pub(crate) fn identified(
         id,
         address,
         untrusted.map_or(Principal::Admin, Principal::Anonymous),
+        &gateway.limits.buffers,
     )
 }
 
@@ -112,6 +132,7 @@ mod tests {
 
     use super::*;
     use crate::config::Config;
+    use crate::limits::Limits;
 
     #[tokio::test]
     async fn a_load_balancer_without_a_client_address_gets_no_admin_rights() {
@@ -119,6 +140,7 @@ mod tests {
         const V2_LOCAL: &str = "\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
         let keys = "adminWhitelist=203.0.113.0/24\nproxyProtocolFrom=203.0.113.1;127.0.0.1";
         let access = Config::parse(keys, "test").unwrap().access;
+        let gateway = Gateway::new(access, Arc::new(Limits::new(&Default::default())));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         for (from, first, is_admin) in [
@@ -138,7 +160,7 @@ mod tests {
             theirs.write_all(first.as_bytes()).await.unwrap();
             let (mut ours, _) = listener.accept().await.unwrap();
             let peer = SocketAddr::new(from.parse().unwrap(), 4000);
-            let client = identify(&mut ours, peer, &access).await.unwrap();
+            let client = identify(&mut ours, peer, &gateway).await.unwrap();
 
             assert_eq!(
                 client.principal == Principal::Admin,

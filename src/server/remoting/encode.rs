@@ -142,6 +142,7 @@ impl Encoder {
         use RequestKind::{Ack, BatchAck, ChangeInvisible, Pull};
         let code = match (cause, self.kind) {
             (Cause::IllegalQueue, Ack | BatchAck | ChangeInvisible) => response::MESSAGE_ILLEGAL,
+            (Cause::TooManyPolls, Pull) => response::SYSTEM_BUSY,
             _ => response_code(cause),
         };
         let reply = self.error(code, message);

@@ -6,7 +6,7 @@ pub(super) mod connection;
 mod decode;
 mod dispatch;
 mod encode;
-pub(super) mod partial_frames;
+
 pub(super) mod read;
 pub(super) mod write;
 

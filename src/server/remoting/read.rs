@@ -3,25 +3,26 @@
 //! The task ends when the client disconnects, is idle for too long or sends an invalid frame, and
 //! when the node stops. The receive buffer grows only with the bytes that have arrived.
 
+use std::future::{pending, poll_fn};
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use quorumlog_raft::sabotage::{self, Sabotage};
-use tokio::net::tcp::OwnedReadHalf;
-use tokio::task::yield_now;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::activity::Activity;
-use super::client::{Client, ReplySlot};
-use super::partial_frames::PartialFramesShare;
-use crate::api::ClientChannel;
-use crate::config::Access;
+use super::client::{Client, Cost, ReplySlot};
+use super::decode::kind_of;
+use crate::api::{ClientChannel, RequestKind};
+use crate::limits::{LogRateLimit, Pacer, Priority};
 use crate::protocol::frame::{FRAME_BYTES_MAX, Frame, FrameError};
-use crate::server::log_rate_limit::LogRateLimit;
 
 /// The bounds, in bytes, of the size of one socket read. The size doubles after a full read and
 /// halves after a short read.
@@ -32,8 +33,14 @@ const READ_BYTES_MAX: usize = 256 * 1024;
 const SHUTDOWN_SERVE_TIME: Duration = Duration::from_millis(200);
 /// The time that a connection's remaining replies get to be written during shutdown.
 const SHUTDOWN_FLUSH_TIME: Duration = Duration::from_secs(1);
-/// The longest time that the reader task dispatches requests without yielding to other tasks.
-const TIME_SLICE: Duration = Duration::from_millis(1);
+/// A frame of more bytes waits for its turn before it is received.
+const LARGE_FRAME_BYTES: usize = 256 * 1024;
+/// The time after which an incomplete large frame passes its turn on.
+const LARGE_FRAME_TURN: Duration = Duration::from_secs(1);
+/// A send, and any other request, of more bytes is processed outside the runtime. Parsing JSON takes
+/// far longer than copying a message body.
+const INLINE_SEND_BYTES_MAX: usize = 1024 * 1024 + 64 * 1024;
+const INLINE_BYTES_MAX: usize = 32 * 1024;
 
 static FRAME_LINES: LogRateLimit = LogRateLimit::new();
 
@@ -43,52 +50,125 @@ pub(in crate::server) trait Handler: Send + Sync + 'static {
     fn request(&self, client: &Arc<Client>, frame: Frame, arrived: Instant, reply: ReplySlot);
     /// Called once after the connection has closed. No further request follows.
     fn closed(&self, client: &Arc<Client>);
-    fn access(&self) -> &Access;
+
     /// Resolves when shutdown has begun.
     fn stopping(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::pending())
     }
 }
 
+/// The receive buffer of a connection. It holds no memory while the connection is idle.
+struct Input<R> {
+    from: R,
+    buffer: BytesMut,
+    read_size: usize,
+    /// The arrival time of the first bytes of the incomplete frame.
+    begun: Option<Instant>,
+    /// Whether the incomplete frame has waited for its turn.
+    has_waited: bool,
+    /// The turn of the incomplete frame, and its end.
+    turn: Option<(OwnedSemaphorePermit, Instant)>,
+}
+
+impl<R: AsyncRead + Unpin> Input<R> {
+    /// Reads more bytes once flow control permits it. Returns 0 at the end of the stream.
+    async fn fill(&mut self, connection: &Client) -> io::Result<usize> {
+        connection.may_read().await;
+        let announced = Frame::announced_bytes(&self.buffer);
+        if announced > LARGE_FRAME_BYTES && !self.has_waited {
+            let turn = connection.account.large_frame_turn(announced).await;
+            self.turn = turn.map(|turn| (turn, Instant::now() + LARGE_FRAME_TURN));
+            self.has_waited = true;
+        }
+        let Input { from, buffer, .. } = self;
+        let read = poll_fn(|task| {
+            // Reserve by the bytes that have arrived, never by the length that the frame announces.
+            buffer.reserve(self.read_size.max(buffer.len().min(READ_BYTES_MAX)));
+            let polled = pin!(from.read_buf(buffer)).poll(task);
+            if polled.is_pending() && buffer.len() < READ_BYTES_MIN {
+                *buffer = BytesMut::from(&buffer[..]);
+            }
+            polled
+        });
+        let count = tokio::select! {
+            biased;
+            count = read => count?,
+            () = connection.closing() => 0,
+            never = expire(&mut self.turn) => match never {},
+        };
+        self.read_size = if count >= self.read_size {
+            (self.read_size * 2).min(READ_BYTES_MAX)
+        } else {
+            (self.read_size / 2).max(READ_BYTES_MIN)
+        };
+        connection.set_input_bytes(self.buffer.len());
+        Ok(count)
+    }
+
+    /// Updates the state of the incomplete frame after `frames` frames were dispatched.
+    fn dispatched(&mut self, frames: usize, connection: &Client) {
+        if frames > 0 {
+            (self.begun, self.has_waited, self.turn) = (None, false, None);
+            // The rest of the buffer must not keep the allocation of a large frame alive.
+            self.buffer = BytesMut::from(&self.buffer[..]);
+            connection.set_input_bytes(self.buffer.len());
+        }
+        if !self.buffer.is_empty() {
+            self.begun.get_or_insert_with(Instant::now);
+        }
+    }
+}
+
+/// Drops the turn at its end. Never returns.
+async fn expire(turn: &mut Option<(OwnedSemaphorePermit, Instant)>) -> std::convert::Infallible {
+    if let Some((_, end)) = turn {
+        sleep_until(*end).await;
+        *turn = None;
+    }
+    pending().await
+}
+
 /// Reads and dispatches frames until either side closes the connection.
 pub(in crate::server) async fn read_requests(
-    read: OwnedReadHalf,
+    from: impl AsyncRead + Unpin,
     connection: &Arc<Client>,
     handler: &dyn Handler,
     activity: &Activity,
-    mut part: PartialFramesShare,
+    pacer: &Pacer,
 ) {
-    // An idle connection holds no buffer memory.
-    let mut buffer = BytesMut::new();
-    let mut read_size = READ_BYTES_MIN;
-    // The arrival time of the first bytes of the incomplete frame.
-    let mut begun: Option<Instant> = None;
+    let mut input = Input {
+        from,
+        buffer: BytesMut::new(),
+        read_size: READ_BYTES_MIN,
+        begun: None,
+        has_waited: false,
+        turn: None,
+    };
+    let mut dispatcher = Dispatcher {
+        connection,
+        handler,
+        pacer,
+        priority: Priority::High,
+    };
     let mut announced: Vec<u8> = Vec::new();
-    let idle = sleep_until(activity.idle_at());
-    tokio::pin!(idle);
-    let stopping = async {
+    let mut idle = pin!(sleep_until(activity.idle_at()));
+    let mut stopping = pin!(async {
         handler.stopping().await;
         wait_answered(connection, SHUTDOWN_SERVE_TIME).await;
-    };
-    tokio::pin!(stopping);
+    });
     loop {
-        let wait = async {
-            connection.may_read().await;
-            tokio::select! {
-                ready = read.readable() => ready.is_ok() && !connection.is_closed(),
-                () = connection.closing() => false,
-            }
-        };
         tokio::select! {
-            is_open = wait => if !is_open { return },
+            read = input.fill(connection) => if !matches!(read, Ok(1..)) || connection.is_closed() {
+                return;
+            },
             () = &mut stopping => return wait_answered(connection, SHUTDOWN_FLUSH_TIME).await,
             () = &mut idle => {
                 let now = Instant::now();
                 if connection.is_reading_paused() {
                     // Restart the frame timeout, because this side has paused reading.
-                    begun = begun.map(|_| now);
+                    input.begun = input.begun.map(|_| now);
                 }
-                let due = begun.map(|begun| begun + activity.idle_max);
+                let due = input.begun.map(|begun| begun + activity.idle_max);
                 let due = due.map_or(activity.idle_at(), |due| due.min(activity.idle_at()));
                 if due <= now {
                     return;
@@ -97,91 +177,107 @@ pub(in crate::server) async fn read_requests(
                 continue;
             }
         }
-        // Reserve by the bytes that have arrived, never by the length that the frame announces.
-        buffer.reserve(read_size.max(buffer.len().min(READ_BYTES_MAX)));
-        match read.try_read_buf(&mut buffer) {
-            Ok(0) => return,
-            Ok(n) => {
-                read_size = if n >= read_size {
-                    (read_size * 2).min(READ_BYTES_MAX)
-                } else {
-                    (read_size / 2).max(READ_BYTES_MIN)
-                };
-            }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                if buffer.is_empty() {
-                    buffer = BytesMut::new();
-                }
-                continue;
-            }
-            Err(_) => return,
-        }
         activity.moved();
-        match dispatch_frames(&mut buffer, connection, handler).await {
-            Ok(0) => {}
-            Ok(_) => begun = None,
-            Err((error, first)) => {
-                log_bad_frame(connection.peer, &error, &first);
-                return;
-            }
-        }
-        if buffer.is_empty() {
-            buffer = BytesMut::new();
-        } else {
-            begun.get_or_insert_with(Instant::now);
+        match dispatcher.dispatch_all(&mut input.buffer).await {
+            Ok(frames) => input.dispatched(frames, connection),
+            Err((error, first)) => return log_bad_frame(connection.peer, &error, &first),
         }
         // Fault injection: allocates by the announced length.
         if sabotage::on(Sabotage::AnnouncedLength)
-            && let Some(length) = buffer.first_chunk()
+            && let Some(length) = input.buffer.first_chunk()
         {
             // The cap keeps the test machine from running out of memory.
             let length = u32::from_be_bytes(*length) as usize;
             announced.resize(length.min(FRAME_BYTES_MAX / 8), 0);
         }
-        if !part.set(buffer.len()) {
-            if let Some(suppressed) = FRAME_LINES.allow() {
-                let peer = connection.peer;
-                tracing::warn!(%peer, suppressed, "closing a connection: the memory limit for incomplete frames is reached");
-            }
-            return;
-        }
     }
 }
 
-/// Dispatches all complete frames in the buffer and returns their number. An error includes the
-/// first bytes of the invalid frame.
-///
-/// The function yields after [`TIME_SLICE`]. A client that pipelines expensive requests would
-/// otherwise starve the other tasks of the worker thread, including Raft heartbeats.
-async fn dispatch_frames(
-    buffer: &mut BytesMut,
-    connection: &Arc<Client>,
-    handler: &dyn Handler,
-) -> Result<usize, (FrameError, Vec<u8>)> {
-    let mut slice_start = Instant::now();
-    let mut frames = 0;
-    loop {
-        let mut first = [0_u8; 16];
-        let shown = buffer.len().min(first.len());
-        first[..shown].copy_from_slice(&buffer[..shown]);
-        // Apply flow control between frames too: one read can hold many requests for large replies.
-        connection.may_read().await;
-        let mut now = Instant::now();
-        if now - slice_start >= TIME_SLICE {
-            yield_now().await;
-            now = Instant::now();
-            slice_start = now;
-        }
-        match Frame::decode(buffer) {
-            Ok(None) => return Ok(frames),
-            Ok(Some(frame)) if frame.header.is_response() => connection.answered(frame),
-            Ok(Some(frame)) => {
-                let reply = ReplySlot::new(connection, frame.header.is_oneway());
-                handler.request(connection, frame, now, reply);
+/// Passes the frames of one connection to its handler, within the budget of the [`Pacer`].
+struct Dispatcher<'a> {
+    connection: &'a Arc<Client>,
+    handler: &'a dyn Handler,
+    pacer: &'a Pacer,
+    priority: Priority,
+}
+
+impl Dispatcher<'_> {
+    /// Dispatches all complete frames in the buffer and returns their number. An error includes the
+    /// first bytes of the invalid frame.
+    async fn dispatch_all(
+        &mut self,
+        buffer: &mut BytesMut,
+    ) -> Result<usize, (FrameError, Vec<u8>)> {
+        self.pacer.turn(self.priority).await;
+        let mut slice_start = Instant::now();
+        let mut frames = 0;
+        loop {
+            let mut first = [0_u8; 16];
+            let shown = buffer.len().min(first.len());
+            first[..shown].copy_from_slice(&buffer[..shown]);
+            let mut now = Instant::now();
+            if now - slice_start >= Pacer::SLICE {
+                self.spend(now - slice_start);
+                self.pacer.turn(self.priority).await;
+                now = Instant::now();
+                slice_start = now;
             }
-            Err(error) => return Err((error, first[..shown].to_vec())),
+            // The header of a frame can be as large as the frame.
+            let announced = Frame::announced_bytes(buffer);
+            let decoded = if (INLINE_SEND_BYTES_MAX..=buffer.len()).contains(&announced) {
+                self.pacer.large_request(|| Frame::decode(buffer)).await
+            } else {
+                Frame::decode(buffer)
+            };
+            match decoded.map_err(|error| (error, first[..shown].to_vec()))? {
+                Some(frame) if frame.header.is_response() => self.connection.answered(frame),
+                Some(frame) => {
+                    if self.dispatch(frame, now).await {
+                        slice_start = Instant::now();
+                    }
+                }
+                None if frames > 0 && slice_start == now => return Ok(frames),
+                None => {
+                    self.spend(now - slice_start);
+                    return Ok(frames);
+                }
+            }
+            frames += 1;
         }
-        frames += 1;
+    }
+
+    fn spend(&mut self, time: Duration) {
+        self.pacer.spend(time);
+        self.priority = Priority::after(time);
+    }
+
+    /// Starts one request, and returns whether that needed a wait. Flow control applies to each
+    /// request, because one read can hold many requests for large replies.
+    async fn dispatch(&self, frame: Frame, mut arrived: Instant) -> bool {
+        let (connection, kind) = (self.connection, kind_of(frame.header.code));
+        let cost = Cost::of(kind, frame.raw.len());
+        let is_large = match kind {
+            RequestKind::Send => frame.raw.len() > INLINE_SEND_BYTES_MAX,
+            _ => frame.raw.len() > INLINE_BYTES_MAX,
+        };
+        let must_wait = cost.write_bytes > 0 && !connection.account.may_write(cost.write_bytes);
+        let waits = must_wait || connection.is_paused();
+        if waits {
+            connection.may_read().await;
+            if must_wait {
+                connection.account.write_turn().await;
+            }
+            self.pacer.turn(self.priority).await;
+            arrived = Instant::now();
+        }
+        let reply = ReplySlot::new(connection, frame.header.is_oneway(), cost);
+        let start = || self.handler.request(connection, frame, arrived, reply);
+        if is_large {
+            self.pacer.large_request(start).await;
+        } else {
+            start();
+        }
+        waits || is_large
     }
 }
 

@@ -5,8 +5,7 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use tokio::io::AsyncWriteExt;
-use tokio::net::tcp::OwnedWriteHalf;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::activity::Activity;
@@ -19,7 +18,7 @@ const SLICES_MAX: usize = 64;
 /// Writes queued data until the connection closes. A failed or timed-out write closes the
 /// connection.
 pub(in crate::server) async fn write_replies(
-    mut write: OwnedWriteHalf,
+    mut write: impl AsyncWrite + Unpin,
     connection: Arc<Client>,
     activity: Arc<Activity>,
 ) {
@@ -41,7 +40,7 @@ pub(in crate::server) async fn write_replies(
 }
 
 async fn write_chunks(
-    write: &mut OwnedWriteHalf,
+    write: &mut (impl AsyncWrite + Unpin),
     mut chunks: VecDeque<Bytes>,
     connection: &Client,
     activity: &Activity,
@@ -65,7 +64,8 @@ async fn write_chunks(
         connection.written(n);
         advance(&mut chunks, n);
     }
-    Ok(())
+    // The connection's reader ends this task if the client stays idle.
+    write.flush().await
 }
 
 /// Drops the first `n` bytes of the chunks.

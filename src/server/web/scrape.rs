@@ -14,6 +14,7 @@ use crate::broker::context::node::Node;
 use crate::broker::status::health::NodeReport;
 use crate::cluster::stats::metrics::{Event, Metrics, OTHER};
 use crate::config::WebConfig;
+use crate::limits::Resource;
 use crate::protocol::codes::{request, response};
 use crate::protocol::names;
 use crate::store::TransactionScope;
@@ -76,6 +77,7 @@ impl Scraper {
         raft(&mut out, node, report);
         sends(&mut out, report);
         storage(&mut out, node, report);
+        limits(&mut out, node);
         self.messages_in(&mut out, node);
         self.messages_out(&mut out, node);
         // Only the leader exports group-wide values, so that a sum over all nodes is correct.
@@ -266,6 +268,21 @@ fn sends(out: &mut Series, report: &NodeReport) {
             "quorumlog_writes_refused_total"
         };
         out.put(name, &[("reason", &failed.reason)], failed.count as f64);
+    }
+}
+
+fn limits(out: &mut Series, node: &Node) {
+    for gauge in node.cluster.limits.gauges() {
+        let labels = &[("key", gauge.resource.key())];
+        if gauge.limit < u64::MAX {
+            out.put("quorumlog_limit", labels, gauge.limit as f64);
+        }
+        // The send rate applies to each client separately, so it has no total.
+        if gauge.resource != Resource::SendRate {
+            out.put("quorumlog_limit_used", labels, gauge.used() as f64);
+        }
+        let rejections = gauge.rejections() as f64;
+        out.put("quorumlog_limit_rejections_total", labels, rejections);
     }
 }
 

@@ -13,6 +13,7 @@ pub(super) mod pops;
 pub(super) mod rebuild;
 pub(super) mod stats;
 pub(super) mod trim;
+mod usage;
 
 use std::net::SocketAddrV4;
 use std::ops::Range;

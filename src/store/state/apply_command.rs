@@ -229,6 +229,7 @@ impl State {
     }
 
     fn put_topic(&mut self, config: TopicConfig) -> CommandOutcome {
+        self.topics_version += 1;
         self.changes.topics.add(config.name.clone());
         match self.topics.by_name_mut(&config.name) {
             // Reducing the queue count keeps the removed queues, so their messages remain readable.
@@ -277,6 +278,7 @@ impl State {
             self.delete_topic(&retry_topic);
         }
         self.metadata.request_modes.remove(name);
+        self.topics_version += 1;
         self.changes.topics.add(name.to_string());
         for group in self.metadata.offsets.values_mut() {
             group.remove(name);

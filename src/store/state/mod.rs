@@ -243,6 +243,8 @@ pub(crate) struct State {
     pub segment: Position,
     /// Rows that have not been written to the route cache yet.
     pub changes: Changes,
+    /// The number of changes to topics since this process started.
+    pub topics_version: u64,
     /// Whether the current entry counts in this node's statistics.
     pub counts: bool,
     pub timers_ended: u64,

@@ -1,18 +1,18 @@
 //! Limits on the memory that heartbeats can occupy in the client registry.
 
 use crate::broker::context::subscription::EXPRESSION_BYTES_MAX;
+use crate::limits::Exceeded;
 use crate::protocol::body::Heartbeat;
 
 /// The maximum number of producer and consumer groups in one heartbeat.
 pub(crate) const GROUPS_PER_CLIENT_MAX: usize = 1_000;
 /// The maximum number of topics that a consumer may subscribe to in one group.
 pub(crate) const TOPICS_PER_GROUP_MAX: usize = 10_000;
-/// The maximum number of registrations on one node. A registration is a combination of client,
-/// group and connection. Every [`BYTES_PER_REGISTRATION`] bytes of subscriptions count as one more.
-pub(crate) const REGISTRATIONS_MAX: usize = 200_000;
-pub(super) const BYTES_PER_REGISTRATION: usize = 1_024;
+/// The approximate memory of a registration in bytes, not counting its names and subscriptions. A
+/// registration is a combination of client, group and connection.
+pub(super) const REGISTRATION_BYTES: usize = 1_024;
 /// The approximate memory overhead of a subscription in bytes, not counting its strings.
-pub(super) const SUBSCRIPTION_BYTES: usize = 128;
+pub(super) const SUBSCRIPTION_BYTES: usize = 384;
 /// The maximum length of a client id, group name, topic name or expression type, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 1_024;
 
@@ -27,8 +27,8 @@ pub(crate) enum ClientsError {
     Name,
     #[error("a subscription expression may have at most {EXPRESSION_BYTES_MAX} bytes")]
     Expression,
-    #[error("this node has reached its limit of {REGISTRATIONS_MAX} client registrations")]
-    Full,
+    #[error(transparent)]
+    Full(#[from] Exceeded),
 }
 
 /// Checks the length of a client-supplied name that the broker will store.

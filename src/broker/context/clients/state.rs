@@ -1,9 +1,11 @@
 //! The tables of the client registry: groups by name, and registrations by connection.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::bounds::{BYTES_PER_REGISTRATION, ClientsError, REGISTRATIONS_MAX, SUBSCRIPTION_BYTES};
+use super::bounds::{ClientsError, REGISTRATION_BYTES, SUBSCRIPTION_BYTES};
 use super::group::{Channel, Consumers, Member, MemberConnection, remove_connection};
+use crate::limits::{Exceeded, Permit};
 use crate::protocol::body::{ConsumerData, Heartbeat, Subscription};
 
 pub(super) struct State<C> {
@@ -11,11 +13,10 @@ pub(super) struct State<C> {
     pub producers: BTreeMap<String, BTreeMap<String, Member<C>>>,
     /// The groups of each producer, by its client id.
     pub producer_groups: BTreeMap<String, BTreeSet<String>>,
-    /// The registrations of each connection id, each with the cost that counts against the node's
-    /// limit on registrations.
+    /// The registrations of each connection id, each with its memory in bytes.
     pub registrations: BTreeMap<u64, BTreeMap<Registration, usize>>,
-    /// The sum of the costs of all registrations.
-    pub registrations_count: usize,
+    /// The share of `maxRegistrationBytes` of each connection that has a registration.
+    pub permits: BTreeMap<u64, Permit>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,37 +32,43 @@ pub(super) enum Kind {
     Consumer,
 }
 
-/// Returns the registrations of a heartbeat, each with its cost against [`REGISTRATIONS_MAX`].
+/// Returns the registrations of a heartbeat, each with its memory in bytes.
 pub(super) fn registrations_of(heartbeat: &Heartbeat) -> BTreeMap<Registration, usize> {
     let registration = |kind, group: &String| Registration {
         kind,
         group: group.clone(),
         client: heartbeat.client_id.clone(),
     };
+    // Each name is stored in three tables.
+    let base = |group: &String| REGISTRATION_BYTES + 3 * (group.len() + heartbeat.client_id.len());
     let producers = heartbeat.producer_groups.iter();
-    let producers = producers.map(|group| (registration(Kind::Producer, group), 1));
+    let producers = producers.map(|group| (registration(Kind::Producer, group), base(group)));
     let consumers = heartbeat.consumers.iter().map(|data| {
         let bytes = |data: &Subscription| {
             SUBSCRIPTION_BYTES
-                + data.topic.len()
-                // The expression is stored twice: as text and as a compiled filter.
-                + 2 * data.expression.len()
+                + 3 * data.topic.len()
+                // A compiled filter is several times as large as its text.
+                + 8 * data.expression.len()
                 + data.expression_type.len()
         };
         let bytes: usize = data.subscriptions.iter().map(bytes).sum();
         let registration = registration(Kind::Consumer, &data.group);
-        (registration, 1 + bytes / BYTES_PER_REGISTRATION)
+        (registration, base(&data.group) + bytes)
     });
     producers.chain(consumers).collect()
 }
 
 impl<C: Channel> State<C> {
-    /// Records the registrations of a connection, unless they would exceed [`REGISTRATIONS_MAX`].
+    /// Records the registrations of a connection, unless they exceed its owner's share.
     pub fn register(
         &mut self,
         connection_id: u64,
         wanted: BTreeMap<Registration, usize>,
+        acquire: impl FnOnce(u64) -> Result<Permit, Exceeded>,
     ) -> Result<(), ClientsError> {
+        if wanted.is_empty() {
+            return Ok(());
+        }
         let has = self.registrations.get(&connection_id);
         let costs = wanted.iter().map(|(registration, cost)| {
             let before = has.and_then(|has| has.get(registration));
@@ -70,18 +77,16 @@ impl<C: Channel> State<C> {
         let (cost, before) = costs.fold((0, 0), |sum, registration| {
             (sum.0 + registration.0, sum.1 + registration.1)
         });
-        let taken = self.registrations_count - before + cost;
         // A renewal that adds no cost succeeds even if the registry is full.
-        if cost > before && taken > REGISTRATIONS_MAX {
-            return Err(ClientsError::Full);
+        match self.permits.entry(connection_id) {
+            Entry::Occupied(mut held) => {
+                let permit = held.get_mut();
+                permit.resize(permit.amount() - before as u64 + cost as u64)?;
+            }
+            Entry::Vacant(vacant) => _ = vacant.insert(acquire(cost as u64)?),
         }
-        if !wanted.is_empty() {
-            self.registrations
-                .entry(connection_id)
-                .or_default()
-                .extend(wanted);
-            self.registrations_count = taken;
-        }
+        let registrations = self.registrations.entry(connection_id).or_default();
+        registrations.extend(wanted);
         Ok(())
     }
 
@@ -144,8 +149,12 @@ impl<C: Channel> State<C> {
     /// Removes one registration; returns whether a consumer group changed.
     pub fn leave(&mut self, connection_id: u64, registration: &Registration) -> bool {
         if let Some(registrations) = self.registrations.get_mut(&connection_id) {
-            self.registrations_count -= registrations.remove(registration).unwrap_or(0);
+            let cost = registrations.remove(registration).unwrap_or(0);
+            if let Some(permit) = self.permits.get_mut(&connection_id) {
+                permit.release(cost as u64);
+            }
             if registrations.is_empty() {
+                self.permits.remove(&connection_id);
                 self.registrations.remove(&connection_id);
             }
         }

@@ -5,10 +5,10 @@ use std::rc::Rc;
 
 use proptest::prelude::*;
 
-use super::bounds::{NAME_BYTES_MAX, REGISTRATIONS_MAX, TOPICS_PER_GROUP_MAX};
+use super::bounds::{NAME_BYTES_MAX, TOPICS_PER_GROUP_MAX};
 use super::*;
-use crate::api::Language;
 use crate::broker::context::subscription::EXPRESSION_BYTES_MAX;
+use crate::limits::{Limits, Resource};
 
 /// A connection that can be closed.
 #[derive(Clone, Debug)]
@@ -60,10 +60,12 @@ fn heartbeat(client: &str, consumers: Vec<ConsumerData>) -> Heartbeat {
     }
 }
 
-const JAVA: Sdk = Sdk {
-    language: Language::JAVA,
-    version: 479,
-};
+const CALLER: &Caller = &Caller::NODE;
+
+fn registry() -> Clients<FakeChannel> {
+    let limits = Limits::new(&[(Resource::Registrations, 64 << 20)].into());
+    Clients::new(limits.registrations)
+}
 
 /// Registers a heartbeat of `client` for group `g`, and returns the groups that changed.
 fn beat(
@@ -73,7 +75,7 @@ fn beat(
     subscriptions: Vec<Subscription>,
 ) -> Vec<String> {
     let heartbeat = heartbeat(client, vec![consumer("g", subscriptions)]);
-    clients.heartbeat(channel, JAVA, &heartbeat).unwrap()
+    clients.heartbeat(channel, CALLER, &heartbeat).unwrap()
 }
 
 fn any(topic: &str) -> Vec<Subscription> {
@@ -82,7 +84,7 @@ fn any(topic: &str) -> Vec<Subscription> {
 
 #[test]
 fn only_new_members_and_topics_count_as_changes() {
-    let clients = Clients::default();
+    let clients = registry();
     let (a, b) = (channel(1), channel(2));
     assert_eq!(beat(&clients, &a, "a", any("t")), ["g"], "first member");
     assert_eq!(beat(&clients, &b, "b", any("t")), ["g"], "second member");
@@ -113,7 +115,7 @@ fn only_new_members_and_topics_count_as_changes() {
 
 #[test]
 fn only_a_newer_version_replaces_a_subscription() {
-    let clients = Clients::default();
+    let clients = registry();
     let a = channel(1);
     beat(&clients, &a, "a", vec![subscription("t", "A", 5)]);
     beat(&clients, &a, "a", vec![subscription("t", "B", 5)]);
@@ -126,7 +128,7 @@ fn only_a_newer_version_replaces_a_subscription() {
 
 #[test]
 fn members_with_different_topics_do_not_overwrite_each_other() {
-    let clients = Clients::default();
+    let clients = registry();
     let (a, b) = (channel(1), channel(2));
     beat(&clients, &a, "a", any("t"));
     assert_eq!(beat(&clients, &b, "b", any("u")), ["g"]);
@@ -164,7 +166,7 @@ proptest! {
     fn a_topic_is_registered_exactly_while_a_member_subscribes_to_it(
         actions in prop::collection::vec((0..3u64, 0..2u64, action()), 1..60)
     ) {
-        let clients = Clients::default();
+        let clients = registry();
         // The model: the connections and the latest topics of each client.
         let mut members: BTreeMap<u64, (BTreeSet<u64>, BTreeSet<u8>)> = BTreeMap::new();
         for (client, connection, action) in actions {
@@ -199,7 +201,7 @@ proptest! {
 /// With a scan, a few thousand small heartbeats would keep a node busy for minutes.
 #[test]
 fn a_heartbeat_does_not_scan_the_topics_of_other_members() {
-    let clients = Clients::default();
+    let clients = registry();
     let topics = (0..TOPICS_PER_GROUP_MAX).map(|n| subscription(&format!("t{n}"), "*", 1));
     beat(&clients, &channel(0), "wide", topics.collect());
     // This takes milliseconds, or minutes if each heartbeat compares all topics with all members.
@@ -218,7 +220,7 @@ fn a_heartbeat_does_not_scan_the_topics_of_other_members() {
 
 #[test]
 fn a_client_with_two_connections_is_one_member_until_the_last_is_gone() {
-    let clients = Clients::default();
+    let clients = registry();
     let (listener, front) = (channel(1), channel(2));
     assert_eq!(beat(&clients, &listener, "a", any("t")), ["g"]);
     assert!(beat(&clients, &front, "a", any("t")).is_empty());
@@ -234,7 +236,7 @@ fn a_client_with_two_connections_is_one_member_until_the_last_is_gone() {
 
 #[test]
 fn unregistering_affects_only_its_own_connection() {
-    let clients = Clients::default();
+    let clients = registry();
     let (listener, front) = (channel(1), channel(2));
     beat(&clients, &listener, "a", any("t"));
     beat(&clients, &front, "a", any("t"));
@@ -252,7 +254,7 @@ fn unregistering_affects_only_its_own_connection() {
 
 #[test]
 fn a_member_is_notified_on_its_newest_open_connection() {
-    let clients = Clients::default();
+    let clients = registry();
     let (listener, front) = (channel(1), channel(2));
     beat(&clients, &listener, "a", any("t"));
     beat(&clients, &front, "a", any("t"));
@@ -269,7 +271,7 @@ fn a_member_is_notified_on_its_newest_open_connection() {
 
 #[tokio::test(start_paused = true)]
 async fn clients_expire_after_two_minutes_without_a_heartbeat() {
-    let clients = Clients::default();
+    let clients = registry();
     let (a, b) = (channel(1), channel(2));
     beat(&clients, &a, "a", any("t"));
     tokio::time::advance(Duration::from_secs(60)).await;
@@ -286,9 +288,9 @@ async fn clients_expire_after_two_minutes_without_a_heartbeat() {
 
 #[test]
 fn a_heartbeat_that_exceeds_a_limit_is_rejected() {
-    let clients = Clients::default();
+    let clients = registry();
     let a = channel(1);
-    let refused = |heartbeat: &Heartbeat| clients.heartbeat(&a, JAVA, heartbeat).unwrap_err();
+    let refused = |heartbeat: &Heartbeat| clients.heartbeat(&a, CALLER, heartbeat).unwrap_err();
     let mut many = heartbeat("a", Vec::new());
     many.producer_groups = vec!["p".into(); GROUPS_PER_CLIENT_MAX + 1];
     assert_eq!(refused(&many), ClientsError::Groups);
@@ -310,7 +312,7 @@ fn a_heartbeat_that_exceeds_a_limit_is_rejected() {
 
 #[test]
 fn a_full_registry_rejects_new_clients_until_others_leave() {
-    let clients = Clients::default();
+    let clients = registry();
     let groups: Vec<String> = (0..GROUPS_PER_CLIENT_MAX)
         .map(|n| format!("p{n}"))
         .collect();
@@ -320,25 +322,22 @@ fn a_full_registry_rejects_new_clients_until_others_leave() {
         consumers: Vec::new(),
         ..Heartbeat::default()
     };
-    let full = REGISTRATIONS_MAX / GROUPS_PER_CLIENT_MAX;
-    for client in 0..full {
-        let channel = channel(client as u64);
-        clients
-            .heartbeat(&channel, JAVA, &heartbeat(client))
-            .unwrap();
-    }
+    let registers = |client| clients.heartbeat(&channel(client as u64), CALLER, &heartbeat(client));
+    let full = (0..100).find(|client| registers(*client).is_err()).unwrap();
+    assert!(full > 40, "{full}");
     let late = channel(9_999);
-    let refused = clients.heartbeat(&late, JAVA, &heartbeat(full));
-    assert_eq!(refused, Err(ClientsError::Full));
-    let again = clients.heartbeat(&channel(0), JAVA, &heartbeat(0));
+    let refused = clients.heartbeat(&late, CALLER, &heartbeat(full));
+    assert!(matches!(refused, Err(ClientsError::Full(_))));
+    let again = clients.heartbeat(&channel(0), CALLER, &heartbeat(0));
     assert_eq!(again, Ok(Vec::new()), "a registered client can still renew");
     clients.closed(0);
-    clients.heartbeat(&late, JAVA, &heartbeat(full)).unwrap();
+    clients.closed(1);
+    clients.heartbeat(&late, CALLER, &heartbeat(full)).unwrap();
 }
 
 #[test]
 fn subscriptions_count_against_the_limit_until_the_connection_closes() {
-    let clients = Clients::default();
+    let clients = registry();
     let tags = "a".repeat(EXPRESSION_BYTES_MAX);
     let heavy = |group: usize| {
         let topics = (0..60).map(|n| subscription(&format!("t{n}"), &tags, 1));
@@ -346,20 +345,20 @@ fn subscriptions_count_against_the_limit_until_the_connection_closes() {
     };
     let channel = channel(1);
     let mut groups = 0;
-    while clients.heartbeat(&channel, JAVA, &heavy(groups)).is_ok() {
+    while clients.heartbeat(&channel, CALLER, &heavy(groups)).is_ok() {
         groups += 1;
         assert!(groups < 100, "hundreds of MiB are kept");
     }
-    let refused = clients.heartbeat(&channel, JAVA, &heavy(groups));
-    assert_eq!(refused, Err(ClientsError::Full));
-    clients.heartbeat(&channel, JAVA, &heavy(0)).unwrap();
+    let refused = clients.heartbeat(&channel, CALLER, &heavy(groups));
+    assert!(matches!(refused, Err(ClientsError::Full(_))));
+    clients.heartbeat(&channel, CALLER, &heavy(0)).unwrap();
     clients.closed(1);
-    assert_eq!(clients.read().registrations_count, 0);
+    assert!(clients.read().permits.is_empty());
 }
 
 #[test]
 fn producers_are_found_by_group_and_by_id_while_they_have_a_connection() {
-    let clients = Clients::default();
+    let clients = registry();
     for (id, client) in [(1, "a"), (2, "a"), (3, "b")] {
         beat(&clients, &channel(id), client, any("t"));
     }

@@ -3,11 +3,7 @@ use futures_util::FutureExt;
 use super::*;
 
 fn connection() -> Arc<Client> {
-    Arc::new(Client::new(
-        1,
-        "127.0.0.1:4000".parse().unwrap(),
-        Principal::Admin,
-    ))
+    Client::local(1)
 }
 
 fn taken(connection: &Client) -> Vec<Bytes> {
@@ -23,7 +19,8 @@ fn replies_leave_in_order_and_a_large_body_is_not_copied() {
     let large = Bytes::from(vec![7_u8; COPIED_BODY_BYTES_MAX + 1]);
     let small = Bytes::from_static(b"small");
     for body in [&small, &large, &small] {
-        ReplySlot::new(&connection, false).send(Reply::new(0).answering(5).with_body(body.clone()));
+        ReplySlot::new(&connection, false, Cost::default())
+            .send(Reply::new(0).answering(5).with_body(body.clone()));
     }
     let chunks = taken(&connection);
     assert_eq!(
@@ -63,7 +60,9 @@ fn reading_pauses_until_the_backlog_of_replies_is_written() {
 #[test]
 fn reading_pauses_while_too_many_requests_wait_for_their_reply() {
     let connection = connection();
-    let mut slots = Vec::from_iter((0..IN_FLIGHT_MAX).map(|_| ReplySlot::new(&connection, false)));
+    let mut slots = Vec::from_iter(
+        (0..IN_FLIGHT_MAX).map(|_| ReplySlot::new(&connection, false, Cost::default())),
+    );
     let mut paused = Box::pin(connection.may_read());
     assert!((&mut paused).now_or_never().is_none());
     connection.send_frame(Bytes::from_static(b"a push answers nothing"));
@@ -111,7 +110,9 @@ fn a_writer_is_woken_once_for_many_replies() {
 #[test]
 fn one_way_requests_count_as_in_flight_until_they_are_done() {
     let connection = connection();
-    let mut slots = Vec::from_iter((0..IN_FLIGHT_MAX).map(|_| ReplySlot::new(&connection, true)));
+    let mut slots = Vec::from_iter(
+        (0..IN_FLIGHT_MAX).map(|_| ReplySlot::new(&connection, true, Cost::default())),
+    );
     let mut paused = Box::pin(connection.may_read());
     assert!((&mut paused).now_or_never().is_none());
     slots.pop().unwrap().send(Reply::new(0));

@@ -65,6 +65,12 @@ impl PopTable {
         })
     }
 
+    /// Returns the weight of one group, or of all groups.
+    pub(crate) fn weight_of(&self, group: Option<&str>) -> usize {
+        let of_group = |group| self.groups.get(group).map_or(0, |holder| holder.weight);
+        group.map_or(self.weight, of_group)
+    }
+
     /// Returns the number of further messages that all groups together may have in flight.
     pub(crate) fn free(&self) -> usize {
         IN_FLIGHT_MAX.saturating_sub(self.weight)

@@ -6,16 +6,18 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Allows one log message per second and counts the suppressed messages.
-pub(super) struct LogRateLimit(Mutex<Option<(Instant, u64)>>);
+#[derive(Default)]
+pub struct LogRateLimit(Mutex<Option<(Instant, u64)>>);
 
 impl LogRateLimit {
-    pub(super) const fn new() -> LogRateLimit {
+    /// Creates a limit that allows the next message.
+    pub const fn new() -> LogRateLimit {
         LogRateLimit(Mutex::new(None))
     }
 
     /// Returns `Some(n)` if the caller may log now, where `n` is the number of log messages that
     /// were suppressed since the last allowed message.
-    pub(super) fn allow(&self) -> Option<u64> {
+    pub fn allow(&self) -> Option<u64> {
         let mut state = self.0.lock();
         let now = Instant::now();
         match &mut *state {

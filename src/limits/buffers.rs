@@ -1,0 +1,228 @@
+//! The memory of all client connections: incomplete frames, requests in progress and unwritten
+//! responses.
+//!
+//! Flow control keeps ordinary load below the limit. Large frames are received a few at a time, and
+//! a connection with many writes in progress waits while the node has too many. A client can ignore
+//! flow control by not finishing its frames or not reading its responses. Whenever the total exceeds
+//! the limit, the node therefore closes one connection of the address that holds most: the
+//! connection that has held most for longest.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce};
+use tokio::time::{Instant, timeout};
+
+use super::resource::Gauge;
+use crate::api::Owner;
+
+/// Holdings are rounded down to this many bytes, so that most requests change no shared counter.
+const GRANULE_BYTES: u64 = 4 * 1024;
+/// The longest time that a large frame waits for its turn. It is below the clients' timeout.
+const LARGE_FRAME_WAIT: Duration = Duration::from_millis(1500);
+/// The bytes of writes that each connection may always have in progress.
+const WRITE_ALLOWANCE_BYTES: u64 = 16 * 1024;
+/// The age in ms beyond which a holding no longer makes its connection more likely to be closed.
+const AGE_MAX_MS: u64 = 1000;
+
+/// The accounts of all connections.
+pub struct Buffers {
+    gauge: Arc<Gauge>,
+    created: Instant,
+    holdings: Mutex<BTreeMap<u64, Arc<Holding>>>,
+    /// The bytes of large frames that may be received at a time: half of the limit.
+    large_frames: Arc<Semaphore>,
+    /// The bytes of writes in progress, which flow control keeps near a sixth of the limit.
+    writes: AtomicU64,
+    write_queue: tokio::sync::Mutex<()>,
+    write_ended: Notify,
+}
+
+struct Holding {
+    owner: Owner,
+    bytes: AtomicU64,
+    /// The time at which the holding last was empty or shrank, in ms after `Buffers::created`.
+    since_ms: AtomicU64,
+    evicted: SetOnce<()>,
+}
+
+/// The memory of one connection. Dropping the account releases it.
+pub struct Account {
+    buffers: Arc<Buffers>,
+    id: u64,
+    holding: Arc<Holding>,
+    writes: AtomicU64,
+}
+
+impl Buffers {
+    pub(super) fn new(gauge: Arc<Gauge>) -> Arc<Buffers> {
+        let large_bytes = (gauge.limit / 2).min(u32::MAX.into()) as usize;
+        Arc::new(Buffers {
+            created: Instant::now(),
+            holdings: Mutex::default(),
+            large_frames: Arc::new(Semaphore::new(large_bytes)),
+            writes: AtomicU64::new(0),
+            write_queue: tokio::sync::Mutex::default(),
+            write_ended: Notify::new(),
+            gauge,
+        })
+    }
+
+    /// Opens the account of the connection `id`.
+    pub fn open(self: &Arc<Self>, id: u64, owner: Owner) -> Account {
+        let holding = Arc::new(Holding {
+            owner,
+            bytes: AtomicU64::new(0),
+            since_ms: AtomicU64::new(0),
+            evicted: SetOnce::new(),
+        });
+        self.holdings.lock().insert(id, holding.clone());
+        Account {
+            buffers: self.clone(),
+            id,
+            holding,
+            writes: AtomicU64::new(0),
+        }
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.created.elapsed().as_millis() as u64
+    }
+
+    fn has_write_capacity(&self) -> bool {
+        self.writes.load(Relaxed) < self.gauge.limit / 6
+    }
+
+    /// Closes one connection if the open connections hold more than the limit.
+    fn evict(&self) {
+        let mut holdings = self.holdings.lock();
+        let mut by_owner = BTreeMap::<Owner, u64>::new();
+        for holding in holdings.values() {
+            *by_owner.entry(holding.owner).or_default() += holding.bytes.load(Relaxed);
+        }
+        // The gauge also counts connections that are closed already and still release memory.
+        let is_over = by_owner.values().sum::<u64>() > self.gauge.limit;
+        let largest = by_owner.into_iter().max_by_key(|(_, held)| *held);
+        let Some((owner, held)) = largest.filter(|_| is_over) else {
+            return;
+        };
+        let now_ms = self.now_ms();
+        let cost = |holding: &Holding| {
+            let age_ms = now_ms.saturating_sub(holding.since_ms.load(Relaxed));
+            holding.bytes.load(Relaxed) * (1 + age_ms.min(AGE_MAX_MS))
+        };
+        let own = holdings.iter().filter(|(_, it)| it.owner == owner);
+        let victim = own.max_by_key(|(_, it)| cost(it)).map(|(id, _)| *id);
+        if let Some(victim) = victim.and_then(|id| holdings.remove(&id)) {
+            let _is_first = victim.evicted.set(());
+            self.gauge.reject(owner, held);
+        }
+    }
+}
+
+/// Sets `own` to `bytes`, rounded down, and adds the difference to `total`. Returns the old and the
+/// new value if they differ.
+fn update(own: &AtomicU64, total: &AtomicU64, bytes: usize) -> Option<(u64, u64)> {
+    let (before, now) = (own.load(Relaxed), bytes as u64 & !(GRANULE_BYTES - 1));
+    if before == now {
+        return None;
+    }
+    own.store(now, Relaxed);
+    total.fetch_add(now.wrapping_sub(before), Relaxed);
+    Some((before, now))
+}
+
+impl Account {
+    /// Sets the bytes that the connection holds, and the part of them that is writes in progress.
+    /// Calls must not be concurrent. May evict any connection.
+    pub fn set(&self, bytes: usize, write_bytes: usize) {
+        let Account {
+            buffers, holding, ..
+        } = self;
+        if let Some((before, now)) = update(&self.writes, &buffers.writes, write_bytes)
+            && now < before
+            && buffers.has_write_capacity()
+        {
+            buffers.write_ended.notify_one();
+        }
+        let Some((before, now)) = update(&holding.bytes, &buffers.gauge.used, bytes) else {
+            return;
+        };
+        if before == 0 || now < before {
+            holding.since_ms.store(buffers.now_ms(), Relaxed);
+        }
+        if now > before && buffers.gauge.used() > buffers.gauge.limit {
+            buffers.evict();
+        }
+    }
+
+    /// Returns whether the connection must be closed because it holds too much.
+    pub fn is_evicted(&self) -> bool {
+        self.holding.evicted.initialized()
+    }
+
+    /// Resolves when [`Account::is_evicted`] is true.
+    pub async fn evicted(&self) {
+        self.holding.evicted.wait().await;
+    }
+
+    /// Waits briefly for the turn to receive a frame of `bytes` bytes. The frame may be received
+    /// without a turn too, because the other frames may never be finished.
+    pub async fn large_frame_turn(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let frames = self.buffers.large_frames.clone();
+        let turn = frames.acquire_many_owned(u32::try_from(bytes).ok()?);
+        timeout(LARGE_FRAME_WAIT, turn).await.ok()?.ok()
+    }
+
+    /// Returns whether the connection may start a write of `bytes` bytes without waiting.
+    pub fn may_write(&self, bytes: usize) -> bool {
+        self.buffers.has_write_capacity()
+            || self.writes.load(Relaxed) + bytes as u64 <= WRITE_ALLOWANCE_BYTES
+    }
+
+    /// Waits until the node can take another write. Connections are served in order of arrival.
+    pub async fn write_turn(&self) {
+        let _first = self.buffers.write_queue.lock().await;
+        while !self.buffers.has_write_capacity() {
+            self.buffers.write_ended.notified().await;
+        }
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        self.set(0, 0);
+        self.buffers.holdings.lock().remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::Resource;
+
+    const MIB: usize = 1 << 20;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_oldest_large_holding_of_the_largest_owner_is_evicted() {
+        let buffers = Buffers::new(Arc::new(Gauge::new(Resource::Buffers, 10 << 20)));
+        let open = |id, host| buffers.open(id, Owner::of_address([10, 0, 0, host].into()));
+        let accounts = [open(0, 1), open(1, 2), open(2, 2), open(3, 2)];
+        accounts[0].set(4 * MIB, 0);
+        accounts[1].set(MIB, 0);
+        accounts[2].set(2 * MIB, 0);
+        tokio::time::advance(Duration::from_millis(100)).await;
+        accounts[3].set(4 * MIB, 0);
+        let evicted = accounts.each_ref().map(Account::is_evicted);
+        assert_eq!(evicted, [false, false, true, false]);
+
+        // The evicted connection has not released its memory yet.
+        accounts[3].set(4 * MIB + MIB / 2, 0);
+        assert_eq!(buffers.gauge.rejections(), 1);
+        drop(accounts);
+        assert_eq!(buffers.gauge.used(), 0);
+    }
+}

@@ -1,0 +1,93 @@
+//! Limits on everything that a client can grow, and the fair share of each client.
+//!
+//! `docs/limits.md` lists the limits. There are four mechanisms:
+//!
+//! - A [`Quota`] bounds a resource that a client holds for a time, such as connections.
+//! - A [`StoredQuota`] bounds replicated state, such as topics.
+//! - [`Buffers`] bounds the memory of the connections, and closes the largest holder.
+//! - The [`Pacer`] bounds the time for which requests occupy a thread that also runs Raft.
+
+mod backlog;
+mod buffers;
+mod log_rate;
+mod pacer;
+mod quota;
+mod resource;
+mod send_rate;
+mod stored;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub use self::backlog::Backlog;
+pub use self::buffers::{Account, Buffers};
+pub use self::log_rate::LogRateLimit;
+pub use self::pacer::{Pacer, Priority};
+pub use self::quota::{Permit, Quota};
+pub use self::resource::{Exceeded, Gauge, Resource};
+pub use self::send_rate::SendRate;
+pub use self::stored::{Charge, StoredQuota};
+
+/// The configured value of each limit.
+pub type LimitValues = BTreeMap<Resource, u64>;
+
+/// The limits of one node or name server, with their current usage.
+pub struct Limits {
+    /// Open client connections.
+    pub connections: Arc<Quota>,
+    /// Bytes of incomplete frames, requests in progress and unwritten responses.
+    pub buffers: Arc<Buffers>,
+    /// Bytes of writes that wait for a leader or for replication.
+    pub write_queue: Arc<Quota>,
+    /// Reads that wait for the disk or for another node.
+    pub queued_reads: Arc<Quota>,
+    /// Bytes of long polls.
+    pub long_polls: Arc<Quota>,
+    /// Bytes of group memberships and subscriptions.
+    pub registrations: Arc<Quota>,
+    /// The rate at which each client may store messages.
+    pub send_rate: SendRate,
+    /// The time that requests take on the runtime's threads.
+    pub pacer: Arc<Pacer>,
+    stored: BTreeMap<Resource, Arc<StoredQuota>>,
+    gauges: BTreeMap<Resource, Arc<Gauge>>,
+}
+
+impl Limits {
+    /// Creates the limits. A resource without a value is unlimited.
+    pub fn new(values: &LimitValues) -> Limits {
+        let gauge = |resource| {
+            let limit = values.get(&resource).copied().unwrap_or(u64::MAX);
+            (resource, Arc::new(Gauge::new(resource, limit)))
+        };
+        let gauges = BTreeMap::from(Resource::ALL.map(gauge));
+        let quota = |resource| Quota::new(gauges[&resource].clone());
+        let stored = Resource::STORED.map(|it| (it, StoredQuota::new(quota(it))));
+        Limits {
+            connections: quota(Resource::Connections),
+            buffers: Buffers::new(gauges[&Resource::Buffers].clone()),
+            write_queue: quota(Resource::WriteQueue),
+            queued_reads: quota(Resource::QueuedReads),
+            long_polls: quota(Resource::LongPolls),
+            registrations: quota(Resource::Registrations),
+            send_rate: SendRate::new(gauges[&Resource::SendRate].clone()),
+            pacer: Arc::default(),
+            stored: stored.into(),
+            gauges,
+        }
+    }
+
+    /// Returns the quota of a part of the replicated state.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `resource` is not in [`Resource::STORED`].
+    pub fn stored(&self, resource: Resource) -> &Arc<StoredQuota> {
+        &self.stored[&resource]
+    }
+
+    /// Iterates over the usage of all resources.
+    pub fn gauges(&self) -> impl Iterator<Item = &Gauge> {
+        self.gauges.values().map(|gauge| &**gauge)
+    }
+}

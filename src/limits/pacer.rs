@@ -1,0 +1,158 @@
+//! Shares the runtime's threads between requests and Raft.
+//!
+//! Raft's heartbeats run on the same threads as requests, and Tokio runs ready tasks in order. A
+//! thousand ready tasks of one millisecond each would therefore cost the leader its lease. Tasks
+//! that work for clients add their time to a shared budget. Once it is spent, they queue until the
+//! scheduler has run all other ready tasks. Work that takes long in one piece leaves the runtime.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::{pending, poll};
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::Mutex;
+use tokio::task::{block_in_place, yield_now};
+use tokio::time::Instant;
+
+/// The order in which work gets the budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Priority {
+    /// Work of a connection whose previous requests were cheap. It may use 4 ms per round.
+    High,
+    /// All other work. It may use 1 ms per round.
+    Low,
+}
+
+impl Priority {
+    /// Returns the priority of a connection whose previous requests took `time`.
+    pub fn after(time: Duration) -> Priority {
+        if time < Pacer::SLICE / 2 {
+            Priority::High
+        } else {
+            Priority::Low
+        }
+    }
+
+    fn budget_us(self) -> u64 {
+        let slices = if self == Priority::High { 4 } else { 1 };
+        slices * Pacer::SLICE.as_micros() as u64
+    }
+}
+
+/// The time budget of all work for clients.
+#[derive(Default)]
+pub struct Pacer {
+    /// The time spent since the scheduler last ran all ready tasks, in microseconds.
+    spent_us: AtomicU64,
+    /// The tasks that wait for the next round, by priority.
+    queues: [Mutex<()>; 2],
+    /// Held while a large request is decoded outside the runtime.
+    large_request: Mutex<()>,
+    /// Held while a large response is built outside the runtime.
+    large_response: Mutex<()>,
+}
+
+impl Pacer {
+    /// The time after which a task must call [`Pacer::spend`] and [`Pacer::turn`] again.
+    pub const SLICE: Duration = Duration::from_millis(1);
+
+    /// Adds the time that a piece of work has taken.
+    pub fn spend(&self, time: Duration) {
+        self.spent_us.fetch_add(time.as_micros() as u64, Relaxed);
+    }
+
+    /// Returns whether work may start without waiting.
+    pub fn has_budget(&self, priority: Priority) -> bool {
+        self.spent_us.load(Relaxed) < priority.budget_us()
+    }
+
+    /// Waits until work may start.
+    pub async fn turn(&self, priority: Priority) {
+        if self.has_budget(priority) {
+            return;
+        }
+        let _first = self.queues[priority as usize].lock().await;
+        if !self.has_budget(priority) {
+            yield_now().await;
+            self.spent_us.store(0, Relaxed);
+        }
+    }
+
+    /// Runs `work` within the budget: each poll waits for a turn of low priority.
+    pub async fn paced<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            self.turn(Priority::Low).await;
+            let begun = Instant::now();
+            let polled = poll!(&mut work);
+            self.spend(begun.elapsed());
+            match polled {
+                Poll::Ready(result) => return result,
+                Poll::Pending => pending!(),
+            }
+        }
+    }
+
+    /// Runs the processing of a large request outside the runtime, one request at a time.
+    pub async fn large_request<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _only = self.large_request.lock().await;
+        Pacer::unblocking(work)
+    }
+
+    /// Runs a handler whose time grows with the size of the state outside the runtime, one handler
+    /// at a time.
+    pub async fn large_response<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            let only = self.large_response.lock().await;
+            let once = poll_fn(|task| Poll::Ready(Pacer::unblocking(|| work.as_mut().poll(task))));
+            let polled = once.await;
+            drop(only);
+            match polled {
+                Poll::Ready(result) => return result,
+                Poll::Pending => pending!(),
+            }
+        }
+    }
+
+    /// Runs `work` on this thread, while another thread takes over the runtime's other tasks. A
+    /// single-threaded runtime waits for `work`.
+    pub fn unblocking<T>(work: impl FnOnce() -> T) -> T {
+        match Handle::current().runtime_flavor() {
+            RuntimeFlavor::MultiThread => block_in_place(work),
+            _ => work(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn many_ready_tasks_do_not_delay_other_tasks() {
+        const TASKS: u64 = 100;
+        let (pacer, done) = (Arc::new(Pacer::default()), Arc::new(AtomicU64::new(0)));
+        for _ in 0..TASKS {
+            let (pacer, done) = (pacer.clone(), done.clone());
+            let work = async move {
+                std::thread::sleep(Pacer::SLICE);
+                done.fetch_add(1, Relaxed);
+            };
+            tokio::spawn(async move { pacer.paced(work).await });
+        }
+        // The test has one thread, so this loop runs once in each round of the scheduler.
+        let mut before = 0;
+        while before < TASKS {
+            yield_now().await;
+            let now = done.load(Relaxed);
+            assert!(now - before <= 2, "{} tasks in one round", now - before);
+            before = now;
+        }
+    }
+}

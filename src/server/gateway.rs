@@ -1,0 +1,27 @@
+//! The settings and limits that all client ports of a process share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::config::Access;
+use crate::limits::Limits;
+
+/// The rules under which the client ports accept and keep connections.
+pub struct Gateway {
+    pub(super) access: Access,
+    pub(super) limits: Arc<Limits>,
+    /// The idle timeout of a connection. It also limits the time to receive one frame, so a trickle
+    /// of bytes cannot keep a connection open.
+    pub(super) idle_max: Duration,
+}
+
+impl Gateway {
+    /// Creates a gateway with RocketMQ's idle timeout (`serverChannelMaxIdleTimeSeconds`).
+    pub fn new(access: Access, limits: Arc<Limits>) -> Gateway {
+        Gateway {
+            access,
+            limits,
+            idle_max: Duration::from_secs(120),
+        }
+    }
+}

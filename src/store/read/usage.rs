@@ -1,0 +1,94 @@
+//! The size of the parts of the state that clients can grow.
+
+use std::collections::BTreeMap;
+
+use super::handle::Store;
+use crate::protocol::names::{group_of, pop_retry_origin};
+use crate::store::format::command::QueueId;
+use crate::store::state::apply_command::expired;
+
+/// The weight of a group's table for one topic, in offsets. It accounts for the table's memory, and
+/// for the retry topic that the group gets if it pops the topic.
+const TOPIC_WEIGHT: u64 = 32;
+/// A lock weighs one more for each multiple of this many bytes in its client id.
+const CLIENT_BYTES_PER_LOCK: usize = 128;
+
+/// Returns the sum of `weight` over all groups of a table, or over one group.
+fn sum<T>(table: &BTreeMap<String, T>, group: Option<&str>, weight: impl Fn(&T) -> u64) -> u64 {
+    match group {
+        Some(group) => table.get(group).map_or(0, weight),
+        None => table.values().map(weight).sum(),
+    }
+}
+
+impl Store {
+    /// Returns whether a topic exists.
+    pub fn has_topic(&self, name: &str) -> bool {
+        self.shared.read().topics.by_name(name).is_some()
+    }
+
+    /// Returns a number that changes whenever a topic is created, changed or deleted on this node.
+    pub fn topics_version(&self) -> u64 {
+        self.shared.read().topics_version
+    }
+
+    /// Returns whether a consumer group exists.
+    pub fn has_group(&self, name: &str) -> bool {
+        self.shared.read().metadata.groups.contains_key(name)
+    }
+
+    /// Returns the number of topics that do not belong to an existing consumer group.
+    pub fn plain_topic_count(&self) -> u64 {
+        let state = self.shared.read();
+        let names = state.topics.iter().map(|topic| &*topic.name);
+        let has_group = |group| state.metadata.groups.contains_key(group);
+        let plain = names.filter(|name| {
+            pop_retry_origin(name).is_none() && !group_of(name).is_some_and(has_group)
+        });
+        plain.count() as u64
+    }
+
+    /// Returns the weight of the consumer offsets of one group, or of all groups.
+    pub fn offset_weight(&self, group: Option<&str>) -> u64 {
+        sum(&self.shared.read().metadata.offsets, group, |topics| {
+            let queues = topics.values();
+            queues.map(|it| TOPIC_WEIGHT + it.len() as u64).sum()
+        })
+    }
+
+    /// Returns the weight that offsets in `queues` would add to [`Store::offset_weight`].
+    pub fn new_offset_weight(&self, group: &str, topic: &str, queues: &[i32]) -> u64 {
+        let state = self.shared.read();
+        let topics = state.metadata.offsets.get(group);
+        match topics.and_then(|topics| topics.get(topic)) {
+            Some(known) => queues.iter().filter(|it| !known.contains_key(it)).count() as u64,
+            None => TOPIC_WEIGHT + queues.len() as u64,
+        }
+    }
+
+    /// Returns the weight of one queue lock of `client`.
+    pub fn lock_weight(client: &str) -> u64 {
+        1 + (client.len() / CLIENT_BYTES_PER_LOCK) as u64
+    }
+
+    /// Returns the weight of the locks of one group, or of all groups, that are unexpired at log
+    /// time `now_ms`.
+    pub fn held_lock_weight(&self, group: Option<&str>, now_ms: i64) -> u64 {
+        sum(&self.shared.read().metadata.locks, group, |locks| {
+            let held = locks.values().filter(|lock| !expired(lock, now_ms));
+            held.map(|lock| Store::lock_weight(&lock.client)).sum()
+        })
+    }
+
+    /// Returns whether a member of `group` has a lock on `queue` that is unexpired at `now_ms`.
+    pub fn is_locked(&self, group: &str, queue: &QueueId, now_ms: i64) -> bool {
+        let state = self.shared.read();
+        let lock = state.metadata.locks.get(group).and_then(|it| it.get(queue));
+        lock.is_some_and(|lock| !expired(lock, now_ms))
+    }
+
+    /// Returns the weight of the popped messages in flight of one group, or of all groups.
+    pub fn in_flight_weight(&self, group: Option<&str>) -> u64 {
+        self.shared.read().metadata.popped.weight_of(group) as u64
+    }
+}
